@@ -180,12 +180,7 @@ impl Plumbing {
                 let problem = format!("network {name} is incomplete on this host: {error}");
                 out.problems.push((want.id, problem));
             }
-            let ports = network::ports(&snapshot, &want, old);
-            let settled = Settled {
-                want,
-                is_complete,
-                ports,
-            };
+            let settled = Settled { want, is_complete };
             self.settled.insert(settled.want.id, settled);
         }
         Ok(())

@@ -15,7 +15,7 @@
 //!
 //! `GET /` returns the version and the host name. `/healthz` reports whether the app is ready.
 //! `/who` returns the client's address. `/ask?name=NAME&count=N` asks another service for its `/`, each
-//! time over a new connection, and returns how often each answer came.
+//! time over a new connection, and returns how often each answer came. It stops after ten failures.
 //! `/file?path=PATH` returns a file of the container, such as a secret.
 //! `/slow?ms=N` answers after a pause. `/exit?code=N` and `/alloc?mib=N` misbehave on request.
 //! Each datagram to the same port is answered with the sender's address.
@@ -31,7 +31,7 @@ use std::{
     collections::BTreeMap,
     env,
     io::{self, BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream, UdpSocket},
+    net::{TcpListener, TcpStream, ToSocketAddrs, UdpSocket},
     process::exit,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     thread,
@@ -45,6 +45,8 @@ const MIB: usize = 1 << 20;
 const STOP_POLL: Duration = Duration::from_millis(10);
 /// Maximum time for an answer of another service.
 const ASK_MAX: Duration = Duration::from_secs(10);
+/// Number of failed requests after which another service is not asked again. Each can take [`ASK_MAX`].
+const FAILED_MAX: u32 = 10;
 /// Time for requests in flight at the stop signal to be answered.
 const STOP_GRACE: Duration = Duration::from_secs(8);
 
@@ -130,7 +132,12 @@ fn query<T: std::str::FromStr>(path: &str, key: &str) -> Option<T> {
 
 /// Sends a request to another service, and returns the first line of the answer's body.
 fn get(name: &str, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect((name, port()))?;
+    let mut failure = io::Error::from(io::ErrorKind::NotFound);
+    let connected = (name, port()).to_socket_addrs()?.find_map(|address| {
+        let stream = TcpStream::connect_timeout(&address, ASK_MAX);
+        stream.map_err(|error| failure = error).ok()
+    });
+    let mut stream = connected.ok_or(failure)?;
     stream.set_read_timeout(Some(ASK_MAX))?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {name}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
@@ -154,9 +161,16 @@ fn ask(path: &str) -> (u16, String) {
     };
     let of = query::<String>(path, "path").unwrap_or_else(|| "/".to_owned());
     let mut answers: BTreeMap<String, u32> = BTreeMap::new();
+    let mut failed = 0;
     for _ in 0..query(path, "count").unwrap_or(1) {
-        let answer = get(&name, &of).unwrap_or_else(|error| format!("failed: {error}"));
+        let answer = get(&name, &of).unwrap_or_else(|error| {
+            failed += 1;
+            format!("failed: {error}")
+        });
         *answers.entry(answer).or_default() += 1;
+        if failed == FAILED_MAX {
+            break;
+        }
     }
     let lines = answers
         .iter()

@@ -7,7 +7,7 @@
 use std::{io, net::Ipv4Addr};
 
 use muster_types::{id::NodeId, network::Subnet};
-use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec, packet_route::link::LinkAttribute};
+use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec};
 
 use super::{
     firewall,
@@ -86,11 +86,8 @@ async fn settle(node: NodeId, name: &str, known: Option<Subnet>) -> io::Result<H
         links::change(&kernel, message).await?;
     }
     links::set_kernel_parameter("/proc/sys/net/ipv4/ip_forward")?;
-    let released = |port: &&Link| port.bridge.is_none() && port.alias == name;
-    for port in snapshot.links.iter().filter(released) {
-        links::attach(&kernel, &link, port).await?;
-    }
-    settle_ports(&kernel, &kernel.snapshot().await?, &link).await?;
+    links::attach_released(&kernel, &snapshot, &link).await?;
+    links::settle_ports(&kernel, &kernel.snapshot().await?, &link).await?;
     Ok(HostBridge {
         name: name.to_owned(),
         address,
@@ -173,28 +170,6 @@ fn subnets(node: NodeId) -> impl Iterator<Item = Subnet> {
             parts.get(usize::try_from(at).ok()?).copied()
         })
     })
-}
-
-/// Marks the interfaces of containers for the time when the bridge is missing, and lets their frames
-/// leave through the port that they came from. A container that calls its own published port needs
-/// it on hosts whose bridges pass their packets to the packet rules.
-pub(super) async fn settle_ports(
-    kernel: &Kernel,
-    snapshot: &Snapshot,
-    link: &Link,
-) -> io::Result<()> {
-    for port in snapshot.ports(link.index).filter(|p| p.alias != link.name) {
-        let alias = LinkAttribute::IfAlias(link.name.clone());
-        let message = LinkUnspec::new_with_index(port.index)
-            .append_extra_attribute(alias)
-            .build();
-        match links::change(kernel, message).await {
-            // The container has ended in the meantime.
-            Err(error) if links::is_gone(&error) => {}
-            other => other?,
-        }
-    }
-    links::allow_hairpins(kernel, snapshot, link).await
 }
 
 #[cfg(test)]

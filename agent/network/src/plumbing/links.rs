@@ -7,11 +7,15 @@
 use std::{collections::BTreeMap, fs, io, net::Ipv4Addr};
 
 use muster_types::network::ethernet_address;
-use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVxlan};
+use rtnetlink::{
+    LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVxlan,
+    packet_route::link::{LinkAttribute, LinkMessage},
+};
 
 use super::{
     entries,
     kernel::{Address, Kernel, Kind, Link, Port, Snapshot, addresses_of, io_error},
+    leave::is_tunnel,
     rules::VXLAN_PORT,
     wanted::{Tunnel, Wanted},
 };
@@ -234,17 +238,25 @@ pub(super) async fn tunnel(
     Ok((Some(present(kernel, name).await?), true))
 }
 
-/// Puts the interface of a container into the bridge.
-pub(super) async fn attach(kernel: &Kernel, bridge: &Link, port: &Link) -> io::Result<()> {
-    let message = LinkUnspec::new_with_index(port.index)
-        .controller(bridge.index)
-        .up()
-        .build();
-    match change(kernel, message).await {
-        // The container has ended in the meantime.
-        Err(error) if is_gone(&error) => Ok(()),
-        other => other,
+/// Puts the interfaces of containers back into their bridge, from which the kernel releases them when
+/// somebody removes the bridge. Their aliases tell which ones they are, also after a restart of this
+/// process. Returns their number.
+pub(super) async fn attach_released(
+    kernel: &Kernel,
+    snapshot: &Snapshot,
+    bridge: &Link,
+) -> io::Result<usize> {
+    let released = |port: &&Link| port.bridge.is_none() && port.alias == bridge.name;
+    let mut count = 0;
+    for port in snapshot.links.iter().filter(released) {
+        let message = LinkUnspec::new_with_index(port.index)
+            .controller(bridge.index)
+            .up()
+            .build();
+        change_port(kernel, message).await?;
+        count += 1;
     }
+    Ok(count)
 }
 
 /// Puts the port to other hosts into the bridge. Returns true if something was wrong with it.
@@ -277,22 +289,35 @@ pub(super) async fn set_up_tunnel(
     Ok(true)
 }
 
-/// Lets frames leave through the port that they came from. A task that calls its own service needs
-/// it.
-pub(super) async fn allow_hairpins(
+/// Marks the interfaces of containers for [`attach_released`], and lets frames leave through the port
+/// that they came from. A container that calls its own service or published port needs that.
+pub(super) async fn settle_ports(
     kernel: &Kernel,
     snapshot: &Snapshot,
     bridge: &Link,
 ) -> io::Result<()> {
-    for port in snapshot.ports(bridge.index).filter(|p| !p.port.hairpin) {
-        let message = LinkBridgePort::new(port.index).hairpin(true).build();
-        match change(kernel, message).await {
-            // The container has ended in the meantime.
-            Err(error) if is_gone(&error) => {}
-            other => other?,
+    for port in snapshot.ports(bridge.index) {
+        if port.alias != bridge.name && !is_tunnel(&port.name, &bridge.name) {
+            let alias = LinkAttribute::IfAlias(bridge.name.clone());
+            let message = LinkUnspec::new_with_index(port.index)
+                .append_extra_attribute(alias)
+                .build();
+            change_port(kernel, message).await?;
+        }
+        if !port.port.hairpin {
+            let message = LinkBridgePort::new(port.index).hairpin(true).build();
+            change_port(kernel, message).await?;
         }
     }
     Ok(())
+}
+
+/// Changes the interface of a container, which may have ended in the meantime.
+async fn change_port(kernel: &Kernel, message: LinkMessage) -> io::Result<()> {
+    match change(kernel, message).await {
+        Err(error) if is_gone(&error) => Ok(()),
+        other => other,
+    }
 }
 
 pub(super) async fn remove_link(kernel: &Kernel, index: u32) -> io::Result<()> {
@@ -313,10 +338,7 @@ pub(super) fn is_gone(error: &io::Error) -> bool {
     error.raw_os_error() == Some(nix::libc::ENODEV)
 }
 
-pub(super) async fn change(
-    kernel: &Kernel,
-    message: rtnetlink::packet_route::link::LinkMessage,
-) -> io::Result<()> {
+pub(super) async fn change(kernel: &Kernel, message: LinkMessage) -> io::Result<()> {
     let request = kernel.handle.link().change(message);
     request.execute().await.map_err(io_error)
 }

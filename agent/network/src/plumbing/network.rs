@@ -16,18 +16,6 @@ pub(super) struct Settled {
     pub(super) want: Wanted,
     /// Everything that the view asked for was there.
     pub(super) is_complete: bool,
-    /// Indexes of the containers' interfaces in the bridge.
-    pub(super) ports: BTreeSet<u32>,
-}
-
-/// Returns the interfaces of containers. Those of a missing bridge are the ones that it had.
-pub(super) fn ports(snapshot: &Snapshot, want: &Wanted, old: Option<&Settled>) -> BTreeSet<u32> {
-    let Some(bridge) = snapshot.link(&want.bridge) else {
-        return old.map(|old| old.ports.clone()).unwrap_or_default();
-    };
-    let ports = snapshot.ports(bridge.index);
-    let containers = ports.filter(|port| !is_tunnel(&port.name, &want.bridge));
-    containers.map(|port| port.index).collect()
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -49,11 +37,20 @@ impl Work<'_> {
         let (bridge, is_new) = links::bridge(kernel, self.snapshot, want).await?;
         // Everything else is gone with the bridge.
         let before = self.before().filter(|_| !is_new);
-        if is_new && self.before().is_some() {
-            let count = self.attach_again(&bridge).await?;
+        let count = links::attach_released(kernel, self.snapshot, &bridge).await?;
+        // The packet rules remember the bridges of the previous process.
+        let was_there = self
+            .old
+            .map_or(self.old_gateway.is_some(), |old| old.is_complete);
+        if is_new && (count > 0 || was_there) {
             repaired.push(format!(
                 "the bridge {} was missing and has been made again, with {count} interfaces of \
                  containers",
+                want.bridge
+            ));
+        } else if count > 0 {
+            repaired.push(format!(
+                "{count} interfaces of containers were not in the bridge {} and have been put back",
                 want.bridge
             ));
         }
@@ -83,22 +80,11 @@ impl Work<'_> {
             self.set_entries(&bridge, &tunnel, is_shared, before, repaired)
                 .await?;
         }
-        links::allow_hairpins(kernel, self.snapshot, &bridge).await
-    }
-
-    /// Puts the interfaces of containers back into their bridge, from which the kernel has released
-    /// them. Returns their number.
-    async fn attach_again(&self, bridge: &Link) -> io::Result<usize> {
-        let ports = self.old.map(|old| &old.ports);
-        let released = self.snapshot.links.iter().filter(|link| {
-            link.bridge.is_none() && ports.is_some_and(|ports| ports.contains(&link.index))
-        });
-        let mut count = 0;
-        for port in released {
-            links::attach(self.kernel, bridge, port).await?;
-            count += 1;
+        if count > 0 {
+            links::settle_ports(kernel, &kernel.snapshot().await?, &bridge).await
+        } else {
+            links::settle_ports(kernel, self.snapshot, &bridge).await
         }
-        Ok(count)
     }
 
     /// Returns the network as it was after the last call, if that was complete.

@@ -20,7 +20,7 @@ use muster_types::{endpoint::Protocol, id::NodeId, network::Subnet};
 
 use super::{
     firewall,
-    host_bridge::{HostBridge, settle_ports},
+    host_bridge::HostBridge,
     kernel::{Kernel, Kind, Link, Snapshot},
     links, nft,
     rules::table as cluster_table,
@@ -94,7 +94,7 @@ pub async fn publish(
         let kernel = Kernel::connect()?;
         let snapshot = kernel.snapshot().await?;
         if let Some(link) = snapshot.link(&bridge.name) {
-            settle_ports(&kernel, &snapshot, link).await?;
+            links::settle_ports(&kernel, &snapshot, link).await?;
         }
         io::Result::Ok(snapshot)
     };

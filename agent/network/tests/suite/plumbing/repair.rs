@@ -215,6 +215,32 @@ fn containers_return_to_a_bridge_that_was_removed() {
     assert!(first.contains(&gateway(0, 0).to_string()), "{addresses}");
 }
 
+#[test]
+fn a_restarted_node_repairs_bridges_that_were_removed_before_its_first_view() {
+    let Some(()) = present("bridges removed during a restart") else {
+        return;
+    };
+    let hosts = Hosts::make(2);
+    let mut cluster = cluster(&hosts);
+    cluster.network();
+    let view = cluster.view(0);
+    let node = Node::start(&hosts, 0, 0);
+    node.follow(view.clone());
+    let task = Container::start(&hosts, 0, 0, 0, at(0, 0, 2));
+    node.follow(view.clone());
+    for network in [0, 1] {
+        on(&hosts, "ip", &format!("link del {}", bridge_of(network)));
+    }
+    let repaired = Node::start(&hosts, 0, 0).apply(view).repaired.join("\n");
+    for (network, containers) in [(0, 1), (1, 0)] {
+        let bridge = bridge_of(network);
+        let sentence = format!("{bridge} was missing and has been made again, with {containers}");
+        assert!(repaired.contains(&sentence), "{repaired}");
+    }
+    let answer = Container::host(&hosts, 0).ask(task.address);
+    assert_eq!(answer.expect("it answers").server, task.address);
+}
+
 /// The host's own network must not be cut off by a container network.
 #[test]
 fn a_network_whose_subnet_the_host_uses_is_refused() {
