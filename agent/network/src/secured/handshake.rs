@@ -19,6 +19,9 @@ use super::{Duplex, records::HEADER_BYTES};
 const KINDS: RangeInclusive<u8> = 20..=24;
 /// Maximum size of a record before the application's data. rustls accepts no larger one.
 const RECORD_BYTES_MAX: usize = HEADER_BYTES + (1 << 14) + 2_048;
+/// Maximum size of the records of one unfinished message. Anybody who reaches the port can send them,
+/// and rustls leaves this limit to its caller. Certificates of a node take a few kilobytes.
+pub(super) const UNFINISHED_BYTES_MAX: usize = 64 << 10;
 
 /// What the peer has shown.
 #[derive(Debug)]
@@ -80,6 +83,10 @@ pub(super) async fn shake<Data>(
             Next::Send => {
                 socket.write_all(&sent).await?;
                 sent.clear();
+            }
+            Next::Receive if shown > UNFINISHED_BYTES_MAX => {
+                let text = "a message of the handshake is too large";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
             Next::Receive => shown += receive(socket, &mut received, shown).await?,
             Next::End => break,

@@ -289,8 +289,11 @@ impl Opener {
             };
             let [kind, _, _, high, low] = header;
             let length = HEADER_BYTES + usize::from(u16::from_be_bytes([high, low]));
-            if kind != DATA || length > RECORD_BYTES_MAX {
+            if kind != DATA {
                 return Err(invalid("a record that is not encrypted"));
+            }
+            if length > RECORD_BYTES_MAX {
+                return Err(invalid("a record that is too large"));
             }
             if rest.len() < length {
                 return Ok(false);
@@ -337,7 +340,8 @@ impl Opener {
             match (kind, body) {
                 // Links are rare, so each does a whole handshake.
                 (NEW_SESSION_TICKET, _) => {}
-                (KEY_UPDATE, [asks @ 0..=1]) => {
+                // The next message would belong to the next key.
+                (KEY_UPDATE, [asks @ 0..=1]) if rest.is_empty() => {
                     self.key = self.renewal.key(Direction::Received)?;
                     if *asks == 1 {
                         self.renewal.is_asked_for.store(true, Ordering::Relaxed);
@@ -347,7 +351,10 @@ impl Opener {
             }
             messages = rest;
         }
-        Ok(())
+        match messages {
+            [] => Ok(()),
+            _ => Err(invalid("a message that is cut off")),
+        }
     }
 
     /// Makes room for a read behind the received bytes.

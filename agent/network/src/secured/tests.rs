@@ -247,3 +247,17 @@ proptest! {
         })?;
     }
 }
+
+#[tokio::test]
+async fn a_message_in_tiny_records_takes_limited_memory() {
+    let ((_, server), (mut here, there)) = (configs(), tokio::io::duplex(5_000));
+    // A client's first message that announces 65,000 bytes, each in a record of its own.
+    let message = [1, 0, 0xfd, 0xe8].into_iter().chain([0; 60_000]);
+    let records: Vec<u8> = message.flat_map(|byte| [22, 3, 1, 0, 1, byte]).collect();
+    assert!(records.len() > 2 * handshake::UNFINISHED_BYTES_MAX);
+    let send = async move { here.write_all(&records).await };
+    let (accepted, sent) = tokio::join!(Secured::accept(there, server), send);
+    let error = accepted.expect_err("there is no handshake");
+    assert!(error.to_string().contains("too large"), "{error}");
+    assert!(sent.is_err(), "the rest is not read");
+}
