@@ -1,9 +1,9 @@
 //! Finds out whether this host can have networks, and which subnets it uses itself.
 
-use std::{collections::BTreeMap, future::pending, time::Duration};
+use std::{future::pending, time::Duration};
 
 use muster_network::{Wanted, plumbing};
-use muster_types::network::{Networking, Subnet};
+use muster_types::network::Networking;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -21,9 +21,6 @@ pub(crate) struct Support {
     /// The kernel has made the interfaces of a network once.
     has_links: bool,
     wanted: Option<watch::Receiver<Wanted>>,
-    /// Networks whose subnets this host uses itself, by subnet. They stay until the host's route is
-    /// gone. Otherwise the managers would send the tasks back as soon as they have taken them away.
-    collisions: BTreeMap<Subnet, String>,
 }
 
 impl Support {
@@ -37,7 +34,6 @@ impl Support {
             is_simulated,
             has_links: false,
             wanted: None,
-            collisions: BTreeMap::new(),
         };
         support.look().await;
         support
@@ -47,7 +43,8 @@ impl Support {
         self.networking.subscribe()
     }
 
-    /// Compares the networks of this node with the host's routes from now on.
+    /// Looks again whenever the node gets or loses a network. The managers then hear of a route in its
+    /// way at once.
     pub(crate) fn follow(&mut self, wanted: watch::Receiver<Wanted>) {
         self.wanted = Some(wanted);
     }
@@ -55,7 +52,8 @@ impl Support {
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
         let looks = async {
             loop {
-                let known = self.subnets().len();
+                let wanted = self.wanted.as_ref();
+                let known = wanted.map_or(0, |wanted| wanted.borrow().view.networks.len());
                 let another = async {
                     match self.wanted.clone() {
                         Some(mut wanted) => wanted
@@ -78,34 +76,13 @@ impl Support {
         }
     }
 
-    /// Returns the subnets and names of this node's networks.
-    fn subnets(&self) -> Vec<(Subnet, String)> {
-        let wanted = self.wanted.as_ref();
-        let view = wanted.map(|wanted| wanted.borrow().view.clone());
-        let networks = view.iter().flat_map(|view| &view.networks);
-        networks
-            .map(|network| (network.subnet, network.name.clone()))
-            .collect()
-    }
-
     async fn look(&mut self) {
         if self.is_simulated {
             return;
         }
         let mut subnets = plumbing::routes_of_host().await.unwrap_or_default();
-        self.collisions.extend(self.subnets());
-        self.collisions
-            .retain(|subnet, _| subnets.iter().any(|used| used.overlaps(*subnet)));
-        let collision = self.collisions.iter().next();
         let unavailable = plumbing::probe(self.has_links).await.err();
         self.has_links |= unavailable.is_none();
-        let unavailable = unavailable.or_else(|| {
-            let (subnet, name) = collision?;
-            Some(format!(
-                "the subnet {subnet} of network {name} overlaps with a route of this host; remove \
-                 the route, or create the network with another --subnet"
-            ))
-        });
         subnets.truncate(Networking::SUBNETS_MAX);
         let next = Networking {
             unavailable,

@@ -247,7 +247,7 @@ fn global<'a>(
     for node in nodes {
         let slot = Slot::Node(node.id);
         let view = rest.remove(&slot).unwrap_or_else(|| SlotView::empty(slot));
-        let stays = match schedule::eligible(pass.liveness, service, node) {
+        let stays = match schedule::eligible(pass.draft.state(), pass.liveness, service, node) {
             Ok(()) => true,
             Err(refusal) => view.exists() && !is_for_good(&refusal),
         };

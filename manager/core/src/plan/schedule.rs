@@ -67,10 +67,16 @@ use crate::{
 /// determines the slots of a global service. A node that is down, paused, not heard from or without
 /// its engine is refused a *new* task. Only a drained node, or one that no longer meets a
 /// constraint, should lose a task that it runs.
-pub fn eligible(liveness: &Liveness, service: &Service, node: &Node) -> Result<(), Refusal> {
+pub fn eligible(
+    state: &State,
+    liveness: &Liveness,
+    service: &Service,
+    node: &Node,
+) -> Result<(), Refusal> {
     filter::fitness(
         &Want {
             template: &service.template,
+            state,
         },
         node,
         liveness.of(node.id),
@@ -103,6 +109,7 @@ pub fn accepts(
     };
     let want = Want {
         template: &present.template,
+        state: draft.state(),
     };
     filter::check(&want, &seat.offer(replicas))
 }
@@ -211,7 +218,7 @@ impl<'a> Placer<'a> {
         focus.in_use.set_aside(own, seats);
         let present = std::iter::once(&footprint);
         let holds = explain::passes_without(seats, focus, footprint.node, present, |offer| {
-            filter::demands(&Want { template }, offer)
+            filter::demands(&seats.want(template), offer)
         });
         focus.in_use.take_back(seats);
         holds

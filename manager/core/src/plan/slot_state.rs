@@ -193,7 +193,7 @@ fn takes_nothing_new(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<'_>
         view.current()
             .any(|task| task.template_version == service.template_version && task.holds_resources())
     };
-    match schedule::eligible(pass.liveness, service, node) {
+    match schedule::eligible(pass.draft.state(), pass.liveness, service, node) {
         Err(Refusal::EngineUnavailable(_) | Refusal::NetworksUnavailable(_) | Refusal::TooOld) => {
             true
         }

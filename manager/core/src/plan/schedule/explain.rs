@@ -10,7 +10,7 @@ use muster_types::{
 
 use super::{
     Focus,
-    filter::{self, Offer, Want},
+    filter::{self, Offer},
     footprint::Footprint,
     seats::{Seat, Seats},
 };
@@ -30,7 +30,7 @@ pub(super) fn one_seat(
         return Err(WaitingOn::NoNodes);
     };
     match filter::check(
-        &Want { template },
+        &seats.want(template),
         &seats.at(index).offer(focus.in_use.on(node)),
     ) {
         Ok(()) => Ok(node),
@@ -60,7 +60,7 @@ pub(super) fn every_seat(
     {
         return waiting.clone();
     }
-    let want = Want { template };
+    let want = seats.want(template);
     let offers = seats
         .iter()
         .map(|seat| seat.offer(focus.in_use.on(seat.node.id)));
@@ -95,7 +95,7 @@ pub(super) fn would_do(
         .filter(|leaving| leaving.node == gone.node);
     let ended = leaving.chain(Some(gone).filter(|gone| gone.active));
     passes_without(seats, focus, gone.node, ended, |offer| {
-        filter::check(&Want { template }, offer)
+        filter::check(&seats.want(template), offer)
     })
 }
 

@@ -19,12 +19,14 @@ use muster_types::{
     waiting::Refusal,
 };
 
-use crate::state::counts::NodeUse;
+use crate::state::{State, counts::NodeUse};
 
 /// The task to place.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Want<'a> {
     pub template: &'a Template,
+    /// Has the networks that the template names.
+    pub state: &'a State,
 }
 
 /// A node and its free resources.

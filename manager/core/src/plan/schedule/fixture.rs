@@ -1,6 +1,9 @@
 //! Small clusters for the tests of this crate.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, LazyLock},
+};
 
 use muster_types::{
     as_written::AsWritten,
@@ -21,7 +24,7 @@ use muster_types::{
     version::{Fence, TemplateVersion, Version},
 };
 
-use super::filter::Offer;
+use super::filter::{Offer, Want};
 use crate::{
     command::LOG_FORMAT,
     liveness::Liveness,
@@ -143,6 +146,15 @@ pub(crate) fn task(number: u128, service: &Service, slot: u32, node: &Node) -> T
         moves_to: None,
         node_hostname: None,
         addresses: Vec::new(),
+    }
+}
+
+/// Returns what a task of this template asks in a cluster without networks.
+pub(super) fn want(template: &Template) -> Want<'_> {
+    static EMPTY: LazyLock<State> = LazyLock::new(State::default);
+    Want {
+        template,
+        state: &EMPTY,
     }
 }
 

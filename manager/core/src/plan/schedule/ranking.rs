@@ -21,8 +21,7 @@ use muster_types::{
 };
 
 use super::{
-    field,
-    filter::{self, Want},
+    field, filter,
     score::{Gain, NodeScore, Score, Standing},
     seats::{Seat, SeatIndex, Seats},
     service_use::ServiceUse,
@@ -134,7 +133,7 @@ impl Ranking {
             if in_use.on(seat.node.id) == 0
                 && failures.get(&score.seat).copied().map(Standing::after)
                     != Some(Standing::FailsOften)
-                && filter::check(&Want { template }, &seat.offer(0)).is_ok()
+                && filter::check(&seats.want(template), &seat.offer(0)).is_ok()
             {
                 return Some(seat.node.id);
             }
@@ -251,9 +250,7 @@ impl Ranking {
     ) -> (u32, Option<NodeScore>) {
         let seat = seats.at(index);
         let of_service = in_use.on(seat.node.id);
-        let want = Want {
-            template: &self.template,
-        };
+        let want = seats.want(&self.template);
         let score = filter::check(&want, &seat.offer(of_service))
             .ok()
             .map(|()| {

@@ -7,7 +7,10 @@ use muster_types::{
     task::Template,
 };
 
-use super::{filter::Offer, footprint::Footprint};
+use super::{
+    filter::{Offer, Want},
+    footprint::Footprint,
+};
 use crate::{liveness::Liveness, state::State, state::counts::NodeUse};
 
 /// Index of a node in [`Seats`]. It stays the same for the whole pass and follows the order of node
@@ -23,6 +26,7 @@ pub(super) struct Seat<'a> {
 
 #[derive(Debug)]
 pub(super) struct Seats<'a> {
+    state: &'a State,
     seats: Vec<Seat<'a>>,
     /// Seats in the order in which they changed, with repetitions. A reader remembers its position.
     changes: Vec<SeatIndex>,
@@ -75,8 +79,17 @@ impl<'a> Seats<'a> {
             }
         });
         Self {
+            state,
             seats: seats.collect(),
             changes: Vec::new(),
+        }
+    }
+
+    /// Returns what a task of this template asks of the seats.
+    pub(super) fn want<'w>(&'w self, template: &'w Template) -> Want<'w> {
+        Want {
+            template,
+            state: self.state,
         }
     }
 

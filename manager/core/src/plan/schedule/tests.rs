@@ -370,19 +370,22 @@ fn a_node_without_room_is_eligible_and_one_that_fails_a_constraint_is_not() {
     let mut greedy = service(|template| template.spec.resources.reservations.nano_cpus = u64::MAX);
     let (mut node, mut liveness) = (fixture::node(1), Liveness::default());
     assert_eq!(
-        eligible(&liveness, &greedy, &node),
+        eligible(&State::default(), &liveness, &greedy, &node),
         Err(Refusal::NodeUnknown)
     );
     fixture::see(&mut liveness, node.id, NodeState::Ready);
-    assert_eq!(eligible(&liveness, &greedy, &node), Ok(()));
+    assert_eq!(
+        eligible(&State::default(), &liveness, &greedy, &node),
+        Ok(())
+    );
     node.spec.availability = Availability::Drain;
     assert_eq!(
-        eligible(&liveness, &greedy, &node),
+        eligible(&State::default(), &liveness, &greedy, &node),
         Err(Refusal::NodeDrained)
     );
     fixture::see(&mut liveness, node.id, NodeState::Down);
     assert_eq!(
-        eligible(&liveness, &greedy, &node),
+        eligible(&State::default(), &liveness, &greedy, &node),
         Err(Refusal::NodeDrained),
         "down, and drained all the same"
     );
@@ -398,7 +401,7 @@ fn a_node_without_room_is_eligible_and_one_that_fails_a_constraint_is_not() {
         .constraints
         .push(elsewhere.clone());
     assert_eq!(
-        eligible(&liveness, &greedy, &node),
+        eligible(&State::default(), &liveness, &greedy, &node),
         Err(Refusal::Constraint(elsewhere))
     );
 }

@@ -26,12 +26,7 @@ mod tests {
         let mut node = fixture::node(1);
         let mut checked = |availability| {
             node.spec.availability = availability;
-            check(
-                &Want {
-                    template: &template,
-                },
-                &node,
-            )
+            check(&fixture::want(&template), &node)
         };
         assert_eq!(checked(Availability::Active), Ok(()));
         assert_eq!(checked(Availability::Pause), Err(Refusal::NodePaused));

@@ -150,12 +150,7 @@ mod tests {
         let unmet = constraint(NodeField::Label("zone".into()), Comparison::Equal, "a");
         template.spec.placement.constraints = vec![met, unmet.clone()];
         assert_eq!(
-            check(
-                &Want {
-                    template: &template
-                },
-                &fixture::node(1)
-            ),
+            check(&fixture::want(&template), &fixture::node(1)),
             Err(Refusal::Constraint(unmet))
         );
     }

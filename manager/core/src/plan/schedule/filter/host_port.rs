@@ -39,9 +39,7 @@ mod tests {
             ..NodeUse::default()
         };
         check(
-            &Want {
-                template: &template,
-            },
+            &fixture::want(&template),
             &fixture::offer(&fixture::node(1), &in_use, 0),
         )
     }

@@ -24,9 +24,7 @@ mod tests {
         let mut checked = |max, replicas| {
             template.spec.placement.max_replicas_per_node = max;
             check(
-                &Want {
-                    template: &template,
-                },
+                &fixture::want(&template),
                 &fixture::offer(&node, &in_use, replicas),
             )
         };

@@ -52,9 +52,7 @@ mod tests {
             ..NodeUse::default()
         };
         check(
-            &Want {
-                template: &template,
-            },
+            &fixture::want(&template),
             &fixture::offer(&node, &in_use, 0),
         )
     }

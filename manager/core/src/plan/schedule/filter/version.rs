@@ -56,7 +56,7 @@ mod tests {
             description
                 .expect("the fixture describes its nodes")
                 .takes_files = takes_files;
-            check(&Want { template }, &node)
+            check(&fixture::want(template), &node)
         };
         assert_eq!(checked(&template, false), Ok(()));
         let secret = FileMount::new(FileKind::Secret, "db");
@@ -83,12 +83,7 @@ mod tests {
         let checked = |port: &PortConfig, node: &Node| {
             let mut template = fixture::template();
             template.host_ports = vec![port.clone()];
-            check(
-                &Want {
-                    template: &template,
-                },
-                node,
-            )
+            check(&fixture::want(&template), node)
         };
         let tcp = fixture::host_port(53);
         let mut udp = tcp.clone();
@@ -98,12 +93,7 @@ mod tests {
         assert_eq!(checked(&tcp, &old), Ok(()));
         let mut template = fixture::template();
         template.spec.container.hosts = vec!["db:10.0.0.5".into()];
-        let named = check(
-            &Want {
-                template: &template,
-            },
-            &old,
-        );
+        let named = check(&fixture::want(&template), &old);
         assert_eq!(named, Err(Refusal::TooOld));
         for port in [udp, at] {
             assert_eq!(checked(&port, &old), Err(Refusal::TooOld));
