@@ -95,13 +95,17 @@ impl Client {
     }
 
     async fn keep(&mut self) {
+        let had_networks = !self.wanted.borrow().view.networks.is_empty();
+        if had_networks && !self.is_running().await {
+            info!(
+                "the network process does not run, as after a restart of the host; starting it to \
+                 restore bridges and packet rules"
+            );
+        }
         loop {
             let has_networks = !self.wanted.borrow().view.networks.is_empty();
             // A process may be left from before, for networks that are gone by now.
-            let is_running = UnixStream::connect(protocol::socket(&self.folder))
-                .await
-                .is_ok();
-            if has_networks || is_running {
+            if has_networks || self.is_running().await {
                 let begun = Instant::now();
                 if let Err(error) = self.attend().await {
                     self.status.send_replace(None);
@@ -119,6 +123,11 @@ impl Client {
                 return;
             }
         }
+    }
+
+    async fn is_running(&self) -> bool {
+        let socket = protocol::socket(&self.folder);
+        UnixStream::connect(socket).await.is_ok()
     }
 
     /// Follows one process until its connection ends.

@@ -19,7 +19,7 @@ mod view;
 
 pub use client::{Client, Command, Wanted, pass};
 pub use names::{Names, Ports};
-pub use process::{Secure, Settings, run};
+pub use process::{Secure, Settings, remove_networks, run};
 pub use protocol::Status;
 pub use secured::{Duplex, Secured};
 pub use tunnels::{Connect, Tunnels, is_of_this_host};

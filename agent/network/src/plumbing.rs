@@ -74,6 +74,8 @@ pub struct Plumbing {
     names: Names,
     /// Bridges on which this node has its gateway address.
     gateways: Gateways,
+    /// Bridges of the previous process that this one has not looked at yet.
+    inherited: BTreeSet<String>,
     installed: Option<Installed>,
     /// State of each network after the last call.
     settled: BTreeMap<NetworkId, Settled>,
@@ -94,6 +96,8 @@ pub struct Applied {
     pub repaired: Vec<String>,
     /// Networks that do not work completely, each with the cause and the next step.
     pub problems: Vec<(NetworkId, String)>,
+    /// Settings with which a network works badly, each with the next step.
+    pub warnings: Vec<String>,
 }
 
 impl Plumbing {
@@ -102,11 +106,13 @@ impl Plumbing {
         let listing = nft::list(&["map", "ip", &rules::table(node), "gateways"])
             .await
             .map_err(PlumbingError::Rules)?;
+        let gateways = leave::gateways(&listing.unwrap_or_default());
         Ok(Self {
             node,
             kernel: Kernel::connect().map_err(PlumbingError::Interfaces)?,
             names: Names::default(),
-            gateways: leave::gateways(&listing.unwrap_or_default()),
+            inherited: gateways.keys().cloned().collect(),
+            gateways,
             installed: None,
             settled: BTreeMap::new(),
         })
@@ -169,6 +175,7 @@ impl Plumbing {
                 want: &want,
                 old,
                 old_gateway,
+                is_inherited: self.inherited.remove(&want.bridge),
             };
             let mut repaired = Vec::new();
             let result = work.settle(&mut repaired).await;
@@ -211,7 +218,10 @@ impl Plumbing {
                 None => Wanted::new(view, network, places, self.names.source(network, &own)),
             };
             match checked {
-                Ok(want) => wanted.push(want),
+                Ok(want) => {
+                    out.warnings.extend(want.too_large_for(snapshot));
+                    wanted.push(want);
+                }
                 Err(problem) => {
                     let problem = format!("network {}: {problem}", network.name);
                     out.problems.push((network.id, problem));
@@ -260,6 +270,7 @@ impl Plumbing {
             match left {
                 Ok(true) => {
                     self.gateways.remove(&bridge);
+                    self.inherited.remove(&bridge);
                 }
                 Ok(false) => {}
                 Err(error) => result = Err(PlumbingError::Bridge { bridge, error }),

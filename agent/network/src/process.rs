@@ -77,7 +77,7 @@ struct Shared {
 /// Runs until the node needs no networks, or another process takes over.
 pub async fn run(settings: Settings) -> io::Result<()> {
     let folder = Folder::open(settings.folder.clone())?;
-    let door = Door::open(protocol::socket(&settings.folder))?;
+    let socket = DaemonSocket::open(protocol::socket(&settings.folder))?;
     let passed = passed::Passed::bind(protocol::peers_socket(&settings.folder))?;
     let shared = Arc::new(Shared {
         orders: watch::Sender::new(None),
@@ -94,7 +94,7 @@ pub async fn run(settings: Settings) -> io::Result<()> {
     let work = async {
         let outcome = tokio::select! {
             outcome = follow(&shared, settings.node, &names, &tunnels) => outcome,
-            outcome = serve(door, &shared) => outcome,
+            outcome = serve(socket, &shared) => outcome,
             () = take_peers(passed, settings.secure.clone(), &tunnels) => Ok(()),
             () = tunnels.run(end.clone()) => Ok(()),
             () = count_connections(&shared) => Ok(()),
@@ -115,14 +115,14 @@ pub async fn run(settings: Settings) -> io::Result<()> {
 
 /// The socket for the daemon.
 #[derive(Debug)]
-struct Door {
+struct DaemonSocket {
     path: PathBuf,
     listener: UnixListener,
     /// The kernel gives this number to no other file while the socket is open.
     inode: u64,
 }
 
-impl Door {
+impl DaemonSocket {
     /// Binds the socket, in place of the one of an earlier process.
     fn open(path: PathBuf) -> io::Result<Self> {
         passed::remove(&path)?;
@@ -152,13 +152,17 @@ impl Door {
     }
 }
 
-/// Removes the node's networks after it has left its cluster. Its containers are gone or about to
-/// be.
-async fn leave(node: NodeId) -> io::Result<()> {
+/// Removes the interfaces and packet rules of a node that has left its cluster. The network process
+/// does this too, but it may not run.
+pub async fn remove_networks(node: NodeId) -> Result<(), PlumbingError> {
     tunnels::remove_devices(node);
-    let mut plumbing = Plumbing::open(node).await.map_err(io::Error::other)?;
+    Plumbing::open(node).await?.remove_all().await
+}
+
+/// Removes the node's networks as soon as its containers are gone.
+async fn leave(node: NodeId) -> io::Result<()> {
     loop {
-        match plumbing.remove_all().await {
+        match remove_networks(node).await {
             Err(PlumbingError::InUse(bridge)) => {
                 debug!(bridge, "containers are still attached; trying again");
                 sleep(LOOK).await;
@@ -173,16 +177,16 @@ async fn leave(node: NodeId) -> io::Result<()> {
 /// A daemon can end between the start of the next process and its first view, and the next process
 /// can fail. Two processes with different views would undo each other's work, so this one ends only
 /// for a process that has a view, and otherwise stays or becomes the one that the daemon finds.
-async fn serve(mut door: Door, shared: &Arc<Shared>) -> io::Result<()> {
+async fn serve(mut socket: DaemonSocket, shared: &Arc<Shared>) -> io::Result<()> {
     loop {
         let accepted = tokio::select! {
-            accepted = door.listener.accept() => accepted,
-            () = door.closed() => {
-                match door.has_successor().await {
+            accepted = socket.listener.accept() => accepted,
+            () = socket.closed() => {
+                match socket.has_successor().await {
                     Some(true) => return Ok(()),
                     Some(false) => sleep(FOLDER_LOOK).await,
-                    None if door.path.parent().is_some_and(Path::exists) => {
-                        door = Door::open(door.path)?;
+                    None if socket.path.parent().is_some_and(Path::exists) => {
+                        socket = DaemonSocket::open(socket.path)?;
                     }
                     None => sleep(FOLDER_LOOK).await,
                 }
@@ -257,6 +261,7 @@ async fn follow(shared: &Shared, node: NodeId, names: &Names, tunnels: &Tunnels)
             let ready = all.filter(|id| !problems.contains_key(id)).collect();
             let mut others = name_problems.borrow_and_update().clone();
             others.extend(tunnel_problems.borrow_and_update().iter().cloned());
+            others.extend(applied.warnings);
             shared.status.send_if_modified(|status| {
                 let next = Status {
                     number,
@@ -395,10 +400,10 @@ mod tests {
         let path = data.path().join("agent");
         fs::create_dir(&path).expect("a folder");
         let folder = Folder::open(path.clone()).expect("it is there");
-        let door = Door::open(protocol::socket(&path)).expect("a socket");
-        let next = Door::open(protocol::socket(&path)).expect("the next socket");
-        door.closed().await;
-        let (successor, ()) = tokio::join!(door.has_successor(), async {
+        let socket = DaemonSocket::open(protocol::socket(&path)).expect("a socket");
+        let next = DaemonSocket::open(protocol::socket(&path)).expect("the next socket");
+        socket.closed().await;
+        let (successor, ()) = tokio::join!(socket.has_successor(), async {
             let (mut daemon, _) = next.listener.accept().await.expect("a client");
             let status = Status {
                 number: 1,
@@ -409,7 +414,7 @@ mod tests {
         });
         assert_eq!(successor, Some(true));
         drop(next);
-        assert_eq!(door.has_successor().await, None);
+        assert_eq!(socket.has_successor().await, None);
 
         assert!(folder.is_here());
         fs::remove_dir_all(&path).expect("it is there");

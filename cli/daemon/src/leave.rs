@@ -199,7 +199,7 @@ pub(super) async fn remove_containers(
     if let Err(error) = executor.keep_networks(&none, &BTreeSet::new()).await {
         warn!(%error, "the engine keeps a network of this node");
     }
-    let warning = remove_traces(&*executor).await;
+    let warning = remove_traces(&*executor, node).await;
     // Without these rules there is nothing to remove.
     if let Err(error) = muster_network::plumbing::clients::remove(node).await {
         debug!(%error, "no packet rules for clients' addresses were removed");
@@ -207,9 +207,14 @@ pub(super) async fn remove_containers(
     Ok((removed, warning.into_iter().collect()))
 }
 
-/// Removes the bridge and the packet rules that the engine has made for a node without containers.
-/// They do no harm, so an error is only a warning.
-pub(super) async fn remove_traces(executor: &dyn Executor) -> Option<String> {
+/// Removes the bridges and the packet rules of a node without containers. They do no harm, so an error
+/// is only a warning.
+pub(super) async fn remove_traces(executor: &dyn Executor, node: NodeId) -> Option<String> {
+    // This fails on hosts that cannot have networks. A bridge that still has a container is left to the
+    // network process.
+    if let Err(error) = muster_network::remove_networks(node).await {
+        debug!(%error, "no networks were removed");
+    }
     let error = executor.leave().await.err()?;
     let warning = format!(
         "a bridge or packet rules of this node remain on the host: {error}; restart the host to remove them"

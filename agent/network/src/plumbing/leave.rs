@@ -46,6 +46,7 @@ pub(super) async fn leave(
     gateway: Ipv4Addr,
 ) -> io::Result<bool> {
     let Some(link) = snapshot.link(bridge) else {
+        remove_vxlan(kernel, snapshot, bridge).await?;
         return Ok(true);
     };
     let own = addresses_of(&snapshot.addresses, link.index)
@@ -59,17 +60,21 @@ pub(super) async fn leave(
         links::set_mac(kernel, link, &addresses).await?;
         return Ok(true);
     }
-    let (tunnels, containers): (Vec<_>, Vec<_>) = snapshot
-        .ports(link.index)
-        .partition(|port| is_tunnel(&port.name, bridge));
-    if !containers.is_empty() {
+    let mut ports = snapshot.ports(link.index);
+    if ports.any(|port| !is_tunnel(&port.name, bridge)) {
         return Ok(false);
     }
-    for tunnel in tunnels.iter().filter(|port| port.name.starts_with("mx-")) {
-        links::remove_link(kernel, tunnel.index).await?;
-    }
+    remove_vxlan(kernel, snapshot, bridge).await?;
     links::remove_link(kernel, link.index).await?;
     Ok(true)
+}
+
+/// Removes the VXLAN device of the bridge's network, also if it is not in the bridge.
+async fn remove_vxlan(kernel: &Kernel, snapshot: &Snapshot, bridge: &str) -> io::Result<()> {
+    match snapshot.link(&bridge.replacen("mu-", "mx-", 1)) {
+        Some(device) => links::remove_link(kernel, device.index).await,
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]

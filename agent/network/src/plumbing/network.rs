@@ -27,6 +27,8 @@ pub(super) struct Work<'a> {
     pub(super) old: Option<&'a Settled>,
     /// This node's address on the bridge before the call.
     pub(super) old_gateway: Option<Ipv4Addr>,
+    /// The previous process had the bridge.
+    pub(super) is_inherited: bool,
 }
 
 impl Work<'_> {
@@ -38,11 +40,7 @@ impl Work<'_> {
         // Everything else is gone with the bridge.
         let before = self.before().filter(|_| !is_new);
         let count = links::attach_released(kernel, self.snapshot, &bridge).await?;
-        // The packet rules remember the bridges of the previous process.
-        let was_there = self
-            .old
-            .map_or(self.old_gateway.is_some(), |old| old.is_complete);
-        if is_new && (count > 0 || was_there) {
+        if is_new && (count > 0 || self.is_inherited || self.before().is_some()) {
             repaired.push(format!(
                 "the bridge {} was missing and has been made again, with {count} interfaces of \
                  containers",

@@ -11,6 +11,7 @@ use muster_types::{
 };
 
 use super::{
+    kernel::Snapshot,
     peers::{Place, Places},
     rules::FIRST_VXLAN,
 };
@@ -18,6 +19,8 @@ use crate::view::{View, bridge, tap, vxlan};
 
 /// VXLAN numbers have 24 bits, and half of them are ours.
 const NUMBERS: u32 = (1 << 24) - FIRST_VXLAN;
+/// Size of the headers that VXLAN puts before a packet, in bytes.
+const VXLAN_BYTES: u32 = 50;
 
 /// One network on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,6 +115,24 @@ impl Wanted {
             wanted.place(task.address, place);
         }
         Ok(wanted)
+    }
+
+    /// Returns a sentence if the largest packets do not fit through the interface to other hosts.
+    pub(super) fn too_large_for(&self, snapshot: &Snapshot) -> Option<String> {
+        let Tunnel::Vxlan { source, .. } = self.tunnel else {
+            return None;
+        };
+        let source = source.filter(|_| !self.remote.is_empty())?;
+        let own = snapshot.addresses.iter().find(|a| a.address == source)?;
+        let link = snapshot.links.iter().find(|link| link.index == own.link)?;
+        let fits = link.mtu.saturating_sub(VXLAN_BYTES);
+        (self.mtu > fits).then(|| {
+            format!(
+                "network {} has an MTU of {}, but {} has room for {fits} only, so large packets are \
+                 split or lost; create the network again with --opt mtu={fits}",
+                self.name, self.mtu, link.name
+            )
+        })
     }
 
     fn place(&mut self, address: Ipv4Addr, place: Option<&Place>) {

@@ -32,7 +32,7 @@ impl Host {
                 self.proxy.close();
                 match (removed, self.executor(&left).await) {
                     (Ok(removed), Ok(executor)) => {
-                        let warning = leave::remove_traces(&*executor).await;
+                        let warning = leave::remove_traces(&*executor, left.node_id).await;
                         Ok((removed, warning.into_iter().collect()))
                     }
                     (Err(error), _) | (_, Err(error)) => Err(error),

@@ -5,7 +5,7 @@ use muster_network::{plumbing, vxlan};
 use muster_types::network::ethernet_address;
 
 use super::{
-    cluster::{Cluster, at, bridge_of, gateway, network_id},
+    cluster::{Cluster, MTU, at, bridge_of, gateway, network_id},
     container::{Container, run},
     node::{Node, block_inside},
     present,
@@ -239,6 +239,37 @@ fn a_restarted_node_repairs_bridges_that_were_removed_before_its_first_view() {
     }
     let answer = Container::host(&hosts, 0).ask(task.address);
     assert_eq!(answer.expect("it answers").server, task.address);
+}
+
+#[test]
+fn nothing_is_left_of_a_network_whose_bridge_was_removed() {
+    let Some(()) = present("a network without its bridge") else {
+        return;
+    };
+    let hosts = Hosts::make(2);
+    let before = state(&hosts);
+    Node::start(&hosts, 0, 0).follow(cluster(&hosts).view(0));
+    on(&hosts, "ip", &format!("link del {}", bridge_of(0)));
+    assert_eq!(Node::start(&hosts, 0, 0).remove_all(), Ok(()));
+    assert!(!on(&hosts, "ip", "link").contains(&vxlan(network_id(0))));
+    assert_eq!(state(&hosts), before);
+}
+
+#[test]
+fn an_interface_that_is_too_small_for_the_packets_is_reported() {
+    let Some(()) = present("a small interface") else {
+        return;
+    };
+    let hosts = Hosts::make(2);
+    let (node, view) = (Node::start(&hosts, 0, 0), cluster(&hosts).view(0));
+    on(&hosts, "ip", &format!("link set eth0 mtu {}", MTU + 50));
+    node.follow(view.clone());
+    on(&hosts, "ip", &format!("link set eth0 mtu {}", MTU + 10));
+    let applied = node.apply(view);
+    let [warning] = &applied.warnings[..] else {
+        panic!("{applied:?}");
+    };
+    assert!(warning.ends_with(&format!("mtu={}", MTU - 40)), "{warning}");
 }
 
 /// The host's own network must not be cut off by a container network.
