@@ -1,7 +1,5 @@
 //! Traffic between services while hosts are cut off from each other, and while an engine restarts.
 
-use std::thread;
-
 use muster_tests::{
     site::{self, Site},
     wait,
@@ -9,7 +7,7 @@ use muster_tests::{
 
 use crate::{
     MUSTER,
-    networks::{REQUESTS, WEB, answers, ask, create_services, failures, get, published},
+    networks::{SOME, WEB, ask, ask_during, create_services, failures, published},
 };
 
 /// Host that is cut off. It has no manager and not the published service.
@@ -40,19 +38,15 @@ fn services_find_each_other_again_after_a_partition() {
     wait_answers(&site, 2);
     site.hosts.heal(CUT);
     wait_answers(&site, 3);
-    let found = ask(&site, "db", REQUESTS);
+    let found = ask(&site, "db", SOME);
     assert_eq!(failures(&found), [], "{found:?}");
 
     // Containers keep running while their engine restarts, and so does their traffic. The embedded
     // engine restarts with the daemon.
     for host in (0..site.engines.len()).take(2) {
         let web = published(&site);
-        thread::scope(|scope| {
-            let path = format!("/ask?name=db&count={REQUESTS}");
-            let asked = scope.spawn(move || answers(&get(web, &path)));
+        ask_during(web, "db", SOME, || {
             site.engines[host].restart(&site.hosts, host);
-            let found = asked.join().expect("the client ends");
-            assert_eq!(failures(&found), [], "{found:?}");
         });
     }
     wait_answers(&site, 3);

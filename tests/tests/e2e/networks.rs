@@ -6,6 +6,8 @@ use std::{
     fs,
     io::{Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpStream},
+    panic::{self, AssertUnwindSafe},
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
     thread,
 };
 
@@ -24,8 +26,12 @@ use crate::MUSTER;
 const PUBLISHED: u16 = 8080;
 /// Host of the published service. It is not the leader, which the test kills.
 pub(crate) const WEB: usize = 1;
-/// Enough requests to go on during a whole update.
-pub(crate) const REQUESTS: u32 = 2_000;
+/// Minimum number of requests around a change of tasks or of the leader, and around other events.
+const MANY: u32 = 10_000;
+pub(crate) const SOME: u32 = 1_000;
+/// Number of clients, and of the requests that each makes before it looks whether it is done.
+const CLIENTS: usize = 2;
+const BATCH: u32 = 250;
 
 /// Creates a database on all hosts, and a published service that asks it. The published service is on
 /// the host through which the test asks it.
@@ -82,6 +88,29 @@ pub(crate) fn failures(answers: &BTreeMap<String, u32>) -> Vec<(&String, &u32)> 
     failed.collect()
 }
 
+/// Makes the published service ask another one until the change has ended, and at least `least` times.
+/// No request may fail.
+pub(crate) fn ask_during(web: SocketAddr, name: &str, least: u32, change: impl FnOnce()) {
+    let (has_ended, asked) = (AtomicBool::new(false), AtomicU32::new(0));
+    let path = format!("/ask?name={name}&count={BATCH}");
+    let client = || {
+        while !has_ended.load(Ordering::Relaxed) || asked.load(Ordering::Relaxed) < least {
+            let found = answers(&get(web, &path));
+            assert_eq!(failures(&found), [], "{found:?}");
+            asked.fetch_add(BATCH, Ordering::Relaxed);
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..CLIENTS {
+            scope.spawn(client);
+        }
+        // The clients have to end after a panic, too.
+        let changed = panic::catch_unwind(AssertUnwindSafe(change));
+        has_ended.store(true, Ordering::Relaxed);
+        changed.unwrap_or_else(|cause| panic::resume_unwind(cause));
+    });
+}
+
 #[test]
 fn services_talk_by_name_through_every_change() {
     let test = "services_talk_by_name_through_every_change";
@@ -92,6 +121,9 @@ fn services_talk_by_name_through_every_change() {
     create_services(&site);
     changes_of_tasks(&site);
     failures_of_the_host(&mut site);
+    scale_down_in_a_plain_network(&site);
+    without_managers(&site);
+    leaving_removes_everything(&site);
 }
 
 fn changes_of_tasks(site: &Site) {
@@ -108,16 +140,10 @@ fn changes_of_tasks(site: &Site) {
         assert!(address.parse::<Ipv4Addr>().is_ok(), "{seen}");
     }
 
-    let during = |change: &dyn Fn()| {
-        thread::scope(|scope| {
-            let asked = scope.spawn(|| ask(site, "db", REQUESTS));
-            change();
-            let found = asked.join().expect("the client ends");
-            assert_eq!(failures(&found), [], "{found:?}");
-        });
-    };
-    during(&|| drop(cluster[0].ok(&["service", "update", "--force", "db"])));
-    during(&|| {
+    ask_during(published(site), "db", MANY, || {
+        cluster[0].ok(&["service", "update", "--force", "db"]);
+    });
+    ask_during(published(site), "db", MANY, || {
         let node = cluster[2].node_id();
         cluster[0].ok(&["node", "update", "--availability", "drain", &node]);
         wait::until("the drained node to lose its task", || {
@@ -154,17 +180,8 @@ fn network_process(daemon: &Daemon) -> Result<Pid, Vec<Pid>> {
 /// Kills and replaces processes, and damages the kernel's part, while requests go on.
 fn failures_of_the_host(site: &mut Site) {
     let web = published(site);
-    let during = |change: &mut dyn FnMut()| {
-        thread::scope(|scope| {
-            let path = format!("/ask?name=db&count={REQUESTS}");
-            let asked = scope.spawn(move || answers(&get(web, &path)));
-            change();
-            let found = asked.join().expect("the client ends");
-            assert_eq!(failures(&found), [], "{found:?}");
-        });
-    };
     let nodes = &site.cluster;
-    during(&mut || {
+    ask_during(web, "db", SOME, || {
         // The last host has been drained, so it needs no networks.
         for node in &nodes.nodes()[..2] {
             let process = network_process(node).expect("one process");
@@ -180,7 +197,7 @@ fn failures_of_the_host(site: &mut Site) {
     });
 
     // The kernel releases the containers' interfaces together with the bridge.
-    during(&mut || {
+    ask_during(web, "db", SOME, || {
         let listed = site.hosts.command(0, "ip").args(["-br", "link"]).output();
         let listed = String::from_utf8(listed.expect("ip runs").stdout).expect("text");
         let bridges = listed.lines().filter_map(|line| line.split(' ').next());
@@ -206,7 +223,7 @@ fn failures_of_the_host(site: &mut Site) {
     fs::copy(MUSTER, &next).expect("a copy of the program");
     let node = &mut site.cluster[leader];
     let process = network_process(node).expect("one process");
-    during(&mut || {
+    ask_during(web, "db", MANY, || {
         node.kill();
         node.install(&next);
         node.restart();
@@ -218,4 +235,50 @@ fn failures_of_the_host(site: &mut Site) {
             },
         );
     });
+}
+
+/// The service belongs to a stack, which gives it further names.
+fn scale_down_in_a_plain_network(site: &Site) {
+    let manager = &site.cluster[0];
+    let label = "com.docker.stack.namespace=shop";
+    let flags = ["--replicas", "4", "--network", "plain", "--label", label];
+    site.create("shop_stock", &flags);
+    manager.ok(&["service", "update", "--network-add", "plain", "web"]);
+    for name in ["shop_stock", "stock", "stock.shop", "tasks.stock"] {
+        let found = ask(site, name, 1);
+        assert_eq!(failures(&found), [], "{name}");
+    }
+    ask_during(published(site), "stock", MANY, || {
+        manager.ok(&["service", "scale", "shop_stock=1"]);
+        manager.wait_running("shop_stock", 1);
+    });
+}
+
+fn without_managers(site: &Site) {
+    // The published port needs the daemon of its host, whose manager has no majority alone.
+    for node in [0, 2] {
+        site.cluster[node].pause();
+    }
+    let found = ask(site, "db", SOME);
+    for node in [0, 2] {
+        site.cluster[node].resume();
+    }
+    assert_eq!(failures(&found), [], "{found:?}");
+    site.cluster.wait_ready(0);
+}
+
+/// A network process that has died must not leave its part behind.
+fn leaving_removes_everything(site: &Site) {
+    let node = &site.cluster[WEB];
+    let process = network_process(node).expect("one process");
+    kill(process, Signal::SIGSTOP).expect("it is ours to stop");
+    let left = node.run(&["leave", "--force"]);
+    kill(process, Signal::SIGKILL).expect("it is ours to kill");
+    assert!(left.status.success(), "{left:?}");
+    let own = ["mu-", "mx-", "muster-"];
+    for (program, arguments) in [("ip", ["-br", "link"]), ("nft", ["list", "tables"])] {
+        let listed = site.hosts.command(WEB, program).args(arguments).output();
+        let listed = String::from_utf8(listed.expect("it runs").stdout).expect("text");
+        assert!(!own.iter().any(|own| listed.contains(own)), "{listed}");
+    }
 }
