@@ -133,6 +133,12 @@ impl Handle {
     /// Like [`Handle::state`], for a manager that does not lead. `index` is the applied index of the leader,
     /// which the caller has asked for.
     pub async fn state_at(&self, index: u64) -> Result<Arc<State>, Status> {
+        self.applied(index).await?;
+        Ok(self.copy())
+    }
+
+    /// Returns once this manager has applied the command with this index.
+    pub(crate) async fn applied(&self, index: u64) -> Result<(), Status> {
         let mut applied = self.replica.changes();
         // The state counts commands. The log has other entries too, and several commands in one entry.
         let reached = async {
@@ -142,11 +148,10 @@ impl Handle {
             Ok::<_, watch::error::RecvError>(())
         };
         match timeout(DEADLINE, reached).await {
-            Ok(Ok(())) => {}
-            Ok(Err(_closed)) => return Err(status::unproposed(&ProposeError::Stopping)),
-            Err(_elapsed) => return Err(status::unproposed(&ProposeError::NoLeader)),
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_closed)) => Err(status::unproposed(&ProposeError::Stopping)),
+            Err(_elapsed) => Err(status::unproposed(&ProposeError::NoLeader)),
         }
-        Ok(self.copy())
     }
 }
 

@@ -1,11 +1,12 @@
 //! The RPC that shows the history. Every manager answers from its own one, also while there is no leader.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream, stream::BoxStream};
 use muster_core::command::Command;
 use muster_proto::v1::{
     self,
+    control_client::ControlClient,
     events_server::{Events, EventsServer},
 };
 use muster_types::{
@@ -16,23 +17,31 @@ use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use tonic::{Request, Response, Status};
 
 use super::{Position, exec, writer::gap};
-use crate::{api::status, ca, manager::Handle};
+use crate::{
+    api::status,
+    ca,
+    manager::Handle,
+    platform::connect::{self, Connect, SHORT_PING_MAX},
+    raft::leadership::Leadership,
+};
 
 /// Maximum wait for the changes that others have already seen. Without a leader, a reader gets what this
 /// manager knows.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Service {
     handle: Handle,
+    connect: Arc<dyn Connect>,
 }
 
 impl Handle {
     /// Returns the service for events.
     #[must_use]
-    pub fn events(&self) -> EventsServer<Service> {
+    pub fn events(&self, connect: Arc<dyn Connect>) -> EventsServer<Service> {
         EventsServer::new(Service {
             handle: self.clone(),
+            connect,
         })
     }
 }
@@ -51,7 +60,7 @@ impl Events for Service {
             until,
         } = request.into_inner();
         let place = self.handle.streams.admit()?;
-        let newest = caught_up(&self.handle).await?;
+        let newest = self.caught_up().await?;
         let (until, now) = (
             until.map(Timestamp::from_millis),
             self.handle.platform.clock.now(),
@@ -62,7 +71,7 @@ impl Events for Service {
             (None, None) => newest,
         };
         let reader = Reader {
-            handle: self.handle.clone(),
+            service: self.clone(),
             position,
             resume: position,
             since: Timestamp::from_millis(since.unwrap_or_default()),
@@ -113,20 +122,38 @@ impl Events for Service {
     }
 }
 
-/// Returns the newest position. On the leader, the history then has everything that was acknowledged before. Other
-/// managers may lack the events of the last moment.
-async fn caught_up(handle: &Handle) -> Result<Position, Status> {
-    // Readers need the history above all while something is wrong.
-    let _ = timeout(CATCH_UP_MAX, handle.replica.barrier()).await;
-    let newest = handle.history.newest().await;
-    newest.ok_or_else(|| {
-        Status::unavailable("this manager has no history of events at the moment; try again")
-    })
+impl Service {
+    /// Returns the newest position. The history then has everything that was acknowledged before, by whichever
+    /// manager, if this one catches up with a leader in time.
+    async fn caught_up(&self) -> Result<Position, Status> {
+        // Readers need the history above all while something is wrong.
+        let _ = timeout(CATCH_UP_MAX, self.catch_up()).await;
+        let newest = self.handle.history.newest().await;
+        newest.ok_or_else(|| {
+            Status::unavailable("this manager has no history of events at the moment; try again")
+        })
+    }
+
+    async fn catch_up(&self) -> Result<(), Status> {
+        let replica = &self.handle.replica;
+        if replica.barrier().await.is_ok() {
+            return Ok(());
+        }
+        let leader = match &*replica.leadership().borrow() {
+            Leadership::Other { leader, .. } => leader.clone(),
+            Leadership::Me { .. } | Leadership::Nobody => return Ok(()),
+        };
+        let channel = connect::channel(&self.connect, &leader, SHORT_PING_MAX);
+        let request = v1::GetClusterRequest {};
+        let cluster = ControlClient::new(channel).get_cluster(request).await?;
+        let applied = cluster.into_inner().applied_index;
+        self.handle.applied(applied).await
+    }
 }
 
 /// One reader of the history.
 struct Reader {
-    handle: Handle,
+    service: Service,
     position: Position,
     /// Position from which the client can continue on another manager. It stays before the events of a snapshot
     /// until all of them are sent, because other managers have other positions for them.
@@ -143,7 +170,7 @@ impl Reader {
     /// Returns None after the last event.
     async fn next(&mut self) -> Result<Option<v1::WatchEventsResponse>, Status> {
         loop {
-            let history = &self.handle.history;
+            let history = &self.service.handle.history;
             let page = history.read(self.position).await;
             let page = page.ok_or_else(status::stopping)?;
             let mut events = Vec::new();
@@ -182,7 +209,8 @@ impl Reader {
 
     /// Waits for the next event, or for the end of the time that the reader wants.
     async fn wait(&mut self) -> Result<(), Status> {
-        let now = self.handle.platform.clock.now();
+        let handle = &self.service.handle;
+        let now = handle.platform.clock.now();
         let end = async {
             match self.until {
                 Some(until) => tokio::time::sleep(until.since(now)).await,
@@ -190,9 +218,9 @@ impl Reader {
             }
         };
         tokio::select! {
-            () = self.handle.history.grown(self.position) => {}
+            () = handle.history.grown(self.position) => {}
             () = end => {
-                caught_up(&self.handle).await?;
+                self.service.caught_up().await?;
                 self.is_complete = true;
             }
         }

@@ -100,11 +100,10 @@ impl Machine {
             return Err(StorageIOError::apply(at, AnyError::error(why)).into());
         }
         let mut told = Vec::new();
-        let applied = {
-            let state = self.shared.state.write();
-            let mut state = state.unwrap_or_else(PoisonError::into_inner);
-            apply_batch(&mut state, at, batch, &mut told)
-        };
+        let state = self.shared.state.write();
+        let mut state = state.unwrap_or_else(PoisonError::into_inner);
+        let applied = apply_batch(&mut state, at, batch, &mut told);
+        // The lock is still held, so that a reader who sees a change also finds its events.
         self.history.add(told);
         Ok(applied)
     }
@@ -225,8 +224,14 @@ impl RaftStateMachine<TypeConfig> for Machine {
             .run(move |snapshots| snapshots.install(&file))
             .await;
         let (meta, state) = installed.map_err(|why| self.snapshot_failed(&why))?;
-        let former = self.shared.replace(state);
-        let (history, now) = (self.history.clone(), self.shared.read(State::clone));
+        let (history, shared) = (self.history.clone(), Arc::clone(&self.shared));
+        // Comparing large states takes a while. The events come first, so that a reader who sees
+        // the new state also finds them.
+        let replaced = self.snapshots.run(move |_| {
+            history.bridge(&shared.read(State::clone), &state);
+            Ok(shared.replace(state))
+        });
+        let former = replaced.await.map_err(|why| self.snapshot_failed(&why))?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership;
         self.shared.changes.publish(&Changed::Everything);
@@ -235,7 +240,6 @@ impl RaftStateMachine<TypeConfig> for Machine {
             .send_replace(self.applied.map_or(0, |last| last.index));
         // Dropping a large state takes a while.
         let taken_apart = self.snapshots.run(move |_| {
-            history.bridge(&former, &now);
             drop(former);
             Ok(())
         });

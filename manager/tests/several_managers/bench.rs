@@ -406,7 +406,7 @@ impl One {
         let dispatcher = InterceptedService::new(handle.dispatcher(), identify);
         let router = Server::builder()
             .add_service(handle.raft())
-            .add_service(handle.events())
+            .add_service(handle.events(self.connect()))
             .add_service(control)
             .add_service(membership)
             .add_service(dispatcher);

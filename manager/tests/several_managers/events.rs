@@ -91,6 +91,27 @@ async fn a_reader_that_moves_to_another_manager_gets_each_event_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manager_that_does_not_lead_knows_the_last_event() {
+    let bench = Bench::of(3).await;
+    bench.agreed().await;
+    for number in 1..=20 {
+        bench.leader().await.propose(service(number)).await;
+        let request = v1::WatchEventsRequest {
+            since: Some(0),
+            until: Some(u64::MAX),
+            ..v1::WatchEventsRequest::default()
+        };
+        let follower = bench.one(3);
+        let answers = client(follower).await.watch(request).await;
+        let mut stream = answers.unwrap().into_inner();
+        let first = soon("the history", stream.message()).await.unwrap();
+        let events = first.expect("an answer").events;
+        let last = events.last().expect("an event");
+        assert_eq!(last.name, format!("s{number}"), "{events:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_history_outlives_a_restart_and_begins_anew_when_it_is_damaged() {
     let mut bench = Bench::of(1).await;
     for number in 1..=5 {

@@ -89,8 +89,8 @@ pub(super) fn services(manager: &muster_manager::Handle, keeper: &Keeper) -> Inn
     let connect: Arc<dyn Connect> = Arc::new(Secured::new(keeper.clone()));
     let routes = Routes::new(manager.forward(Arc::clone(&connect), manager.control()))
         .add_service(manager.forward(Arc::clone(&connect), manager.membership()))
-        .add_service(manager.containers(connect))
-        .add_service(manager.events())
+        .add_service(manager.containers(Arc::clone(&connect)))
+        .add_service(manager.events(connect))
         .add_service(manager.dispatcher())
         .add_service(manager.raft());
     BoxCloneSyncService::new(routes.prepare())
