@@ -104,7 +104,7 @@ impl Follower {
     }
 
     fn line(&self, event: &v1::Event) -> Option<Bytes> {
-        let message = Message::of(event)?;
+        let message = Message::of(event, &self.filters)?;
         if !message.passes(&self.filters, &event.labels) {
             return None;
         }

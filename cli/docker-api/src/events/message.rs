@@ -1,8 +1,9 @@
 //! An event of the cluster in Docker's form.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use muster_proto::v1;
+use muster_types::event::Reason;
 use serde::Serialize;
 
 use crate::filters::Filters;
@@ -26,7 +27,7 @@ struct Actor<'a> {
     #[serde(rename = "ID")]
     id: &'a str,
     #[serde(rename = "Attributes")]
-    attributes: BTreeMap<&'a str, &'a str>,
+    attributes: BTreeMap<&'a str, Cow<'a, str>>,
 }
 
 /// Filters for the id or the name of the object that an event is about. An event has to pass all of them,
@@ -44,28 +45,45 @@ const OF_OBJECTS: [&str; 10] = [
     "volume",
 ];
 
+/// Attributes with the id and the name of a task's service, and of its node.
+const SERVICE: [&str; 2] = ["service.id", "service.name"];
+const NODE: [&str; 2] = ["node.id", "node.name"];
+
 impl<'a> Message<'a> {
-    /// Returns None for events that Docker has no type for: those of tasks and of the cluster itself. What
-    /// happens to a rollout or to the liveness of a node is an update there.
-    pub(super) fn of(event: &'a v1::Event) -> Option<Self> {
-        let (kind, action) = match (event.r#type.as_str(), event.action.as_str()) {
-            ("rollout", _) => ("service", "update"),
-            ("node", "up" | "down" | "lead") => ("node", "update"),
+    /// Clients get the types that Docker does not have only if they name them in a filter: tasks, rollouts
+    /// and the cluster itself. Otherwise, a step of a rollout is an update of its service, as in Docker.
+    pub(super) fn of(event: &'a v1::Event, filters: &Filters) -> Option<Self> {
+        let is_named = filters.values("type").contains(&event.r#type);
+        let (kind, action, is_own) = match (event.r#type.as_str(), event.action.as_str()) {
+            ("node", "up" | "down" | "lead") => ("node", "update", false),
             (kind @ ("service" | "node" | "secret" | "config" | "network"), action) => {
-                (kind, action)
+                (kind, action, false)
             }
+            (kind, action) if is_named => (kind, action, true),
+            ("rollout", _) => ("service", "update", false),
             _ => return None,
         };
-        let own = event.attributes.iter().filter(|(name, _)| {
-            name.ends_with(".old") || name.ends_with(".new") || *name == "container"
+        let facts = event.attributes.iter().filter(|(name, _)| {
+            is_own || name.ends_with(".old") || name.ends_with(".new") || *name == "container"
         });
-        let own = own.map(|(name, value)| (name.as_str(), value.as_str()));
+        let facts = facts.map(|(name, value)| (name.as_str(), value.into()));
+        let reason = Reason::try_from(event.reason()).map(|reason| reason.to_string());
+        let context = [
+            ("reason", Cow::from(reason.unwrap_or_default())),
+            ("details", Cow::from(&event.details)),
+            (SERVICE[0], Cow::from(&event.service_id)),
+            (SERVICE[1], Cow::from(&event.service_name)),
+            (NODE[0], Cow::from(&event.node_id)),
+            (NODE[1], Cow::from(&event.node_name)),
+        ];
+        let context = context.into_iter().filter(|(_, value)| !value.is_empty());
+        let name = ("name", Cow::from(&event.name));
         Some(Self {
             r#type: kind,
             action,
             actor: Actor {
                 id: &event.id,
-                attributes: own.chain([("name", event.name.as_str())]).collect(),
+                attributes: facts.chain(context).chain([name]).collect(),
             },
             scope: "swarm",
             time: event.at / 1_000,
@@ -75,13 +93,21 @@ impl<'a> Message<'a> {
 
     /// `labels` are those of the object.
     pub(super) fn passes(&self, filters: &Filters, labels: &BTreeMap<String, String>) -> bool {
-        let begins = |wanted: &str| {
-            let name = self.actor.attributes.get("name").copied();
-            self.actor.id.starts_with(wanted) || name.is_some_and(|name| name.starts_with(wanted))
+        let begins = |key: &str, wanted: &str| {
+            let related: &[&str] = match key {
+                "service" => &SERVICE,
+                "node" => &NODE,
+                _ => &[],
+            };
+            let attributes = related.iter().chain(&["name"]);
+            let mut names = attributes.filter_map(|name| self.actor.attributes.get(name));
+            self.actor.id.starts_with(wanted) || names.any(|name| name.starts_with(wanted))
         };
         filters.passes("type", |wanted| wanted == self.r#type)
             && filters.passes("event", |wanted| wanted == self.action)
-            && OF_OBJECTS.iter().all(|key| filters.passes(key, begins))
+            && OF_OBJECTS
+                .iter()
+                .all(|key| filters.passes(key, |wanted| begins(key, wanted)))
             && filters.passes_labels("label", labels)
     }
 }

@@ -157,7 +157,7 @@ fn filters_look_at_the_name_and_the_id() {
     let passes = |filters: &str| {
         let filters: String = form_urlencoded::byte_serialize(filters.as_bytes()).collect();
         let filters = Filters::of(&call(&format!("filters={filters}")), FILTERS).expect(&filters);
-        let message = message::Message::of(&created).expect("a type of Docker's");
+        let message = message::Message::of(&created, &filters).expect("a type of Docker's");
         message.passes(&filters, &[("tier".to_owned(), "front".to_owned())].into())
     };
     for fits in [
@@ -177,4 +177,27 @@ fn filters_look_at_the_name_and_the_id() {
     ] {
         assert!(!passes(other), "{other}");
     }
+}
+
+#[test]
+fn a_client_that_asks_for_tasks_gets_them_with_their_reasons() {
+    let stopped = v1::Event {
+        name: "db.1".to_owned(),
+        service_name: "db".to_owned(),
+        node_name: "host1".to_owned(),
+        reason: v1::EventReason::NodeDrained.into(),
+        ..event("task", "stop", &[("image", "db:1")])
+    };
+    let shown = |filters: &str| {
+        let filters: String = form_urlencoded::byte_serialize(filters.as_bytes()).collect();
+        let filters = Filters::of(&call(&format!("filters={filters}")), FILTERS).expect(&filters);
+        let message = message::Message::of(&stopped, &filters)?;
+        let message = Some(message).filter(|message| message.passes(&filters, &[].into()))?;
+        serde_json::to_string(&message).ok()
+    };
+    assert_eq!(shown("{}"), None);
+    assert_eq!(shown(r#"{"type":["task"],"node":["host2"]}"#), None);
+    let found = shown(r#"{"type":["task"],"node":["host1"],"service":["db"]}"#);
+    expect![[r#"{"Type":"task","Action":"stop","Actor":{"ID":"7mzo4ftgsb3q","Attributes":{"image":"db:1","name":"db.1","node.name":"host1","reason":"its node is drained","service.name":"db"}},"scope":"swarm","time":1795305600,"timeNano":1795305600123000000}"#]]
+    .assert_eq(&found.expect("it passes"));
 }
