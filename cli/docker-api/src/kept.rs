@@ -28,6 +28,8 @@ use crate::{
 const ANSWERS_MAX: usize = 16;
 /// Maximum size of all answers together. It has room for a list of some 10,000 tasks.
 const BYTES_MAX: usize = 8 << 20;
+/// Answers of this size take long to write, so many short ones do not push them out.
+const LONG_BYTES: usize = 256 << 10;
 
 /// Tells one state from every other. This host may leave its cluster and begin another one, or restore
 /// the same backup again.
@@ -136,7 +138,9 @@ impl Kept {
         entries.push_back(entry);
         let bytes = |entries: &VecDeque<Entry>| -> usize { entries.iter().map(Entry::bytes).sum() };
         while entries.len() > ANSWERS_MAX || bytes(&entries) > BYTES_MAX {
-            entries.pop_front();
+            let mut older = entries.iter().take(entries.len() - 1);
+            let short = older.position(|entry| entry.body.len() < LONG_BYTES);
+            entries.remove(short.unwrap_or_default());
         }
     }
 }
@@ -171,15 +175,10 @@ pub(crate) struct List {
 
 impl List {
     fn after(earlier: Option<(Bytes, Arc<Objects>)>) -> Self {
-        let earlier = earlier.unwrap_or_default();
-        // There may be some more objects than before.
-        let size = earlier.0.len() + earlier.0.len() / 16;
-        let mut body = Vec::with_capacity(size);
-        body.push(b'[');
         Self {
-            body,
-            objects: HashMap::with_capacity(earlier.1.len()),
-            earlier,
+            earlier: earlier.unwrap_or_default(),
+            body: vec![b'['],
+            objects: Objects::new(),
         }
     }
 
@@ -210,6 +209,8 @@ impl List {
 
     fn end(mut self) -> (Bytes, Objects) {
         self.body.extend_from_slice(b"]\n");
+        // The limit of kept answers counts their lengths.
+        self.body.shrink_to_fit();
         (self.body.into(), self.objects)
     }
 }
@@ -289,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn large_answers_are_not_kept() {
+    fn long_answers_outlast_short_ones_within_the_limit() {
         let (kept, position) = (Kept::default(), (None, LogPosition::default()));
         let entry = |bytes: usize| Entry {
             target: bytes.to_string(),
@@ -300,6 +301,10 @@ mod tests {
         kept.keep(entry(BYTES_MAX));
         kept.keep(entry(1));
         assert!(kept.find("1", position).is_some());
+        kept.keep(entry(LONG_BYTES));
+        (2..2 * ANSWERS_MAX).for_each(|bytes| kept.keep(entry(bytes)));
+        assert!(kept.find(&LONG_BYTES.to_string(), position).is_some());
+        assert!(kept.find("2", position).is_none());
         kept.keep(entry(BYTES_MAX + 1));
         assert!(kept.0.lock().unwrap().is_empty());
     }

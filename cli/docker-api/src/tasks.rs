@@ -21,7 +21,6 @@ use crate::{
     answer::{self, Outcome},
     call::Call,
     filters::Filters,
-    kept::named_objects,
     networks, nodes, reference,
     refusal::Refusal,
     server::Api,
@@ -51,7 +50,7 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Outcome {
             Some(services) => Box::new(services.iter().flat_map(|id| state.tasks_of_service(*id))),
             None => Box::new(state.tasks()),
         };
-        let named = named_objects(&state);
+        let named = answers.specs.named;
         for task in all.filter(|task| wanted.has(task, &filters, &state)) {
             let service = state
                 .service(task.service_id)
@@ -156,7 +155,7 @@ fn desired_state(text: &str) -> Result<&'static str, Refusal> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Answer<'a> {
+struct TaskJson<'a> {
     #[serde(rename = "ID")]
     id: TaskId,
     version: Index,
@@ -240,9 +239,9 @@ impl<'a> Answers<'a> {
         }
     }
 
-    fn task<'t>(&self, task: &'t Task) -> Result<Answer<'t>, Refusal> {
+    fn task<'t>(&self, task: &'t Task) -> Result<TaskJson<'t>, Refusal> {
         let service = self.state.service(task.service_id);
-        Ok(Answer {
+        Ok(TaskJson {
             id: task.id,
             version: Index {
                 index: task.version.0,

@@ -51,7 +51,7 @@ pub(crate) struct Templates(Mutex<HashMap<(ServiceId, TemplateVersion), Kept>>);
 pub(crate) struct Specs<'a> {
     state: &'a State,
     ids: Ids<'a>,
-    pub(super) named: Named,
+    pub(crate) named: Named,
     version: ApiVersion,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Index {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Answer {
+pub(super) struct ServiceJson {
     #[serde(rename = "ID")]
     id: String,
     version: Index,
@@ -214,11 +214,11 @@ pub(super) fn service(
     service: &Service,
     specs: &Specs<'_>,
     extras: Extras,
-) -> Result<Answer, Refusal> {
+) -> Result<ServiceJson, Refusal> {
     let previous = service.previous.as_deref();
     let previous = previous.map(|previous| specs.spec(&previous.spec, extras.left_out));
     let run = service.run.as_deref();
-    Ok(Answer {
+    Ok(ServiceJson {
         id: service.id.to_string(),
         version: Index {
             index: service.version.0,

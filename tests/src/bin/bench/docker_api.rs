@@ -99,25 +99,28 @@ pub(crate) fn run(program: &str, of: Size) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints the times of both lists: for a new question, after a change, and when nothing has changed.
+/// Prints the times of both lists: when all objects have to be written, after the change of one, and when nothing has changed.
 fn read_lists(api: &Api, changed: &str, rounds: u64) -> anyhow::Result<()> {
     for path in ["/services", "/tasks"] {
         for (what, before) in [
-            ("for the first time", Before::NewQuestion),
+            ("written whole", Before::NewConfig),
             ("after a change", Before::Change),
             ("again", Before::Nothing),
         ] {
             let mut times = Vec::new();
             for round in 0..rounds {
-                let mut path = path.to_owned();
                 match before {
-                    // The daemon keeps its answers by the whole question.
-                    Before::NewQuestion => path = format!("{path}?new={round}"),
+                    // Any service may name a config, so the daemon uses nothing that it has kept.
+                    Before::NewConfig => {
+                        let config =
+                            json!({"Name": format!("{}-{round}", &path[1..]), "Data": "eA=="});
+                        api.ask("POST", "/configs/create", &config.to_string())?;
+                    }
                     Before::Change => api.change(changed)?,
                     Before::Nothing => {}
                 }
                 let began = Instant::now();
-                let answer = api.get(&path)?;
+                let answer = api.get(path)?;
                 times.push(began.elapsed().as_secs_f64() * 1_000.0);
                 anyhow::ensure!(answer.len() > 1_000, "{path} has a short answer");
             }
@@ -161,7 +164,7 @@ fn share_of_core(
 
 #[derive(Clone, Copy)]
 enum Before {
-    NewQuestion,
+    NewConfig,
     Change,
     Nothing,
 }

@@ -34,16 +34,13 @@ fn kept_answers_equal_new_ones() {
         let stream = UnixStream::connect(docker_socket(&daemon)).expect("the daemon listens");
         http::get(stream, path)
     };
-    for (step, number) in STEPS.into_iter().zip(0..) {
+    for (step, version) in STEPS.into_iter().zip(42..) {
         daemon.ok(&step.split(' ').collect::<Vec<_>>());
-        for path in [
-            "/v1.41/tasks?",
-            "/v1.41/services?",
-            "/v1.41/services?status=1",
-        ] {
+        for path in ["tasks", "services", "services?status=1"] {
             // Tasks may change between both answers.
             wait::until("the answers to be the same", || {
-                let (kept, new) = (get(path), get(&format!("{path}&new={number}")));
+                // Nothing has been kept for a version that nobody has asked for.
+                let [kept, new] = [41, version].map(|minor| get(&format!("/v1.{minor}/{path}")));
                 let differs = || format!("{path} after {step:?}:\n{kept:#}\nand\n{new:#}");
                 (kept == new).then_some(()).ok_or_else(differs)
             });
