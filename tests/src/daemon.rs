@@ -160,6 +160,11 @@ impl Daemon {
         program.clone_into(&mut self.process.program);
     }
 
+    /// Gives the next starts of the daemon another flag.
+    pub fn add_flag(&mut self, flag: &str) {
+        self.process.flags.push(flag.into());
+    }
+
     pub fn restart(&mut self) {
         let before = self.begin();
         wait::until("the daemon to be ready", || {

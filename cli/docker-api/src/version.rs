@@ -19,24 +19,30 @@ impl ApiVersion {
 
     /// Reads the first part of a path. Returns `None` if it is no version.
     pub(crate) fn of_path(part: &str) -> Option<Result<Self, Refusal>> {
-        let version: Self = part.strip_prefix('v')?.parse().ok()?;
-        Some(version.supported())
-    }
-
-    fn supported(self) -> Result<Self, Refusal> {
-        if self < Self::OLDEST {
-            return Err(Refusal::malformed(format!(
-                "client version {self} is too old. Minimum supported API version is {}, please upgrade your client to a newer version",
+        let text = part.strip_prefix('v')?;
+        if text.is_empty() || !text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'.')) {
+            return None;
+        }
+        // Docker reads a missing number as zero.
+        let number = |text: &str| match text {
+            "" => 0,
+            digits => digits.parse().unwrap_or(u16::MAX),
+        };
+        let mut numbers = text.split('.').map(number);
+        let (major, minor) = (numbers.next()?, Self(numbers.next().unwrap_or_default()));
+        Some(if (major, minor) < (1, Self::OLDEST) {
+            Err(Refusal::malformed(format!(
+                "client version {text} is too old. Minimum supported API version is {}, please upgrade your client to a newer version",
                 Self::OLDEST
-            )));
-        }
-        if self > Self::NEWEST {
-            return Err(Refusal::malformed(format!(
-                "client version {self} is too new. Maximum supported API version is {}",
+            )))
+        } else if (major, minor) > (1, Self::NEWEST) {
+            Err(Refusal::malformed(format!(
+                "client version {text} is too new. Maximum supported API version is {}",
                 Self::NEWEST
-            )));
-        }
-        Ok(self)
+            )))
+        } else {
+            Ok(minor)
+        })
     }
 }
 
@@ -67,8 +73,11 @@ mod tests {
                 .map(|version| version.map_err(|refused| refused.status.as_u16()))
         };
         assert_eq!(of("v1.41"), Some(Ok(ApiVersion::new(41))));
-        assert_eq!((of("v1.23"), of("v1.56")), (Some(Err(400)), Some(Err(400))));
-        for part in ["services", "v1", "v2.0", "v1.+41", "v1.", "V1.41", ""] {
+        assert_eq!(of("v1.41.0"), of("v1.41"));
+        for part in ["v1.23", "v1.56", "v2.0", "v1", "v1.", "v1.99999999"] {
+            assert_eq!(of(part), Some(Err(400)), "{part}");
+        }
+        for part in ["services", "version", "v", "v1.+41", "V1.41", ""] {
             assert_eq!(of(part), None, "{part}");
         }
     }

@@ -8,6 +8,7 @@ mod docker_py;
 mod http;
 mod kept;
 mod prometheus;
+mod sockets;
 mod traefik;
 mod transcript;
 

@@ -2,10 +2,12 @@
 
 use std::{
     fs::{self, File},
-    os::unix::fs::PermissionsExt,
+    io::{self, Write},
+    os::unix::{fs::PermissionsExt, net::UnixStream},
     path::{Path, PathBuf},
 };
 
+use base64::{Engine as _, engine::general_purpose::URL_SAFE};
 use muster_tests::{
     cluster::Cluster,
     daemon::Daemon,
@@ -13,6 +15,7 @@ use muster_tests::{
     registry::{self, PASSWORD, Registry, USER},
     wait,
 };
+use serde_json::json;
 
 use crate::{MUSTER, secrets::found};
 
@@ -120,6 +123,36 @@ fn a_private_image_is_pulled_with_the_clusters_login() {
     assert!(digest.starts_with("sha256:"), "{digest}");
     manager.ok(&["registry", "logout", &registry.address()]);
     assert_eq!(manager.ok(&["registry", "ls", "--quiet"]), "");
+}
+
+/// Sends a request to Docker's API of the daemon, and returns the whole answer.
+fn ask_api(daemon: &Daemon, request: &str, login: &str, body: &str) -> String {
+    let socket = daemon.socket().with_file_name("docker.sock");
+    let mut stream = UnixStream::connect(socket).expect("the daemon listens");
+    let (login, length) = (URL_SAFE.encode(login), body.len());
+    let headers = format!("X-Registry-Auth: {login}\r\nContent-Length: {length}");
+    write!(stream, "{request} HTTP/1.0\r\n{headers}\r\n\r\n{body}").expect("the daemon reads");
+    io::read_to_string(stream).expect("an answer")
+}
+
+#[test]
+fn a_docker_client_logs_in_and_looks_up_an_image() {
+    let Some(()) = present("a_docker_client_logs_in_and_looks_up_an_image") else {
+        return;
+    };
+    let (registry, image) = private_image();
+    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let login = |password: &str| {
+        let address = registry.address();
+        json!({"username": USER, "password": password, "serveraddress": address}).to_string()
+    };
+    let look_up = format!("GET /v1.41/distribution/{image}/json");
+    for (password, is_right) in [(PASSWORD, true), ("wrong-password", false)] {
+        let said = ask_api(&daemon, "POST /v1.41/auth", "", &login(password));
+        assert_eq!(said.contains("Login Succeeded"), is_right, "{said}");
+        let said = ask_api(&daemon, &look_up, &login(password), "");
+        assert_eq!(said.contains(r#""digest":"sha256:"#), is_right, "{said}");
+    }
 }
 
 /// Writes a configuration of docker whose login a credential program has.

@@ -41,13 +41,6 @@ fn versions() -> Vec<PathBuf> {
     versions.into_iter().map(|(_, program)| program).collect()
 }
 
-/// Makes a folder for a program's own files, with everything that the transcripts read.
-fn home() -> TempDir {
-    let home = tempfile::tempdir().expect("a temporary folder");
-    fs::write(home.path().join("stack.yml"), include_str!("stack.yml")).expect("a stack file");
-    home
-}
-
 #[test]
 fn output_reads_as_with_docker_swarm() {
     let Some(()) = present(
@@ -58,11 +51,8 @@ fn output_reads_as_with_docker_swarm() {
     };
     let managers = Managers::start();
     for (number, version) in versions().iter().enumerate() {
-        eprintln!("with {}", version.display());
-        let home = home();
+        let home = home_of(version);
         let programs = home.path().join("bin");
-        fs::create_dir(&programs).expect("a folder");
-        symlink(version, programs.join("docker")).expect("a link");
         // Each version asks another manager.
         let daemon = &managers.cluster[number % managers.cluster.nodes().len()];
         for transcript in TRANSCRIPTS {
@@ -71,9 +61,24 @@ fn output_reads_as_with_docker_swarm() {
     }
 }
 
+/// Makes a folder for one version of the program, which is `bin/docker` there.
+fn home_of(version: &Path) -> TempDir {
+    eprintln!("with {}", version.display());
+    let home = tempfile::tempdir().expect("a temporary folder");
+    fs::write(home.path().join("stack.yml"), include_str!("stack.yml")).expect("a stack file");
+    fs::create_dir(home.path().join("bin")).expect("a folder");
+    symlink(version, home.path().join("bin/docker")).expect("a link");
+    home
+}
+
+fn command(daemon: &Daemon, home: &TempDir) -> Command {
+    let program = home.path().join("bin/docker");
+    client(&program.to_string_lossy(), daemon, home.path())
+}
+
 /// Runs a command that must succeed, and returns its output.
 fn docker(daemon: &Daemon, home: &TempDir, args: &[&str]) -> String {
-    let output = client("docker", daemon, home.path()).args(args).output();
+    let output = command(daemon, home).args(args).output();
     let output = output.expect("docker runs");
     let printed = said(&output);
     assert!(
@@ -86,7 +91,7 @@ fn docker(daemon: &Daemon, home: &TempDir, args: &[&str]) -> String {
 
 /// Runs a command that must fail, and returns its message.
 fn refused(daemon: &Daemon, home: &TempDir, args: &[&str]) -> String {
-    let output = client("docker", daemon, home.path()).args(args).output();
+    let output = command(daemon, home).args(args).output();
     let output = output.expect("docker runs");
     let printed = said(&output);
     assert!(!output.status.success(), "docker {args:?}: {printed}");
@@ -98,7 +103,13 @@ fn a_cluster_lives_and_ends() {
     let Some(()) = present("a_cluster_lives_and_ends", &[&["docker", "--version"]]) else {
         return;
     };
-    let (hosts, home) = (Hosts::make(3), home());
+    for version in versions() {
+        live_and_end(home_of(&version));
+    }
+}
+
+fn live_and_end(home: TempDir) {
+    let hosts = Hosts::make(3);
     let nodes = daemons(&hosts);
     let outside = refused(&nodes[0], &home, &["node", "ls"]);
     assert!(
@@ -151,7 +162,7 @@ fn a_cluster_lives_and_ends() {
 /// The manager of a demoted host needs a moment to stop.
 fn wait_refused_as_worker(node: &Daemon, home: &TempDir) {
     wait::until("the worker to refuse", || {
-        let mut list = client("docker", node, home.path());
+        let mut list = command(node, home);
         let said = said(&list.args(["service", "ls"]).output().expect("docker runs"));
         let is_worker = said.contains("This node is not a swarm manager.");
         if is_worker { Ok(()) } else { Err(said) }

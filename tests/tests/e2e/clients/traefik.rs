@@ -1,4 +1,4 @@
-//! Traefik is in no package, so its requests are repeated here as versions 2.11.2, 3.0.0 and 3.6.12
+//! Traefik is in no package of Debian, so its requests are repeated here as versions 2.11.2, 3.0.0 and 3.6.12
 //! made them. The addresses are found in the answers as Traefik finds them.
 
 use std::{collections::BTreeSet, os::unix::net::UnixStream};
