@@ -11,7 +11,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use muster_core::{command::Founding, state::State};
+use muster_core::{command::InitialTrust, state::State};
 use muster_proto::unlock_key::UnlockKey;
 use muster_types::{
     cluster::ClusterSpec,
@@ -85,7 +85,7 @@ pub enum Start {
 pub struct Bootstrap {
     pub spec: ClusterSpec,
     /// See [`crate::ca::bootstrap::begin`].
-    pub founding: Box<Founding>,
+    pub founding: Box<InitialTrust>,
 }
 
 /// Everything that the services of this manager need.

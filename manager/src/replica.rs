@@ -51,10 +51,10 @@ pub enum ProposeError {
     NoLeader,
     /// The change was not made.
     #[error(
-        "the disk of the manager that has to write the change is nearly full, so nothing can be changed; make room on \
+        "the disk of the manager that has to write the change is nearly full, so nothing can be changed; make disk_space on \
          it, and the manager continues by itself"
     )]
-    NoRoom,
+    DiskFull,
     /// The change was not made.
     #[error("the manager has too many changes waiting; repeat in a moment")]
     Busy,
@@ -112,7 +112,7 @@ struct Inner {
     read_index: mpsc::Sender<Waiting>,
     leadership: watch::Receiver<Leadership>,
     failure: Failure,
-    room: DiskSpace,
+    disk_space: DiskSpace,
     /// Times from a proposal to its outcome.
     writes: Timings,
 }
@@ -132,7 +132,7 @@ impl Replica {
         read_index: mpsc::Sender<Waiting>,
         leadership: watch::Receiver<Leadership>,
         failure: Failure,
-        room: DiskSpace,
+        disk_space: DiskSpace,
     ) -> Self {
         Self(Arc::new(Inner {
             shared,
@@ -140,7 +140,7 @@ impl Replica {
             read_index,
             leadership,
             failure,
-            room,
+            disk_space,
             writes: Timings::default(),
         }))
     }
@@ -197,8 +197,8 @@ impl Replica {
             command.forget_as_written();
         }
         self.readable_by_all(&command)?;
-        if self.0.room.is_full() && !self.is_led_by_another() {
-            return Err(ProposeError::NoRoom);
+        if self.0.disk_space.is_full() && !self.is_led_by_another() {
+            return Err(ProposeError::DiskFull);
         }
         let begun = Instant::now();
         let deadline = begun + DEADLINE;

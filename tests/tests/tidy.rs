@@ -146,6 +146,8 @@ const BANNED_WORDS: &[(&str, &str)] = &[
     ("pods", "tasks"),
     ("helper", "name what it does"),
     ("helpers", "name what they do"),
+    ("reign", "term"),
+    ("herald", "discovery"),
 ];
 
 /// Text that is banned from the core, in addition to clippy's checks there.

@@ -22,7 +22,7 @@ use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Answer, Control, Definition, Error, Order, Result, Started, containers, seccomp,
+    Control, Definition, Error, Order, Result, ShimMessage, Started, containers, seccomp,
     shim::{self, OCI},
     spec, stdio, users,
     workload::{self, Workload},
@@ -72,8 +72,8 @@ pub(crate) fn run(folder: &Path, file: &Path) -> ExitCode {
     };
     let control = Control::new(control);
     let answer = match execute(folder, file, &control) {
-        Ok(code) => Answer::Exited(code),
-        Err(error) => Answer::Failed(error),
+        Ok(code) => ShimMessage::Exited(code),
+        Err(error) => ShimMessage::Failed(error),
     };
     // The daemon may be gone.
     let _ = control.send(&answer, None);
@@ -97,7 +97,7 @@ fn execute(folder: &Path, file: &Path, control: &Control) -> Result<i32> {
         .and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
         .ok_or_else(gone)?;
     let carried = terminal.as_ref().map(|terminal| terminal.as_fd());
-    let _ = control.send(&Answer::Started, carried);
+    let _ = control.send(&ShimMessage::Started, carried);
     drop(terminal);
     follow(control, &process, command.is_detached).map_err(failed)?;
     let ended = waitpid(pid, None).map_err(|error| failed(error.into()))?;
@@ -148,7 +148,7 @@ fn start(
     let root = PathBuf::from(format!("/proc/{}/root", started.process));
     let user = command.user.as_ref().unwrap_or(&definition.user);
     let ids = users::find(&root, user, &definition.groups)?;
-    let own = Place::make(folder, &definition.id).map_err(failed)?;
+    let own = CommandFolder::make(folder, &definition.id).map_err(failed)?;
     let file = own.0.join("process.json");
     let process = spec::command(command, definition, &ids);
     containers::write_whole(&file, &process).map_err(failed)?;
@@ -209,9 +209,9 @@ fn start(
 
 /// A folder for the files of one command. `libcontainer` would leave some of them in the container's own
 /// folder.
-struct Place(PathBuf);
+struct CommandFolder(PathBuf);
 
-impl Place {
+impl CommandFolder {
     fn make(folder: &Path, id: &str) -> std::io::Result<Self> {
         let own = Self(folder.join(format!("command-{}", getpid())));
         let _ = fs::remove_dir_all(&own.0);
@@ -227,7 +227,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for CommandFolder {
     fn drop(&mut self) {
         // It goes with the container otherwise.
         let _ = fs::remove_dir_all(&self.0);

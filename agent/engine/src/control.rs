@@ -29,7 +29,7 @@ pub enum Order {
 
 /// Message to the daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum ShimMessage {
     /// Carries the terminal of a command that has one.
     Started,
     Exited(i32),

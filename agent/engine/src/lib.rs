@@ -45,7 +45,7 @@ pub use self::{
     cgroup::remove_parent,
     command::{Command, TerminalSize},
     containers::{Containers, Exit, Lost, State, Times},
-    control::{Answer, Control, Order},
+    control::{Control, Order, ShimMessage},
     definition::{
         Definition, Interface, Limits, LogLimits, Mount, MountSource, Network, PortReservation,
         Protocol, Rlimit,

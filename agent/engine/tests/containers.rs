@@ -9,8 +9,8 @@ use std::{
 };
 
 use muster_engine::{
-    Answer, Command, Containers, Control, Definition, Error, Exit, Limits, Lost, Mount,
-    MountSource, Order, Reader, Report, Rlimit, Started, State,
+    Command, Containers, Control, Definition, Error, Exit, Limits, Lost, Mount, MountSource, Order,
+    Reader, Report, Rlimit, ShimMessage, Started, State,
 };
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
@@ -462,7 +462,7 @@ fn a_killed_shim_takes_its_container_along() {
 }
 
 /// Runs a command in a container. Returns its answer and its output.
-fn command(engine: &Engine, id: &str, command: &Command) -> (Answer, String) {
+fn command(engine: &Engine, id: &str, command: &Command) -> (ShimMessage, String) {
     let folder = engine.containers.folder(id);
     let (control, other) = Control::pair().unwrap();
     let mut child = Process::new(PROGRAM)
@@ -473,17 +473,17 @@ fn command(engine: &Engine, id: &str, command: &Command) -> (Answer, String) {
         .spawn()
         .unwrap();
     control.send(&Order::Begin, None).unwrap();
-    let (mut answer, terminal) = control.receive::<Answer>().unwrap().unwrap();
+    let (mut answer, terminal) = control.receive::<ShimMessage>().unwrap().unwrap();
     let mut text = Vec::new();
     if let Some(terminal) = terminal {
         // A terminal ends with an error.
         let _ = std::io::Read::read_to_end(&mut fs::File::from(terminal), &mut text);
     }
-    if answer == Answer::Started {
+    if answer == ShimMessage::Started {
         if command.args[0] == "sleep" {
             control.send(&Order::Signal(9), None).unwrap();
         }
-        answer = control.receive::<Answer>().unwrap().unwrap().0;
+        answer = control.receive::<ShimMessage>().unwrap().unwrap().0;
     }
     let mut output = child.stdout.take().unwrap();
     std::io::Read::read_to_end(&mut output, &mut text).unwrap();
@@ -517,17 +517,20 @@ fn commands_run_in_the_container() {
     );
     assert_eq!(
         inside,
-        (Answer::Exited(5), "box\n70\n/srv\nSeccomp:\t2\n".to_owned())
+        (
+            ShimMessage::Exited(5),
+            "box\n70\n/srv\nSeccomp:\t2\n".to_owned()
+        )
     );
     let killed = run(&["sleep", "1000"], |_| {});
-    assert_eq!(killed.0, Answer::Exited(137));
+    assert_eq!(killed.0, ShimMessage::Exited(137));
     let terminal = run(&["stty", "size"], |command| {
         command.terminal = Some(muster_engine::TerminalSize {
             rows: 30,
             columns: 90,
         });
     });
-    assert_eq!(terminal, (Answer::Exited(0), "30 90\r\n".to_owned()));
+    assert_eq!(terminal, (ShimMessage::Exited(0), "30 90\r\n".to_owned()));
     let files = fs::read_dir(engine.containers.folder(&definition.id))
         .unwrap()
         .flatten();
@@ -535,7 +538,7 @@ fn commands_run_in_the_container() {
     assert_eq!(left.count(), 0);
     let (answer, _) = run(&["nothing"], |_| {});
     let refused = "the image has no program nothing in /bin".to_owned();
-    assert_eq!(answer, Answer::Failed(Error::Refused(refused)));
+    assert_eq!(answer, ShimMessage::Failed(Error::Refused(refused)));
 }
 
 /// Nothing stays on the host, whenever a shim is killed.

@@ -42,7 +42,7 @@ use self::{
     entries::Entries,
     kernel::{Kernel, Snapshot},
     network::Settled,
-    peers::{Names, Places},
+    peers::{Names, PeerLocations},
     rules::{Gateways, Rules},
     wanted::Wanted,
 };
@@ -198,7 +198,7 @@ impl Plumbing {
         &self,
         view: &View,
         snapshot: &Snapshot,
-        places: &Places,
+        places: &PeerLocations,
         out: &mut Applied,
     ) -> Result<Vec<Wanted>, PlumbingError> {
         // A second route to the same addresses would cut the host off from its own networks.
@@ -238,7 +238,7 @@ impl Plumbing {
         self.settled.clear();
         if let Some(bridge) = self.gateways.keys().next().cloned() {
             // The table remembers the bridges for the next attempt.
-            self.set_rules(&View::empty(self.node), &Places::new())
+            self.set_rules(&View::empty(self.node), &PeerLocations::new())
                 .await?;
             return Err(PlumbingError::InUse(bridge));
         }
@@ -283,7 +283,7 @@ impl Plumbing {
     async fn set_rules(
         &mut self,
         view: &View,
-        places: &Places,
+        places: &PeerLocations,
     ) -> Result<Option<String>, PlumbingError> {
         let rules = Rules::new(view, places, &self.gateways);
         let old = self.installed.take();

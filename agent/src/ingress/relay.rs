@@ -184,7 +184,7 @@ impl Relay {
             .backend
             .as_mut()
             .is_some_and(|backend| backend.poll_leaving(cx).is_ready());
-        let standing = self.tracker.state();
+        let listing = self.tracker.state();
         let client_is_through = self.client_ended && self.held.is_empty();
         if self.down_ended {
             if self
@@ -202,7 +202,7 @@ impl Relay {
                 Ok(())
             };
         }
-        match standing {
+        match listing {
             ExchangeState::Between => {
                 if leaving && self.is_up_empty() {
                     self.backend = None;

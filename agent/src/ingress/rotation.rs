@@ -51,7 +51,7 @@ enum Listing {
 
 #[derive(Debug)]
 struct Member {
-    standing: Listing,
+    listing: Listing,
     health: Health,
     avoid_until: Option<Instant>,
     /// Counts the leases. Closed once the task leaves rotation, because a wait for the last
@@ -61,9 +61,9 @@ struct Member {
 }
 
 impl Member {
-    fn new(standing: Listing) -> Self {
+    fn new(listing: Listing) -> Self {
         Self {
-            standing,
+            listing,
             health: Health::Healthy,
             avoid_until: None,
             connections: TaskTracker::new(),
@@ -71,8 +71,8 @@ impl Member {
         }
     }
 
-    fn leave(&mut self, standing: Listing) {
-        self.standing = standing;
+    fn leave(&mut self, listing: Listing) {
+        self.listing = listing;
         self.leaving.cancel();
         self.connections.close();
     }
@@ -88,7 +88,7 @@ impl Member {
     /// Puts a task back into rotation after it had left the list. Earlier connections still have to
     /// leave.
     fn return_to_list(&mut self) {
-        self.standing = Listing::Listed;
+        self.listing = Listing::Listed;
         self.leaving = CancellationToken::new();
         self.connections.reopen();
     }
@@ -237,7 +237,7 @@ impl Rotation {
         before.values().for_each(|route| route.unpublished.cancel());
         self.suspects.retain(|node, _| nodes.contains(node));
         for (id, member) in &mut self.members {
-            if member.standing == Listing::Listed && !listed.contains(id) {
+            if member.listing == Listing::Listed && !listed.contains(id) {
                 member.leave(Listing::Unlisted);
             }
         }
@@ -248,7 +248,7 @@ impl Rotation {
                 .members
                 .entry(id)
                 .or_insert_with(|| Member::new(Listing::Listed));
-            match member.standing {
+            match member.listing {
                 Listing::Unlisted => member.return_to_list(),
                 Listing::Listed | Listing::Drained => {}
             }
@@ -290,7 +290,7 @@ impl Rotation {
         if self
             .members
             .get(&id)
-            .is_none_or(|member| member.standing != Listing::Drained)
+            .is_none_or(|member| member.listing != Listing::Drained)
         {
             self.own.insert(
                 id,
@@ -322,7 +322,7 @@ impl Rotation {
         if self
             .members
             .get(&id)
-            .is_some_and(|member| member.standing == Listing::Drained)
+            .is_some_and(|member| member.listing == Listing::Drained)
         {
             return Admission::Refused;
         }
@@ -361,7 +361,7 @@ impl Rotation {
                 let backend = &route.backends[at];
                 let member = members
                     .get(&backend.task_id)
-                    .filter(|m| m.standing == Listing::Listed)?;
+                    .filter(|m| m.listing == Listing::Listed)?;
                 let way = way(self.node, own, backend, route.target)?;
                 let until = member
                     .avoid_until

@@ -38,7 +38,7 @@ const LOOK: Duration = Duration::from_secs(2);
 const EFFECT_MAX: Duration = Duration::from_secs(30);
 
 /// A network and the engine's id of a container in it.
-type Place = (NetworkId, String);
+type AttachmentKey = (NetworkId, String);
 
 #[derive(Clone, Debug)]
 pub(super) struct Containers {
@@ -55,7 +55,7 @@ pub(super) struct Shared {
     /// are redirected, and the name server.
     redirected: Mutex<BTreeMap<String, (i32, Ipv4Addr)>>,
     /// Result of the last look at each place: the reason why the container is not connected.
-    results: watch::Sender<BTreeMap<Place, Option<String>>>,
+    results: watch::Sender<BTreeMap<AttachmentKey, Option<String>>>,
 }
 
 impl Containers {
@@ -103,7 +103,7 @@ impl Containers {
         let place = (given.network_id.parse()?, description.id);
         let mut results = self.shared.results.subscribe();
         let is_connected =
-            |results: &BTreeMap<Place, Option<String>>| results.get(&place) == Some(&None);
+            |results: &BTreeMap<AttachmentKey, Option<String>>| results.get(&place) == Some(&None);
         if timeout(EFFECT_MAX, results.wait_for(is_connected))
             .await
             .is_ok()
@@ -141,7 +141,7 @@ impl Containers {
     }
 
     /// Disconnects the container before somebody else can get its address.
-    async fn free(&self, place: &Place) -> anyhow::Result<()> {
+    async fn free(&self, place: &AttachmentKey) -> anyhow::Result<()> {
         let mut redirected = self.shared.redirected.lock().await;
         let (network, container) = place;
         match self.executor.disconnect(container, *network).await {
@@ -170,7 +170,7 @@ impl Containers {
         bail!("the managers have freed the address, but did not tell this node; see `muster info`")
     }
 
-    async fn detach(&self, (network, container): &Place) -> anyhow::Result<()> {
+    async fn detach(&self, (network, container): &AttachmentKey) -> anyhow::Result<()> {
         let request = v1::DetachContainerRequest {
             network_id: network.to_string(),
             container: container.clone(),
@@ -227,7 +227,7 @@ impl Containers {
     async fn redirect(
         &self,
         redirected: &mut BTreeMap<String, (i32, Ipv4Addr)>,
-    ) -> Vec<(Place, String)> {
+    ) -> Vec<(AttachmentKey, String)> {
         let mut servers: BTreeMap<String, (NetworkId, Ipv4Addr)> = BTreeMap::new();
         for (network, other) in self.attached() {
             let server = (network.id, network.gateway);
@@ -289,7 +289,7 @@ impl Containers {
 
 /// Finds a container by its id or name, in a network with this name. If there is no such network, the
 /// text can also be the beginning of an id.
-fn place(networks: &[NodeNetwork], network: &str, container: &str) -> Option<Place> {
+fn place(networks: &[NodeNetwork], network: &str, container: &str) -> Option<AttachmentKey> {
     let mut named = networks.iter().filter(|joined| joined.name == network);
     let joined = named.next().or_else(|| {
         let mut others = networks.iter();

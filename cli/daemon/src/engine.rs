@@ -28,7 +28,7 @@ use super::{data_dir, settings::Settings};
 
 /// Everything that an executor needs to know about this host.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct HostSetup {
     pub(super) docker_socket: PathBuf,
     /// The agent's folder, which exists while this host is in a cluster.
     pub(super) agent_dir: PathBuf,
@@ -36,7 +36,7 @@ pub(super) struct Place {
     pub(super) engine_dir: PathBuf,
 }
 
-impl Place {
+impl HostSetup {
     pub(super) fn of(settings: &Settings) -> Self {
         Self {
             docker_socket: settings.docker_socket.clone(),
@@ -58,7 +58,7 @@ pub(super) enum Role {
 /// its engine is unavailable, and takes tasks as soon as the engine answers.
 pub(super) fn open(
     kind: Kind,
-    place: &Place,
+    place: &HostSetup,
     identity: Identity,
     role: Role,
 ) -> anyhow::Result<Arc<dyn Executor>> {
@@ -95,7 +95,7 @@ pub(super) fn open(
 /// twice.
 #[derive(Debug)]
 pub(super) struct Shared {
-    place: Place,
+    place: HostSetup,
     open: Mutex<Option<Open>>,
 }
 
@@ -109,7 +109,7 @@ struct Open {
 impl Shared {
     pub(super) fn new(settings: &Settings) -> Self {
         Self {
-            place: Place::of(settings),
+            place: HostSetup::of(settings),
             open: Mutex::new(None),
         }
     }
@@ -172,7 +172,7 @@ impl Shared {
 
 /// Removes the images that a node with Docker Engine has in the embedded engine from an earlier
 /// membership. Volumes remain, because they are users' data.
-pub(super) async fn remove_embedded_images(place: Place) {
+pub(super) async fn remove_embedded_images(place: HostSetup) {
     if !place.engine_dir.exists() {
         return;
     }
@@ -235,7 +235,7 @@ mod tests {
     #[tokio::test]
     async fn docker_engine_gets_the_space_of_embedded_images() {
         let folder = tempfile::tempdir().unwrap();
-        let place = Place::of(&Settings::for_tests(folder.path(), "127.0.0.1:1"));
+        let place = HostSetup::of(&Settings::for_tests(folder.path(), "127.0.0.1:1"));
         remove_embedded_images(place.clone()).await;
         assert!(!place.engine_dir.exists());
         drop(open(Kind::Embedded, &place, nobody(), Role::Guard).unwrap());

@@ -6,7 +6,7 @@ use anyhow::Context;
 use muster_agent::{clock::SystemClock, executor::Identity, guard};
 use muster_types::id::{ClusterId, NodeId};
 
-use super::engine::{self, Kind, Place, Role};
+use super::engine::{self, HostSetup, Kind, Role};
 
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -39,7 +39,7 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
             Some(_) => Kind::Embedded,
             None => Kind::Docker,
         };
-        let place = Place {
+        let place = HostSetup {
             docker_socket: settings.docker_socket.clone(),
             agent_dir: settings.agent_dir.clone(),
             engine_dir: settings.engine_dir.clone().unwrap_or_default(),

@@ -237,7 +237,7 @@ impl Host {
         let engine = engine::recorded(self.settings.engine, record.engine);
         let member = Member::start(surroundings, record, beginning, listener).await?;
         if engine.kind == engine::Kind::Docker {
-            let place = engine::Place::of(&self.settings);
+            let place = engine::HostSetup::of(&self.settings);
             tokio::spawn(engine::remove_embedded_images(place));
         }
         Ok(member)

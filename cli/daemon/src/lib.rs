@@ -5,6 +5,7 @@
 //! where their files are. The behavior of each part is in its own module.
 
 mod advertise;
+mod clock;
 mod component;
 mod containers;
 mod data_dir;
@@ -44,7 +45,7 @@ mod router;
 pub mod settings;
 mod socket;
 
-use std::{sync::Arc, time::SystemTime};
+use std::sync::Arc;
 
 use anyhow::Context;
 use muster_manager::api::authorization::Authorize;
@@ -52,7 +53,6 @@ use muster_proto::v1::{
     containers_server::ContainersServer, events_server::EventsServer,
     host_engine_server::HostEngineServer, images_server::ImagesServer, local_server::LocalServer,
 };
-use muster_types::time::Timestamp;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -136,7 +136,7 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     };
     tracing::info!("stopping; containers keep running");
     engine.abort();
-    // `tend` may wait for an answer that never comes, while it holds the membership lock that a
+    // The renewal may wait for an answer that never comes, while it holds the membership lock that a
     // clean stop needs.
     renewing.cancel();
     let stopped = host.stop().await;
@@ -160,12 +160,4 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
         tracing::debug!("closed the local socket on clients that were still connected");
     }
     outcome
-}
-
-/// Returns the time of this host's wall clock.
-fn now() -> Timestamp {
-    let since_epoch = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default();
-    Timestamp::EPOCH + since_epoch
 }

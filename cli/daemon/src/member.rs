@@ -7,11 +7,11 @@
 
 mod agent;
 mod manager;
+mod surroundings;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
-use muster_agent::executor::Executor;
 use muster_manager::{
     Manager, Start as Beginning,
     api::authorization::Denied,
@@ -20,22 +20,19 @@ use muster_manager::{
     raft::{group::HandOverError, peer_authorization::Dismissal},
 };
 use muster_proto::refusal::Reason;
-use tokio::{
-    net::TcpListener,
-    sync::{mpsc, watch},
-};
+use tokio::{net::TcpListener, sync::watch};
 use tower::util::BoxCloneSyncService;
 
 use self::manager::{heal, open, run_until_told, services};
+pub(super) use self::surroundings::{Surroundings, hostname};
 use super::{
     advertise,
-    data_dir::DataDir,
+    data_dir::{DataDir, remove},
     managers::Managers,
     port::{self, Port},
     preflight::LocalHost,
     record::{Lock, Record},
     recover,
-    settings::Settings,
 };
 use crate::{
     component::Component, containers::Containers, manager_addresses::ManagerAddresses,
@@ -44,17 +41,6 @@ use crate::{
 
 /// Maximum time that a stopping leader spends on transferring its leadership.
 const HAND_OVER_MAX: Duration = Duration::from_secs(2);
-
-/// Everything that a member needs to start.
-#[derive(Clone, Debug)]
-pub(super) struct Surroundings {
-    pub(super) settings: Settings,
-    pub(super) executor: Arc<dyn Executor>,
-    pub(super) data_dir: Arc<DataDir>,
-    pub(super) proxy: ManagerProxy,
-    /// Receives the error of a part that ended by itself.
-    pub(super) failures: mpsc::Sender<anyhow::Error>,
-}
 
 #[derive(Debug)]
 struct ManagerPart {
@@ -190,7 +176,7 @@ impl Member {
         // A removed manager answers no calls, even if the list names this node again.
         let own = self.serving().map(|_| here.clone());
         let others = self
-            .whereabouts()
+            .manager_addresses()
             .all()
             .into_iter()
             .filter(|address| address != here);
@@ -321,7 +307,7 @@ impl Member {
         outcome
     }
 
-    /// Makes the gate report that this node was removed. A manager that has not learned of the
+    /// Makes the proxy report that this node was removed. A manager that has not learned of the
     /// removal keeps running until it does.
     pub(super) fn say_removed(&self) {
         if self.serving().is_none() {
@@ -372,15 +358,15 @@ impl Member {
         part.stop().await;
     }
 
-    fn whereabouts(&self) -> ManagerAddresses {
+    fn manager_addresses(&self) -> ManagerAddresses {
         ManagerAddresses::of(&self.agent, &self.record)
     }
 
     fn point_to_managers(&self) {
-        self.surroundings.proxy.point_to(self.whereabouts());
+        self.surroundings.proxy.point_to(self.manager_addresses());
     }
 
-    /// Stops all parts. Containers keep running. The caller sets what the gate answers from then
+    /// Stops all parts. Containers keep running. The caller sets what the proxy answers from then
     /// on.
     pub(super) async fn stop(mut self) {
         self.hand_over().await;
@@ -411,12 +397,6 @@ fn port_options(
     }
 }
 
-pub(super) fn hostname() -> String {
-    nix::unistd::gethostname()
-        .map(|name| name.to_string_lossy().into_owned())
-        .unwrap_or_else(|_| "localhost".to_owned())
-}
-
 /// Removes everything on disk that belongs to a membership.
 pub(super) fn erase(data_dir: &DataDir) -> anyhow::Result<()> {
     recovery::erase(data_dir.path())?;
@@ -425,13 +405,4 @@ pub(super) fn erase(data_dir: &DataDir) -> anyhow::Result<()> {
     [data_dir.manager(), data_dir.agent(), data_dir.member()]
         .iter()
         .try_for_each(|folder| remove(folder))
-}
-
-fn remove(folder: &Path) -> anyhow::Result<()> {
-    match std::fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("cannot remove {}", folder.display()))
-        }
-        _ => Ok(()),
-    }
 }

@@ -1,4 +1,4 @@
-//! Gate to the manager's services, on this host's port and on its local socket. The gate is always
+//! Proxy to the manager's services, on this host's port and on its local socket. The proxy is always
 //! there. It forwards calls to this host's manager while there is one, and otherwise answers them
 //! with advice on what to do.
 
@@ -28,7 +28,7 @@ const NO_CLUSTER: &str =
     "this host is in no cluster; start one with `muster init`, or join one with `muster join`";
 const BETWEEN: &str = "this node's manager is stopping; repeat the command in a moment";
 
-/// Service behind the gate: the manager's gRPC services, boxed because their type is an internal
+/// Service behind the proxy: the manager's gRPC services, boxed because their type is an internal
 /// detail of the manager.
 pub(super) type Inner =
     tower::util::BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
@@ -110,7 +110,7 @@ impl ManagerProxy {
     }
 }
 
-/// With a manager behind the gate, the manager's list of members counts. Without one, this host
+/// With a manager behind the proxy, the manager's list of members counts. Without one, this host
 /// knows only which nodes were removed.
 impl Roll for ManagerProxy {
     fn standing(&self, node: NodeId) -> NodeMembership {
@@ -138,7 +138,7 @@ impl Roll for ManagerProxy {
         };
         Box::pin(async move {
             tokio::select! {
-                // The gate has been dropped, so no further change can follow.
+                // The proxy has been dropped, so no further change can follow.
                 ended = exchanged.changed() => if ended.is_err() {
                     std::future::pending::<()>().await;
                 },
@@ -150,7 +150,7 @@ impl Roll for ManagerProxy {
     }
 }
 
-/// The gate for calls of a service of the manager other than `Control`. `S` is that service's type.
+/// The proxy for calls of a service of the manager other than `Control`. `S` is that service's type.
 pub(super) struct GateOf<S>(ManagerProxy, PhantomData<fn() -> S>);
 
 impl<S> GateOf<S> {
@@ -189,7 +189,7 @@ impl<S> Service<http::Request<Body>> for GateOf<S> {
     }
 }
 
-/// Name for the local socket, where the gate is one of several services.
+/// Name for the local socket, where the proxy is one of several services.
 impl NamedService for ManagerProxy {
     const NAME: &'static str = "muster.v1.Control";
 }

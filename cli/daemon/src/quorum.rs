@@ -65,7 +65,7 @@ async fn quorum(manager: &muster_manager::Handle) -> Quorum {
                 ));
             }
             ProposeError::NoLeader
-            | ProposeError::NoRoom
+            | ProposeError::DiskFull
             | ProposeError::Busy
             | ProposeError::OlderManager { .. }
             | ProposeError::TooLarge { .. }

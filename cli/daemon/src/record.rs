@@ -301,7 +301,7 @@ mod tests {
     }
 
     fn grant(record: &Record, role: Role) -> v1::Grant {
-        let now = super::super::now();
+        let now = crate::clock::now();
         let authority = Authority::create(record.cluster_id, now).unwrap();
         let key = NodeKey::from_pem(&record.identity.key).unwrap();
         let validity = Duration::from_secs(3600);

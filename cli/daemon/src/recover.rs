@@ -26,7 +26,7 @@ pub(super) async fn prepare(
         certificate: None,
     };
     recovery::discard(data_dir.path())?;
-    let recovered = recovery::prepare(data_dir.path(), &survivor, super::now())
+    let recovered = recovery::prepare(data_dir.path(), &survivor, crate::clock::now())
         .await
         .map_err(unprepared)?;
     let Recovered {

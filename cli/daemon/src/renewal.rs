@@ -92,7 +92,7 @@ pub(super) async fn run(host: Arc<Host>, shutdown: CancellationToken) {
                 _ = changes.changed() => continue,
             }
         };
-        let pause = match due(&mut membership, super::now()) {
+        let pause = match due(&mut membership, crate::clock::now()) {
             Due::In(span) => {
                 retry = RETRY_MIN;
                 span.min(SLEEP_MAX)
@@ -222,8 +222,8 @@ mod tests {
         watch::Sender<Option<NodeOrders>>,
     ) {
         let (cluster, node) = (ClusterId::from_bits(1), NodeId::from_bits(2));
-        let authority = Authority::create(cluster, super::super::now()).unwrap();
-        let (now, validity) = (super::super::now(), Duration::from_secs(3600));
+        let authority = Authority::create(cluster, crate::clock::now()).unwrap();
+        let (now, validity) = (crate::clock::now(), Duration::from_secs(3600));
         let credentials =
             Credentials::issue(&authority, node, CertifiedRole::Worker, now, validity).unwrap();
         let keeper = Keeper::new(credentials.clone()).unwrap();
@@ -314,12 +314,12 @@ mod tests {
         let (mut membership, orders, tell) = membership(Vec::new());
         assert!(membership.orders.has_changed().unwrap());
         assert!(matches!(
-            due(&mut membership, super::super::now()),
+            due(&mut membership, crate::clock::now()),
             Due::In(_)
         ));
         assert!(!membership.orders.has_changed().unwrap());
         membership.record.is_self_signed = true;
-        assert_eq!(due(&mut membership, super::super::now()), Due::Unrecorded);
+        assert_eq!(due(&mut membership, crate::clock::now()), Due::Unrecorded);
         let others = [
             NodeOrders {
                 role: Role::Manager,
@@ -336,7 +336,7 @@ mod tests {
         ];
         for orders in others {
             tell.send_replace(Some(orders));
-            assert_eq!(due(&mut membership, super::super::now()), Due::Ordered);
+            assert_eq!(due(&mut membership, crate::clock::now()), Due::Ordered);
         }
     }
 }

@@ -52,7 +52,7 @@ pub(super) async fn prepare(
     let (node_id, node_key, now) = (
         NodeId::from_bits(rand::random()),
         NodeKey::generate()?,
-        super::now(),
+        crate::clock::now(),
     );
     let successor =
         bootstrap::take_over(&state, node_id, &node_key.public_der(), &cluster_key, now)?;

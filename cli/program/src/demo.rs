@@ -28,12 +28,12 @@ use muster_cli::{connect::Host, programs::demo::Args};
 use tokio::signal::unix::{SignalKind, signal};
 
 use cluster::Cluster;
-use engine::{Engine, Place};
+use engine::{Engine, ImageStore};
 
 /// Runs the demo, or makes images for the daemon at `host`.
 pub async fn run(args: Args, host: &Host) -> anyhow::Result<()> {
     if !args.images.is_empty() {
-        let place = Place::choose(&args, host).await?;
+        let place = ImageStore::choose(&args, host).await?;
         return make_images(&place, &args.images).await;
     }
     let engine = Engine::choose(&args).await?;
@@ -59,7 +59,7 @@ pub async fn run(args: Args, host: &Host) -> anyhow::Result<()> {
     outcome.and(cleaned)
 }
 
-async fn make_images(place: &Place, references: &[String]) -> anyhow::Result<()> {
+async fn make_images(place: &ImageStore, references: &[String]) -> anyhow::Result<()> {
     for reference in references {
         let id = place.make(reference).await?;
         say!("{reference}  {id}");

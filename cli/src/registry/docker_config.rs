@@ -70,7 +70,7 @@ struct Entry {
 /// Answer of a credential program.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Answer {
+struct ProgramCredentials {
     #[serde(default)]
     username: String,
     secret: String,
@@ -231,7 +231,7 @@ fn ask(
             false => Err(failed(&said)),
         };
     }
-    let answer: Answer =
+    let answer: ProgramCredentials =
         serde_json::from_str(&output.stdout).map_err(|_| failed("its answer is not a login"))?;
     Ok(match (answer.username.as_str(), answer.secret) {
         (_, secret) if secret.is_empty() => None,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_types::{progress::SlotPhase, rollout::RolloutState, task::Slot, task_state::TaskState};
 
 use super::{
-    snapshot::{self, SlotView, Snapshot},
+    snapshot::{self, SlotTasks, Snapshot},
     watch::Chatter,
 };
 use crate::{
@@ -103,7 +103,7 @@ impl Progress {
         name: &str,
         overall: String,
         rollout: String,
-        views: &[SlotView<'_>],
+        views: &[SlotTasks<'_>],
         out: &mut Out,
     ) {
         for view in views {
@@ -163,14 +163,14 @@ fn goal(service: &Service) -> SlotPhase {
     }
 }
 
-fn bars(views: &[SlotView<'_>], goal: SlotPhase) -> Vec<String> {
+fn bars(views: &[SlotTasks<'_>], goal: SlotPhase) -> Vec<String> {
     if views.len() > BARS_MAX {
         return vec![format!(
             "  {}",
             bar(snapshot::count(views, goal), views.len(), BAR_WIDTH)
         )];
     }
-    let line = |view: &SlotView<'_>| {
+    let line = |view: &SlotTasks<'_>| {
         let slot: String = view.slot.to_string().chars().take(SLOT_CHARS).collect();
         format!(
             "{slot:>SLOT_CHARS$} {} {}",
@@ -182,7 +182,7 @@ fn bars(views: &[SlotView<'_>], goal: SlotPhase) -> Vec<String> {
 }
 
 /// Returns errors and pending reasons of the slots, wrapped to the width of the terminal.
-fn reasons(name: &str, views: &[SlotView<'_>], columns: usize) -> Vec<String> {
+fn reasons(name: &str, views: &[SlotTasks<'_>], columns: usize) -> Vec<String> {
     let troubles = merged(
         views
             .iter()
@@ -200,7 +200,7 @@ fn reasons(name: &str, views: &[SlotView<'_>], columns: usize) -> Vec<String> {
     lines.collect()
 }
 
-fn position(view: &SlotView<'_>) -> usize {
+fn position(view: &SlotTasks<'_>) -> usize {
     match view.phase {
         SlotPhase::Missing | SlotPhase::Restarting | SlotPhase::Blocked | SlotPhase::GivenUp => 0,
         SlotPhase::Running | SlotPhase::Complete => STEPS,
@@ -222,7 +222,7 @@ fn position(view: &SlotView<'_>) -> usize {
     }
 }
 
-fn word(view: &SlotView<'_>) -> String {
+fn word(view: &SlotTasks<'_>) -> String {
     match view.phase {
         SlotPhase::Missing => "waiting".to_owned(),
         SlotPhase::Blocked => "waiting for a node".to_owned(),
@@ -237,7 +237,7 @@ fn word(view: &SlotView<'_>) -> String {
 }
 
 /// Returns the error or pending reason of a slot that makes no normal progress.
-fn trouble(name: &str, view: &SlotView<'_>) -> Option<Trouble> {
+fn trouble(name: &str, view: &SlotTasks<'_>) -> Option<Trouble> {
     let (detail, text) = match view.phase {
         SlotPhase::Missing | SlotPhase::Running | SlotPhase::Complete => return None,
         SlotPhase::Blocked => (String::new(), view.task?.pending_reason().to_owned()),
@@ -266,11 +266,11 @@ fn sentence(
 
 /// Returns text such as `2 of 3 running, 1 preparing`, or the progress of a rollout, such as `1 of
 /// 3 updated; 2 still run the old version`. For a job, it is `7 of 10 complete, 3 running`.
-fn overall(service: &Service, views: &[SlotView<'_>], counts_all_versions: bool) -> String {
+fn overall(service: &Service, views: &[SlotTasks<'_>], counts_all_versions: bool) -> String {
     let (goal, of) = (goal(service), views.len());
     let running = snapshot::count(views, goal);
     // A slot that waits for its turn while its old task serves counts as running the old version.
-    let is_told = |view: &&SlotView<'_>| match view.phase {
+    let is_told = |view: &&SlotTasks<'_>| match view.phase {
         phase if phase == goal => false,
         SlotPhase::Running => true,
         SlotPhase::Missing => !view.serves_otherwise,

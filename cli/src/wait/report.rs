@@ -9,7 +9,7 @@ use muster_types::{
     task_state::TaskState,
 };
 
-use super::snapshot::{ServiceProgress, SlotView, Snapshot, count};
+use super::snapshot::{ServiceProgress, SlotTasks, Snapshot, count};
 use crate::{
     format::{
         evidence,
@@ -73,7 +73,7 @@ pub fn removed(name: &str) -> String {
     format!("service {name} was removed during the wait; create it again if that was a mistake")
 }
 
-fn converged(service: &Service, views: &[SlotView<'_>]) -> String {
+fn converged(service: &Service, views: &[SlotTasks<'_>]) -> String {
     if service.spec.mode.is_job() {
         let tasks = counted(count(views, SlotPhase::Complete), "task");
         return format!("job {} is complete: {tasks} succeeded", service.spec.name);
@@ -136,7 +136,7 @@ fn failed_task(name: &str, failure: &Failure) -> Trouble {
     }
 }
 
-fn keeps_failing(service: &Service, view: &SlotView<'_>) -> String {
+fn keeps_failing(service: &Service, view: &SlotTasks<'_>) -> String {
     let (name, what) = (&service.spec.name, unstable(service));
     let failures = view.task.map_or(0, Task::failures_in_a_row);
     format!(
@@ -160,7 +160,7 @@ fn unstable(service: &Service) -> String {
 }
 
 /// Returns the command that shows more. A task that was rejected has never run, so it has no logs.
-fn clue(views: &[&SlotView<'_>]) -> &'static str {
+fn clue(views: &[&SlotTasks<'_>]) -> &'static str {
     let is_rejected = |task: &Task| task.status.state == TaskState::Rejected;
     if views
         .iter()
@@ -173,7 +173,7 @@ fn clue(views: &[&SlotView<'_>]) -> &'static str {
 }
 
 /// Reports a failed slot whose next attempt is too far away.
-fn put_off(service: &Service, view: &SlotView<'_>) -> String {
+fn put_off(service: &Service, view: &SlotTasks<'_>) -> String {
     let (name, what) = (&service.spec.name, unstable(service));
     let delay = view.task.and_then(|task| task.spec.restart.delay);
     format!(
@@ -188,9 +188,9 @@ fn put_off(service: &Service, view: &SlotView<'_>) -> String {
     )
 }
 
-fn given_up(service: &Service, views: &[SlotView<'_>]) -> String {
+fn given_up(service: &Service, views: &[SlotTasks<'_>]) -> String {
     let name = &service.spec.name;
-    let given_up: Vec<&SlotView<'_>> = views
+    let given_up: Vec<&SlotTasks<'_>> = views
         .iter()
         .filter(|view| view.phase == SlotPhase::GivenUp)
         .collect();
@@ -217,7 +217,7 @@ fn given_up(service: &Service, views: &[SlotView<'_>]) -> String {
     )
 }
 
-fn last_failure(view: &SlotView<'_>) -> Option<Trouble> {
+fn last_failure(view: &SlotTasks<'_>) -> Option<Trouble> {
     let task = view.last_failure?;
     Some(Trouble {
         name: task.name(),
@@ -231,7 +231,7 @@ fn last_failure(view: &SlotView<'_>) -> Option<Trouble> {
     })
 }
 
-fn blocked(name: &str, views: &[SlotView<'_>]) -> String {
+fn blocked(name: &str, views: &[SlotTasks<'_>]) -> String {
     format!(
         "service {name} cannot run as asked: {}; look at `muster service ps {name}` and `muster node ls`",
         without_node(views)
@@ -239,8 +239,8 @@ fn blocked(name: &str, views: &[SlotView<'_>]) -> String {
 }
 
 /// Returns text such as `1 of 3 tasks waits for a node`, followed by the reasons.
-fn without_node(views: &[SlotView<'_>]) -> String {
-    let blocked: Vec<&SlotView<'_>> = views
+fn without_node(views: &[SlotTasks<'_>]) -> String {
+    let blocked: Vec<&SlotTasks<'_>> = views
         .iter()
         .filter(|view| view.phase == SlotPhase::Blocked)
         .collect();

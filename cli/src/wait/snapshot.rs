@@ -35,7 +35,7 @@ pub struct ServiceProgress {
 
 /// A slot with the tasks that matter.
 #[derive(Clone, Debug)]
-pub struct SlotView<'a> {
+pub struct SlotTasks<'a> {
     pub slot: Slot,
     pub phase: SlotPhase,
     /// The task that determines the phase.
@@ -63,7 +63,7 @@ impl Snapshot {
 
     /// Returns the slots in order.
     #[must_use]
-    pub fn slots(&self) -> Vec<SlotView<'_>> {
+    pub fn slots(&self) -> Vec<SlotTasks<'_>> {
         let tasks: HashMap<&str, &Task> = self
             .tasks
             .iter()
@@ -73,7 +73,7 @@ impl Snapshot {
         let slots = self.progress.iter().flat_map(|progress| &progress.slots);
         slots
             .filter_map(|slot| {
-                Some(SlotView {
+                Some(SlotTasks {
                     slot: slot.slot.clone()?.try_into().ok()?,
                     phase: slot.phase().try_into().ok()?,
                     task: task(&slot.task_id),
@@ -98,6 +98,6 @@ impl ServiceProgress {
 }
 
 #[must_use]
-pub fn count(slots: &[SlotView<'_>], phase: SlotPhase) -> usize {
+pub fn count(slots: &[SlotTasks<'_>], phase: SlotPhase) -> usize {
     slots.iter().filter(|slot| slot.phase == phase).count()
 }

@@ -89,7 +89,7 @@ impl Entry {
 
 /// Initial trust of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founding {
+pub struct InitialTrust {
     pub authority: CertificateAuthority,
     /// Certificate of the first node.
     pub certificate: NodeCertificate,
@@ -110,7 +110,7 @@ pub enum Command {
         node_id: NodeId,
         node: NodeSpec,
         address: String,
-        founding: Box<Founding>,
+        founding: Box<InitialTrust>,
     },
     /// Changes the cluster's settings. Refused if the cluster is no longer at `version`.
     UpdateCluster {

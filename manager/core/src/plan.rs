@@ -55,7 +55,7 @@ use muster_types::{
     time::Timestamp,
 };
 
-pub use self::dirty::{Dirty, Part};
+pub use self::dirty::{Dirty, Scope};
 pub use self::entries::Step;
 use self::{pass::Pass, turns::Turns};
 use crate::{action::Action, liveness::Liveness, state::State};
@@ -96,10 +96,10 @@ pub struct Plan {
 
 pub fn plan(input: Input<'_>, ids: &mut dyn IdSource) -> Plan {
     let mut pass = Pass::new(input, ids);
-    let services: BTreeMap<ServiceId, Part> = match input.dirty {
+    let services: BTreeMap<ServiceId, Scope> = match input.dirty {
         Dirty::Everything => {
             let all = input.state.service_ids();
-            all.map(|id| (id, Part::Whole)).collect()
+            all.map(|id| (id, Scope::Whole)).collect()
         }
         Dirty::Services(services) => services.clone(),
     };
@@ -124,20 +124,20 @@ pub fn plan(input: Input<'_>, ids: &mut dyn IdSource) -> Plan {
 /// large new services get their tasks.
 fn by_urgency<'p>(
     state: &State,
-    services: &'p BTreeMap<ServiceId, Part>,
-) -> Vec<(ServiceId, &'p Part)> {
+    services: &'p BTreeMap<ServiceId, Scope>,
+) -> Vec<(ServiceId, &'p Scope)> {
     let mut order: Vec<_> = services.iter().map(|(id, part)| (*id, part)).collect();
     order.sort_by_cached_key(|(id, _)| orchestrate::missing_slots(state, *id));
     order
 }
 
-fn plan_service(pass: &mut Pass<'_, '_>, id: ServiceId, part: &Part) {
+fn plan_service(pass: &mut Pass<'_, '_>, id: ServiceId, part: &Scope) {
     let state = pass.draft.state();
     let service = pass.draft.service(id).cloned();
     let is_joint = service.as_ref().is_some_and(|service| {
         !dirty::has_independent_slots(state, service) || pass.migrating.contains(&id)
     });
-    let part = if is_joint { &Part::Whole } else { part };
+    let part = if is_joint { &Scope::Whole } else { part };
     let rows = view::rows_of(state, id, part);
     if reap::orphan_of_lost_nodes(pass, &rows) > 0 {
         pass.again.insert(id);

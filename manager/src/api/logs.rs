@@ -49,7 +49,7 @@ pub(crate) struct Relay {
     timestamps: Timestamps,
     replica: Replica,
     sessions: Sessions,
-    pace: Debounce,
+    debounce: Debounce,
     stop: CancellationToken,
     opened: BTreeSet<TaskId>,
     lines: Merge,
@@ -140,7 +140,7 @@ impl Relay {
             },
             replica: handle.replica.clone(),
             sessions: handle.sessions.clone(),
-            pace: Debounce::new(handle.replica.watch(), INTERVAL, move |touched| {
+            debounce: Debounce::new(handle.replica.watch(), INTERVAL, move |touched| {
                 touched.services.contains(&service)
             }),
             stop: handle.streams.stop().clone(),
@@ -179,7 +179,7 @@ impl Relay {
                     }
                     return Some(Ok(line));
                 }
-                () = self.pace.changed(), if self.next == Next::Follow => self.look(),
+                () = self.debounce.changed(), if self.next == Next::Follow => self.look(),
             }
         }
     }

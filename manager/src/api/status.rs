@@ -14,7 +14,7 @@ use tonic::{Code, Status, metadata::MetadataValue};
 
 use crate::{
     api::leaderless::Leaderless,
-    ca::{CaError, bootstrap::FoundingError},
+    ca::{CaError, bootstrap::BootstrapError},
     membership::quorum::QuorumLost,
     raft::leadership::Leadership,
     replica::ProposeError,
@@ -143,7 +143,7 @@ pub(crate) fn unproposed(error: &ProposeError) -> Status {
         | ProposeError::Busy
         | ProposeError::Stopping => Code::Unavailable,
         ProposeError::OlderManager { .. } => Code::FailedPrecondition,
-        ProposeError::NoRoom => Code::ResourceExhausted,
+        ProposeError::DiskFull => Code::ResourceExhausted,
         ProposeError::TooLarge { .. } => Code::InvalidArgument,
         // Not `Unavailable`, because a caller that repeats the call blindly could make the change
         // twice.
@@ -160,7 +160,7 @@ pub(crate) fn unproposed(error: &ProposeError) -> Status {
         ProposeError::NotLeader { .. }
         | ProposeError::NoLeader
         | ProposeError::Stopping
-        | ProposeError::NoRoom => elsewhere(status),
+        | ProposeError::DiskFull => elsewhere(status),
         ProposeError::Busy
         | ProposeError::OlderManager { .. }
         | ProposeError::TooLarge { .. }
@@ -200,13 +200,13 @@ pub(crate) fn replaced() -> Status {
 }
 
 /// Reports a certificate that could not be signed.
-pub(crate) fn unsigned(error: &FoundingError) -> Status {
+pub(crate) fn unsigned(error: &BootstrapError) -> Status {
     match error {
-        FoundingError::Ca(CaError::PublicKey(_)) => Status::invalid_argument(error.to_string()),
-        FoundingError::Ca(_)
-        | FoundingError::Seal(_)
-        | FoundingError::NoAuthority
-        | FoundingError::Text(_) => Status::internal(error.to_string()),
+        BootstrapError::Ca(CaError::PublicKey(_)) => Status::invalid_argument(error.to_string()),
+        BootstrapError::Ca(_)
+        | BootstrapError::Seal(_)
+        | BootstrapError::NoAuthority
+        | BootstrapError::Text(_) => Status::internal(error.to_string()),
     }
 }
 

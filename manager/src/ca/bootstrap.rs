@@ -5,7 +5,7 @@
 use std::string::FromUtf8Error;
 
 use muster_core::{
-    command::{Founding, LOG_FORMAT},
+    command::{InitialTrust, LOG_FORMAT},
     recovery,
     state::State,
 };
@@ -31,7 +31,7 @@ pub const FIRST_RAFT_ID: RaftId = RaftId(1);
 const CA_KEY: &[u8] = b"the key of the cluster's CA";
 
 #[derive(Debug, thiserror::Error)]
-pub enum FoundingError {
+pub enum BootstrapError {
     #[error(transparent)]
     Ca(#[from] CaError),
     #[error(transparent)]
@@ -61,7 +61,7 @@ pub fn begin(
     spec: ClusterSpec,
     now: Timestamp,
     random: &dyn Random,
-) -> Result<Begun, FoundingError> {
+) -> Result<Begun, BootstrapError> {
     let authority = Authority::create(cluster, now)?;
     let validity = spec.certificate_validity;
     let certificate_pem = authority.sign(
@@ -82,7 +82,7 @@ pub fn begin(
     let tokens = [Role::Worker, Role::Manager]
         .map(|role| standing_token(key, TokenId::from_bits(random.wide_bits()), role, now))
         .to_vec();
-    let founding = Founding {
+    let founding = InitialTrust {
         authority: sealed,
         certificate,
         tokens,
@@ -120,11 +120,11 @@ pub fn take_over(
     public_key_der: &[u8],
     key: &ClusterKey,
     now: Timestamp,
-) -> Result<Successor, FoundingError> {
+) -> Result<Successor, BootstrapError> {
     let (cluster, authority) = state
         .cluster()
         .zip(state.authority())
-        .ok_or(FoundingError::NoAuthority)?;
+        .ok_or(BootstrapError::NoAuthority)?;
     let (root, validity) = (authority.root.digest, cluster.spec.certificate_validity);
     // This is the Raft id that `recovery` gives to the node.
     let part = CertifiedRole::Manager(recovery::next_raft_id(cluster, now));
@@ -155,7 +155,7 @@ pub fn take_over(
 pub(crate) fn seal(
     authority: &Authority,
     key: &ClusterKey,
-) -> Result<CertificateAuthority, FoundingError> {
+) -> Result<CertificateAuthority, BootstrapError> {
     let certificate_pem = authority.cert_pem().to_owned();
     let root = Root {
         digest: ca::digest(&certificate_pem)?,
@@ -177,7 +177,7 @@ pub(crate) fn succeed(
     key: &ClusterKey,
     cluster: ClusterId,
     now: Timestamp,
-) -> Result<CertificateAuthority, FoundingError> {
+) -> Result<CertificateAuthority, BootstrapError> {
     let next = Authority::create(cluster, now)?;
     let crossed_pem = Some(unseal(present, key)?.certify(&next, now)?);
     Ok(CertificateAuthority {
@@ -190,9 +190,9 @@ pub(crate) fn succeed(
 pub(crate) fn unseal(
     sealed: &CertificateAuthority,
     key: &ClusterKey,
-) -> Result<Authority, FoundingError> {
+) -> Result<Authority, BootstrapError> {
     let key_pem =
-        String::from_utf8(key.open(&sealed.sealed_key, CA_KEY)?).map_err(FoundingError::Text)?;
+        String::from_utf8(key.open(&sealed.sealed_key, CA_KEY)?).map_err(BootstrapError::Text)?;
     Ok(Authority::from_pem(&sealed.root.certificate_pem, &key_pem)?)
 }
 

@@ -78,7 +78,7 @@ mod tests {
     const MINE: ServiceId = ServiceId::from_bits(1);
     const OTHER: ServiceId = ServiceId::from_bits(2);
 
-    fn pace(publisher: &Publisher) -> Debounce {
+    fn debounce(publisher: &Publisher) -> Debounce {
         Debounce::new(publisher.watch(), INTERVAL, |touched| {
             touched.services.contains(&MINE)
         })
@@ -94,25 +94,29 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn changes_in_a_burst_are_seen_together() {
         let publisher = Publisher::default();
-        let mut pace = pace(&publisher);
-        assert_eq!(pace.changed().now_or_never(), Some(()), "the first look");
+        let mut debounce = debounce(&publisher);
+        assert_eq!(
+            debounce.changed().now_or_never(),
+            Some(()),
+            "the first look"
+        );
         touch(&publisher, MINE);
         let before = Instant::now();
-        assert_eq!(pace.changed().now_or_never(), None, "held back");
+        assert_eq!(debounce.changed().now_or_never(), None, "held back");
         touch(&publisher, MINE);
-        pace.changed().await;
+        debounce.changed().await;
         assert!(before.elapsed() >= INTERVAL);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_change_after_a_quiet_time_is_seen_at_once() {
         let publisher = Publisher::default();
-        let mut pace = pace(&publisher);
-        pace.changed().await;
+        let mut debounce = debounce(&publisher);
+        debounce.changed().await;
         tokio::time::advance(INTERVAL).await;
         touch(&publisher, OTHER);
-        assert_eq!(pace.changed().now_or_never(), None, "of no concern");
+        assert_eq!(debounce.changed().now_or_never(), None, "of no concern");
         touch(&publisher, MINE);
-        assert_eq!(pace.changed().now_or_never(), Some(()));
+        assert_eq!(debounce.changed().now_or_never(), Some(()));
     }
 }

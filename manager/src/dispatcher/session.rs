@@ -86,7 +86,7 @@ pub(super) struct Session {
     /// Sequence numbers of heartbeats whose lease is not granted yet.
     beats: FuturesOrdered<BoxFuture<'static, u64>>,
     logs: LogStreams,
-    pace: Debounce,
+    debounce: Debounce,
     down: watch::Receiver<Arc<BTreeSet<NodeId>>>,
 }
 
@@ -145,7 +145,7 @@ impl Session {
             beats: FuturesOrdered::new(),
             logs: LogStreams::default(),
             down: handle.leases.down(),
-            pace: Debounce::new(replica.watch(), LOOK_INTERVAL, move |touched| {
+            debounce: Debounce::new(replica.watch(), LOOK_INTERVAL, move |touched| {
                 touched.ingress
                     || touched.networks
                     || touched.orders
@@ -196,7 +196,7 @@ impl Session {
                 Some(settled) = self.unsettled.next() => Event::Settled(settled),
                 Some(sequence) = self.beats.next() => Event::Backed(sequence),
                 Ok(()) = self.down.changed() => Event::Down,
-                () = self.pace.changed(), if self.outbox.may_take_delta() => Event::Look,
+                () = self.debounce.changed(), if self.outbox.may_take_delta() => Event::Look,
                 Some(request) = self.seated.log_requests.recv(), if self.outbox.may_take_log() => {
                     Event::LogRequest(request)
                 }
@@ -228,7 +228,7 @@ impl Session {
                 Event::Settled(settled) => self.settle(settled)?,
                 Event::Backed(sequence) => self.outbox.ack_heartbeat(sequence),
                 Event::Look => self.look()?,
-                Event::Down => self.pace.wake(),
+                Event::Down => self.debounce.wake(),
                 Event::LogRequest(request) => {
                     self.logs
                         .asked(request)
@@ -278,8 +278,9 @@ impl Session {
     /// paused or cut off meanwhile. The leader's own record of the lease needs no such care,
     /// because an error there only makes it wait longer for the node.
     fn grant(&mut self, sequence: u64) {
-        let backed = self.quorum_contact.clone().since(Instant::now());
-        self.beats.push_back(backed.map(move |()| sequence).boxed());
+        let confirmed = self.quorum_contact.clone().since(Instant::now());
+        self.beats
+            .push_back(confirmed.map(move |()| sequence).boxed());
     }
 
     /// Keeps the ports in memory only, because the node reports them again to the next leader.

@@ -274,7 +274,7 @@ pub(super) async fn start(
     } = replicate(&config, &platform, settings, opened).await?;
     let clock: Arc<dyn Clock> = Arc::new(StateClock::new(platform.clock.clone(), shared.clone()));
     let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
-    let (room, looking) = disk_space::new(platform.disk.clone(), config.data_dir.clone());
+    let (disk_space, looking) = disk_space::new(platform.disk.clone(), config.data_dir.clone());
     let (leading, leadership, quorum_contact) = leadership::new(raft.clone(), contact.clone());
     let (proposals, queue) = mpsc::channel(proposer::QUEUED_MAX);
     let (read_index, readers) = mpsc::channel(read_index::WAITING_MAX);
@@ -284,7 +284,7 @@ pub(super) async fn start(
         read_index,
         leadership.clone(),
         failure.clone(),
-        room.clone(),
+        disk_space.clone(),
     );
     let reading = ReadIndex {
         raft: raft.clone(),
@@ -335,7 +335,7 @@ pub(super) async fn start(
         raft: raft.clone(),
         members: members.clone(),
         contact: contact.clone(),
-        room: room.clone(),
+        disk_space: disk_space.clone(),
         random: platform.random.clone(),
     };
     tasks.spawn(platform.run(election.run(stop.clone())));
@@ -354,7 +354,7 @@ pub(super) async fn start(
         snapshots,
         contact,
         invited,
-        room,
+        disk_space,
         installing: Installing::default(),
         quorum_contact: quorum_contact.clone(),
     };

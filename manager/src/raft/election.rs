@@ -54,7 +54,7 @@ pub(crate) struct Service {
     pub(crate) raft: Raft,
     pub(crate) members: Members,
     pub(crate) contact: LastContact,
-    pub(crate) room: DiskSpace,
+    pub(crate) disk_space: DiskSpace,
     pub(crate) random: Arc<dyn Random>,
 }
 
@@ -96,7 +96,7 @@ impl Service {
                     }
                     let until = since + self.random.duration(range.clone());
                     sleep_until(until).await;
-                    if self.room.is_full() {
+                    if self.disk_space.is_full() {
                         // Without disk space this manager could not even begin to lead, but others
                         // may.
                         since = Instant::now();

@@ -181,7 +181,7 @@ impl Grpc {
             .map(|answer| answer.into_inner().body)
             .map_err(|status| refused(&status));
         let came_back = match &answer {
-            Ok(_) | Err(TransportError::Refused(_) | TransportError::NoRoom) => true,
+            Ok(_) | Err(TransportError::Refused(_) | TransportError::DiskFull) => true,
             Err(TransportError::Unreachable(_) | TransportError::Broken(_)) => false,
         };
         under_way.answered.store(came_back, Ordering::Relaxed);

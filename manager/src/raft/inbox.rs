@@ -48,7 +48,7 @@ pub struct Inbox {
     pub(crate) contact: LastContact,
     pub(crate) quorum_contact: QuorumContact,
     pub(crate) invited: Invited,
-    pub(crate) room: DiskSpace,
+    pub(crate) disk_space: DiskSpace,
     pub(crate) installing: Installing,
 }
 
@@ -72,7 +72,7 @@ pub enum InboxError {
     #[error("this manager has stopped")]
     Stopped,
     #[error("the disk of this manager is nearly full")]
-    NoRoom,
+    DiskFull,
     #[error("the snapshot did not arrive whole: {0}")]
     Damaged(String),
     #[error("the snapshot could not be written: {0}")]
@@ -96,7 +96,7 @@ impl Inbox {
                 Ok(Envelope {
                     body:
                         Ballot {
-                            why: Candidacy::Sounding,
+                            why: Candidacy::PreVote,
                             ..
                         },
                     ..
@@ -119,8 +119,8 @@ impl Inbox {
     ) -> Result<Receiving, InboxError> {
         let Envelope { body, .. } = self.open::<Offer>(offer, sender)??;
         self.contact.led(*body.vote.leader_id());
-        if self.room.is_full() || self.snapshots.require_room(body.bytes).is_err() {
-            return Err(InboxError::NoRoom);
+        if self.disk_space.is_full() || self.snapshots.require_room(body.bytes).is_err() {
+            return Err(InboxError::DiskFull);
         }
         Ok(Receiving {
             inbox: self.clone(),
@@ -148,7 +148,7 @@ impl Inbox {
     }
 
     /// Appends entries. Without disk space, this manager still follows the leader but writes
-    /// nothing, and answers [`Reply::NoRoom`]. Openraft's own answer would be a success, because it
+    /// nothing, and answers [`Reply::DiskFull`]. Openraft's own answer would be a success, because it
     /// cannot tell an append whose entries were removed from one that had none.
     async fn append(&self, mut append: Append) -> Result<Vec<u8>, InboxError> {
         // Recorded here and not by openraft, which may be waiting for the disk.
@@ -157,13 +157,13 @@ impl Inbox {
         if append.vote.leader_id().term >= term {
             self.contact.heard_leader();
         }
-        let lacks_room = !append.entries.is_empty() && self.room.is_full();
+        let lacks_room = !append.entries.is_empty() && self.disk_space.is_full();
         if lacks_room {
             append.entries.clear();
         }
         match answer(self.raft.append_entries(append).await)? {
             Appended::Success | Appended::PartialSuccess(_) if lacks_room => {
-                Ok(wire::encode(&Reply::<()>::NoRoom)?)
+                Ok(wire::encode(&Reply::<()>::DiskFull)?)
             }
             answer => given(answer),
         }
@@ -198,7 +198,7 @@ impl Inbox {
                 let told = self.raft.install_full_snapshot(asked.vote, nothing).await;
                 told.map_err(|_fatal| InboxError::Stopped)?;
             }
-            Candidacy::HandedOver { .. } | Candidacy::Silence | Candidacy::Sounding => {}
+            Candidacy::HandedOver { .. } | Candidacy::Silence | Candidacy::PreVote => {}
         }
         let given = answer(self.raft.vote(asked).await)?;
         if given.vote_granted {
@@ -221,8 +221,8 @@ impl Inbox {
         if !led {
             return Err(InboxError::NotLeader);
         }
-        if self.room.is_full() {
-            return Err(InboxError::NoRoom);
+        if self.disk_space.is_full() {
+            return Err(InboxError::DiskFull);
         }
         self.invited.store(asked.term, Ordering::Relaxed);
         self.contact.heard_leader();
@@ -292,7 +292,7 @@ impl Receiving {
             .await;
         let file = kept.map_err(|why| match why.kind() {
             io::ErrorKind::InvalidData => InboxError::Damaged(why.to_string()),
-            io::ErrorKind::StorageFull => InboxError::NoRoom,
+            io::ErrorKind::StorageFull => InboxError::DiskFull,
             _ => InboxError::Disk(why.to_string()),
         })?;
         let Offer { vote, meta, .. } = self.offer.clone();

@@ -121,7 +121,7 @@ impl LastContact {
     /// majority has answered a message sent then or later as followers of this leader. No later
     /// leader can have been elected before that time, because one of its voters would belong to
     /// this majority. Returns None if such a majority has not answered yet.
-    pub(crate) fn backed(
+    pub(crate) fn quorum_contact(
         &self,
         me: u64,
         leader_id: LeaderId,
@@ -153,7 +153,7 @@ impl LastContact {
 mod tests {
     use super::*;
 
-    const REIGN: LeaderId = LeaderId {
+    const LEADER: LeaderId = LeaderId {
         term: 4,
         node_id: 1,
     };
@@ -167,20 +167,20 @@ mod tests {
         let contact = LastContact::new();
         let sets = [set([1, 2, 3])];
         assert_eq!(
-            contact.backed(1, REIGN, &[set([1])]),
+            contact.quorum_contact(1, LEADER, &[set([1])]),
             Some(Instant::now()),
             "alone it has its own word"
         );
-        assert_eq!(contact.backed(1, REIGN, &sets), None);
+        assert_eq!(contact.quorum_contact(1, LEADER, &sets), None);
         let sent = Instant::now();
         tokio::time::advance(Duration::from_secs(5)).await;
-        contact.follows(2, REIGN, sent);
-        assert_eq!(contact.backed(1, REIGN, &sets), Some(sent));
+        contact.follows(2, LEADER, sent);
+        assert_eq!(contact.quorum_contact(1, LEADER, &sets), Some(sent));
         let later = Instant::now();
-        contact.follows(2, REIGN, later);
-        contact.follows(2, REIGN, sent);
+        contact.follows(2, LEADER, later);
+        contact.follows(2, LEADER, sent);
         assert_eq!(
-            contact.backed(1, REIGN, &sets),
+            contact.quorum_contact(1, LEADER, &sets),
             Some(later),
             "an answer that was overtaken takes nothing back"
         );
@@ -190,20 +190,23 @@ mod tests {
     async fn every_voter_set_needs_a_majority_and_counts_the_leader_only_as_a_voter() {
         let contact = LastContact::new();
         let now = Instant::now();
-        contact.follows(2, REIGN, now);
+        contact.follows(2, LEADER, now);
         assert_eq!(
-            contact.backed(1, REIGN, &[set([1, 2, 3]), set([3, 4, 5])]),
+            contact.quorum_contact(1, LEADER, &[set([1, 2, 3]), set([3, 4, 5])]),
             None
         );
-        assert_eq!(contact.backed(1, REIGN, &[set([2, 3, 4])]), None);
-        contact.follows(3, REIGN, now);
-        assert_eq!(contact.backed(1, REIGN, &[set([2, 3, 4])]), Some(now));
+        assert_eq!(contact.quorum_contact(1, LEADER, &[set([2, 3, 4])]), None);
+        contact.follows(3, LEADER, now);
         assert_eq!(
-            contact.backed(1, REIGN, &[set([1, 2, 3, 4])]),
+            contact.quorum_contact(1, LEADER, &[set([2, 3, 4])]),
+            Some(now)
+        );
+        assert_eq!(
+            contact.quorum_contact(1, LEADER, &[set([1, 2, 3, 4])]),
             Some(now),
             "two of four are no majority"
         );
-        assert_eq!(contact.backed(1, REIGN, &[]), None);
+        assert_eq!(contact.quorum_contact(1, LEADER, &[]), None);
     }
 
     #[tokio::test(start_paused = true)]
@@ -216,16 +219,16 @@ mod tests {
                 node_id: 1,
             },
         );
-        contact.follows(2, REIGN, Instant::now());
-        assert_eq!(contact.backed(1, later, &sets), None);
+        contact.follows(2, LEADER, Instant::now());
+        assert_eq!(contact.quorum_contact(1, later, &sets), None);
         contact.follows(2, later, Instant::now());
-        contact.follows(2, REIGN, Instant::now());
-        assert!(contact.backed(1, later, &sets).is_some());
-        assert!(!contact.is_over(REIGN));
+        contact.follows(2, LEADER, Instant::now());
+        assert!(contact.quorum_contact(1, later, &sets).is_some());
+        assert!(!contact.is_over(LEADER));
         contact.led(LeaderId {
             term: 4,
             node_id: 3,
         });
-        assert!(contact.is_over(REIGN) && !contact.is_over(later));
+        assert!(contact.is_over(LEADER) && !contact.is_over(later));
     }
 }

@@ -70,7 +70,7 @@ impl Leadership {
             // may be long outdated.
             Some(leader) if leader == metrics.id => {
                 let leads = metrics.state == ServerState::Leader && !contact.is_over(leader_id);
-                match backed(metrics, contact) {
+                match quorum_contact(metrics, contact) {
                     Some(at) if leads && at.elapsed() <= ALONE_MAX => Leadership::Me { term },
                     // The others may have a leader that is not known here, or this manager is about
                     // to lead.
@@ -91,9 +91,9 @@ impl Leadership {
     }
 }
 
-fn backed(metrics: &Metrics, contact: &LastContact) -> Option<Instant> {
+fn quorum_contact(metrics: &Metrics, contact: &LastContact) -> Option<Instant> {
     let sets = metrics.membership_config.membership().get_joint_config();
-    contact.backed(metrics.id, *metrics.vote.leader_id(), sets)
+    contact.quorum_contact(metrics.id, *metrics.vote.leader_id(), sets)
 }
 
 /// Confirmation by a majority that this manager leads. If a majority followed this leader at a
@@ -108,7 +108,8 @@ pub(crate) struct QuorumContact {
 impl QuorumContact {
     /// Returns true if a majority has answered a message that was sent no longer than `within` ago.
     pub(crate) fn is_fresh(&self, within: Duration) -> bool {
-        now_backed(&self.metrics.borrow(), &self.contact).is_some_and(|at| at.elapsed() <= within)
+        latest_contact(&self.metrics.borrow(), &self.contact)
+            .is_some_and(|at| at.elapsed() <= within)
     }
 
     /// Like `is_fresh`, but also requires that an entry of this leader's own term is applied here.
@@ -118,14 +119,16 @@ impl QuorumContact {
         let caught_up = metrics
             .last_applied
             .is_some_and(|last| last.leader_id == *metrics.vote.leader_id());
-        caught_up && now_backed(&metrics, &self.contact).is_some_and(|at| at.elapsed() <= within)
+        caught_up
+            && latest_contact(&metrics, &self.contact).is_some_and(|at| at.elapsed() <= within)
     }
 
     /// Returns once a majority has confirmed this leader for the moment `at`. Never returns if that
     /// does not happen. Cancel-safe.
     pub(crate) async fn since(mut self, at: Instant) {
-        let behind = |backed: Option<Instant>| backed.is_some_and(|backed| backed >= at);
-        if behind(now_backed(&self.metrics.borrow(), &self.contact)) {
+        let behind =
+            |confirmed: Option<Instant>| confirmed.is_some_and(|confirmed| confirmed >= at);
+        if behind(latest_contact(&self.metrics.borrow(), &self.contact)) {
             return;
         }
         if self.told.wait_for(|told| behind(*told)).await.is_err() {
@@ -135,9 +138,9 @@ impl QuorumContact {
     }
 }
 
-fn now_backed(metrics: &Metrics, contact: &LastContact) -> Option<Instant> {
+fn latest_contact(metrics: &Metrics, contact: &LastContact) -> Option<Instant> {
     (metrics.state == ServerState::Leader)
-        .then(|| backed(metrics, contact))
+        .then(|| quorum_contact(metrics, contact))
         .flatten()
 }
 
@@ -190,7 +193,7 @@ pub(crate) fn new(
 ) -> (Service, watch::Receiver<Leadership>, QuorumContact) {
     let ((leadership, led), (quorum_contact, told)) =
         (watch::channel(Leadership::default()), watch::channel(None));
-    let backed = QuorumContact {
+    let confirmed = QuorumContact {
         metrics: raft.metrics(),
         contact: contact.clone(),
         told,
@@ -203,7 +206,7 @@ pub(crate) fn new(
             quorum_contact,
         },
         led,
-        backed,
+        confirmed,
     )
 }
 
@@ -224,9 +227,9 @@ impl Service {
     }
 
     fn tell(&self, metrics: &Metrics) {
-        let (now, backed) = (
+        let (now, confirmed) = (
             Leadership::of(metrics, &self.contact),
-            now_backed(metrics, &self.contact),
+            latest_contact(metrics, &self.contact),
         );
         self.leadership.send_if_modified(|held| {
             let changed = *held != now;
@@ -236,7 +239,7 @@ impl Service {
             changed
         });
         self.quorum_contact
-            .send_if_modified(|held| std::mem::replace(held, backed) != backed);
+            .send_if_modified(|held| std::mem::replace(held, confirmed) != confirmed);
     }
 }
 

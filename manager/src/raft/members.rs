@@ -305,7 +305,7 @@ impl Members {
             while let Some((target, answer)) = answers.next().await {
                 match answer {
                     Ok(PreVoteAnswer { .. })
-                    | Err(TransportError::Refused(_) | TransportError::NoRoom) => {
+                    | Err(TransportError::Refused(_) | TransportError::DiskFull) => {
                         silent.remove(&target.raft_id);
                     }
                     Err(TransportError::Unreachable(_) | TransportError::Broken(_)) => {}
@@ -341,7 +341,7 @@ impl Members {
                 self.network.clone(),
                 Ballot {
                     asked: asked.clone(),
-                    why: Candidacy::Sounding,
+                    why: Candidacy::PreVote,
                 },
             );
             async move {

@@ -189,7 +189,7 @@ impl Network {
         let answer = self.deliver(target, Call::Append, message).await;
         match &answer {
             Ok(Appended::Success | Appended::PartialSuccess(_) | Appended::Conflict)
-            | Err(TransportError::NoRoom) => {
+            | Err(TransportError::DiskFull) => {
                 self.contact.follows(target.raft_id, leader_id, sent);
             }
             Ok(Appended::HigherVote(_))
@@ -284,7 +284,7 @@ impl Network {
         };
         let ballot = Ballot {
             asked,
-            why: Candidacy::Sounding,
+            why: Candidacy::PreVote,
         };
         let target = Target {
             raft_id: NOBODY,
@@ -319,9 +319,9 @@ impl Network {
                 self.contact.answered(target.raft_id);
                 Ok(answer)
             }
-            Reply::NoRoom => {
+            Reply::DiskFull => {
                 self.contact.answered(target.raft_id);
-                Err(TransportError::NoRoom)
+                Err(TransportError::DiskFull)
             }
             Reply::Refused(why) => {
                 self.peers.refused(why);
@@ -355,7 +355,7 @@ fn unreachable(why: &TransportError) -> Unreachable {
 
 fn rpc_error(why: &TransportError) -> RpcError {
     match why {
-        TransportError::Unreachable(_) | TransportError::Refused(_) | TransportError::NoRoom => {
+        TransportError::Unreachable(_) | TransportError::Refused(_) | TransportError::DiskFull => {
             unreachable(why).into()
         }
         TransportError::Broken(_) => NetworkError::new(why).into(),

@@ -60,11 +60,11 @@ pub fn given(call: Call, message: &[u8], answer: &[u8]) -> Option<Promise> {
                 vote_granted: false,
                 ..
             }) => Some(Promise::Another(term(&vote))),
-            Reply::Refused(_) | Reply::NoRoom => None,
+            Reply::Refused(_) | Reply::DiskFull => None,
         },
         Call::Append => match wire::decode(answer).ok()? {
             Reply::Given(Appended::Success | Appended::PartialSuccess(_) | Appended::Conflict)
-            | Reply::NoRoom => {
+            | Reply::DiskFull => {
                 let asked: Envelope<Asked> = wire::decode(message).ok()?;
                 Some(Promise::Follow(term(&asked.body.vote)))
             }

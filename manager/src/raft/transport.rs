@@ -61,7 +61,7 @@ pub enum TransportError {
     Refused(String),
     /// The message arrived at a member that follows but has no room for the entries.
     #[error("the disk of that manager is nearly full")]
-    NoRoom,
+    DiskFull,
 }
 
 pub trait Transport: Debug + Send + Sync + 'static {

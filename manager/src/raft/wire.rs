@@ -54,7 +54,8 @@ pub(crate) enum Reply<T> {
     /// The receiver does not accept messages from the sender.
     Refused(Refusal),
     /// Answer to an append: the receiver follows, but has no room for the entries.
-    NoRoom,
+    #[serde(rename = "NoRoom")]
+    DiskFull,
 }
 
 /// A vote request or a pre-vote.
@@ -68,7 +69,8 @@ pub(crate) struct Ballot {
 pub(crate) enum Candidacy {
     /// Pre-vote: the sender is not a candidate yet and asks whether this member would want another
     /// leader. The answer is [`PreVoteAnswer`] and binds no one.
-    Sounding,
+    #[serde(rename = "Sounding")]
+    PreVote,
     /// The candidate has not heard from a leader.
     Silence,
     /// The leader of this term hands over. So its lease is no reason to refuse.

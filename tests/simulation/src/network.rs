@@ -176,7 +176,7 @@ fn refused(why: &InboxError) -> TransportError {
         | InboxError::Refused(_)
         | InboxError::NotLeader
         | InboxError::Damaged(_)
-        | InboxError::NoRoom
+        | InboxError::DiskFull
         | InboxError::Disk(_) => TransportError::Refused(why.to_string()),
     }
 }

@@ -37,19 +37,19 @@ pub(crate) struct Packed {
     pub(crate) names: Vec<Name>,
     pub(crate) config: Vec<u8>,
     /// Lowest first.
-    pub(crate) layers: Vec<Place>,
+    pub(crate) layers: Vec<Extent>,
 }
 
 /// Position of a file in the archive.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Extent {
     pub(crate) position: u64,
     pub(crate) size: u64,
 }
 
 pub(crate) struct Contents<R> {
     archive: R,
-    files: BTreeMap<PathBuf, Place>,
+    files: BTreeMap<PathBuf, Extent>,
     /// Old archives contain a repeated layer once, and links to it.
     links: BTreeMap<PathBuf, PathBuf>,
     /// Size of the descriptions that were read.
@@ -89,7 +89,7 @@ impl<R: Read + Seek> Contents<R> {
                 (EntryType::Link, Some(link)) => drop(links.insert(path, inside(link))),
                 (EntryType::Regular | EntryType::Continuous, _) => {
                     let (position, size) = (entry.position, entry.size);
-                    files.insert(path, Place { position, size });
+                    files.insert(path, Extent { position, size });
                 }
                 _ => {}
             }
@@ -188,7 +188,7 @@ impl<R: Read + Seek> Contents<R> {
         self.files.contains_key(&inside(Path::new(path)))
     }
 
-    fn place(&self, path: impl AsRef<Path>) -> Result<Place, LoadError> {
+    fn place(&self, path: impl AsRef<Path>) -> Result<Extent, LoadError> {
         let mut path = &inside(path.as_ref());
         for _ in 0..LINKS_MAX {
             match self.links.get(path) {
@@ -202,7 +202,7 @@ impl<R: Read + Seek> Contents<R> {
 
     fn document(&mut self, path: impl AsRef<Path>) -> Result<Vec<u8>, LoadError> {
         let path = path.as_ref();
-        let Place { position, size } = self.place(path)?;
+        let Extent { position, size } = self.place(path)?;
         self.described = self.described.saturating_add(size);
         if size > DOCUMENT_MAX as u64 || self.described > DESCRIPTIONS_MAX {
             return Err(LoadError::Archive(format!(

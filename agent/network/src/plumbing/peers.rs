@@ -26,7 +26,7 @@ const LOOKUP: Duration = Duration::from_secs(3);
 const KEPT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum PeerLocation {
     /// The node shares this host. Its containers are on the same bridges.
     Here,
     /// Another host, with the address to which frames for the node go.
@@ -35,7 +35,7 @@ pub(super) enum Place {
     Ipv6Host,
 }
 
-pub(super) type Places = BTreeMap<NodeId, Place>;
+pub(super) type PeerLocations = BTreeMap<NodeId, PeerLocation>;
 
 /// Addresses that the names of hosts had last.
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ impl Names {
         &mut self,
         view: &View,
         own: &BTreeSet<IpAddr>,
-    ) -> (Places, Vec<(NetworkId, String)>) {
+    ) -> (PeerLocations, Vec<(NetworkId, String)>) {
         let peers = || view.networks.iter().flat_map(|network| &network.peers);
         let own_names = view.networks.iter().map(|n| host(&n.node_address));
         let peer_names = peers().map(|peer| host(&peer.node_address));
@@ -80,8 +80,10 @@ impl Names {
             .filter_map(|(network, peer)| {
                 let problem = match self.place(peer, own) {
                     Err(problem) => problem,
-                    Ok(Place::Ipv6Host) if !network.encrypted => ipv4_needed(peer),
-                    Ok(Place::Here | Place::Host(_) | Place::Ipv6Host) => return None,
+                    Ok(PeerLocation::Ipv6Host) if !network.encrypted => ipv4_needed(peer),
+                    Ok(PeerLocation::Here | PeerLocation::Host(_) | PeerLocation::Ipv6Host) => {
+                        return None;
+                    }
                 };
                 Some((network.id, format!("network {}: {problem}", network.name)))
             })
@@ -104,12 +106,14 @@ impl Names {
         here.min()
     }
 
-    fn place(&self, peer: &NetworkPeer, own: &BTreeSet<IpAddr>) -> Result<Place, String> {
+    fn place(&self, peer: &NetworkPeer, own: &BTreeSet<IpAddr>) -> Result<PeerLocation, String> {
         let (node, host) = (peer.node_id, host(&peer.node_address));
         match self.0.get(host).and_then(|name| name.address) {
-            Some(address) if address.is_loopback() || own.contains(&address) => Ok(Place::Here),
-            Some(IpAddr::V4(address)) => Ok(Place::Host(address)),
-            Some(IpAddr::V6(_)) => Ok(Place::Ipv6Host),
+            Some(address) if address.is_loopback() || own.contains(&address) => {
+                Ok(PeerLocation::Here)
+            }
+            Some(IpAddr::V4(address)) => Ok(PeerLocation::Host(address)),
+            Some(IpAddr::V6(_)) => Ok(PeerLocation::Ipv6Host),
             None => Err(format!(
                 "the host name {host} of node {node} has no address; check the name servers of \
                  this host"
@@ -195,10 +199,10 @@ mod tests {
             let view = view(encrypted);
             let (places, problems) = Names::default().places(&view, &own).await;
             let expected = [
-                Place::Here,
-                Place::Here,
-                Place::Host(Ipv4Addr::new(192, 0, 2, 9)),
-                Place::Ipv6Host,
+                PeerLocation::Here,
+                PeerLocation::Here,
+                PeerLocation::Host(Ipv4Addr::new(192, 0, 2, 9)),
+                PeerLocation::Ipv6Host,
             ];
             assert!(places.into_values().eq(expected));
             assert_eq!(problems.len(), count, "{problems:?}");

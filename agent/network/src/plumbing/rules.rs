@@ -18,7 +18,7 @@ use muster_types::{
     network::{NetworkService, NetworkTask, NodeNetwork},
 };
 
-use super::peers::{Place, Places};
+use super::peers::{PeerLocation, PeerLocations};
 use crate::view::{LocalTask, View, bridge};
 
 /// UDP port of VXLAN frames. Docker Swarm has 4789.
@@ -65,7 +65,7 @@ pub(super) fn table(node: NodeId) -> String {
 }
 
 impl Rules {
-    pub(super) fn new(view: &View, places: &Places, gateways: &Gateways) -> Self {
+    pub(super) fn new(view: &View, places: &PeerLocations, gateways: &Gateways) -> Self {
         let mut rules = Self {
             table: table(view.node_id),
             sets: SETS
@@ -243,7 +243,7 @@ fn balance(address: Ipv4Addr, tasks: &[&NetworkTask]) -> Vec<String> {
 }
 
 /// Returns the chains that the kernel calls.
-fn base(networks: &[NodeNetwork], places: &Places) -> String {
+fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     let mut text = String::from(
         r#"  chain refuse {
     meta l4proto tcp reject with tcp reset
@@ -330,13 +330,13 @@ fn input(networks: &[NodeNetwork]) -> String {
 }
 
 /// Returns the condition for hosts that are not in the network.
-fn strangers(network: &NodeNetwork, places: &Places) -> String {
+fn strangers(network: &NodeNetwork, places: &PeerLocations) -> String {
     let hosts: BTreeSet<Ipv4Addr> = network
         .peers
         .iter()
         .filter_map(|peer| match places.get(&peer.node_id) {
-            Some(Place::Host(address)) => Some(*address),
-            Some(Place::Here | Place::Ipv6Host) | None => None,
+            Some(PeerLocation::Host(address)) => Some(*address),
+            Some(PeerLocation::Here | PeerLocation::Ipv6Host) | None => None,
         })
         .collect();
     if hosts.is_empty() {
@@ -427,7 +427,7 @@ mod tests {
     }
 
     fn rules(view: &View) -> Rules {
-        let places = BTreeMap::from([(node(2), Place::Host(Ipv4Addr::new(192, 0, 2, 2)))]);
+        let places = BTreeMap::from([(node(2), PeerLocation::Host(Ipv4Addr::new(192, 0, 2, 2)))]);
         let gateways = view.networks.iter().map(|n| (bridge(n.id), n.gateway));
         Rules::new(view, &places, &gateways.collect())
     }

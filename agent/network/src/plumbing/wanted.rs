@@ -12,7 +12,7 @@ use muster_types::{
 
 use super::{
     kernel::Snapshot,
-    peers::{Place, Places},
+    peers::{PeerLocation, PeerLocations},
     rules::FIRST_VXLAN,
 };
 use crate::view::{View, bridge, tap, vxlan};
@@ -68,7 +68,7 @@ impl Wanted {
     pub(super) fn new(
         view: &View,
         network: &NodeNetwork,
-        places: &Places,
+        places: &PeerLocations,
         source: Option<Ipv4Addr>,
     ) -> Result<Self, String> {
         let (subnet, gateway) = (network.subnet, network.gateway);
@@ -108,7 +108,7 @@ impl Wanted {
         for task in view.services_of(network.id).flat_map(|s| &s.tasks) {
             let is_own = task.node_id == view.node_id;
             let place = if is_own {
-                Some(&Place::Here)
+                Some(&PeerLocation::Here)
             } else {
                 places.get(&task.node_id)
             };
@@ -135,15 +135,15 @@ impl Wanted {
         })
     }
 
-    fn place(&mut self, address: Ipv4Addr, place: Option<&Place>) {
+    fn place(&mut self, address: Ipv4Addr, place: Option<&PeerLocation>) {
         match place {
-            Some(Place::Here) => {
+            Some(PeerLocation::Here) => {
                 self.local.insert(address);
             }
-            Some(Place::Host(host)) => {
+            Some(PeerLocation::Host(host)) => {
                 self.remote.insert(address, Some(*host));
             }
-            Some(Place::Ipv6Host) => {
+            Some(PeerLocation::Ipv6Host) => {
                 self.remote.insert(address, None);
             }
             // The node's host has no address yet, which is reported.

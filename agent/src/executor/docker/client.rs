@@ -82,14 +82,14 @@ async fn newest_version(socket: &Path) -> io::Result<Option<ClientVersion>> {
 
 /// An answer to a request that the client library does not have. It has no Debug output, because it
 /// can contain a registry's token.
-pub(super) struct Answer {
+pub(super) struct RawResponse {
     pub(super) status: u16,
     pub(super) body: Vec<u8>,
     api_version: Option<String>,
 }
 
 /// Sends a request in HTTP/1.0 and reads the answer. `socket` may begin with `unix://`.
-pub(super) async fn exchange(socket: &Path, request: &[u8]) -> io::Result<Answer> {
+pub(super) async fn exchange(socket: &Path, request: &[u8]) -> io::Result<RawResponse> {
     let mut stream = UnixStream::connect(path(socket)).await?;
     stream.write_all(request).await?;
     let mut answer = Vec::new();
@@ -110,7 +110,7 @@ pub(super) async fn exchange(socket: &Path, request: &[u8]) -> io::Result<Answer
         .headers
         .iter()
         .find(|header| header.name.eq_ignore_ascii_case("api-version"));
-    Ok(Answer {
+    Ok(RawResponse {
         status: response.code.unwrap_or_default(),
         api_version: named.map(|header| String::from_utf8_lossy(header.value).into_owned()),
         body: answer.split_off(head),

@@ -49,7 +49,7 @@ pub(super) fn credentials(login: &Login) -> DockerCredentials {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Answer {
+struct LoginBody {
     message: String,
     #[serde(rename = "IdentityToken")]
     identity_token: String,
@@ -91,7 +91,7 @@ fn read(
     status: u16,
     body: &[u8],
 ) -> std::result::Result<Option<String>, Unconfirmed> {
-    let answer: Answer = serde_json::from_slice(body).unwrap_or_default();
+    let answer: LoginBody = serde_json::from_slice(body).unwrap_or_default();
     if (200..300).contains(&status) {
         return Ok(Some(answer.identity_token).filter(|token| !token.is_empty()));
     }

@@ -14,7 +14,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
-use muster_engine::{Answer, Command, Control, Error, Order};
+use muster_engine::{Command, Control, Error, Order, ShimMessage};
 use muster_types::task::Evidence;
 use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::{
@@ -90,9 +90,9 @@ impl Embedded {
         rustix::io::ioctl_fionbio(&control, true).map_err(|error| of_disk(error.into()))?;
         let control: Channel = Arc::new(watched(control, Interest::READABLE).map_err(of_disk)?);
         let terminal = match answer(&control).await? {
-            (Answer::Started, terminal) => terminal,
-            (Answer::Failed(error), _) => return Err(of_engine(error)),
-            (Answer::Exited(_), _) => return Err(interrupted()),
+            (ShimMessage::Started, terminal) => terminal,
+            (ShimMessage::Failed(error), _) => return Err(of_engine(error)),
+            (ShimMessage::Exited(_), _) => return Err(interrupted()),
         };
         if spec.is_detached {
             return Ok(Attached::Detached);
@@ -183,7 +183,7 @@ fn interrupted() -> ExecutorError {
     ExecutorError::Failed("the command's process on the host has ended".to_owned())
 }
 
-async fn answer(control: &Channel) -> Result<(Answer, Option<OwnedFd>)> {
+async fn answer(control: &Channel) -> Result<(ShimMessage, Option<OwnedFd>)> {
     let receive = |control: &Control| control.receive();
     let answer = control.async_io(Interest::READABLE, receive).await;
     answer.map_err(of_disk)?.ok_or_else(interrupted)
@@ -263,9 +263,9 @@ impl Process {
         let other = Arc::clone(&control);
         let follower = tokio::spawn(async move {
             let end = match answer(&other).await {
-                Ok((Answer::Exited(code), _)) => Ok(code),
-                Ok((Answer::Failed(Error::Refused(why) | Error::Failed(why)), _)) => Err(why),
-                Ok((Answer::Started, _)) => Err(interrupted().into_reason()),
+                Ok((ShimMessage::Exited(code), _)) => Ok(code),
+                Ok((ShimMessage::Failed(Error::Refused(why) | Error::Failed(why)), _)) => Err(why),
+                Ok((ShimMessage::Started, _)) => Err(interrupted().into_reason()),
                 Err(error) => Err(error.into_reason()),
             };
             told.send_replace(Some(end));

@@ -5,7 +5,7 @@ use std::{ffi::OsString, path::Path};
 
 use muster_agent::{GuardCommand, NetworkCommand, executor::Identity};
 
-use super::{Kind, Place};
+use super::{HostSetup, Kind};
 
 /// Returns the command that starts the network process. Simulated containers have no networks. The
 /// process gets the node's key, which may be locked on the disk.
@@ -26,7 +26,7 @@ pub(crate) fn network(kind: Kind, data_dir: &Path, key: &str) -> Option<NetworkC
 
 /// Returns the command that starts the guard. Simulated containers end with the daemon and need no
 /// guard.
-pub(crate) fn guard(kind: Kind, place: &Place, identity: Identity) -> Option<GuardCommand> {
+pub(crate) fn guard(kind: Kind, place: &HostSetup, identity: Identity) -> Option<GuardCommand> {
     let mut args = vec![
         OsString::from("guard"),
         OsString::from("--agent-dir"),

@@ -17,9 +17,9 @@ use tokio::net::TcpListener;
 
 use super::{Force, Host};
 use crate::{
+    clock::now,
     engine,
     member::Member,
-    now,
     record::{Identity, Lock, Phase, Record, Store, hex},
     restore,
 };

@@ -8,11 +8,11 @@ use muster_agent::{
 };
 use muster_manager::ca::Keeper;
 
-use super::{Surroundings, hostname};
+use super::surroundings::{Surroundings, hostname};
 use crate::{
     containers::Containers,
     dial::Secured,
-    engine::{self, Place},
+    engine::{self, HostSetup},
     manager_addresses::ManagerAddresses,
     record::Record,
 };
@@ -63,7 +63,7 @@ fn config(
         managers: own.iter().cloned().chain(others).collect(),
         dial: Arc::new(Secured::new(keeper.clone())),
         executor,
-        guard: engine::guard(engine, &Place::of(settings), identity),
+        guard: engine::guard(engine, &HostSetup::of(settings), identity),
         network: engine::network(engine, data_dir.path(), &record.identity.key),
         files: muster_agent::files_folder(identity.node_id),
         ingress_ip: settings.ingress_ip(),

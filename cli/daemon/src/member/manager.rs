@@ -14,10 +14,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tower::util::BoxCloneSyncService;
 
-use super::{Surroundings, remove};
+use super::surroundings::Surroundings;
 use crate::{
+    clock::now,
+    data_dir::remove,
     dial::Secured,
-    now,
     preflight::LocalHost,
     proxy::{Inner, ManagerProxy},
     record::{Record, Store},

@@ -40,11 +40,11 @@ pub(super) struct Base<'a> {
 }
 
 /// A part of the present spec, with its shown form.
-type Part<'a, S, T> = Option<(&'a S, &'a T)>;
+type Compared<'a, S, T> = Option<(&'a S, &'a T)>;
 
 /// Returns the present value if the client wrote what it was shown, and converts the written one otherwise.
 fn kept_or<S: PartialEq, T: Clone>(
-    now: Part<'_, S, T>,
+    now: Compared<'_, S, T>,
     written: &S,
     convert: impl FnOnce(&S) -> Result<T, Refusal>,
 ) -> Result<T, Refusal> {

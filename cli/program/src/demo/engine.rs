@@ -57,20 +57,22 @@ async fn docker(socket: &Path) -> anyhow::Result<Docker> {
 }
 
 /// The place of images for a user who goes on by hand.
-pub(super) enum Place {
+pub(super) enum ImageStore {
     Docker(Docker),
     /// A daemon that has the embedded engine.
     Daemon(Daemon),
 }
 
-impl Place {
+impl ImageStore {
     pub(super) async fn choose(args: &Args, host: &Host) -> anyhow::Result<Self> {
         let daemon = match args.engine {
             Asked::Docker => None,
             Asked::Auto | Asked::Embedded => Some(engine_of(host).await),
         };
         match daemon {
-            Some(Ok((daemon, engine))) if engine == EMBEDDED => return Ok(Place::Daemon(daemon)),
+            Some(Ok((daemon, engine))) if engine == EMBEDDED => {
+                return Ok(ImageStore::Daemon(daemon));
+            }
             Some(Ok((_, engine))) if args.engine == Asked::Embedded => bail!(
                 "the daemon at {host} uses the engine {engine}; leave --engine out, or name another daemon with --host"
             ),
@@ -80,7 +82,7 @@ impl Place {
             Some(_) | None => {}
         }
         let docker = docker(&args.docker_socket).await;
-        docker.map(Place::Docker).map_err(|why| match daemon {
+        docker.map(ImageStore::Docker).map_err(|why| match daemon {
             None | Some(Ok(_)) => anyhow!(
                 "{why}; install or start it, run as a user who may use it, or name its socket with --docker-socket"
             ),
@@ -94,8 +96,8 @@ impl Place {
     /// Makes the image `NAME:TAG` and returns its id.
     pub(super) async fn make(&self, reference: &str) -> anyhow::Result<String> {
         match self {
-            Place::Docker(docker) => image::build(docker, reference).await,
-            Place::Daemon(daemon) => {
+            ImageStore::Docker(docker) => image::build(docker, reference).await,
+            ImageStore::Daemon(daemon) => {
                 let image = image::Image::new(&image::version(reference)?)?;
                 load(daemon, image.archive(reference)?).await?;
                 Ok(image.id())

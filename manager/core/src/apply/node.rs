@@ -13,7 +13,7 @@ use muster_types::{
 
 use super::{Stamp, Touched, job, network, trust};
 use crate::{
-    command::{Departure, Founding, LAST_SEEN},
+    command::{Departure, InitialTrust, LAST_SEEN},
     effect,
     lease_timing::{self, LeaseTiming},
     rejection::Rejection,
@@ -30,7 +30,7 @@ pub(super) fn create_cluster(
     stamp: Stamp,
     (id, spec): (ClusterId, &ClusterSpec),
     first: &Newcomer<'_>,
-    founding: &Founding,
+    founding: &InitialTrust,
     touched: &mut Touched,
 ) -> Result<Version, Rejection> {
     if state.cluster.is_some() {
@@ -81,7 +81,7 @@ pub(super) fn update_cluster(
         touched.capacity = true;
         touched.orders = true;
         touched.every_service(state.services.keys().copied());
-        note_terms(state, stamp, before, touched);
+        note_lease_timing(state, stamp, before, touched);
     }
     Ok(state
         .cluster
@@ -89,9 +89,9 @@ pub(super) fn update_cluster(
         .map_or(read, |cluster| cluster.version))
 }
 
-/// Tells every agent about changed session terms. If the lease became shorter, the former one is
+/// Tells every agent about a changed lease timing. If the lease became shorter, the former one is
 /// remembered, because agents that have not heard of the change still rely on it.
-fn note_terms(state: &mut State, stamp: Stamp, before: LeaseTiming, touched: &mut Touched) {
+fn note_lease_timing(state: &mut State, stamp: Stamp, before: LeaseTiming, touched: &mut Touched) {
     if LeaseTiming::of(state) == before {
         return;
     }
@@ -150,7 +150,7 @@ fn join(
     touched.node(None, Some(&node));
     let before = LeaseTiming::of(state);
     state.nodes.insert(id, node);
-    note_terms(state, stamp, before, touched);
+    note_lease_timing(state, stamp, before, touched);
     touched.nodes.insert(id);
     Ok(stamp.version())
 }
@@ -298,7 +298,7 @@ pub(super) fn remove(
     let tasks: Vec<TaskId> = state.tasks_of_node(id).map(|task| task.id).collect();
     let before = LeaseTiming::of(state);
     let removed = state.nodes.remove(&id);
-    note_terms(state, stamp, before, touched);
+    note_lease_timing(state, stamp, before, touched);
     touched.node(removed.as_ref(), None);
     remember_removed(state, stamp, id, until);
     // Every node is told to cut off the removed one.

@@ -16,12 +16,12 @@ use crate::state::State;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Dirty {
     Everything,
-    Services(BTreeMap<ServiceId, Part>),
+    Services(BTreeMap<ServiceId, Scope>),
 }
 
 /// Part of a service to look at.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum Scope {
     Whole,
     Slots(BTreeSet<Slot>),
 }
@@ -58,12 +58,12 @@ impl Dirty {
                 Some(Mode::Global | Mode::GlobalJob) | None => present,
             }
         };
-        let of_part = |(id, part): (&ServiceId, &Part)| match (part, state.service(*id)) {
-            (Part::Slots(_), Some(service)) if !has_independent_slots(state, service) => {
+        let of_part = |(id, part): (&ServiceId, &Scope)| match (part, state.service(*id)) {
+            (Scope::Slots(_), Some(service)) if !has_independent_slots(state, service) => {
                 of_service(*id)
             }
-            (Part::Slots(slots), _) => slots.len(),
-            (Part::Whole, _) => of_service(*id),
+            (Scope::Slots(slots), _) => slots.len(),
+            (Scope::Whole, _) => of_service(*id),
         };
         let counts: Box<dyn Iterator<Item = usize>> = match self {
             Dirty::Everything => Box::new(state.service_ids().map(of_service)),
@@ -77,16 +77,16 @@ impl Dirty {
     pub fn has_whole(&self, id: ServiceId) -> bool {
         match self {
             Dirty::Everything => true,
-            Dirty::Services(services) => services.get(&id) == Some(&Part::Whole),
+            Dirty::Services(services) => services.get(&id) == Some(&Scope::Whole),
         }
     }
 
     pub fn add_service(&mut self, id: ServiceId) {
-        self.add_part(id, Part::Whole);
+        self.add_part(id, Scope::Whole);
     }
 
     pub fn add_slot(&mut self, id: ServiceId, slot: Slot) {
-        self.add_part(id, Part::Slots([slot].into()));
+        self.add_part(id, Scope::Slots([slot].into()));
     }
 
     pub fn add(&mut self, more: Dirty) {
@@ -98,24 +98,24 @@ impl Dirty {
         }
     }
 
-    fn add_part(&mut self, id: ServiceId, more: Part) {
+    fn add_part(&mut self, id: ServiceId, more: Scope) {
         let Dirty::Services(services) = self else {
             return;
         };
         let part = services
             .entry(id)
-            .or_insert_with(|| Part::Slots(BTreeSet::new()));
+            .or_insert_with(|| Scope::Slots(BTreeSet::new()));
         match (&mut *part, more) {
-            (Part::Whole, _) => {}
-            (Part::Slots(_), Part::Whole) => *part = Part::Whole,
-            (Part::Slots(slots), Part::Slots(more)) => slots.extend(more),
+            (Scope::Whole, _) => {}
+            (Scope::Slots(_), Scope::Whole) => *part = Scope::Whole,
+            (Scope::Slots(slots), Scope::Slots(more)) => slots.extend(more),
         }
     }
 }
 
 impl FromIterator<ServiceId> for Dirty {
     fn from_iter<I: IntoIterator<Item = ServiceId>>(services: I) -> Self {
-        Dirty::Services(services.into_iter().map(|id| (id, Part::Whole)).collect())
+        Dirty::Services(services.into_iter().map(|id| (id, Scope::Whole)).collect())
     }
 }
 

@@ -15,7 +15,7 @@ use muster_types::{
 };
 
 use super::{
-    ACTIONS_MAX, Part, canary,
+    ACTIONS_MAX, Scope, canary,
     pass::Pass,
     reap, schedule,
     view::{SlotView, Slots, serves, slots_of},
@@ -61,18 +61,18 @@ pub(super) fn orchestrate<'a>(
     pass: &Pass<'a, '_>,
     service: &Service,
     rows: &[&'a Task],
-    part: &Part,
+    part: &Scope,
 ) -> Wanted<'a> {
     let slots = slots_of(pass, service, rows);
     if let Some(run) = service.run.as_deref() {
         return of_job(pass, service, run, slots, part);
     }
     match (service.spec.mode, part) {
-        (Mode::Replicated { replicas }, Part::Whole) => {
+        (Mode::Replicated { replicas }, Scope::Whole) => {
             replicated(pass, slots, replicas, canary::replicas_kept(service))
         }
         // The number of slots is right, and old rows beside them are history.
-        (Mode::Replicated { .. }, Part::Slots(_)) => Wanted {
+        (Mode::Replicated { .. }, Scope::Slots(_)) => Wanted {
             slots: slots
                 .into_iter()
                 .filter(|(_, view)| view.exists())
@@ -90,7 +90,7 @@ fn of_job<'a>(
     service: &Service,
     run: &JobRun,
     slots: Slots<'a>,
-    part: &Part,
+    part: &Scope,
 ) -> Wanted<'a> {
     match service.spec.mode {
         Mode::ReplicatedJob {
@@ -106,11 +106,11 @@ fn of_job<'a>(
 /// Returns the nodes whose slots are looked at.
 fn nodes_of<'p, 'a: 'p>(
     pass: &'p Pass<'a, '_>,
-    part: &'p Part,
+    part: &'p Scope,
 ) -> Box<dyn Iterator<Item = &'a Node> + 'p> {
     match part {
-        Part::Whole => Box::new(pass.draft.nodes()),
-        Part::Slots(wanted) => Box::new(wanted.iter().filter_map(|slot| match slot {
+        Scope::Whole => Box::new(pass.draft.nodes()),
+        Scope::Slots(wanted) => Box::new(wanted.iter().filter_map(|slot| match slot {
             Slot::Node(node) => pass.draft.node(*node),
             Slot::Number(_) => None,
         })),

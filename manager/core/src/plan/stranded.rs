@@ -24,7 +24,7 @@ use crate::{liveness::Liveness, state::State};
 
 /// A task that fits no other node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stranded {
+pub struct UnplaceableTask {
     pub service: ServiceId,
     pub slot: Slot,
     pub meanwhile: Meanwhile,
@@ -58,7 +58,7 @@ pub fn stranded(
     now: Timestamp,
     node: NodeId,
     movable: &[Task],
-) -> Vec<Stranded> {
+) -> Vec<UnplaceableTask> {
     if liveness.of(node) == NodeState::Down {
         return Vec::new();
     }
@@ -77,7 +77,7 @@ pub fn stranded(
             Ok(to) => placer.relocate(task, to),
             // A leaving task holds the room, which becomes free by itself.
             Err(WaitingOn::Predecessor) => {}
-            Err(why) => stranded.push(Stranded {
+            Err(why) => stranded.push(UnplaceableTask {
                 service: service.id,
                 slot: task.slot,
                 meanwhile,

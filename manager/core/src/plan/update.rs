@@ -10,7 +10,7 @@ use muster_types::{
 };
 
 use super::{
-    Part,
+    Scope,
     allocate::{self, Allocation},
     canary,
     orchestrate::{Wanted, orchestrate},
@@ -30,7 +30,7 @@ pub(super) fn advance<'a>(
     pass: &mut Pass<'a, '_>,
     service: Service,
     rows: &[&'a Task],
-    part: &Part,
+    part: &Scope,
 ) -> (Service, Wanted<'a>) {
     let wanted = orchestrate(pass, &service, rows, part);
     match step(pass, service, &wanted.slots) {

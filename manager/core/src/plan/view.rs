@@ -14,7 +14,7 @@ use muster_types::{
 };
 
 use super::{
-    Part,
+    Scope,
     disruption::{Disruption, disruption},
     pass::Pass,
 };
@@ -95,10 +95,10 @@ impl<'a> SlotView<'a> {
 }
 
 /// Returns the tasks of a part of a service, in order of slot and id.
-pub(super) fn rows_of<'a>(state: &'a State, service: ServiceId, part: &Part) -> Vec<&'a Task> {
+pub(super) fn rows_of<'a>(state: &'a State, service: ServiceId, part: &Scope) -> Vec<&'a Task> {
     match part {
-        Part::Whole => state.tasks_of_service(service).collect(),
-        Part::Slots(slots) => {
+        Scope::Whole => state.tasks_of_service(service).collect(),
+        Scope::Slots(slots) => {
             let rows = |slot: &Slot| state.tasks_of_slot(service, *slot);
             slots.iter().flat_map(rows).collect()
         }

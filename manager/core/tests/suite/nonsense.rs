@@ -7,7 +7,7 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 use muster_core::{
     action::{Action, Grant},
     apply::apply,
-    command::{Command, Departure, Entry, Founding, LogPosition, Move, OtherTokens, Steer},
+    command::{Command, Departure, Entry, InitialTrust, LogPosition, Move, OtherTokens, Steer},
     liveness::Liveness,
     plan::{Dirty, IdSource, Input, plan},
     state::{State, snapshot::Snapshot},
@@ -436,7 +436,7 @@ fn membership() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn founding() -> impl Strategy<Value = Box<Founding>> {
+fn founding() -> impl Strategy<Value = Box<InitialTrust>> {
     (
         authority(),
         certificate(),
@@ -444,7 +444,7 @@ fn founding() -> impl Strategy<Value = Box<Founding>> {
         3..5u16,
     )
         .prop_map(|(authority, certificate, tokens, log_format)| {
-            Box::new(Founding {
+            Box::new(InitialTrust {
                 authority,
                 certificate,
                 tokens,

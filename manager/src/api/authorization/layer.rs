@@ -18,10 +18,10 @@ use crate::{ca::Presented, platform::clock::Clock};
 /// certificate. The layer adds the [`crate::ca::PeerIdentity`] and the [`Caller`] to the
 /// extensions.
 #[derive(Clone, Debug)]
-pub struct Authorize(Door);
+pub struct Authorize(Listener);
 
 #[derive(Clone, Debug)]
-enum Door {
+enum Listener {
     Port(Arc<dyn Roll>, Arc<dyn Clock>),
     Socket,
 }
@@ -29,12 +29,12 @@ enum Door {
 impl Authorize {
     #[must_use]
     pub fn at_port(roll: Arc<dyn Roll>, clock: Arc<dyn Clock>) -> Self {
-        Self(Door::Port(roll, clock))
+        Self(Listener::Port(roll, clock))
     }
 
     #[must_use]
     pub fn at_socket() -> Self {
-        Self(Door::Socket)
+        Self(Listener::Socket)
     }
 }
 
@@ -43,7 +43,7 @@ impl<S> Layer<S> for Authorize {
 
     fn layer(&self, inner: S) -> Authorized<S> {
         Authorized {
-            door: self.0.clone(),
+            listener: self.0.clone(),
             inner,
         }
     }
@@ -51,7 +51,7 @@ impl<S> Layer<S> for Authorize {
 
 #[derive(Clone, Debug)]
 pub struct Authorized<S> {
-    door: Door,
+    listener: Listener,
     inner: S,
 }
 
@@ -68,9 +68,9 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
-        let caller = match &self.door {
-            Door::Socket => Caller::Local,
-            Door::Port(roll, clock) => {
+        let caller = match &self.listener {
+            Listener::Socket => Caller::Local,
+            Listener::Port(roll, clock) => {
                 let presented = request
                     .extensions()
                     .get()

@@ -1,7 +1,7 @@
 //! Warning for a user who drains a node whose tasks fit on no other node. Pure.
 
 use muster_core::{
-    plan::stranded::{Meanwhile, Stranded},
+    plan::stranded::{Meanwhile, UnplaceableTask},
     state::State,
 };
 
@@ -11,7 +11,7 @@ const NAMES_SHOWN_MAX: usize = 5;
 const REASONS_SHOWN_MAX: usize = 3;
 
 /// Returns the warning as one line, or None if every task finds a node.
-pub(super) fn warning(state: &State, node: &str, stranded: &[Stranded]) -> Option<String> {
+pub(super) fn warning(state: &State, node: &str, stranded: &[UnplaceableTask]) -> Option<String> {
     let mut by_reason: Vec<(String, Vec<String>)> = Vec::new();
     for task in stranded {
         let service = state
@@ -79,8 +79,8 @@ mod tests {
 
     use super::*;
 
-    fn stranded(count: u32, why: &WaitingOn) -> Vec<Stranded> {
-        let one = |number| Stranded {
+    fn stranded(count: u32, why: &WaitingOn) -> Vec<UnplaceableTask> {
+        let one = |number| UnplaceableTask {
             service: ServiceId::from_bits(1),
             slot: Slot::Number(number),
             meanwhile: Meanwhile::Stays,
@@ -93,9 +93,9 @@ mod tests {
     fn pending_tasks_are_not_reported_as_staying() {
         let state = State::default();
         let stays = stranded(2, &WaitingOn::NoNodes);
-        let waits: Vec<Stranded> = stays
+        let waits: Vec<UnplaceableTask> = stays
             .iter()
-            .map(|task| Stranded {
+            .map(|task| UnplaceableTask {
                 meanwhile: Meanwhile::Waits,
                 ..task.clone()
             })
@@ -125,7 +125,7 @@ mod tests {
     fn the_warning_has_a_maximum_length() {
         let state = State::default();
         assert_eq!(warning(&state, "host1", &[]), None);
-        let mut all: Vec<Stranded> = Vec::new();
+        let mut all: Vec<UnplaceableTask> = Vec::new();
         for max_attempts in 0..5 {
             all.extend(stranded(7, &WaitingOn::RestartsUsedUp { max_attempts }));
         }

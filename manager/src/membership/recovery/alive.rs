@@ -113,7 +113,7 @@ fn question(cluster: ClusterId, from: u64, to: u64) -> Result<Vec<u8>, WireError
     };
     let body = Ballot {
         asked,
-        why: Candidacy::Sounding,
+        why: Candidacy::PreVote,
     };
     wire::encode(&Envelope {
         cluster,

@@ -29,7 +29,7 @@ pub trait Lookup {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Part<'a> {
+enum Segment<'a> {
     Text(&'a str),
     /// A placeholder without its braces.
     Placeholder(&'a str),
@@ -60,14 +60,14 @@ pub fn fill(
     let mut filled = String::new();
     for part in parts(text(content)?)? {
         match part {
-            Part::Text(text) => filled.push_str(text),
-            Part::Placeholder(inside) => {
+            Segment::Text(text) => filled.push_str(text),
+            Segment::Placeholder(inside) => {
                 filled.push_str(&values.fill(&format!("{{{{{inside}}}}}")));
             }
-            Part::Literal(text) => filled.push_str(&text),
-            Part::Env(name) => filled.push_str(&lookup.env(&name)),
-            Part::Secret(target) => filled.push_str(&lookup.secret(&target)?),
-            Part::Config(target) => filled.push_str(&lookup.config(&target)?),
+            Segment::Literal(text) => filled.push_str(&text),
+            Segment::Env(name) => filled.push_str(&lookup.env(&name)),
+            Segment::Secret(target) => filled.push_str(&lookup.secret(&target)?),
+            Segment::Config(target) => filled.push_str(&lookup.config(&target)?),
         }
         if filled.len() > BYTES_MAX {
             let limit = show::bytes(BYTES_MAX as u64);
@@ -89,7 +89,7 @@ fn text(content: &[u8]) -> Result<&str, ContentError> {
     })
 }
 
-fn parts(text: &str) -> Result<Vec<Part<'_>>, ContentError> {
+fn parts(text: &str) -> Result<Vec<Segment<'_>>, ContentError> {
     let mut parts = Vec::new();
     let mut rest = text;
     while let Some(start) = rest.find("{{") {
@@ -117,10 +117,10 @@ fn parts(text: &str) -> Result<Vec<Part<'_>>, ContentError> {
             }
             Some(_) | None => inside,
         };
-        parts.push(Part::Text(before));
+        parts.push(Segment::Text(before));
         parts.extend(part(inside.trim())?);
     }
-    parts.push(Part::Text(rest));
+    parts.push(Segment::Text(rest));
     Ok(parts)
 }
 
@@ -147,12 +147,12 @@ fn length(inside: &str) -> Option<usize> {
 }
 
 /// Returns `None` for a comment.
-fn part(inside: &str) -> Result<Option<Part<'_>>, ContentError> {
+fn part(inside: &str) -> Result<Option<Segment<'_>>, ContentError> {
     if inside.starts_with("/*") {
         return Ok(None);
     }
     if is_known(inside) {
-        return Ok(Some(Part::Placeholder(inside)));
+        return Ok(Some(Segment::Placeholder(inside)));
     }
     let (word, argument) = match inside.split_once(char::is_whitespace) {
         Some((word, argument)) => (word, argument.trim()),
@@ -168,10 +168,10 @@ fn part(inside: &str) -> Result<Option<Part<'_>>, ContentError> {
         Some(_) | None => None,
     };
     match (word, text) {
-        ("", Some(text)) => Ok(Some(Part::Literal(text))),
-        ("env", Some(name)) => Ok(Some(Part::Env(name))),
-        ("secret", Some(target)) => Ok(Some(Part::Secret(target))),
-        ("config", Some(target)) => Ok(Some(Part::Config(target))),
+        ("", Some(text)) => Ok(Some(Segment::Literal(text))),
+        ("env", Some(name)) => Ok(Some(Segment::Env(name))),
+        ("secret", Some(target)) => Ok(Some(Segment::Secret(target))),
+        ("config", Some(target)) => Ok(Some(Segment::Config(target))),
         (_, _) => Err(ContentError::new(
             format!(
                 "muster does not know the placeholder {} of the content",

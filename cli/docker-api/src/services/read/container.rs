@@ -17,13 +17,13 @@ use super::{
         shape,
         shown::{HTTP, TCP},
     },
-    Part, amount, kept_or, malformed, time, unsupported,
+    Compared, amount, kept_or, malformed, time, unsupported,
 };
 use crate::refusal::Refusal;
 
 pub(super) fn container(
     written: &shape::ContainerSpec,
-    now: Part<'_, shape::ContainerSpec, ContainerSpec>,
+    now: Compared<'_, shape::ContainerSpec, ContainerSpec>,
     warnings: &mut Vec<String>,
 ) -> Result<ContainerSpec, Refusal> {
     without_effect(written, warnings);
@@ -68,7 +68,7 @@ pub(super) fn container(
 fn read_surroundings(
     spec: &mut ContainerSpec,
     written: &shape::ContainerSpec,
-    now: Part<'_, shape::ContainerSpec, ContainerSpec>,
+    now: Compared<'_, shape::ContainerSpec, ContainerSpec>,
 ) -> Result<(), Refusal> {
     (spec.health, spec.health_timing) = match now {
         Some((shown, kept)) if shown.healthcheck == written.healthcheck => {

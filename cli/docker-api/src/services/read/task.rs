@@ -9,7 +9,9 @@ use muster_types::{
     task::TaskSpec,
 };
 
-use super::{super::shape, Part, amount, container, count, kept_or, malformed, time, unsupported};
+use super::{
+    super::shape, Compared, amount, container, count, kept_or, malformed, time, unsupported,
+};
 use crate::{networks::HOST, refusal::Refusal};
 
 /// Smallest limit of CPUs that the kernel can enforce.
@@ -17,7 +19,7 @@ const LIMIT_NANO_CPUS_MIN: i64 = 10_000_000;
 
 pub(super) fn task(
     template: &shape::TaskTemplate,
-    now: Part<'_, shape::TaskTemplate, TaskSpec>,
+    now: Compared<'_, shape::TaskTemplate, TaskSpec>,
     warnings: &mut Vec<String>,
 ) -> Result<TaskSpec, Refusal> {
     if template.runtime != "container" {

@@ -12,7 +12,7 @@ use muster_types::{
 };
 
 use super::*;
-use crate::command::{Founding, LOG_FORMAT, OtherTokens};
+use crate::command::{InitialTrust, LOG_FORMAT, OtherTokens};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 pub(super) const WORKERS: TokenId = TokenId::from_bits(1);
@@ -81,8 +81,8 @@ fn remove(id: NodeId) -> Command {
 }
 
 /// Returns a root certificate and two standing tokens.
-pub(super) fn founding() -> Box<Founding> {
-    Box::new(Founding {
+pub(super) fn founding() -> Box<InitialTrust> {
+    Box::new(InitialTrust {
         authority: authority(1),
         certificate: certificate(1, 1, Role::Manager),
         tokens: vec![token(WORKERS, Role::Worker), token(MANAGERS, Role::Manager)],

@@ -34,7 +34,7 @@ pub(super) struct Ranking {
     /// Active tasks of this service in each branch of the preference tree.
     branches: Vec<u32>,
     leaves: Vec<Leaf>,
-    places: Vec<Place>,
+    places: Vec<RankedSeat>,
     /// Number of seat changes that the ranking includes.
     read: usize,
     /// Result of [`super::explain`] and the number of changes it is based on. It is kept because
@@ -51,7 +51,7 @@ struct Leaf {
 
 /// State of a seat when the ranking last examined it.
 #[derive(Debug)]
-struct Place {
+struct RankedSeat {
     leaf: usize,
     of_service: u32,
     /// None if a filter refuses the node.
@@ -214,7 +214,7 @@ impl Ranking {
                     self.leaves.len() - 1
                 }
             };
-            self.places.push(Place {
+            self.places.push(RankedSeat {
                 leaf,
                 of_service: 0,
                 score: None,

@@ -1,0 +1,25 @@
+//! The parts of a host that outlive a membership.
+
+use std::sync::Arc;
+
+use muster_agent::executor::Executor;
+use tokio::sync::mpsc;
+
+use crate::{data_dir::DataDir, proxy::ManagerProxy, settings::Settings};
+
+/// Everything that a member needs to start.
+#[derive(Clone, Debug)]
+pub(crate) struct Surroundings {
+    pub(crate) settings: Settings,
+    pub(crate) executor: Arc<dyn Executor>,
+    pub(crate) data_dir: Arc<DataDir>,
+    pub(crate) proxy: ManagerProxy,
+    /// Receives the error of a part that ended by itself.
+    pub(crate) failures: mpsc::Sender<anyhow::Error>,
+}
+
+pub(crate) fn hostname() -> String {
+    nix::unistd::gethostname()
+        .map(|name| name.to_string_lossy().into_owned())
+        .unwrap_or_else(|_| "localhost".to_owned())
+}
