@@ -34,10 +34,10 @@ const CONNECT_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Size {
     /// Duration of one TCP stream in seconds
-    #[arg(long, default_value_t = 3, value_parser = bounded(1, 60))]
+    #[arg(long, default_value_t = 1, value_parser = bounded(1, 60))]
     seconds: u64,
     /// Number of turns of each way
-    #[arg(long, default_value_t = 5, value_parser = bounded(1, 50))]
+    #[arg(long, default_value_t = 30, value_parser = bounded(1, 200))]
     rounds: u64,
     /// Number of further services in the network for the second part
     #[arg(long, default_value_t = 1_000, value_parser = bounded(0, 3_000))]
@@ -201,7 +201,8 @@ fn turns<const WAYS: usize>(size: &Size, ways: [Way; WAYS]) -> anyhow::Result<()
     Ok(())
 }
 
-/// Prints the figures of each way, and the ratios to the first one.
+/// Prints the figures of each way, and the ratios to the first one. A ratio compares turns of the same
+/// round, because the speed of a machine changes from one minute to the next.
 fn show(ways: &[Way]) {
     let what = [
         ("throughput", "Gbit/s"),
@@ -210,14 +211,15 @@ fn show(ways: &[Way]) {
     ];
     for (index, (what, unit)) in what.into_iter().enumerate() {
         println!("{what}");
-        let first = median(&ways[0].seen[index]);
+        let first = &ways[0].seen[index];
         for way in ways {
             let figures = &way.seen[index];
+            let ratios = figures.iter().zip(first).map(|(own, first)| own / first);
             println!(
                 "  {:<28} {}  ({:.2} times the first)",
                 way.name,
                 spread(figures, unit),
-                median(figures) / first
+                median(&ratios.collect::<Vec<_>>())
             );
         }
     }
