@@ -98,6 +98,10 @@ impl Kept {
             return Ok(answer::of_json(StatusCode::OK, body));
         }
         let mut list = List::after(self.earlier(&call.target, position));
+        let (bytes, objects) = self.size(&call.target);
+        // There may be some more objects than before.
+        list.body.reserve(bytes + bytes / 16);
+        list.objects.reserve(objects);
         fill(&mut list)?;
         let (body, objects) = list.end();
         self.keep(Entry {
@@ -115,6 +119,13 @@ impl Kept {
         entries.retain(|entry| entry.position == position || !entry.objects.is_empty());
         let is_same = |entry: &&Entry| entry.target == target && entry.position == position;
         entries.iter().find(is_same).map(|entry| entry.body.clone())
+    }
+
+    /// Returns the bytes and the objects of the last answer to the same question.
+    fn size(&self, target: &str) -> (usize, usize) {
+        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = entries.iter().find(|entry| entry.target == target);
+        last.map_or((0, 0), |last| (last.body.len(), last.objects.len()))
     }
 
     /// Returns the longest list of this kind, also with other filters, that was written in an earlier state

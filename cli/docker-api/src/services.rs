@@ -202,7 +202,7 @@ fn remembered(read: Read, state: &State) -> Result<(ServiceSpec, Vec<String>), R
     Ok((spec, warnings))
 }
 
-fn to_value(spec: &shape::ServiceSpec) -> Result<Value, Refusal> {
+fn to_value(spec: &impl serde::Serialize) -> Result<Value, Refusal> {
     serde_json::to_value(spec).map_err(|error| Refusal::internal(error.to_string()))
 }
 

@@ -13,6 +13,7 @@ use muster_types::{
     service::Service,
     task::{Slot, Task},
     task_state::{DesiredState, TaskState},
+    time::Timestamp,
 };
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
@@ -25,7 +26,7 @@ use crate::{
     refusal::Refusal,
     server::Api,
     services::{self, Index, Specs, Templates, shape, shown},
-    value::time,
+    value::write_time,
 };
 
 const FILTERS: [&str; 8] = [
@@ -159,8 +160,10 @@ struct TaskJson<'a> {
     #[serde(rename = "ID")]
     id: TaskId,
     version: Index,
-    created_at: String,
-    updated_at: String,
+    #[serde(serialize_with = "write_time")]
+    created_at: Timestamp,
+    #[serde(serialize_with = "write_time")]
+    updated_at: Timestamp,
     labels: shape::Texts,
     spec: Arc<RawValue>,
     #[serde(rename = "ServiceID")]
@@ -180,7 +183,8 @@ struct TaskJson<'a> {
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Status<'a> {
-    timestamp: String,
+    #[serde(serialize_with = "write_time")]
+    timestamp: Timestamp,
     state: &'static str,
     #[serde(skip_serializing_if = "str::is_empty")]
     message: &'a str,
@@ -246,8 +250,8 @@ impl<'a> Answers<'a> {
             version: Index {
                 index: task.version.0,
             },
-            created_at: time(task.created_at),
-            updated_at: time(task.status.at),
+            created_at: task.created_at,
+            updated_at: task.status.at,
             labels: shape::Texts::new(),
             spec: self.specs.template(task, self.templates)?,
             service_id: task.service_id,
@@ -294,7 +298,7 @@ fn status(task: &Task) -> Status<'_> {
             .map(|reason| reason.to_string().into())
     };
     Status {
-        timestamp: time(status.at),
+        timestamp: status.at,
         state: state_name(status.state),
         message: &status.message,
         err: status.error.as_deref().map(Cow::from).or_else(waiting),

@@ -4,11 +4,23 @@ use std::time::Duration;
 
 use chrono::{DateTime, Datelike, Timelike};
 use muster_types::time::Timestamp;
+use serde::Serializer;
 
 /// Returns the time in RFC 3339, in UTC and with nine decimals.
 pub(crate) fn time(at: Timestamp) -> String {
+    digits(at).into_iter().map(char::from).collect()
+}
+
+/// Serializes like [`time`], without an allocation.
+pub(crate) fn write_time<S: Serializer>(at: &Timestamp, out: S) -> Result<S::Ok, S::Error> {
+    out.serialize_str(str::from_utf8(&digits(*at)).unwrap_or_default())
+}
+
+fn digits(at: Timestamp) -> [u8; 30] {
     let millis = i64::try_from(at.millis()).unwrap_or(i64::MAX);
-    let at = DateTime::from_timestamp_millis(millis).unwrap_or_default();
+    let at = DateTime::from_timestamp_millis(millis)
+        .unwrap_or_default()
+        .naive_utc();
     let mut text = *b"0000-00-00T00:00:00.000000000Z";
     // A list of tasks has tens of thousands of times, so they are written digit by digit.
     let mut write = |end: usize, digits: usize, mut number: u32| {
@@ -23,8 +35,8 @@ pub(crate) fn time(at: Timestamp) -> String {
     write(13, 2, at.hour());
     write(16, 2, at.minute());
     write(19, 2, at.second());
-    write(23, 3, at.timestamp_subsec_millis());
-    String::from_utf8_lossy(&text).into_owned()
+    write(23, 3, at.nanosecond() / 1_000_000);
+    text
 }
 
 /// Returns a duration in nanoseconds.
