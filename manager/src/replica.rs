@@ -51,7 +51,7 @@ pub enum ProposeError {
     NoLeader,
     /// The change was not made.
     #[error(
-        "the disk of the manager that has to write the change is nearly full, so nothing can be changed; make disk_space on \
+        "the disk of the manager that has to write the change is nearly full, so nothing can be changed; make room on \
          it, and the manager continues by itself"
     )]
     DiskFull,

@@ -3,7 +3,7 @@
 use std::{future::pending, time::Duration};
 
 use muster_network::{Wanted, plumbing};
-use muster_types::network::Networking;
+use muster_types::network::{Networking, Subnet};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -21,6 +21,8 @@ pub(crate) struct Support {
     /// The kernel has made the interfaces of a network once.
     has_links: bool,
     wanted: Option<watch::Receiver<Wanted>>,
+    /// Routes of the host that have overlapped with a network of this node.
+    in_the_way: Vec<Subnet>,
 }
 
 impl Support {
@@ -34,6 +36,7 @@ impl Support {
             is_simulated,
             has_links: false,
             wanted: None,
+            in_the_way: Vec::new(),
         };
         support.look().await;
         support
@@ -83,6 +86,22 @@ impl Support {
         let mut subnets = plumbing::routes_of_host().await.unwrap_or_default();
         let unavailable = plumbing::probe(self.has_links).await.err();
         self.has_links |= unavailable.is_none();
+        // A host may have more routes than a description. Those in the way of a network come first, and stay
+        // there, because the managers would otherwise send the tasks back.
+        let view = self
+            .wanted
+            .as_ref()
+            .map(|wanted| wanted.borrow().view.clone());
+        let networks = view.iter().flat_map(|view| &view.networks);
+        self.in_the_way = (subnets.iter().copied())
+            .filter(|route| {
+                self.in_the_way.contains(route)
+                    || networks
+                        .clone()
+                        .any(|network| route.overlaps(network.subnet))
+            })
+            .collect();
+        subnets.sort_by_key(|route| !self.in_the_way.contains(route));
         subnets.truncate(Networking::SUBNETS_MAX);
         let next = Networking {
             unavailable,

@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use anyhow::{anyhow, bail};
 use muster_agent::executor::Executor;
 use muster_manager::ca::Keeper;
+use muster_network::plumbing::PlumbingError;
 use muster_proto::v1;
 use muster_types::{id::NodeId, node::Role, show::counted, task_state::DesiredState};
 use tracing::{debug, warn};
@@ -210,17 +211,40 @@ pub(super) async fn remove_containers(
 /// Removes the bridges and the packet rules of a node without containers. They do no harm, so an error
 /// is only a warning.
 pub(super) async fn remove_traces(executor: &dyn Executor, node: NodeId) -> Option<String> {
-    // This fails on hosts that cannot have networks. A bridge that still has a container is left to the
-    // network process.
-    if let Err(error) = muster_network::remove_networks(node).await {
-        debug!(%error, "no networks were removed");
-    }
-    let error = executor.leave().await.err()?;
+    let of_networks = remove_networks(node).await;
+    let of_engine = executor.leave().await.err().map(|error| error.to_string());
+    let error = of_engine.or(of_networks)?;
     let warning = format!(
         "a bridge or packet rules of this node remain on the host: {error}; restart the host to remove them"
     );
     warn!("{warning}");
     Some(warning)
+}
+
+/// Maximum number of further attempts to remove a bridge, and the pause before each.
+const REMOVALS_MAX: usize = 25;
+const REMOVAL_PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
+
+/// Returns the reason why a bridge of the node's networks stays.
+async fn remove_networks(node: NodeId) -> Option<String> {
+    let mut removed = muster_network::remove_networks(node).await;
+    // The kernel removes the interfaces of containers a moment after their end, and the network process may be
+    // removing the same things.
+    for _ in 0..REMOVALS_MAX {
+        let Err(PlumbingError::InUse(_) | PlumbingError::Bridge { .. }) = removed else {
+            break;
+        };
+        tokio::time::sleep(REMOVAL_PAUSE).await;
+        removed = muster_network::remove_networks(node).await;
+    }
+    match removed.err()? {
+        error @ (PlumbingError::InUse(_) | PlumbingError::Bridge { .. }) => Some(error.to_string()),
+        // Such a host has never had networks.
+        error @ (PlumbingError::Interfaces(_) | PlumbingError::Rules(_)) => {
+            debug!(%error, "no networks were removed");
+            None
+        }
+    }
 }
 
 #[cfg(test)]

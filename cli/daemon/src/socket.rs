@@ -21,6 +21,8 @@ pub(super) const CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// Access for the owner and its group, as with Docker's socket. A process that can open the socket
 /// can run anything as root.
 const MODE: u32 = 0o660;
+/// Mode of a new folder for a socket, whatever the daemon's umask is. The socket's own mode guards it.
+const FOLDER_MODE: u32 = 0o755;
 /// Group of the sockets, if there is such a group.
 const GROUP: &str = "muster";
 
@@ -59,7 +61,11 @@ pub(super) fn bind(path: &Path, group: Option<Gid>) -> anyhow::Result<Listener> 
             "cannot use the folder of the socket {shown}; run as root, or name another with --socket"
         )
     };
-    fs::create_dir_all(folder).with_context(unusable)?;
+    if !folder.exists() {
+        fs::create_dir_all(folder).with_context(unusable)?;
+        fs::set_permissions(folder, fs::Permissions::from_mode(FOLDER_MODE))
+            .with_context(unusable)?;
+    }
     // Lock the folder. If two daemons found the same old socket at once, the later one would remove
     // the new socket of the earlier one.
     let turn = File::open(folder).with_context(unusable)?;

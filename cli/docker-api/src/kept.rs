@@ -149,9 +149,13 @@ impl Kept {
         entries.push_back(entry);
         let bytes = |entries: &VecDeque<Entry>| -> usize { entries.iter().map(Entry::bytes).sum() };
         while entries.len() > ANSWERS_MAX || bytes(&entries) > BYTES_MAX {
-            let mut older = entries.iter().take(entries.len() - 1);
-            let short = older.position(|entry| entry.body.len() < LONG_BYTES);
-            entries.remove(short.unwrap_or_default());
+            let is_long = |entry: &Entry| entry.body.len() >= LONG_BYTES;
+            let long = entries.iter().filter(|entry| is_long(entry)).count();
+            let spares_long = entries.len() > ANSWERS_MAX && long <= ANSWERS_MAX / 2;
+            let first = entries
+                .iter()
+                .position(|entry| !(spares_long && is_long(entry)));
+            entries.remove(first.unwrap_or_default());
         }
     }
 }
@@ -222,6 +226,7 @@ impl List {
         self.body.extend_from_slice(b"]\n");
         // The limit of kept answers counts their lengths.
         self.body.shrink_to_fit();
+        self.objects.shrink_to_fit();
         (self.body.into(), self.objects)
     }
 }

@@ -183,7 +183,7 @@ impl Refusal {
                     if *max == 1 { "" } else { "s" }
                 )
             }
-            Refusal::NetworksUnavailable(why) => format!("{has} no networks ({why})"),
+            Refusal::NetworksUnavailable(why) => format!("cannot have the task's networks ({why})"),
             Refusal::TooOld => format!(
                 "{has} a muster that does not take tasks with secrets, configs, networks, UDP ports, host addresses, --add-host or --dns yet; update muster there if this lasts"
             ),

@@ -93,6 +93,10 @@ impl<'a> Message<'a> {
 
     /// `labels` are those of the object.
     pub(super) fn passes(&self, filters: &Filters, labels: &BTreeMap<String, String>) -> bool {
+        // Missing events may have been about anything.
+        if (self.r#type, self.action) == ("cluster", "gap") {
+            return true;
+        }
         let begins = |key: &str, wanted: &str| {
             let related: &[&str] = match key {
                 "service" => &SERVICE,

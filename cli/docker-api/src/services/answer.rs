@@ -171,11 +171,11 @@ impl<'a> Specs<'a> {
         }
         let written = match service.and_then(|service| spec_of(service, task)) {
             Some(spec) => {
-                // Differences in other parts of the spec find no place here, and are skipped.
+                // The client's wording is kept by paths from the top of the spec.
                 let template = shown::task_template(&spec.task, &self.ids);
                 let mut shown = Value::Null;
                 shown["TaskTemplate"] = super::to_value(&template)?;
-                as_written::apply_except(&spec.as_written, &mut shown, LeftOut::Missing);
+                as_written::apply(&spec.as_written, &mut shown);
                 to_raw_value(&shown["TaskTemplate"].take())
             }
             None => {

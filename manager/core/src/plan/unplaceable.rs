@@ -71,7 +71,7 @@ fn is_no_fault(service: &Service, waiting: &WaitingOn) -> bool {
         WaitingOn::NoNodes => true,
         WaitingOn::NoSuitableNode { refusals, .. } => refusals
             .iter()
-            .all(|(_, refusal)| would_refuse(refusal, before)),
+            .all(|(_, refusal)| would_refuse(refusal, before, &service.template)),
         WaitingOn::NoAddress { network, .. } => {
             before.is_none_or(|old| old.spec.network_names().any(|name| name == network))
         }
@@ -87,7 +87,7 @@ fn is_no_fault(service: &Service, waiting: &WaitingOn) -> bool {
 /// Returns whether the nodes would refuse the previous template for the same reason. Without a
 /// previous template, the current one is the last that is known to have worked, so its requirements
 /// are not new.
-fn would_refuse(refusal: &Refusal, before: Option<&Template>) -> bool {
+fn would_refuse(refusal: &Refusal, before: Option<&Template>, now: &Template) -> bool {
     let refuses = |would: &dyn Fn(&Template) -> bool| before.is_none_or(would);
     match refusal {
         Refusal::NodeDown
@@ -108,7 +108,11 @@ fn would_refuse(refusal: &Refusal, before: Option<&Template>) -> bool {
         Refusal::HostPort(port) => {
             refuses(&|old| old.host_ports.iter().any(|held| held.published == *port))
         }
-        Refusal::NetworksUnavailable(_) => refuses(&|old| !old.spec.networks.is_empty()),
+        // The cause may be a single network, which the refusal does not name.
+        Refusal::NetworksUnavailable(_) => refuses(&|old| {
+            let was_in = |name| old.spec.network_names().any(|old| old == name);
+            now.spec.network_names().all(was_in)
+        }),
         Refusal::TooOld => {
             refuses(&|old| old.host_ports.iter().any(PortConfig::is_of_second_release))
         }
