@@ -3,8 +3,9 @@
 use muster_core::command::FIRST_RELEASE;
 use muster_proto::v1;
 use muster_types::{
+    cluster::ClusterSpec,
     id::NodeId,
-    network::{NetworkSpec, Networking},
+    network::{AddressPool, NetworkSpec, Networking},
 };
 use tonic::{Code, Request, Status};
 
@@ -72,6 +73,32 @@ async fn the_first_network_avoids_the_hosts_routes() {
             .map(|network| network.subnet.to_string())
     });
     assert_eq!(subnet.as_deref(), Some("10.65.0.0/20"));
+    bench.stop().await;
+}
+
+/// `docker swarm init` asks for another size, on whichever host.
+#[tokio::test]
+async fn only_a_new_range_of_the_pool_is_compared_with_the_hosts() {
+    let mut bench = Bench::start().await;
+    let _agent = Agent::try_connect(&bench, on_subnet("10.0.0.0/8"))
+        .await
+        .expect("a session");
+    let mut update = async |range: &str| {
+        let cluster = soon("get", bench.control.get_cluster(v1::GetClusterRequest {})).await;
+        let range = range.parse().expect("a subnet");
+        let spec = ClusterSpec {
+            address_pool: AddressPool { range, prefix: 24 },
+            ..ClusterSpec::default()
+        };
+        let request = v1::UpdateClusterRequest {
+            version: cluster.expect("read").into_inner().version,
+            spec: Some((&spec).into()),
+        };
+        soon("update", bench.control.update_cluster(request)).await
+    };
+    update("10.64.0.0/10").await.expect("the same range");
+    let refused = update("10.128.0.0/10").await;
+    refusal(refused, Code::FailedPrecondition, "10.0.0.0/8");
     bench.stop().await;
 }
 

@@ -30,9 +30,11 @@ impl Control {
         let pool = spec.address_pool;
         let hosts = self.handle.sessions.networking();
         let check = |state: &State| {
-            let known = state.cluster().map(|cluster| cluster.spec.address_pool);
-            // The default pool may contain such addresses, because networks avoid them one by one.
-            if known != Some(pool) {
+            let known = state
+                .cluster()
+                .map(|cluster| cluster.spec.address_pool.range);
+            // The present range may contain addresses of hosts, because networks avoid them one by one.
+            if known != Some(pool.range) {
                 networks::check_pool(state, &hosts, pool)?;
             }
             let as_written = state
