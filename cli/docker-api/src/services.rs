@@ -64,8 +64,8 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Outcome {
                 left_out: LeftOut::Missing,
             };
             let from = (service.version, extras.status, specs.named);
-            list.push(service.id.bits(), from, || {
-                answer::service(service, &specs, extras)
+            list.push(service.id.bits(), from, |out| {
+                crate::answer::write_json(out, &answer::service(service, &specs, extras)?)
             })?;
         }
         Ok(())

@@ -1,25 +1,24 @@
 //! Tasks as clients list and read them.
 
 use std::{
-    borrow::Cow,
     collections::{BTreeSet, HashMap},
     sync::Arc,
 };
 
+use http::StatusCode;
 use muster_core::state::State;
 use muster_types::{
     endpoint::PortConfig,
-    id::{NetworkId, NodeId, ServiceId, TaskId},
+    id::{NetworkId, NodeId, ServiceId},
     service::Service,
     task::{Slot, Task},
     task_state::{DesiredState, TaskState},
-    time::Timestamp,
 };
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::{
-    answer::{self, Outcome},
+    answer::{self, Outcome, write_json},
     call::Call,
     filters::Filters,
     networks, nodes, reference,
@@ -56,8 +55,8 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Outcome {
             let service = state
                 .service(task.service_id)
                 .map(|service| service.version);
-            list.push(task.id.bits(), (task.version, service, named), || {
-                answers.task(task)
+            list.push(task.id.bits(), (task.version, service, named), |out| {
+                answers.write(task, out)
             })?;
         }
         Ok(())
@@ -67,7 +66,10 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Outcome {
 pub(crate) async fn inspect(api: &Api, call: &Call, id: &str) -> Outcome {
     let state = api.daemon.state().await?;
     let task = find(&state, id)?;
-    answer::ok(&Answers::new(&state, call, &api.templates).task(task)?)
+    let mut body = Vec::new();
+    Answers::new(&state, call, &api.templates).write(task, &mut body)?;
+    body.push(b'\n');
+    Ok(answer::of_json(StatusCode::OK, body.into()))
 }
 
 pub(crate) fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a Task, Refusal> {
@@ -156,65 +158,6 @@ fn desired_state(text: &str) -> Result<&'static str, Refusal> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct TaskJson<'a> {
-    #[serde(rename = "ID")]
-    id: TaskId,
-    version: Index,
-    #[serde(serialize_with = "write_time")]
-    created_at: Timestamp,
-    #[serde(serialize_with = "write_time")]
-    updated_at: Timestamp,
-    labels: shape::Texts,
-    spec: Arc<RawValue>,
-    #[serde(rename = "ServiceID")]
-    service_id: ServiceId,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    slot: Option<u32>,
-    #[serde(rename = "NodeID", skip_serializing_if = "Option::is_none")]
-    node_id: Option<NodeId>,
-    status: Status<'a>,
-    desired_state: &'static str,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    networks_attachments: Vec<Attachment>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    job_iteration: Option<Index>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Status<'a> {
-    #[serde(serialize_with = "write_time")]
-    timestamp: Timestamp,
-    state: &'static str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    message: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    err: Option<Cow<'a, str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    container_status: Option<ContainerStatus<'a>>,
-    port_status: PortStatus,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ContainerStatus<'a> {
-    #[serde(rename = "ContainerID")]
-    container_id: &'a str,
-    /// Only the node knows it. Zero is also what Docker writes for a container that has ended.
-    #[serde(rename = "PID")]
-    pid: u32,
-    exit_code: i32,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct PortStatus {
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    ports: Vec<shape::Port>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
 struct Attachment {
     network: Arc<RawValue>,
     /// With the length of the network's prefix.
@@ -243,28 +186,36 @@ impl<'a> Answers<'a> {
         }
     }
 
-    fn task<'t>(&self, task: &'t Task) -> Result<TaskJson<'t>, Refusal> {
+    /// Appends the task. A list has 200,000 names of fields, and serde would spend a quarter of its time on
+    /// looking for characters to escape in them. So only the values go through serde.
+    fn write(&self, task: &Task, out: &mut Vec<u8>) -> Result<(), Refusal> {
         let service = self.state.service(task.service_id);
-        Ok(TaskJson {
-            id: task.id,
-            version: Index {
-                index: task.version.0,
-            },
-            created_at: task.created_at,
-            updated_at: task.status.at,
-            labels: shape::Texts::new(),
-            spec: self.specs.template(task, self.templates)?,
-            service_id: task.service_id,
-            slot: match task.slot {
-                Slot::Number(number) => Some(number),
-                Slot::Node(_) => None,
-            },
-            node_id: task.node_id,
-            status: status(task),
-            desired_state: desired_name(task, service),
-            networks_attachments: self.attachments(task),
-            job_iteration: service.and_then(|service| iteration(service, task)),
-        })
+        field(out, r#"{"ID":"#, &task.id)?;
+        field(out, r#","Version":{"Index":"#, &task.version.0)?;
+        out.extend(br#"},"CreatedAt":"#);
+        write_time(out, task.created_at);
+        out.extend(br#","UpdatedAt":"#);
+        write_time(out, task.status.at);
+        let spec = self.specs.template(task, self.templates)?;
+        field(out, r#","Labels":{},"Spec":"#, &spec)?;
+        field(out, r#","ServiceID":"#, &task.service_id)?;
+        if let Slot::Number(number) = task.slot {
+            field(out, r#","Slot":"#, &number)?;
+        }
+        if let Some(node) = task.node_id {
+            field(out, r#","NodeID":"#, &node)?;
+        }
+        write_status(task, out)?;
+        field(out, r#","DesiredState":"#, &desired_name(task, service))?;
+        let attachments = self.attachments(task);
+        if !attachments.is_empty() {
+            field(out, r#","NetworksAttachments":"#, &attachments)?;
+        }
+        if let Some(iteration) = service.and_then(|service| iteration(service, task)) {
+            field(out, r#","JobIteration":"#, &iteration)?;
+        }
+        out.push(b'}');
+        Ok(())
     }
 
     fn attachments(&self, task: &Task) -> Vec<Attachment> {
@@ -289,28 +240,39 @@ fn iteration(service: &Service, task: &Task) -> Option<Index> {
     Some(Index { index: of.0 })
 }
 
-fn status(task: &Task) -> Status<'_> {
+/// Appends JSON that needs no escaping, and a value.
+fn field(out: &mut Vec<u8>, before: &'static str, value: &impl Serialize) -> Result<(), Refusal> {
+    out.extend(before.as_bytes());
+    write_json(out, value)
+}
+
+fn write_status(task: &Task, out: &mut Vec<u8>) -> Result<(), Refusal> {
     let status = &task.status;
-    // Clients show this text in place of the progress.
-    let waiting = || {
-        task.waiting
-            .as_ref()
-            .map(|reason| reason.to_string().into())
-    };
-    Status {
-        timestamp: status.at,
-        state: state_name(status.state),
-        message: &status.message,
-        err: status.error.as_deref().map(Cow::from).or_else(waiting),
-        container_status: status.container_id.as_ref().map(|id| ContainerStatus {
-            container_id: id,
-            pid: 0,
-            exit_code: status.exit_code.unwrap_or_default(),
-        }),
-        port_status: PortStatus {
-            ports: host_ports(task),
-        },
+    out.extend(br#","Status":{"Timestamp":"#);
+    write_time(out, status.at);
+    field(out, r#","State":"#, &state_name(status.state))?;
+    if !status.message.is_empty() {
+        field(out, r#","Message":"#, &status.message)?;
     }
+    // Clients show this text in place of the progress.
+    let waiting = || task.waiting.as_ref().map(ToString::to_string);
+    if let Some(error) = status.error.clone().or_else(waiting) {
+        field(out, r#","Err":"#, &error)?;
+    }
+    if let Some(id) = &status.container_id {
+        field(out, r#","ContainerStatus":{"ContainerID":"#, id)?;
+        // Only the node knows the process. Docker also writes zero for a container that has ended.
+        let code = status.exit_code.unwrap_or_default();
+        field(out, r#","PID":0,"ExitCode":"#, &code)?;
+        out.push(b'}');
+    }
+    out.extend(br#","PortStatus":{"#);
+    let ports = host_ports(task);
+    if !ports.is_empty() {
+        field(out, r#""Ports":"#, &ports)?;
+    }
+    out.extend(b"}}");
+    Ok(())
 }
 
 /// Returns the ports of the task's node. Those that the engine chooses are not known here.

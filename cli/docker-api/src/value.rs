@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use chrono::{DateTime, Datelike, Timelike};
 use muster_types::time::Timestamp;
-use serde::Serializer;
 
 /// Returns the time in RFC 3339, in UTC and with nine decimals.
 pub(crate) fn time(at: Timestamp) -> String {
     digits(at).into_iter().map(char::from).collect()
 }
 
-/// Serializes like [`time`], without an allocation.
-pub(crate) fn write_time<S: Serializer>(at: &Timestamp, out: S) -> Result<S::Ok, S::Error> {
-    out.serialize_str(str::from_utf8(&digits(*at)).unwrap_or_default())
+/// Appends a time like [`time`] as JSON.
+pub(crate) fn write_time(out: &mut Vec<u8>, at: Timestamp) {
+    out.push(b'"');
+    out.extend(digits(at));
+    out.push(b'"');
 }
 
 fn digits(at: Timestamp) -> [u8; 30] {
