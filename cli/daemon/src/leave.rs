@@ -239,7 +239,7 @@ async fn remove_networks(node: NodeId) -> Option<String> {
     }
     match removed.err()? {
         error @ (PlumbingError::InUse(_) | PlumbingError::Bridge { .. }) => Some(error.to_string()),
-        // Such a host has never had networks.
+        // Usually, the host lacks `nft` or the daemon lacks the rights, so there have never been networks.
         error @ (PlumbingError::Interfaces(_) | PlumbingError::Rules(_)) => {
             debug!(%error, "no networks were removed");
             None

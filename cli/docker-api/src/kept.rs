@@ -28,7 +28,7 @@ use crate::{
 const ANSWERS_MAX: usize = 16;
 /// Maximum size of all answers together. It has room for a list of some 10,000 tasks.
 const BYTES_MAX: usize = 8 << 20;
-/// Answers of this size take long to write, so many short ones do not push them out.
+/// Answers of this size take long to write, so the number of short ones does not push them out.
 const LONG_BYTES: usize = 256 << 10;
 
 /// Tells one state from every other. This host may leave its cluster and begin another one, or restore

@@ -254,10 +254,11 @@ fn write_status(task: &Task, out: &mut Vec<u8>) -> Result<(), Refusal> {
     if !status.message.is_empty() {
         field(out, r#","Message":"#, &status.message)?;
     }
-    // Clients show this text in place of the progress.
-    let waiting = || task.waiting.as_ref().map(ToString::to_string);
-    if let Some(error) = status.error.clone().or_else(waiting) {
-        field(out, r#","Err":"#, &error)?;
+    if let Some(error) = &status.error {
+        field(out, r#","Err":"#, error)?;
+    } else if let Some(reason) = &task.waiting {
+        // Clients show this text in place of the progress.
+        field(out, r#","Err":"#, &reason.to_string())?;
     }
     if let Some(id) = &status.container_id {
         field(out, r#","ContainerStatus":{"ContainerID":"#, id)?;

@@ -108,7 +108,7 @@ fn would_refuse(refusal: &Refusal, before: Option<&Template>, now: &Template) ->
         Refusal::HostPort(port) => {
             refuses(&|old| old.host_ports.iter().any(|held| held.published == *port))
         }
-        // The cause may be a single network, which the refusal does not name.
+        // The cause may be a single network, which the refusal does not name. A new one gets the blame.
         Refusal::NetworksUnavailable(_) => refuses(&|old| {
             let was_in = |name| old.spec.network_names().any(|old| old == name);
             now.spec.network_names().all(was_in)
