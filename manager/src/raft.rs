@@ -10,7 +10,6 @@ pub mod inbox;
 pub(crate) mod last_contact;
 pub mod leadership;
 pub mod members;
-pub(crate) mod msgpack;
 pub(crate) mod network;
 pub mod peer_authorization;
 pub mod promise;

@@ -202,12 +202,12 @@ impl Replica {
         }
         let begun = Instant::now();
         let deadline = begun + DEADLINE;
-        let encoded = proposer::encode(&command)?;
+        let bytes = proposer::checked_len(&command)?;
         let (answer, answered) = oneshot::channel();
         let proposal = Proposal {
             request,
             command,
-            encoded,
+            bytes,
             deadline,
             answer,
         };

@@ -3,61 +3,44 @@
 //! has to happen here. The commands are applied one after the other under one lock. Each command
 //! has its own number: the log index of `muster_core` counts commands.
 //!
-//! The log, each follower and the state machine share the same batch, which is encoded once and
-//! never copied. The manager that creates a batch applies its commands as they are. All others
-//! apply the commands that they decode from its bytes. Both must be equal
-//! (`docs/adr/0007-log-formats.md`).
-//!
-//! An entry is written around the existing bytes of its commands, in the same form as by
-//! `rmp_serde`. An entry from another manager goes into the log with the bytes it arrived with.
+//! The log, the messages to the followers and the state machine share one batch, which is never
+//! copied. The manager that creates a batch applies its commands as they are. All others apply the
+//! commands that they decode. Both must be equal (`docs/adr/0007-log-formats.md`).
 
 use std::sync::{Arc, OnceLock};
 
-use muster_core::command::Entry;
+use muster_core::command::{Entry, LOG_FORMAT};
 use openraft::EntryPayload;
-use rmp::{
-    decode::read_map_len,
-    encode::{write_array_len, write_map_len, write_str},
-};
-use rmp_serde::encode::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::raft::{
-    TypeConfig,
-    msgpack::{read, take, write_field},
-    proposer,
-    transport::MESSAGE_BYTES_MAX,
-};
+use crate::raft::{TypeConfig, proposer};
 
-/// Maximum overhead around the encoded bytes of an entry or a command.
-const AROUND_BYTES_MAX: usize = 128;
+/// Maximum size of a log id. A batch that is proposed again gets another one.
+const LOG_ID_BYTES_MAX: usize = 64;
 
 #[derive(Clone)]
 pub(crate) struct Batch(Arc<Inner>);
 
+#[derive(Serialize, Deserialize)]
+#[serde(rename = "Batch")]
 struct Inner {
     entries: Vec<Entry>,
-    encoded: OnceLock<Vec<u8>>,
-}
-
-/// Encoded form of a [`Batch`].
-#[derive(Serialize)]
-#[serde(rename = "Batch")]
-struct Written<'a> {
-    entries: &'a [Entry],
-}
-
-#[derive(Deserialize)]
-#[serde(rename = "Batch")]
-struct Read {
-    entries: Vec<Entry>,
+    /// The batch as it arrived, if its format is newer than this version. It is encoded in place of
+    /// `entries`, which lack the fields that this version does not know.
+    #[serde(skip)]
+    original: Option<rmpv::Value>,
+    /// Encoded size of the Raft entry with this batch. The log sets it, so that the cache and the
+    /// messages need not encode the entry to learn it.
+    #[serde(skip)]
+    entry_bytes: OnceLock<usize>,
 }
 
 impl Batch {
     pub(crate) fn new(entries: Vec<Entry>) -> Self {
         Self(Arc::new(Inner {
             entries,
-            encoded: OnceLock::new(),
+            original: None,
+            entry_bytes: OnceLock::new(),
         }))
     }
 
@@ -65,31 +48,25 @@ impl Batch {
         &self.0.entries
     }
 
-    /// Creates a batch from commands that are already encoded. `commands` holds the bytes of each
-    /// command, in the order of `entries`.
-    pub(crate) fn of(entries: Vec<Entry>, commands: &[Vec<u8>]) -> Self {
-        // An error leaves the cell empty. [`Batch::encoded`] then encodes again and reports the
-        // error.
-        let encoded = around(&entries, commands).map_or_else(|_| OnceLock::new(), OnceLock::from);
-        debug_assert!(
-            encoded
-                .get()
-                .is_some_and(|bytes| comes_back(bytes, &entries)),
-            "{entries:?} does not come back"
-        );
-        Self(Arc::new(Inner { entries, encoded }))
+    /// Returns whether a command has a format that this version cannot apply.
+    pub(crate) fn is_of_newer_format(&self) -> bool {
+        self.entries().iter().any(|entry| entry.format > LOG_FORMAT)
     }
 
-    /// Returns the batch as MessagePack with field names.
-    pub(crate) fn encoded(&self) -> Result<&[u8], Error> {
-        let encoded = &self.0.encoded;
-        if let Some(encoded) = encoded.get() {
-            return Ok(encoded);
-        }
-        let bytes = rmp_serde::to_vec_named(&Written {
-            entries: &self.0.entries,
-        })?;
-        Ok(encoded.get_or_init(|| bytes))
+    /// Returns the same batch, which is encoded as `original` from now on.
+    pub(crate) fn with_original(&self, original: rmpv::Value) -> Self {
+        Self(Arc::new(Inner {
+            entries: self.entries().to_vec(),
+            original: Some(original),
+            entry_bytes: OnceLock::new(),
+        }))
+    }
+
+    /// Returns whether other managers decode the same commands as this batch holds.
+    pub(crate) fn survives_encoding(&self) -> bool {
+        rmp_serde::to_vec_named(self).is_ok_and(|bytes| {
+            rmp_serde::from_slice::<Self>(&bytes).is_ok_and(|read| read == *self)
+        })
     }
 }
 
@@ -109,121 +86,52 @@ impl PartialEq for Batch {
 
 impl Serialize for Batch {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        Written {
-            entries: &self.0.entries,
+        match &self.0.original {
+            Some(original) => original.serialize(out),
+            None => Inner::serialize(&self.0, out),
         }
-        .serialize(out)
     }
 }
 
 impl<'de> Deserialize<'de> for Batch {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Read::deserialize(from).map(|read| Self::new(read.entries))
+        Inner::deserialize(from).map(|inner| Self(Arc::new(inner)))
     }
 }
 
-/// Returns whether the bytes decode to the same entries. This manager applies the commands as they
-/// are, the others apply the decoded ones.
-fn comes_back(bytes: &[u8], entries: &[Entry]) -> bool {
-    rmp_serde::from_slice::<Read>(bytes).is_ok_and(|read| read.entries == entries)
-}
-
-fn around(entries: &[Entry], commands: &[Vec<u8>]) -> Result<Vec<u8>, Error> {
-    let mut out = Vec::with_capacity(
-        commands
-            .iter()
-            .map(|command| command.len() + AROUND_BYTES_MAX)
-            .sum(),
-    );
-    write_map_len(&mut out, 1)?;
-    write_str(&mut out, "entries")?;
-    write_array_len(&mut out, length(entries)?)?;
-    for (entry, encoded) in entries.iter().zip(commands) {
-        // Destructured, so that a new field cannot be forgotten here.
-        let Entry {
-            format,
-            at,
-            request,
-            command: _,
-        } = entry;
-        write_map_len(&mut out, 3 + u32::from(request.is_some()))?;
-        write_field(&mut out, "format", format)?;
-        write_field(&mut out, "at", at)?;
-        if request.is_some() {
-            write_field(&mut out, "request", request)?;
-        }
-        write_str(&mut out, "command")?;
-        out.extend(encoded);
-    }
-    Ok(out)
-}
-
-/// Returns the length of a list for its MessagePack header.
-pub(crate) fn length<T>(list: &[T]) -> Result<u32, Error> {
-    u32::try_from(list.len()).map_err(|_| Error::UnknownLength)
-}
-
-/// Encodes an entry as rmp-serde does, but reuses the bytes of its batch.
+/// Encodes an entry for the log, and remembers its size.
 pub(crate) fn encode_entry(
     entry: &openraft::Entry<TypeConfig>,
-    out: &mut Vec<u8>,
-) -> Result<(), Error> {
+) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+    let mut bytes = Vec::new();
+    rmp_serde::encode::write_named(&mut bytes, entry)?;
+    remember_size(entry, bytes.len());
+    Ok(bytes)
+}
+
+/// Decodes an entry of the log, and remembers its size.
+pub(crate) fn decode_entry(bytes: &[u8]) -> Option<openraft::Entry<TypeConfig>> {
+    let entry = rmp_serde::from_slice(bytes).ok()?;
+    remember_size(&entry, bytes.len());
+    Some(entry)
+}
+
+fn remember_size(entry: &openraft::Entry<TypeConfig>, bytes: usize) {
+    if let EntryPayload::Normal(batch) = &entry.payload {
+        batch.0.entry_bytes.get_or_init(|| bytes);
+    }
+}
+
+/// Returns an upper bound of the encoded size of an entry.
+pub(crate) fn encoded_len(entry: &openraft::Entry<TypeConfig>) -> usize {
+    let count = || proposer::encoded_len(entry);
     match &entry.payload {
         EntryPayload::Normal(batch) => {
-            write_map_len(out, 2)?;
-            write_field(out, "log_id", &entry.log_id)?;
-            write_str(out, "payload")?;
-            write_map_len(out, 1)?;
-            write_str(out, "Normal")?;
-            out.extend(batch.encoded()?);
-            Ok(())
+            let bytes = batch.0.entry_bytes.get_or_init(count);
+            bytes.saturating_add(LOG_ID_BYTES_MAX)
         }
-        EntryPayload::Blank | EntryPayload::Membership(_) => {
-            rmp_serde::encode::write_named(out, entry)
-        }
+        EntryPayload::Blank | EntryPayload::Membership(_) => count(),
     }
-}
-
-/// Returns the approximate encoded size of an entry.
-pub(crate) fn encoded_len(entry: &openraft::Entry<TypeConfig>) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(batch) => batch.encoded().map_or(MESSAGE_BYTES_MAX, |encoded| {
-            encoded.len() + AROUND_BYTES_MAX
-        }),
-        EntryPayload::Blank | EntryPayload::Membership(_) => proposer::encoded_len(entry),
-    }
-}
-
-/// Splits off the output of [`encode_entry`], written here or in another manager, and decodes it.
-/// The batch keeps its bytes.
-pub(crate) fn decode_entry(rest: &mut &[u8]) -> Option<openraft::Entry<TypeConfig>> {
-    let (mut log_id, mut payload) = (None, None);
-    for _ in 0..read_map_len(rest).ok()? {
-        match read(rest)? {
-            "log_id" => log_id = read(rest),
-            "payload" => payload = decode_payload(rest),
-            // A field of a later version.
-            _ => drop(take(rest)?),
-        }
-    }
-    Some(openraft::Entry {
-        log_id: log_id?,
-        payload: payload?,
-    })
-}
-
-fn decode_payload(rest: &mut &[u8]) -> Option<EntryPayload<TypeConfig>> {
-    let mut inner = *rest;
-    if read_map_len(&mut inner).ok() != Some(1) || read(&mut inner) != Some("Normal") {
-        return read(rest);
-    }
-    let encoded = take(&mut inner)?;
-    *rest = inner;
-    let Read { entries } = rmp_serde::from_slice(encoded).ok()?;
-    Some(EntryPayload::Normal(Batch(Arc::new(Inner {
-        entries,
-        encoded: OnceLock::from(encoded.to_vec()),
-    }))))
 }
 
 #[cfg(test)]
@@ -250,15 +158,7 @@ mod tests {
             };
             command::Entry::new(Timestamp::from_millis(7), request, command)
         };
-        encoded_anew((0..count).map(entry).collect())
-    }
-
-    fn encoded_anew(entries: Vec<command::Entry>) -> Batch {
-        let commands: Vec<_> = entries
-            .iter()
-            .map(|entry| rmp_serde::to_vec_named(&entry.command).unwrap())
-            .collect();
-        Batch::of(entries, &commands)
+        Batch::new((0..count).map(entry).collect())
     }
 
     /// Entries from the log of a manager of the first release.
@@ -282,42 +182,31 @@ mod tests {
     #[test]
     fn entries_are_written_as_by_the_first_release() {
         for released in RELEASED {
-            let mut entry = decode_entry(&mut &*released).expect("an entry");
-            if let EntryPayload::Normal(batch) = &entry.payload {
-                entry.payload = EntryPayload::Normal(encoded_anew(batch.entries().to_vec()));
-            }
-            let mut bytes = Vec::new();
-            encode_entry(&entry, &mut bytes).unwrap();
-            assert_eq!(bytes, released);
+            let entry = decode_entry(released).expect("an entry");
+            assert_eq!(encode_entry(&entry).unwrap(), released);
         }
     }
 
     #[test]
-    fn the_encoding_around_commands_matches_rmp_serde() {
+    fn the_remembered_size_holds_for_any_log_id() {
         for count in [0, 1, 2, 15, 16, 256] {
-            let batch = batch(count);
-            assert_eq!(
-                batch.encoded().unwrap(),
-                rmp_serde::to_vec_named(&batch).unwrap()
-            );
-            let entry = openraft::Entry {
+            let mut entry = openraft::Entry {
                 log_id: log_id(1, 2, 3),
-                payload: EntryPayload::Normal(batch),
+                payload: EntryPayload::Normal(batch(count)),
             };
-            let mut bytes = Vec::new();
-            encode_entry(&entry, &mut bytes).unwrap();
-            assert_eq!(bytes, rmp_serde::to_vec_named(&entry).unwrap());
+            encode_entry(&entry).unwrap();
+            entry.log_id = log_id(u64::MAX, u64::MAX, u64::MAX);
+            let bytes = encode_entry(&entry).unwrap();
             assert!(bytes.len() <= encoded_len(&entry));
-            assert_eq!(decode_entry(&mut &bytes[..]), Some(entry));
+            assert_eq!(decode_entry(&bytes), Some(entry));
         }
     }
 
     #[test]
     fn entries_of_openraft_s_own_come_back_too() {
         let blank = blank_ent::<TypeConfig>(1, 2, 3);
-        let mut bytes = Vec::new();
-        encode_entry(&blank, &mut bytes).unwrap();
-        assert_eq!(decode_entry(&mut &bytes[..]), Some(blank));
-        assert_eq!(decode_entry(&mut &bytes[1..]), None);
+        let bytes = encode_entry(&blank).unwrap();
+        assert_eq!(decode_entry(&bytes), Some(blank));
+        assert_eq!(decode_entry(&bytes[1..]), None);
     }
 }

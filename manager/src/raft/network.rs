@@ -185,7 +185,7 @@ impl Network {
     /// Sends an append, and records the member as a follower if its answer shows that it follows.
     async fn append(&self, target: &Target, request: Append) -> Result<Appended, TransportError> {
         let (leader_id, sent) = (*request.vote.leader_id(), Instant::now());
-        let message = wire::encode_append(&self.peers.seal(target.raft_id, request))?;
+        let message = wire::encode(&self.peers.seal(target.raft_id, request))?;
         let answer = self.deliver(target, Call::Append, message).await;
         match &answer {
             Ok(Appended::Success | Appended::PartialSuccess(_) | Appended::Conflict)

@@ -47,8 +47,8 @@ const STOP_GRACE: Duration = Duration::from_millis(200);
 pub(crate) struct Proposal {
     pub(crate) request: Option<RequestId>,
     pub(crate) command: Command,
-    /// The command as it is written to the log.
-    pub(crate) encoded: Vec<u8>,
+    /// Encoded size of the command.
+    pub(crate) bytes: usize,
     pub(crate) deadline: Instant,
     pub(crate) answer: oneshot::Sender<Result<Outcome, ProposeError>>,
 }
@@ -65,21 +65,13 @@ pub(crate) struct Proposer {
     pub(crate) places: Arc<Semaphore>,
 }
 
-/// Encodes a command for the log, or refuses a command that is too large.
-pub(crate) fn encode(command: &Command) -> Result<Vec<u8>, ProposeError> {
-    let max = COMMAND_BYTES_MAX;
-    match rmp_serde::to_vec_named(command) {
-        Ok(encoded) if encoded.len() <= max => Ok(encoded),
-        Ok(encoded) => Err(ProposeError::TooLarge {
-            bytes: encoded.len(),
-            max,
-        }),
-        // A command that cannot be encoded is treated as too large.
-        Err(_) => Err(ProposeError::TooLarge {
-            bytes: usize::MAX,
-            max,
-        }),
+/// Returns the encoded size of a command, or refuses a command that is too large.
+pub(crate) fn checked_len(command: &Command) -> Result<usize, ProposeError> {
+    let (bytes, max) = (encoded_len(command), COMMAND_BYTES_MAX);
+    if bytes > max {
+        return Err(ProposeError::TooLarge { bytes, max });
     }
+    Ok(bytes)
 }
 
 pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
@@ -166,20 +158,20 @@ impl Proposer {
             .max()
             .unwrap_or_else(Instant::now);
         let at = self.clock.now();
-        let (mut entries, mut commands, mut answers) = (Vec::new(), Vec::new(), Answers::new());
+        let (mut entries, mut answers) = (Vec::new(), Answers::new());
         for Proposal {
             request,
             command,
-            encoded,
             answer,
+            bytes: _,
             deadline: _,
         } in proposals
         {
             entries.push(Entry::new(at, request, command));
-            commands.push(encoded);
             answers.push(answer);
         }
-        let batch = Batch::of(entries, &commands);
+        let batch = Batch::new(entries);
+        debug_assert!(batch.survives_encoding(), "{batch:?} does not come back");
         let (raft, leadership, failure) = (
             self.raft.clone(),
             self.leadership.clone(),
@@ -208,7 +200,7 @@ fn take_batch(waiting: &mut VecDeque<Proposal>) -> Vec<Proposal> {
         .take(BATCH_MAX)
         .take_while(|proposal| {
             let fits = bytes < COMMAND_BYTES_MAX;
-            bytes += proposal.encoded.len();
+            bytes += proposal.bytes;
             fits
         })
         .count();

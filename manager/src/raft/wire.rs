@@ -1,5 +1,4 @@
-//! Encodes and decodes the managers' Raft messages. No other file does so, except for the entries
-//! inside, which keep the encoding of the log ([`batch`]).
+//! Encodes and decodes the managers' Raft messages. No other file does so.
 //!
 //! ```text
 //! format (2) | envelope: MessagePack with names
@@ -10,17 +9,11 @@
 //! of their own.
 
 use muster_types::id::ClusterId;
-use rmp::{
-    decode::{read_array_len, read_map_len},
-    encode::{write_array_len, write_map_len, write_str},
-};
+use openraft::EntryPayload;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::raft::{
-    SnapshotMeta, TypeConfig, Vote,
-    batch::{self, decode_entry, encode_entry},
-    msgpack::{read, take, write_field},
-    peer_authorization::Refusal,
+    SnapshotMeta, TypeConfig, Vote, batch, peer_authorization::Refusal,
     transport::MESSAGE_BYTES_MAX,
 };
 
@@ -112,14 +105,8 @@ pub enum WireError {
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, WireError> {
-    encoded(|bytes| rmp_serde::encode::write_named(bytes, value))
-}
-
-fn encoded(
-    write: impl FnOnce(&mut Vec<u8>) -> Result<(), rmp_serde::encode::Error>,
-) -> Result<Vec<u8>, WireError> {
     let mut bytes = FORMAT.to_be_bytes().to_vec();
-    write(&mut bytes).map_err(|_| WireError::Unreadable)?;
+    rmp_serde::encode::write_named(&mut bytes, value).map_err(|_| WireError::Unreadable)?;
     if bytes.len() > MESSAGE_BYTES_MAX {
         Err(WireError::TooLarge(bytes.len()))
     } else {
@@ -144,94 +131,28 @@ fn envelope_of(bytes: &[u8]) -> Result<&[u8], WireError> {
     }
 }
 
-/// Like [`encode`], but reuses the encoded bytes of the entries.
-pub(crate) fn encode_append(sealed: &Envelope<Append>) -> Result<Vec<u8>, WireError> {
-    // Destructured, so that a new field cannot be forgotten here.
-    let Envelope {
-        cluster,
-        incarnation,
-        from,
-        to,
-        body,
-    } = sealed;
-    let Append {
-        vote,
-        prev_log_id,
-        entries,
-        leader_commit,
-    } = body;
-    encoded(|bytes| {
-        write_map_len(bytes, 5)?;
-        write_field(bytes, "cluster", cluster)?;
-        write_field(bytes, "incarnation", incarnation)?;
-        write_field(bytes, "from", from)?;
-        write_field(bytes, "to", to)?;
-        write_str(bytes, "body")?;
-        write_map_len(bytes, 4)?;
-        write_field(bytes, "vote", vote)?;
-        write_field(bytes, "prev_log_id", prev_log_id)?;
-        write_str(bytes, "entries")?;
-        write_array_len(bytes, batch::length(entries)?)?;
-        entries
-            .iter()
-            .try_for_each(|entry| encode_entry(entry, bytes))?;
-        write_field(bytes, "leader_commit", leader_commit)
-    })
-}
-
-/// Like [`decode`]. The entries keep the bytes with which they arrived.
+/// Like [`decode`], but entries of a newer format keep the fields that this version does not know.
+/// This manager stores and acknowledges such an entry before it stops at it. The newer version that
+/// replaces it must find the whole entry in the log.
 pub(crate) fn decode_append(bytes: &[u8]) -> Result<Envelope<Append>, WireError> {
-    read_envelope(&mut envelope_of(bytes)?).ok_or(WireError::Unreadable)
-}
-
-fn read_envelope(rest: &mut &[u8]) -> Option<Envelope<Append>> {
-    let (mut cluster, mut incarnation, mut from, mut to, mut body) = (None, None, None, None, None);
-    for _ in 0..read_map_len(rest).ok()? {
-        match read(rest)? {
-            "cluster" => cluster = read(rest),
-            "incarnation" => incarnation = read(rest),
-            "from" => from = read(rest),
-            "to" => to = read(rest),
-            "body" => body = Some(read_append(rest)?),
-            // A field of a later version.
-            _ => drop(take(rest)?),
-        }
-    }
-    Some(Envelope {
-        cluster: cluster?,
-        incarnation: incarnation?,
-        from: from?,
-        to: to?,
-        body: body?,
-    })
-}
-
-fn read_append(rest: &mut &[u8]) -> Option<Append> {
-    let (mut vote, mut prev_log_id, mut entries, mut leader_commit) = (None, None, None, None);
-    for _ in 0..read_map_len(rest).ok()? {
-        match read(rest)? {
-            "vote" => vote = read(rest),
-            "prev_log_id" => prev_log_id = read(rest),
-            "entries" => {
-                let count = read_array_len(rest).ok()?;
-                entries = Some(
-                    (0..count)
-                        .map(|_| decode_entry(rest))
-                        .collect::<Option<Vec<_>>>()?,
-                );
+    let mut append: Envelope<Append> = decode(bytes)?;
+    let mut untyped: Option<rmpv::Value> = None;
+    for (position, entry) in append.body.entries.iter_mut().enumerate() {
+        if let EntryPayload::Normal(batch) = &mut entry.payload
+            && batch.is_of_newer_format()
+        {
+            let message = match &mut untyped {
+                Some(message) => message,
+                empty => empty.insert(decode(bytes)?),
+            };
+            let original = &message["body"]["entries"][position]["payload"]["Normal"];
+            if original.is_nil() {
+                return Err(WireError::Unreadable);
             }
-            "leader_commit" => leader_commit = read(rest),
-            // A field of a later version.
-            _ => drop(take(rest)?),
+            *batch = batch.with_original(original.clone());
         }
     }
-    let (prev_log_id, leader_commit) = (prev_log_id?, leader_commit?);
-    Some(Append {
-        vote: vote?,
-        prev_log_id,
-        entries: entries?,
-        leader_commit,
-    })
+    Ok(append)
 }
 
 /// Returns how many of the first entries fit in one message. At least one.
@@ -250,7 +171,8 @@ pub(crate) fn fitting(append: &Append) -> usize {
 mod tests {
     use muster_core::command::{Command, Entry, LOG_FORMAT};
     use muster_types::{id::ServiceId, service::ServiceSpec, time::Timestamp};
-    use openraft::{CommittedLeaderId, EntryPayload, LogId};
+    use openraft::{CommittedLeaderId, LogId};
+    use rmpv::Value;
 
     use super::*;
     use crate::raft::Batch;
@@ -292,12 +214,7 @@ mod tests {
     #[test]
     fn a_message_arrives_as_it_was_sent() {
         let sent = envelope(append(10, 3));
-        let bytes = encode_append(&sent).unwrap();
-        assert_eq!(
-            bytes,
-            encode(&sent).unwrap(),
-            "the same bytes as by rmp_serde"
-        );
+        let bytes = encode(&sent).unwrap();
         let arrived = decode_append(&bytes).unwrap();
         assert_eq!(
             (arrived.from, arrived.to, arrived.incarnation),
@@ -305,15 +222,37 @@ mod tests {
         );
         assert_eq!(arrived.cluster, sent.cluster);
         assert_eq!(arrived.body.entries, sent.body.entries);
-        assert_eq!(
-            encode_append(&arrived),
-            Ok(bytes.clone()),
-            "it goes on as it came"
-        );
-        assert_eq!(
-            decode::<Envelope<Append>>(&bytes).unwrap().body.entries,
-            sent.body.entries
-        );
+        assert_eq!(encode(&arrived), Ok(bytes), "it goes on as it came");
+    }
+
+    #[test]
+    fn an_entry_of_a_newer_format_keeps_its_unknown_fields() {
+        let mut sent = envelope(append(10, 2));
+        let EntryPayload::Normal(batch) = &mut sent.body.entries[1].payload else {
+            panic!("an entry with commands")
+        };
+        let command = rmp_serde::to_vec_named(&batch.entries()[0].command).unwrap();
+        let map = |fields: Vec<(&str, Value)>| {
+            Value::Map(
+                fields
+                    .into_iter()
+                    .map(|(name, value)| (name.into(), value))
+                    .collect(),
+            )
+        };
+        let newer = map(vec![
+            ("format", (LOG_FORMAT + 1).into()),
+            ("at", 7.into()),
+            ("unknown", Value::Binary(b"kept".to_vec())),
+            ("command", rmp_serde::from_slice(&command).unwrap()),
+        ]);
+        *batch = batch.with_original(map(vec![("entries", Value::Array(vec![newer]))]));
+
+        let bytes = encode(&sent).unwrap();
+        let arrived = decode_append(&bytes).unwrap();
+        let stored = batch::encode_entry(&arrived.body.entries[1]).unwrap();
+        assert!(stored.windows(4).any(|part| part == b"kept"));
+        assert_eq!(encode(&arrived), Ok(bytes));
     }
 
     #[test]
@@ -322,10 +261,7 @@ mod tests {
             \xa4from\x03\xa2to\x04\xa4body\x84\
             \xa4vote\x82\xa9leader_id\x82\xa4term\x01\xa7node_id\x01\xa9committed\xc3\
             \xabprev_log_id\xc0\xa7entries\x90\xadleader_commit\xc0";
-        assert_eq!(
-            encode_append(&envelope(append(0, 0))).as_deref(),
-            Ok(&bytes[..])
-        );
+        assert_eq!(encode(&envelope(append(0, 0))).as_deref(), Ok(&bytes[..]));
     }
 
     #[test]
