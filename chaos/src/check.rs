@@ -15,7 +15,7 @@ use std::{
 
 use crate::{
     history::{Event, Moment, Progress},
-    model::{Refusal, Service, Write},
+    model::{Service, Write, WriteError},
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -260,10 +260,10 @@ fn with_late_writes(possible: &BTreeSet<May>) -> BTreeSet<May> {
 
 /// Returns the state after a refusal, or nothing if the refusal is impossible. A refusal that says
 /// that the service exists or is missing must be right about it.
-fn refused(write: &Write, before: &Service, refusal: Refusal) -> Vec<Service> {
+fn refused(write: &Write, before: &Service, refusal: WriteError) -> Vec<Service> {
     let may_be = match refusal {
-        Refusal::Exists | Refusal::Missing => write.on(before) == Err(refusal),
-        Refusal::Other => true,
+        WriteError::Exists | WriteError::Missing => write.on(before) == Err(refusal),
+        WriteError::Other => true,
     };
     may_be.then(|| before.clone()).into_iter().collect()
 }
@@ -399,9 +399,9 @@ mod tests {
             };
             events.push(match answer {
                 "ok" => Event::Ok { call },
-                "exists" => refused(Refusal::Exists),
-                "missing" => refused(Refusal::Missing),
-                "refused" => refused(Refusal::Other),
+                "exists" => refused(WriteError::Exists),
+                "missing" => refused(WriteError::Missing),
+                "refused" => refused(WriteError::Other),
                 "unknown" => Event::Unknown {
                     call,
                     text: String::new(),

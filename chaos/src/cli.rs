@@ -9,7 +9,7 @@ use tokio::{process::Command, time::timeout};
 
 use crate::{
     history::Progress,
-    model::{Env, Refusal, Write},
+    model::{Env, Write, WriteError},
 };
 
 /// Maximum time for a command, after which its outcome is unknown. Longer than the command's own
@@ -30,7 +30,7 @@ pub(crate) struct Muster {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CommandOutcome {
     Done(String),
-    Refused(Refusal, String),
+    Refused(WriteError, String),
     Unknown(String),
 }
 
@@ -171,11 +171,11 @@ impl Muster {
 /// Classifies an error message. Only messages that prove that nothing changed count as refusals.
 fn failure(text: String) -> CommandOutcome {
     let refusals = [
-        ("exists already", Refusal::Exists),
-        ("no service ", Refusal::Missing),
-        ("no such service", Refusal::Missing),
-        ("cannot reach the muster daemon", Refusal::Other),
-        ("has changed since it was read", Refusal::Other),
+        ("exists already", WriteError::Exists),
+        ("no service ", WriteError::Missing),
+        ("no such service", WriteError::Missing),
+        ("cannot reach the muster daemon", WriteError::Other),
+        ("has changed since it was read", WriteError::Other),
     ];
     match refusals.into_iter().find(|(words, _)| text.contains(words)) {
         Some((_, refusal)) => CommandOutcome::Refused(refusal, text),
@@ -230,15 +230,15 @@ mod tests {
         };
         assert_eq!(
             refusal("muster: a service named w exists already (id 1); choose another"),
-            Some(Refusal::Exists)
+            Some(WriteError::Exists)
         );
         assert_eq!(
             refusal("muster: no service w; `muster service ls` lists them"),
-            Some(Refusal::Missing)
+            Some(WriteError::Missing)
         );
         assert_eq!(
             refusal("muster: cannot reach the muster daemon at unix:///m.sock"),
-            Some(Refusal::Other)
+            Some(WriteError::Other)
         );
         assert_eq!(
             refusal("muster: lost the connection to the muster daemon"),

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     fault::Fault,
-    model::{Env, Refusal, Write},
+    model::{Env, Write, WriteError},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ pub(crate) enum Event {
     },
     Refused {
         call: u64,
-        refusal: Refusal,
+        refusal: WriteError,
         text: String,
     },
     /// The answer was lost, so the write may have happened.

@@ -21,7 +21,7 @@ pub(crate) enum Write {
 /// Reason why a write changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Refusal {
+pub(crate) enum WriteError {
     Exists,
     Missing,
     /// Does not tell whether the service exists, for example because another change came first or
@@ -31,17 +31,17 @@ pub(crate) enum Refusal {
 
 impl Write {
     /// Returns the service after the write, or the reason why the write changes nothing.
-    pub(crate) fn on(&self, service: &Service) -> Result<Service, Refusal> {
+    pub(crate) fn on(&self, service: &Service) -> Result<Service, WriteError> {
         match (self, service) {
             (Write::Create, None) => Ok(Some(Env::new())),
-            (Write::Create, Some(_)) => Err(Refusal::Exists),
+            (Write::Create, Some(_)) => Err(WriteError::Exists),
             (Write::SetEnv { key, value }, Some(env)) => {
                 let mut env = env.clone();
                 env.insert(key.clone(), value.clone());
                 Ok(Some(env))
             }
             (Write::Remove, Some(_)) => Ok(None),
-            (Write::SetEnv { .. } | Write::Remove, None) => Err(Refusal::Missing),
+            (Write::SetEnv { .. } | Write::Remove, None) => Err(WriteError::Missing),
         }
     }
 }

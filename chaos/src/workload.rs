@@ -5,7 +5,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use crate::{
     cli::{CommandOutcome, Muster},
     history::{Event, Recorder},
-    model::{Refusal, Write},
+    model::{Write, WriteError},
 };
 
 /// With this many services, a client removes one before it creates another. A run stays small
@@ -113,7 +113,7 @@ impl Client {
             }
             (
                 Write::SetEnv { .. } | Write::Remove,
-                CommandOutcome::Refused(Refusal::Missing, _),
+                CommandOutcome::Refused(WriteError::Missing, _),
             ) => {
                 self.services.retain(|known| *known != service);
             }

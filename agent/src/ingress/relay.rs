@@ -80,7 +80,7 @@ enum Moved {
     No,
 }
 
-type Step = Result<Moved, Next>;
+type Transfer = Result<Moved, Next>;
 
 struct Relay {
     client: TcpStream,
@@ -236,7 +236,7 @@ impl Relay {
         Ok(())
     }
 
-    fn flush_down(&mut self, cx: &mut Context<'_>) -> Step {
+    fn flush_down(&mut self, cx: &mut Context<'_>) -> Transfer {
         let moved = if self.down_bulk.is_empty() {
             stream::flush(&mut self.client, &mut self.down, cx)
         } else {
@@ -251,7 +251,7 @@ impl Relay {
         Ok(moved)
     }
 
-    fn fill_down(&mut self, cx: &mut Context<'_>) -> Step {
+    fn fill_down(&mut self, cx: &mut Context<'_>) -> Transfer {
         let is_empty = self.is_down_empty();
         let Some(backend) = self
             .backend
@@ -290,7 +290,7 @@ impl Relay {
 
     /// Handles a backend that has closed or failed. Hides this from the client if nothing is lost,
     /// and passes it on otherwise.
-    fn backend_ended(&mut self, how: io::Result<()>) -> Step {
+    fn backend_ended(&mut self, how: io::Result<()>) -> Transfer {
         let replay = self.backend.as_ref().is_some_and(Backend::has_replay);
         match (self.tracker.state(), how) {
             (ExchangeState::Between, _) => {

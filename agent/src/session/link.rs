@@ -22,7 +22,7 @@ use super::{
     Sessions,
     delta::Delta,
     logs::Readers,
-    open::{Opened, Refusal},
+    open::{Opened, SessionError},
 };
 
 /// Statuses that follow one another faster than this go out together.
@@ -37,7 +37,7 @@ const PERIOD_MIN: Duration = Duration::from_millis(50);
 
 /// A session that ended.
 pub(super) struct Ended {
-    pub(super) why: Refusal,
+    pub(super) why: SessionError,
     /// The session lasted longer than a lease.
     pub(super) was_stable: bool,
 }
@@ -150,7 +150,7 @@ impl<'a> Link<'a> {
         }
     }
 
-    fn handle(&mut self, event: Event) -> Result<(), Refusal> {
+    fn handle(&mut self, event: Event) -> Result<(), SessionError> {
         match event {
             Event::Heard(Ok(Some(message))) => self.hear(message)?,
             Event::Heard(Ok(None)) | Event::ConnectionLost => {

@@ -41,14 +41,14 @@ const OUT_MAX: usize = 4;
 
 /// Reason why a session was not opened or has ended.
 #[derive(Clone, Debug)]
-pub(super) struct Refusal {
+pub(super) struct SessionError {
     pub(super) why: String,
     pub(super) by: By,
     /// Manager to ask instead.
     pub(super) leader: Option<String>,
 }
 
-/// Origin of a refusal.
+/// Origin of a [`SessionError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum By {
     Manager,
@@ -56,7 +56,7 @@ pub(super) enum By {
     Node,
 }
 
-impl From<String> for Refusal {
+impl From<String> for SessionError {
     fn from(why: String) -> Self {
         Self {
             why,
@@ -66,13 +66,13 @@ impl From<String> for Refusal {
     }
 }
 
-impl From<&str> for Refusal {
+impl From<&str> for SessionError {
     fn from(why: &str) -> Self {
         why.to_owned().into()
     }
 }
 
-impl From<Status> for Refusal {
+impl From<Status> for SessionError {
     fn from(status: Status) -> Self {
         let leader = status
             .metadata()
@@ -109,9 +109,9 @@ pub(super) struct Opened {
 pub(super) async fn connect(
     sessions: &Sessions,
     manager: &str,
-) -> Option<Result<Channel, Refusal>> {
+) -> Option<Result<Channel, SessionError>> {
     let connected = timeout(OPEN_MAX, channel(sessions, manager)).await.ok()?;
-    Some(connected.map_err(Refusal::from))
+    Some(connected.map_err(SessionError::from))
 }
 
 /// Returns `None` if the manager does not answer in time.
@@ -119,13 +119,17 @@ pub(super) async fn greet(
     sessions: &Sessions,
     manager: &str,
     channel: Channel,
-) -> Option<Result<Opened, Refusal>> {
+) -> Option<Result<Opened, SessionError>> {
     timeout(OPEN_MAX, welcomed(sessions, manager, channel))
         .await
         .ok()
 }
 
-async fn welcomed(sessions: &Sessions, manager: &str, channel: Channel) -> Result<Opened, Refusal> {
+async fn welcomed(
+    sessions: &Sessions,
+    manager: &str,
+    channel: Channel,
+) -> Result<Opened, SessionError> {
     let mut client = DispatcherClient::new(channel.clone())
         .max_decoding_message_size(MANAGER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(AGENT_MESSAGE_BYTES_MAX);

@@ -21,7 +21,7 @@ use tracing::{debug, warn};
 use super::{
     Sessions,
     candidates::Candidates,
-    open::{self, By, Opened, Refusal},
+    open::{self, By, Opened, SessionError},
 };
 
 /// Maximum number of tries at the same time. Tries end after a few seconds, so more than a handful
@@ -35,7 +35,7 @@ const WORDS_MAX: usize = 64;
 /// Result of a try.
 enum Outcome {
     Opened(Box<Opened>),
-    Refused(Refusal),
+    Refused(SessionError),
     Silent,
     /// Another try already waits for an answer from the same manager.
     Superseded,
@@ -45,7 +45,7 @@ enum Outcome {
 /// so that a manager that is away for an hour does not fill the log.
 #[derive(Debug)]
 pub(super) struct Words {
-    told: BTreeMap<String, Refusal>,
+    told: BTreeMap<String, SessionError>,
     /// The refusal that says most, for queries on this host.
     trouble: watch::Sender<Option<String>>,
 }
@@ -58,7 +58,7 @@ impl Words {
         }
     }
 
-    pub(super) fn tell(&mut self, manager: &str, refusal: &Refusal) {
+    pub(super) fn tell(&mut self, manager: &str, refusal: &SessionError) {
         let why = &refusal.why;
         if self.told.get(manager).is_some_and(|told| told.why == *why) {
             debug!(%manager, reason = why, "still no session");
@@ -168,7 +168,7 @@ impl Sessions {
                     words.tell(&manager, &"no answer in time".into());
                     continue;
                 }
-                Outcome::Refused(Refusal {
+                Outcome::Refused(SessionError {
                     leader: Some(leader),
                     ..
                 }) => {

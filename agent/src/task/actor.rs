@@ -19,7 +19,7 @@ use tracing::debug;
 
 use super::{
     context::Context,
-    machine::{Phase, Step, Wanted, next},
+    machine::{Phase, TaskStep, Wanted, next},
 };
 use crate::{
     executor::{ContainerId, ExecutorError},
@@ -194,19 +194,19 @@ impl Actor {
             debug!(task = %order.assignment.task_id, phase = ?self.phase, ?wanted, ?step);
             let directory = &self.context.directory;
             directory.set_running(order.assignment.task_id, self.phase.has_process());
-            if step != Step::Start {
+            if step != TaskStep::Start {
                 self.permit = None;
             }
             match step {
-                Step::Find => self.find().await,
-                Step::Prepare => self.prepare(&order.assignment).await,
-                Step::Start => self.start().await,
-                Step::Probe | Step::Watch => self.attend().await,
-                Step::Drain => self.drain().await,
-                Step::Stop => self.stop().await,
-                Step::Cancel => self.cancel().await,
-                Step::Remove => self.remove().await,
-                Step::Wait => {
+                TaskStep::Find => self.find().await,
+                TaskStep::Prepare => self.prepare(&order.assignment).await,
+                TaskStep::Start => self.start().await,
+                TaskStep::Probe | TaskStep::Watch => self.attend().await,
+                TaskStep::Drain => self.drain().await,
+                TaskStep::Stop => self.stop().await,
+                TaskStep::Cancel => self.cancel().await,
+                TaskStep::Remove => self.remove().await,
+                TaskStep::Wait => {
                     let mut stop = self.stop_signal();
                     tokio::select! {
                         changed = self.orders.changed() => if changed.is_err() {
@@ -216,7 +216,7 @@ impl Actor {
                         () = stop.given(), if !wanted.is_stop() => {}
                     }
                 }
-                Step::Finish => return order.assignment.task_id,
+                TaskStep::Finish => return order.assignment.task_id,
             }
         }
     }

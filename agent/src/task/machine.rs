@@ -72,7 +72,7 @@ impl Phase {
 
 /// One thing to do. Each step ends in a phase, and all steps can be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum TaskStep {
     /// Look for an existing container.
     Find,
     Prepare,
@@ -92,31 +92,31 @@ pub(super) enum Step {
     Finish,
 }
 
-pub(super) fn next(wanted: Wanted, phase: Phase) -> Step {
+pub(super) fn next(wanted: Wanted, phase: Phase) -> TaskStep {
     use Wanted::{Forget, Isolated, Ready, Remove, Running, Shutdown};
     match (phase, wanted) {
-        (Phase::Unknown, Ready | Running | Isolated | Shutdown | Remove | Forget) => Step::Find,
+        (Phase::Unknown, Ready | Running | Isolated | Shutdown | Remove | Forget) => TaskStep::Find,
 
-        (Phase::Accepted, Ready | Running) => Step::Prepare,
-        (Phase::Accepted, Isolated | Shutdown | Remove | Forget) => Step::Cancel,
+        (Phase::Accepted, Ready | Running) => TaskStep::Prepare,
+        (Phase::Accepted, Isolated | Shutdown | Remove | Forget) => TaskStep::Cancel,
 
-        (Phase::Prepared, Ready) => Step::Wait,
-        (Phase::Prepared, Running) => Step::Start,
-        (Phase::Prepared, Isolated | Shutdown | Remove | Forget) => Step::Cancel,
+        (Phase::Prepared, Ready) => TaskStep::Wait,
+        (Phase::Prepared, Running) => TaskStep::Start,
+        (Phase::Prepared, Isolated | Shutdown | Remove | Forget) => TaskStep::Cancel,
 
-        (Phase::Starting, Ready | Running) => Step::Probe,
-        (Phase::Starting, Isolated | Shutdown | Remove | Forget) => Step::Drain,
+        (Phase::Starting, Ready | Running) => TaskStep::Probe,
+        (Phase::Starting, Isolated | Shutdown | Remove | Forget) => TaskStep::Drain,
 
-        (Phase::Running, Ready | Running) => Step::Watch,
-        (Phase::Running, Isolated | Shutdown | Remove | Forget) => Step::Drain,
+        (Phase::Running, Ready | Running) => TaskStep::Watch,
+        (Phase::Running, Isolated | Shutdown | Remove | Forget) => TaskStep::Drain,
 
-        (Phase::Leaving, Ready | Running | Isolated | Shutdown | Remove | Forget) => Step::Stop,
+        (Phase::Leaving, Ready | Running | Isolated | Shutdown | Remove | Forget) => TaskStep::Stop,
 
-        (Phase::Ended, Ready | Running | Isolated | Shutdown) => Step::Wait,
-        (Phase::Ended, Remove | Forget) => Step::Remove,
+        (Phase::Ended, Ready | Running | Isolated | Shutdown) => TaskStep::Wait,
+        (Phase::Ended, Remove | Forget) => TaskStep::Remove,
 
-        (Phase::Removed, Ready | Running | Isolated | Shutdown | Remove) => Step::Wait,
-        (Phase::Removed, Forget) => Step::Finish,
+        (Phase::Removed, Ready | Running | Isolated | Shutdown | Remove) => TaskStep::Wait,
+        (Phase::Removed, Forget) => TaskStep::Finish,
     }
 }
 
@@ -149,28 +149,34 @@ mod tests {
         for phase in PHASES {
             for wanted in WANTED {
                 match next(wanted, phase) {
-                    Step::Prepare => assert!(wanted <= Wanted::Running, "{phase:?} {wanted:?}"),
-                    Step::Start => assert_eq!(wanted, Wanted::Running, "{phase:?}"),
-                    Step::Drain | Step::Cancel => assert!(wanted.is_stop(), "{phase:?} {wanted:?}"),
-                    Step::Remove => assert!(wanted >= Wanted::Remove, "{phase:?} {wanted:?}"),
-                    Step::Finish => assert_eq!(wanted, Wanted::Forget, "{phase:?}"),
-                    Step::Find | Step::Probe | Step::Watch | Step::Stop | Step::Wait => {}
+                    TaskStep::Prepare => assert!(wanted <= Wanted::Running, "{phase:?} {wanted:?}"),
+                    TaskStep::Start => assert_eq!(wanted, Wanted::Running, "{phase:?}"),
+                    TaskStep::Drain | TaskStep::Cancel => {
+                        assert!(wanted.is_stop(), "{phase:?} {wanted:?}")
+                    }
+                    TaskStep::Remove => assert!(wanted >= Wanted::Remove, "{phase:?} {wanted:?}"),
+                    TaskStep::Finish => assert_eq!(wanted, Wanted::Forget, "{phase:?}"),
+                    TaskStep::Find
+                    | TaskStep::Probe
+                    | TaskStep::Watch
+                    | TaskStep::Stop
+                    | TaskStep::Wait => {}
                 }
             }
         }
     }
 
     /// Returns the phase after a step in which nothing goes wrong.
-    fn well(step: Step, phase: Phase) -> Phase {
+    fn well(step: TaskStep, phase: Phase) -> Phase {
         match step {
-            Step::Find => Phase::Accepted,
-            Step::Prepare => Phase::Prepared,
-            Step::Start => Phase::Starting,
-            Step::Probe => Phase::Running,
-            Step::Drain => Phase::Leaving,
-            Step::Watch | Step::Stop | Step::Cancel => Phase::Ended,
-            Step::Remove => Phase::Removed,
-            Step::Wait | Step::Finish => phase,
+            TaskStep::Find => Phase::Accepted,
+            TaskStep::Prepare => Phase::Prepared,
+            TaskStep::Start => Phase::Starting,
+            TaskStep::Probe => Phase::Running,
+            TaskStep::Drain => Phase::Leaving,
+            TaskStep::Watch | TaskStep::Stop | TaskStep::Cancel => Phase::Ended,
+            TaskStep::Remove => Phase::Removed,
+            TaskStep::Wait | TaskStep::Finish => phase,
         }
     }
 
@@ -188,13 +194,13 @@ mod tests {
                 phase = well(next(wanted, phase), phase);
             }
             let mut steps = Vec::new();
-            while steps.last() != Some(&Step::Finish) {
+            while steps.last() != Some(&TaskStep::Finish) {
                 let step = next(Wanted::Forget, phase);
                 steps.push(step);
                 prop_assert!(steps.len() <= PHASES.len(), "{steps:?}");
                 phase = well(step, phase);
             }
-            prop_assert!(!steps.contains(&Step::Start) && !steps.contains(&Step::Prepare), "{steps:?}");
+            prop_assert!(!steps.contains(&TaskStep::Start) && !steps.contains(&TaskStep::Prepare), "{steps:?}");
         }
     }
 }

@@ -9,12 +9,12 @@ use http_body_util::{BodyExt, Empty, Full, StreamBody, combinators::UnsyncBoxBod
 use hyper::body::Frame;
 use serde::Serialize;
 
-use crate::refusal::Refusal;
+use crate::error::ApiError;
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
 pub(crate) type Answer = Response<Body>;
 /// Result of a handler.
-pub(crate) type Outcome = Result<Answer, Refusal>;
+pub(crate) type Outcome = Result<Answer, ApiError>;
 
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -29,7 +29,7 @@ fn nothing() -> Body {
 }
 
 /// Returns the body of an answer. The line end is for people who look at it.
-pub(crate) fn to_json(value: &impl Serialize) -> Result<Bytes, Refusal> {
+pub(crate) fn to_json(value: &impl Serialize) -> Result<Bytes, ApiError> {
     let mut bytes = Vec::new();
     write_json(&mut bytes, value)?;
     bytes.push(b'\n');
@@ -37,9 +37,9 @@ pub(crate) fn to_json(value: &impl Serialize) -> Result<Bytes, Refusal> {
 }
 
 /// Appends a value.
-pub(crate) fn write_json(into: &mut Vec<u8>, value: &impl Serialize) -> Result<(), Refusal> {
+pub(crate) fn write_json(into: &mut Vec<u8>, value: &impl Serialize) -> Result<(), ApiError> {
     serde_json::to_writer(into, value)
-        .map_err(|error| Refusal::internal(format!("the answer cannot be written: {error}")))
+        .map_err(|error| ApiError::internal(format!("the answer cannot be written: {error}")))
 }
 
 /// Answers with a body that [`to_json`] has returned.
@@ -85,8 +85,8 @@ struct Message<'a> {
     message: &'a str,
 }
 
-impl From<Refusal> for Answer {
-    fn from(refusal: Refusal) -> Self {
+impl From<ApiError> for Answer {
+    fn from(refusal: ApiError) -> Self {
         let message = Message {
             message: &refusal.message,
         };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Uri};
 use serde::de::DeserializeOwned;
 
-use crate::{any_case, refusal::Refusal, version::ApiVersion};
+use crate::{any_case, error::ApiError, version::ApiVersion};
 
 /// Values with which a query says no. Every other value means yes.
 const NO: [&str; 5] = ["", "0", "no", "false", "none"];
@@ -26,7 +26,7 @@ pub(crate) struct Call {
 
 impl Call {
     /// Reads everything except for the body.
-    pub(crate) fn new(method: Method, uri: &Uri, headers: HeaderMap) -> Result<Self, Refusal> {
+    pub(crate) fn new(method: Method, uri: &Uri, headers: HeaderMap) -> Result<Self, ApiError> {
         let mut path: Vec<String> = uri
             .path()
             .split('/')
@@ -65,42 +65,42 @@ impl Call {
     }
 
     /// Reads a flag for which only the spellings of the Go language are allowed.
-    pub(crate) fn strict_flag(&self, name: &str) -> Result<bool, Refusal> {
+    pub(crate) fn strict_flag(&self, name: &str) -> Result<bool, ApiError> {
         match self.value(name) {
             None | Some("" | "0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(false),
             Some("1" | "t" | "T" | "true" | "True" | "TRUE") => Ok(true),
-            Some(other) => Err(Refusal::malformed(format!(
+            Some(other) => Err(ApiError::malformed(format!(
                 "invalid value for {name}: {other:?}; write true or false"
             ))),
         }
     }
 
     /// Reads a number that has to be there.
-    pub(crate) fn number<N: FromStr>(&self, name: &str) -> Result<N, Refusal> {
+    pub(crate) fn number<N: FromStr>(&self, name: &str) -> Result<N, ApiError> {
         let text = self.value(name).unwrap_or_default();
         text.parse().map_err(|_| {
-            Refusal::malformed(format!(
+            ApiError::malformed(format!(
                 "invalid {name} '{text}': it is not a number in the allowed range"
             ))
         })
     }
 
     /// Reads the body.
-    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, Refusal> {
+    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
         if self.body.iter().all(u8::is_ascii_whitespace) {
-            return Err(Refusal::malformed(
+            return Err(ApiError::malformed(
                 "the request has no body; send a JSON object",
             ));
         }
         any_case::from_slice(&self.body)
-            .map_err(|error| Refusal::malformed(format!("invalid JSON: {error}")))
+            .map_err(|error| ApiError::malformed(format!("invalid JSON: {error}")))
     }
 }
 
 /// Decodes `%2F` and the like.
-fn decoded(part: &str) -> Result<String, Refusal> {
+fn decoded(part: &str) -> Result<String, ApiError> {
     let decoded = percent_encoding::percent_decode_str(part).decode_utf8();
     decoded
         .map(Cow::into_owned)
-        .map_err(|_| Refusal::malformed("the path is not valid UTF-8"))
+        .map_err(|_| ApiError::malformed("the path is not valid UTF-8"))
 }

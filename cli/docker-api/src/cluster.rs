@@ -17,7 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 use x509_parser::pem::parse_x509_pem;
 
-use crate::{as_written, refusal::Refusal, value};
+use crate::{as_written, error::ApiError, value};
 
 /// Docker's pool for clients that name none. Muster's own default pool is a part of it.
 const POOL: &str = "10.0.0.0/8";
@@ -129,11 +129,11 @@ where
 
 impl SwarmSpec {
     /// Refuses settings whose loss would surprise the user.
-    fn check(&self) -> Result<(), Refusal> {
+    fn check(&self) -> Result<(), ApiError> {
         let ca = &self.ca_config;
         let has_external = ca.external_cas.as_ref().is_some_and(|all| !all.is_empty());
         if has_external || ca.signing_ca_cert.is_some() || ca.signing_ca_key.is_some() {
-            return Err(Refusal::not_implemented(
+            return Err(ApiError::not_implemented(
                 "the certificates of nodes are always signed by the cluster's own authority; leave out ExternalCAs, \
                  SigningCACert and SigningCAKey",
             ));
@@ -154,12 +154,12 @@ impl SwarmSpec {
     }
 
     /// Returns the new settings of a cluster.
-    pub(crate) fn settings(&self, before: &ClusterSpec) -> Result<ClusterSpec, Refusal> {
+    pub(crate) fn settings(&self, before: &ClusterSpec) -> Result<ClusterSpec, ApiError> {
         self.settings_with(before, None)
     }
 
     /// Returns the settings of a new cluster.
-    pub(crate) fn first_settings(&self, pools: &Pools) -> Result<ClusterSpec, Refusal> {
+    pub(crate) fn first_settings(&self, pools: &Pools) -> Result<ClusterSpec, ApiError> {
         self.settings_with(&ClusterSpec::default(), Some(pools))
     }
 
@@ -167,14 +167,14 @@ impl SwarmSpec {
         &self,
         before: &ClusterSpec,
         pools: Option<&Pools>,
-    ) -> Result<ClusterSpec, Refusal> {
+    ) -> Result<ClusterSpec, ApiError> {
         self.check()?;
         let mut written = shown(before);
         // Clients send all labels and defaults. A missing one is removed.
         written["Spec"]["Labels"] = json!({});
         written["Spec"]["TaskDefaults"] = json!({});
         let own =
-            serde_json::to_value(self).map_err(|error| Refusal::malformed(error.to_string()))?;
+            serde_json::to_value(self).map_err(|error| ApiError::malformed(error.to_string()))?;
         lay_over(&mut written["Spec"], own);
         let mut spec = before.clone();
         if let Some(limit) = self.orchestration.task_history_retention_limit {
@@ -196,16 +196,16 @@ impl SwarmSpec {
             spec.address_pool = pools.pool()?;
             pools.write(&mut written);
         }
-        validate::cluster_spec(&spec).map_err(|error| Refusal::malformed(error.to_string()))?;
+        validate::cluster_spec(&spec).map_err(|error| ApiError::malformed(error.to_string()))?;
         spec.as_written.0.clear();
         spec.as_written = as_written::difference(&shown(&spec), &written);
         Ok(spec)
     }
 }
 
-fn duration(field: &str, nanos: i64) -> Result<Duration, Refusal> {
+fn duration(field: &str, nanos: i64) -> Result<Duration, ApiError> {
     value::duration(nanos)
-        .ok_or_else(|| Refusal::malformed(format!("invalid {field} {nanos}: it is negative")))
+        .ok_or_else(|| ApiError::malformed(format!("invalid {field} {nanos}: it is negative")))
 }
 
 /// Puts the fields of `over` in the place of those of `under`.
@@ -234,26 +234,26 @@ pub(crate) struct Pools {
 
 impl Pools {
     /// Returns the pool that Muster uses. It has one, so the first one is taken.
-    fn pool(&self) -> Result<AddressPool, Refusal> {
+    fn pool(&self) -> Result<AddressPool, ApiError> {
         let ranges: Vec<Subnet> = self
             .default_addr_pool
             .iter()
             .map(|text| {
                 text.parse().map_err(|error| {
-                    Refusal::malformed(format!("invalid default address pool {text}: {error}"))
+                    ApiError::malformed(format!("invalid default address pool {text}: {error}"))
                 })
             })
             .collect::<Result<_, _>>()?;
         if let Some(port) = self.data_path_port
             && !(1_024..=49_151).contains(&port)
         {
-            return Err(Refusal::malformed(format!(
+            return Err(ApiError::malformed(format!(
                 "invalid data path port {port}: use 1024 to 49151"
             )));
         }
         let prefix = self.subnet_size.map_or(Ok(SUBNET_SIZE), u8::try_from);
         let prefix =
-            prefix.map_err(|_| Refusal::malformed("invalid subnet size: use 30 bits at most"))?;
+            prefix.map_err(|_| ApiError::malformed("invalid subnet size: use 30 bits at most"))?;
         let range = match ranges.first() {
             // Hosts often have addresses of their own there.
             Some(first) if first.to_string() != POOL => *first,

@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 use crate::{
     answer::{self, Outcome},
     call::Call,
-    refusal::Refusal,
+    error::ApiError,
     server::Api,
 };
 
@@ -68,7 +68,7 @@ fn described(found: &v1::DescribeImageResponse) -> Value {
 pub(crate) async fn login(api: &Api, call: &Call) -> Outcome {
     let written: Map<String, Value> = call.json()?;
     let login = read(written)?.ok_or_else(|| {
-        Refusal::malformed("the login has no password; send one, or an identity token")
+        ApiError::malformed("the login has no password; send one, or an identity token")
     })?;
     let request = v1::CheckLoginRequest {
         login: Some((&login).into()),
@@ -83,12 +83,12 @@ pub(crate) async fn login(api: &Api, call: &Call) -> Outcome {
 
 /// Returns the login that the client sends for the registry of an image. A login without an address is for
 /// Docker Hub.
-pub(crate) fn registry_auth(call: &Call) -> Result<Option<Login>, Refusal> {
+pub(crate) fn registry_auth(call: &Call) -> Result<Option<Login>, ApiError> {
     let Some(header) = call.headers.get(LOGIN).filter(|header| !header.is_empty()) else {
         return Ok(None);
     };
     let unreadable =
-        |why: String| Refusal::malformed(format!("invalid X-Registry-Auth header: {why}"));
+        |why: String| ApiError::malformed(format!("invalid X-Registry-Auth header: {why}"));
     let text = BASE64
         .decode(header)
         .map_err(|error| unreadable(error.to_string()))?;
@@ -97,7 +97,7 @@ pub(crate) fn registry_auth(call: &Call) -> Result<Option<Login>, Refusal> {
 }
 
 /// Reads a login. Clients write the names of its fields in different cases.
-fn read(written: Map<String, Value>) -> Result<Option<Login>, Refusal> {
+fn read(written: Map<String, Value>) -> Result<Option<Login>, ApiError> {
     let fields = written.into_iter().filter_map(|(name, value)| match value {
         Value::String(text) if !text.is_empty() => Some((name.to_ascii_lowercase(), text)),
         _ => None,
@@ -108,7 +108,7 @@ fn read(written: Map<String, Value>) -> Result<Option<Login>, Refusal> {
     } else if let Some(password) = fields.remove("password") {
         LoginSecret::Password(password)
     } else if fields.contains_key("registrytoken") {
-        return Err(Refusal::not_implemented(
+        return Err(ApiError::not_implemented(
             "a registry token ends before all nodes have pulled; send a user name and a password, or an identity token",
         ));
     } else {
@@ -116,7 +116,7 @@ fn read(written: Map<String, Value>) -> Result<Option<Login>, Refusal> {
     };
     let registry = match fields.get("serveraddress") {
         Some(address) => {
-            parse::registry(address).map_err(|error| Refusal::malformed(error.to_string()))?
+            parse::registry(address).map_err(|error| ApiError::malformed(error.to_string()))?
         }
         None => Registry::docker_hub(),
     };

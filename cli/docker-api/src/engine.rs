@@ -16,7 +16,7 @@ use http::Request;
 use hyper::body::Incoming;
 
 use crate::{
-    answer::Outcome, call::Call, daemon::Engine, refusal::Refusal, server::Api, version::ApiVersion,
+    answer::Outcome, call::Call, daemon::Engine, error::ApiError, server::Api, version::ApiVersion,
 };
 
 /// State that requests for the engine share.
@@ -32,7 +32,7 @@ impl Shared {
         &self,
         socket: &Path,
         version: ApiVersion,
-    ) -> Result<ApiVersion, Refusal> {
+    ) -> Result<ApiVersion, ApiError> {
         self.docker.fitting(socket, version).await
     }
 }

@@ -19,8 +19,8 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     answer::{self, Outcome},
     call::Call,
+    error::ApiError,
     filters::Filters,
-    refusal::Refusal,
     server::Api,
 };
 
@@ -52,7 +52,7 @@ struct Period {
 }
 
 impl Period {
-    fn of(call: &Call) -> Result<Self, Refusal> {
+    fn of(call: &Call) -> Result<Self, ApiError> {
         let period = Self {
             since: time(call, "since")?,
             until: time(call, "until")?,
@@ -61,7 +61,7 @@ impl Period {
             Period {
                 since: Some(since),
                 until: Some(until),
-            } if until < since => Err(Refusal::malformed(
+            } if until < since => Err(ApiError::malformed(
                 "`since` time cannot be after `until` time",
             )),
             _ => Ok(period),
@@ -81,7 +81,7 @@ fn now() -> Duration {
 }
 
 /// Reads seconds with up to nine decimals.
-fn time(call: &Call, name: &str) -> Result<Option<Duration>, Refusal> {
+fn time(call: &Call, name: &str) -> Result<Option<Duration>, ApiError> {
     let text = call.value(name).unwrap_or_default();
     if text.is_empty() {
         return Ok(None);
@@ -93,7 +93,7 @@ fn time(call: &Call, name: &str) -> Result<Option<Duration>, Refusal> {
     let parts = parts.filter(|_| is_number(seconds) && is_number(fraction) && nanos.len() == 9);
     match parts {
         Some((seconds, nanos)) => Ok(Some(Duration::new(seconds, nanos))),
-        None => Err(Refusal::malformed(format!(
+        None => Err(ApiError::malformed(format!(
             "invalid {name} '{text}': write the seconds since 1970, with up to nine decimals"
         ))),
     }

@@ -19,9 +19,9 @@ use crate::{
     answer::{self, Outcome},
     call::Call,
     cluster::or_default,
+    error::ApiError,
     filters::Filters,
     reference,
-    refusal::Refusal,
     removal::when_tasks_have_stopped,
     server::Api,
     value,
@@ -58,13 +58,13 @@ struct Driver {
 
 impl Written {
     /// Refuses settings that Muster cannot follow.
-    fn spec(&self, kind: FileKind) -> Result<FileSpec, Refusal> {
+    fn spec(&self, kind: FileKind) -> Result<FileSpec, ApiError> {
         if let Some(driver) = self
             .driver
             .as_ref()
             .filter(|driver| !driver.name.is_empty())
         {
-            return Err(Refusal::not_implemented(format!(
+            return Err(ApiError::not_implemented(format!(
                 "driver {} is not available, because the cluster stores every {kind} itself; leave the driver out and send \
                  the content",
                 driver.name
@@ -75,7 +75,7 @@ impl Written {
         if let Some(other) =
             templating.filter(|driver| driver.name != GOLANG || !driver.options.is_empty())
         {
-            return Err(Refusal::malformed(format!(
+            return Err(ApiError::malformed(format!(
                 "invalid template driver {}: write {GOLANG} without options, or leave it out",
                 other.name
             )));
@@ -88,9 +88,9 @@ impl Written {
         })
     }
 
-    fn content(&self) -> Result<Vec<u8>, Refusal> {
+    fn content(&self) -> Result<Vec<u8>, ApiError> {
         STANDARD.decode(&self.data).map_err(|error| {
-            Refusal::malformed(format!("invalid Data: it is not base 64 ({error})"))
+            ApiError::malformed(format!("invalid Data: it is not base 64 ({error})"))
         })
     }
 }
@@ -113,7 +113,7 @@ fn shown(file: &StoredFile, content: Option<&[u8]>) -> Value {
     })
 }
 
-fn find<'a>(state: &'a State, kind: FileKind, wanted: &str) -> Result<&'a StoredFile, Refusal> {
+fn find<'a>(state: &'a State, kind: FileKind, wanted: &str) -> Result<&'a StoredFile, ApiError> {
     let files: Vec<&StoredFile> = state.files_of(kind).collect();
     let id = |file: &StoredFile| file.id.to_string();
     reference::find(&kind.to_string(), wanted, files.into_iter(), id, |file| {
@@ -122,7 +122,7 @@ fn find<'a>(state: &'a State, kind: FileKind, wanted: &str) -> Result<&'a Stored
 }
 
 /// Returns the file as clients read it, or nothing if it was removed meanwhile.
-async fn whole(api: &Api, file: &StoredFile) -> Result<Option<Value>, Refusal> {
+async fn whole(api: &Api, file: &StoredFile) -> Result<Option<Value>, ApiError> {
     match file.spec.kind {
         FileKind::Secret => Ok(Some(shown(file, None))),
         FileKind::Config => {
@@ -133,7 +133,7 @@ async fn whole(api: &Api, file: &StoredFile) -> Result<Option<Value>, Refusal> {
 }
 
 /// Returns the content of a config, or nothing if it was removed meanwhile.
-async fn content(api: &Api, file: &StoredFile) -> Result<Option<Vec<u8>>, Refusal> {
+async fn content(api: &Api, file: &StoredFile) -> Result<Option<Vec<u8>>, ApiError> {
     match api.control().get_file(question(file)).await {
         Ok(found) => Ok(Some(found.into_inner().content.unwrap_or_default().bytes)),
         Err(status) if status.code() == Code::NotFound => Ok(None),
@@ -187,7 +187,7 @@ pub(crate) async fn inspect(api: &Api, kind: FileKind, id: &str) -> Outcome {
     let state = api.daemon.state().await?;
     let file = find(&state, kind, id)?;
     let shown = whole(api, file).await?;
-    answer::ok(&shown.ok_or_else(|| Refusal::missing(&kind.to_string(), id))?)
+    answer::ok(&shown.ok_or_else(|| ApiError::missing(&kind.to_string(), id))?)
 }
 
 /// Removes the file. One that services use stays, and the refusal names them.
@@ -214,7 +214,7 @@ pub(crate) async fn remove(api: &Api, kind: FileKind, id: &str) -> Outcome {
             .uses;
         let users: Vec<String> = uses.into_iter().map(|one| one.service_name).collect();
         if !users.is_empty() {
-            return Err(Refusal::malformed(format!(
+            return Err(ApiError::malformed(format!(
                 "{kind} '{}' is in use by the following services: {}",
                 file.spec.name,
                 users.join(", ")
@@ -237,7 +237,7 @@ pub(crate) async fn update(api: &Api, call: &Call, kind: FileKind, id: &str) -> 
         ..file.spec.clone()
     };
     if spec != present {
-        return Err(Refusal::malformed(format!(
+        return Err(ApiError::malformed(format!(
             "only updates to Labels and Data of {kind} {} are allowed; create another {kind} for the rest",
             file.spec.name
         )));

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::{call::Call, refusal::Refusal};
+use crate::{call::Call, error::ApiError};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Filters(BTreeMap<String, Vec<String>>);
@@ -22,14 +22,14 @@ enum Values {
 
 impl Filters {
     /// Reads the filters, and refuses those that are not in `known`.
-    pub(crate) fn of(call: &Call, known: &[&str]) -> Result<Self, Refusal> {
+    pub(crate) fn of(call: &Call, known: &[&str]) -> Result<Self, ApiError> {
         let Some(text) = call.value("filters").filter(|text| !text.is_empty()) else {
             return Ok(Self::default());
         };
         let read: BTreeMap<String, Values> = serde_json::from_str(text)
-            .map_err(|error| Refusal::malformed(format!("invalid filters: {error}")))?;
+            .map_err(|error| ApiError::malformed(format!("invalid filters: {error}")))?;
         if let Some(unknown) = read.keys().find(|name| !known.contains(&name.as_str())) {
-            return Err(Refusal::malformed(format!("invalid filter '{unknown}'")));
+            return Err(ApiError::malformed(format!("invalid filter '{unknown}'")));
         }
         let filters = read.into_iter().map(|(name, values)| {
             let values = match values {
@@ -81,7 +81,7 @@ mod tests {
 
     use super::*;
 
-    fn read(filters: &str) -> Result<Filters, Refusal> {
+    fn read(filters: &str) -> Result<Filters, ApiError> {
         let query: String = form_urlencoded::byte_serialize(filters.as_bytes()).collect();
         let uri = format!("/services?filters={query}").parse().expect("a URI");
         let call = Call::new(Method::GET, &uri, HeaderMap::new())?;

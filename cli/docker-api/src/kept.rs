@@ -21,7 +21,7 @@ use serde::Serialize;
 use crate::{
     answer::{self, Outcome},
     call::Call,
-    refusal::Refusal,
+    error::ApiError,
 };
 
 /// Maximum number of answers. A program asks few different questions.
@@ -70,7 +70,7 @@ impl Kept {
         &self,
         call: &Call,
         state: &State,
-        make: impl FnOnce() -> Result<T, Refusal>,
+        make: impl FnOnce() -> Result<T, ApiError>,
     ) -> Outcome {
         let position = position(state);
         if let Some(body) = self.find(&call.target, position) {
@@ -91,7 +91,7 @@ impl Kept {
         &self,
         call: &Call,
         state: &State,
-        fill: impl FnOnce(&mut List) -> Result<(), Refusal>,
+        fill: impl FnOnce(&mut List) -> Result<(), ApiError>,
     ) -> Outcome {
         let position = position(state);
         if let Some(body) = self.find(&call.target, position) {
@@ -203,8 +203,8 @@ impl List {
         &mut self,
         id: u128,
         from: impl Hash,
-        write: impl FnOnce(&mut Vec<u8>) -> Result<(), Refusal>,
-    ) -> Result<(), Refusal> {
+        write: impl FnOnce(&mut Vec<u8>) -> Result<(), ApiError>,
+    ) -> Result<(), ApiError> {
         let mut hasher = DefaultHasher::new();
         from.hash(&mut hasher);
         let from = hasher.finish();

@@ -16,8 +16,8 @@ use crate::{
     answer::{self, Outcome},
     call::Call,
     engine::frame::{self, Stream, frame},
+    error::ApiError,
     reference,
-    refusal::Refusal,
     server::Api,
 };
 
@@ -89,17 +89,17 @@ pub(crate) struct Wanted {
 }
 
 impl Wanted {
-    pub(crate) fn read(call: &Call) -> Result<Self, Refusal> {
+    pub(crate) fn read(call: &Call) -> Result<Self, ApiError> {
         let (stdout, stderr) = (call.flag("stdout"), call.flag("stderr"));
         if !stdout && !stderr {
-            return Err(Refusal::malformed(
+            return Err(ApiError::malformed(
                 "Bad parameters: you must choose at least one stream",
             ));
         }
         let tail = match call.value("tail").unwrap_or_default() {
             "" | "all" => None,
             number => Some(number.parse().map_err(|_| {
-                Refusal::malformed("tail value must be a positive integer or \"all\"")
+                ApiError::malformed("tail value must be a positive integer or \"all\"")
             })?),
         };
         Ok(Self {
@@ -215,7 +215,7 @@ fn nine_decimals(time: &str) -> String {
 }
 
 /// Reads `seconds` or `seconds.nanoseconds`. Returns milliseconds.
-fn since(text: &str) -> Result<Option<u64>, Refusal> {
+fn since(text: &str) -> Result<Option<u64>, ApiError> {
     if matches!(text, "" | "0") {
         return Ok(None);
     }
@@ -227,7 +227,7 @@ fn since(text: &str) -> Result<Option<u64>, Refusal> {
         (Some(seconds), Some(millis)) if is_number(fraction) => {
             Ok(Some(seconds.saturating_mul(1000).saturating_add(millis)))
         }
-        _ => Err(Refusal::malformed(format!(
+        _ => Err(ApiError::malformed(format!(
             "invalid value for since: {text:?}; write seconds since 1970"
         ))),
     }

@@ -33,8 +33,8 @@ use crate::{
     call::Call,
     cluster::or_default,
     daemon::Engine,
+    error::ApiError,
     filters::Filters,
-    refusal::Refusal,
     removal::when_tasks_have_stopped,
     server::Api,
 };
@@ -46,11 +46,11 @@ pub(crate) const HOST: &str = "host";
 
 /// Returns how services name the network that a client means: by the id of a network of the cluster, or with
 /// the word `host`.
-pub(crate) async fn target(api: &Api, state: &State, wanted: &str) -> Result<String, Refusal> {
+pub(crate) async fn target(api: &Api, state: &State, wanted: &str) -> Result<String, ApiError> {
     match found::find(api, Some(state), wanted, "").await? {
         Found::OfCluster(id) => Ok(id.to_string()),
         Found::OfHost(shown) if shown["Name"] == HOST => Ok(HOST.to_owned()),
-        Found::OfHost(_) | Found::OnWorker { .. } => Err(Refusal::malformed(format!(
+        Found::OfHost(_) | Found::OnWorker { .. } => Err(ApiError::malformed(format!(
             "network {wanted} is on one host only; services need a network with the driver overlay, or {HOST}"
         ))),
     }
@@ -71,7 +71,7 @@ pub(crate) async fn inspect(api: &Api, call: &Call, id: &str) -> Outcome {
     match (find(api, state.as_deref(), id, scope).await?, state) {
         (Found::OfCluster(id), Some(state)) => {
             let network = state.network(id);
-            let network = network.ok_or_else(|| Refusal::missing("network", &id.to_string()))?;
+            let network = network.ok_or_else(|| ApiError::missing("network", &id.to_string()))?;
             let mut shown = shown::network(network);
             if let Some(member) = api.daemon.membership() {
                 shown["Containers"] = usage::containers(&state, network, member.node_id);
@@ -106,7 +106,7 @@ pub(crate) async fn inspect(api: &Api, call: &Call, id: &str) -> Outcome {
             }
             Engine::Embedded => answer::ok(&shown),
         },
-        (Found::OfCluster(id), None) => Err(Refusal::missing("network", &id.to_string())),
+        (Found::OfCluster(id), None) => Err(ApiError::missing("network", &id.to_string())),
     }
 }
 
@@ -132,7 +132,7 @@ pub(crate) async fn create(api: &Api, call: &Call) -> Outcome {
             .flat_map(|state| state.networks())
             .find(|one| is_ingress(one))
     {
-        return Err(Refusal::new(
+        return Err(ApiError::new(
             StatusCode::CONFLICT,
             format!("ingress network ({}) is already present", other.spec.name),
         ));
@@ -147,8 +147,8 @@ pub(crate) async fn create(api: &Api, call: &Call) -> Outcome {
     answer::json(StatusCode::CREATED, &created)
 }
 
-fn taken_name(name: &str) -> Refusal {
-    Refusal::new(
+fn taken_name(name: &str) -> ApiError {
+    ApiError::new(
         StatusCode::CONFLICT,
         format!("network with name {name} already exists"),
     )
@@ -178,7 +178,7 @@ pub(crate) async fn remove(api: &Api, _call: &Call, id: &str) -> Outcome {
             Ok(answer::empty(StatusCode::NO_CONTENT))
         }
         Found::OnWorker { .. } => Err(only_managers()),
-        Found::OfHost(shown) if found::is_built_in(&shown) => Err(Refusal::new(
+        Found::OfHost(shown) if found::is_built_in(&shown) => Err(ApiError::new(
             StatusCode::FORBIDDEN,
             format!("{id} is a pre-defined network and cannot be removed"),
         )),
@@ -189,8 +189,8 @@ pub(crate) async fn remove(api: &Api, _call: &Call, id: &str) -> Outcome {
     }
 }
 
-fn only_managers() -> Refusal {
-    Refusal::new(
+fn only_managers() -> ApiError {
+    ApiError::new(
         StatusCode::SERVICE_UNAVAILABLE,
         "This node is not a swarm manager. Networks of the cluster change on managers only.",
     )
@@ -225,7 +225,7 @@ struct Endpoint {
 
 impl Endpoint {
     /// Refuses settings that would be lost. The answer has no place for a warning.
-    fn check(&self) -> Result<(), Refusal> {
+    fn check(&self) -> Result<(), ApiError> {
         let is_given =
             |value: &Value| !matches!(value, Value::Null) && value != "" && *value != json!([]);
         let unknown = [
@@ -237,7 +237,7 @@ impl Endpoint {
         ];
         match unknown.iter().find(|(_, is_given)| *is_given) {
             None => Ok(()),
-            Some((what, _)) => Err(Refusal::not_implemented(format!(
+            Some((what, _)) => Err(ApiError::not_implemented(format!(
                 "a container in a network of the cluster cannot have {what}; leave that out"
             ))),
         }
@@ -274,7 +274,7 @@ pub(crate) async fn disconnect(api: &Api, call: &Call, id: &str) -> Outcome {
 
 /// Returns the id of a network of the cluster, or nothing for one of the host. Workers do not know all
 /// networks, so an unknown name is one of the cluster there.
-async fn place(api: &Api, wanted: &str) -> Result<Option<String>, Refusal> {
+async fn place(api: &Api, wanted: &str) -> Result<Option<String>, ApiError> {
     let state = found::state(api).await?;
     match find(api, state.as_deref(), wanted, "").await {
         Ok(Found::OfCluster(id)) => Ok(Some(id.to_string())),

@@ -18,9 +18,9 @@ pub(crate) use self::shape::{availability, host};
 use crate::{
     answer::{self, Outcome},
     call::Call,
+    error::ApiError,
     filters::Filters,
     reference,
-    refusal::Refusal,
     server::Api,
 };
 
@@ -49,10 +49,10 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Outcome {
 }
 
 /// Refuses values that no node can have.
-fn check(name: &str, filters: &Filters, known: &[&str]) -> Result<(), Refusal> {
+fn check(name: &str, filters: &Filters, known: &[&str]) -> Result<(), ApiError> {
     let mut values = filters.values(name).iter();
     match values.find(|value| !known.contains(&value.as_str())) {
-        Some(unknown) => Err(Refusal::malformed(format!(
+        Some(unknown) => Err(ApiError::malformed(format!(
             "invalid {name} filter: '{unknown}'"
         ))),
         None => Ok(()),
@@ -81,7 +81,7 @@ fn hostname(node: &Node) -> &str {
         .map_or("", |description| &description.hostname)
 }
 
-pub(crate) fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a Node, Refusal> {
+pub(crate) fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a Node, ApiError> {
     let nodes: Vec<&Node> = state.nodes().collect();
     reference::find(
         "node",

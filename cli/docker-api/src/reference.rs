@@ -1,6 +1,6 @@
 //! Objects as clients name them: by the id, by the name, or by the beginning of an id.
 
-use crate::refusal::Refusal;
+use crate::error::ApiError;
 
 /// Returns the object that `wanted` stands for. The id comes first, then the name, then the beginning of an
 /// id that no other object shares. `kind` is the object's name in Docker's messages.
@@ -10,9 +10,9 @@ pub(crate) fn find<'a, T>(
     objects: impl Iterator<Item = &'a T> + Clone,
     id: impl Fn(&T) -> String,
     name: impl Fn(&T) -> &str,
-) -> Result<&'a T, Refusal> {
+) -> Result<&'a T, ApiError> {
     if wanted.is_empty() {
-        return Err(Refusal::missing(kind, wanted));
+        return Err(ApiError::missing(kind, wanted));
     }
     if let Some(found) = objects.clone().find(|object| id(object) == wanted) {
         return Ok(found);
@@ -28,9 +28,9 @@ pub(crate) fn find<'a, T>(
         _ => named,
     };
     match fitting.as_slice() {
-        [] => Err(Refusal::missing(kind, wanted)),
+        [] => Err(ApiError::missing(kind, wanted)),
         [only] => Ok(only),
-        several => Err(Refusal::malformed(format!(
+        several => Err(ApiError::malformed(format!(
             "{kind} {wanted} is ambiguous ({} matches found)",
             several.len()
         ))),

@@ -7,8 +7,9 @@ use muster_types::file::FileKind;
 use crate::{
     answer::Outcome,
     call::Call,
-    distribution, engine, events, files, logs, metrics, networks, nodes,
-    refusal::Refusal,
+    distribution, engine,
+    error::ApiError,
+    events, files, logs, metrics, networks, nodes,
     server::{self, Access, Api},
     services, swarm, system, tasks,
 };
@@ -17,7 +18,7 @@ pub(crate) async fn answer(api: &Api, request: Request<Incoming>) -> Outcome {
     let (parts, body) = request.into_parts();
     let mut call = Call::new(parts.method.clone(), &parts.uri, parts.headers.clone())?;
     if api.access == Access::ReadOnly && !reads(&call) {
-        return Err(Refusal::new(
+        return Err(ApiError::new(
             StatusCode::FORBIDDEN,
             "this socket is for reading only; use the daemon's other socket for changes",
         ));
@@ -159,8 +160,8 @@ async fn of_cluster(api: &Api, call: &Call) -> Outcome {
 }
 
 /// Docker has the same answer for an unknown path and a wrong method.
-pub(crate) fn no_such_page() -> Refusal {
-    Refusal::new(StatusCode::NOT_FOUND, "page not found")
+pub(crate) fn no_such_page() -> ApiError {
+    ApiError::new(StatusCode::NOT_FOUND, "page not found")
 }
 
 #[cfg(test)]

@@ -19,8 +19,8 @@ use crate::{
     answer::Answer,
     daemon::Daemon,
     engine,
+    error::ApiError,
     kept::Kept,
-    refusal::Refusal,
     route,
     services::{Seen, Templates},
     version::ApiVersion,
@@ -145,18 +145,18 @@ async fn answer(api: Arc<Api>, request: Request<Incoming>) -> Result<Answer, Inf
 }
 
 /// Reads a whole body.
-pub(crate) async fn read(body: Incoming) -> Result<Bytes, Refusal> {
+pub(crate) async fn read(body: Incoming) -> Result<Bytes, ApiError> {
     let read = Limited::new(body, BODY_BYTES_MAX).collect();
     match timeout(REQUEST_MAX, read).await {
         Ok(Ok(whole)) => Ok(whole.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Refusal::new(
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(ApiError::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             format!("the body of the request is larger than {BODY_BYTES_MAX} bytes"),
         )),
-        Ok(Err(error)) => Err(Refusal::malformed(format!(
+        Ok(Err(error)) => Err(ApiError::malformed(format!(
             "the body of the request ended early: {error}"
         ))),
-        Err(_elapsed) => Err(Refusal::new(
+        Err(_elapsed) => Err(ApiError::new(
             StatusCode::REQUEST_TIMEOUT,
             "the body of the request did not arrive in time",
         )),

@@ -35,9 +35,9 @@ use crate::{
     as_written::{self, LeftOut},
     call::Call,
     distribution,
+    error::ApiError,
     filters::Filters,
     networks, reference,
-    refusal::Refusal,
     server::Api,
 };
 
@@ -99,7 +99,7 @@ pub(crate) async fn inspect(api: &Api, call: &Call, id: &str) -> Outcome {
 }
 
 /// Returns the service that a client names.
-pub(crate) fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a Service, Refusal> {
+pub(crate) fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a Service, ApiError> {
     // The whole id is the usual case, and needs no look at the other services.
     if let Some(found) = wanted.parse().ok().and_then(|id| state.service(id)) {
         return Ok(found);
@@ -140,7 +140,7 @@ pub(crate) async fn create(api: &Api, call: &Call) -> Outcome {
                 "name conflicts with an existing object: service {} already exists",
                 written.name
             );
-            return Err(Refusal::new(StatusCode::CONFLICT, message));
+            return Err(ApiError::new(StatusCode::CONFLICT, message));
         }
         name_networks(api, &state, &mut written).await?;
         remembered(read::service_spec(written, None, &state)?, &state)?
@@ -178,7 +178,7 @@ async fn name_networks(
     api: &Api,
     state: &State,
     spec: &mut shape::ServiceSpec,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     for network in spec
         .task_template
         .networks
@@ -191,7 +191,7 @@ async fn name_networks(
 }
 
 /// Adds what the client wrote to the spec, for the next time that it is read.
-fn remembered(read: Read, state: &State) -> Result<(ServiceSpec, Vec<String>), Refusal> {
+fn remembered(read: Read, state: &State) -> Result<(ServiceSpec, Vec<String>), ApiError> {
     let Read {
         mut spec,
         written,
@@ -202,8 +202,8 @@ fn remembered(read: Read, state: &State) -> Result<(ServiceSpec, Vec<String>), R
     Ok((spec, warnings))
 }
 
-fn to_value(spec: &impl serde::Serialize) -> Result<Value, Refusal> {
-    serde_json::to_value(spec).map_err(|error| Refusal::internal(error.to_string()))
+fn to_value(spec: &impl serde::Serialize) -> Result<Value, ApiError> {
+    serde_json::to_value(spec).map_err(|error| ApiError::internal(error.to_string()))
 }
 
 /// Update of a service that a client asks for.
@@ -221,14 +221,14 @@ pub(crate) async fn update(api: &Api, call: &Call, id: &str) -> Outcome {
         "previous" => true,
         other => {
             let message = format!("unrecognized rollback option {other:?}; write previous or none");
-            return Err(Refusal::malformed(message));
+            return Err(ApiError::malformed(message));
         }
     };
     let login_from = call.value("registryAuthFrom").unwrap_or_default();
     if !matches!(login_from, "" | "spec" | "previous-spec") {
         let message =
             format!("unsupported registryAuthFrom {login_from:?}; write spec or previous-spec");
-        return Err(Refusal::malformed(message));
+        return Err(ApiError::malformed(message));
     }
     let change = Change {
         read,
@@ -241,7 +241,7 @@ pub(crate) async fn update(api: &Api, call: &Call, id: &str) -> Outcome {
             return answers::ok(&Updated { warnings });
         }
     }
-    Err(Refusal::out_of_sequence())
+    Err(ApiError::out_of_sequence())
 }
 
 /// Returns `None` if the service got a new version in the meantime, for example by a step of its rollout.
@@ -250,11 +250,11 @@ async fn try_update(
     call: &Call,
     id: &str,
     change: &Change,
-) -> Result<Option<Vec<String>>, Refusal> {
+) -> Result<Option<Vec<String>>, ApiError> {
     let state = api.daemon.state().await?;
     let service = find(&state, id)?;
     if !api.seen.is_current(service, change.read) {
-        return Err(Refusal::out_of_sequence());
+        return Err(ApiError::out_of_sequence());
     }
     let (id, version) = (service.id.to_string(), service.version.0);
     if change.goes_back {
@@ -268,7 +268,7 @@ async fn try_update(
     let now = Base {
         spec: base,
         shown: serde_json::from_value(shown)
-            .map_err(|error| Refusal::internal(error.to_string()))?,
+            .map_err(|error| ApiError::internal(error.to_string()))?,
     };
     let (mut spec, warnings) =
         remembered(read::service_spec(written, Some(&now), &state)?, &state)?;
@@ -294,7 +294,7 @@ async fn try_update(
 fn unless_overtaken(
     answer: Result<Response<v1::UpdateServiceResponse>, Status>,
     mut warnings: Vec<String>,
-) -> Result<Option<Vec<String>>, Refusal> {
+) -> Result<Option<Vec<String>>, ApiError> {
     match answer {
         Ok(updated) => {
             warnings.extend(updated.into_inner().warnings);
@@ -305,9 +305,9 @@ fn unless_overtaken(
     }
 }
 
-fn check_identity(before: &ServiceSpec, after: &ServiceSpec) -> Result<(), Refusal> {
+fn check_identity(before: &ServiceSpec, after: &ServiceSpec) -> Result<(), ApiError> {
     if before.name != after.name {
-        return Err(Refusal::not_implemented(
+        return Err(ApiError::not_implemented(
             "renaming services is not supported",
         ));
     }
@@ -315,7 +315,7 @@ fn check_identity(before: &ServiceSpec, after: &ServiceSpec) -> Result<(), Refus
     if kind(before.mode) == kind(after.mode) {
         Ok(())
     } else {
-        Err(Refusal::not_implemented(
+        Err(ApiError::not_implemented(
             "service mode change is not allowed",
         ))
     }
@@ -323,7 +323,7 @@ fn check_identity(before: &ServiceSpec, after: &ServiceSpec) -> Result<(), Refus
 
 /// Keeps the login that the client sends for the image's registry, so that every node can pull with it. The
 /// spec has to be valid, because the login replaces the present one for all services.
-async fn store_login(api: &Api, call: &Call, spec: &ServiceSpec) -> Result<(), Refusal> {
+async fn store_login(api: &Api, call: &Call, spec: &ServiceSpec) -> Result<(), ApiError> {
     if !call.headers.contains_key(REGISTRY_AUTH) {
         return Ok(());
     }
@@ -334,7 +334,7 @@ async fn store_login(api: &Api, call: &Call, spec: &ServiceSpec) -> Result<(), R
     login.registry = Registry::of_image(&spec.task.container.image);
     let bytes = v1::ServiceSpec::from(spec).encoded_len();
     let valid = validate::service_spec(spec, bytes).and_then(|()| validate::login(&login));
-    valid.map_err(|invalid| Refusal::malformed(invalid.to_string()))?;
+    valid.map_err(|invalid| ApiError::malformed(invalid.to_string()))?;
     let request = v1::StoreLoginRequest {
         login: Some((&login).into()),
     };

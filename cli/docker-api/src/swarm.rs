@@ -17,8 +17,8 @@ use crate::{
     answer::{self, Outcome},
     call::Call,
     cluster::{self, SwarmSpec, or_default},
+    error::ApiError,
     nodes,
-    refusal::Refusal,
     server::{Access, Api},
 };
 
@@ -70,8 +70,8 @@ pub(crate) async fn inspect(api: &Api) -> Outcome {
     answer::ok(&shown)
 }
 
-fn no_cluster() -> Refusal {
-    Refusal::internal(
+fn no_cluster() -> ApiError {
+    ApiError::internal(
         "the cluster's settings have not reached this manager yet; repeat the request",
     )
 }
@@ -136,7 +136,7 @@ async fn settle(
     node: &str,
     settings: ClusterSpec,
     availability: v1::Availability,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let mut control = api.control();
     let cluster = control.get_cluster(v1::GetClusterRequest {}).await?;
     let request = v1::UpdateClusterRequest {
@@ -169,7 +169,7 @@ async fn settle(
 
 /// Waits until the node has described itself. Clients read it next, and write it back with the version that
 /// it has then.
-async fn until_ready(api: &Api, node: &str) -> Result<v1::Node, Refusal> {
+async fn until_ready(api: &Api, node: &str) -> Result<v1::Node, ApiError> {
     let end = Instant::now() + READY_MAX;
     loop {
         let request = v1::GetNodeRequest {
@@ -202,30 +202,30 @@ async fn recover(api: &Api, addresses: &OwnAddresses) -> Outcome {
 
 /// Replaces the reason of a refusal while this host's manager is locked. The way out has reasons of its
 /// own.
-pub(crate) fn explain(api: &Api, call: &Call, refusal: Refusal) -> Refusal {
+pub(crate) fn explain(api: &Api, call: &Call, refusal: ApiError) -> ApiError {
     let is_way_out = matches!(
         call.path.last().map(String::as_str),
         Some("unlock" | "leave")
     );
     match refusal.status {
         StatusCode::SERVICE_UNAVAILABLE if api.daemon.is_locked() && !is_way_out => {
-            Refusal::new(refusal.status, LOCKED)
+            ApiError::new(refusal.status, LOCKED)
         }
         _ => refusal,
     }
 }
 
-fn refuse_members(api: &Api) -> Result<(), Refusal> {
+fn refuse_members(api: &Api) -> Result<(), ApiError> {
     if api.daemon.is_locked() {
-        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, LOCKED));
+        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, LOCKED));
     }
     match api.daemon.membership() {
-        Some(_) => Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, MEMBER)),
+        Some(_) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, MEMBER)),
         None => Ok(()),
     }
 }
 
-fn wanted_availability(text: &str) -> Result<v1::Availability, Refusal> {
+fn wanted_availability(text: &str) -> Result<v1::Availability, ApiError> {
     match text {
         "" => Ok(v1::Availability::Active),
         text => nodes::availability(text).map(v1::Availability::from),
@@ -233,19 +233,19 @@ fn wanted_availability(text: &str) -> Result<v1::Availability, Refusal> {
 }
 
 /// Returns the address that this host shall advertise.
-async fn own_address(api: &Api, addresses: &OwnAddresses) -> Result<String, Refusal> {
+async fn own_address(api: &Api, addresses: &OwnAddresses) -> Result<String, ApiError> {
     let own = listen_addr(api).await?;
     addresses.advertised(own, &address::of_interface)
 }
 
-async fn listen_addr(api: &Api) -> Result<std::net::SocketAddr, Refusal> {
+async fn listen_addr(api: &Api) -> Result<std::net::SocketAddr, ApiError> {
     let host = api
         .local()
         .info(v1::InfoRequest::default())
         .await?
         .into_inner();
     host.listen_addr.parse().map_err(|_| {
-        Refusal::internal(format!(
+        ApiError::internal(format!(
             "the daemon listens on an unknown address, {}",
             host.listen_addr
         ))
@@ -256,7 +256,7 @@ pub(crate) async fn join(api: &Api, call: &Call) -> Outcome {
     let (request, addresses): (JoinRequest, OwnAddresses) = (call.json()?, call.json()?);
     refuse_members(api)?;
     if request.remote_addrs.is_empty() {
-        return Err(Refusal::malformed(
+        return Err(ApiError::malformed(
             "at least 1 RemoteAddr is required to join",
         ));
     }
@@ -276,7 +276,7 @@ pub(crate) async fn join(api: &Api, call: &Call) -> Outcome {
             Err(refused) => first_refusal = first_refusal.or(Some(refused)),
         }
     }
-    Err(first_refusal.map_or_else(no_cluster, Refusal::from))
+    Err(first_refusal.map_or_else(no_cluster, ApiError::from))
 }
 
 pub(crate) async fn leave(api: &Api, call: &Call) -> Outcome {
@@ -294,7 +294,7 @@ pub(crate) async fn leave(api: &Api, call: &Call) -> Outcome {
                 true => refused.message(),
                 false => NO_MEMBER,
             };
-            Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message))
+            Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message))
         }
         Err(refused) => Err(refused.into()),
     }
@@ -313,7 +313,7 @@ pub(crate) async fn update(api: &Api, call: &Call) -> Outcome {
     let is_locked = cluster.unlock_key.is_some();
     let lock = match (spec.locks_managers().unwrap_or(is_locked), rotates_lock) {
         (false, true) => {
-            return Err(Refusal::malformed(
+            return Err(ApiError::malformed(
                 "cannot rotate because autolock is not turned on",
             ));
         }
@@ -370,12 +370,12 @@ pub(crate) async fn unlock(api: &Api, call: &Call) -> Outcome {
     let request: UnlockRequest = call.json()?;
     if !api.daemon.is_locked() {
         api.daemon.state().await?;
-        return Err(Refusal::new(StatusCode::CONFLICT, "swarm is not locked"));
+        return Err(ApiError::new(StatusCode::CONFLICT, "swarm is not locked"));
     }
     let key = request.unlock_key;
     match api.local().unlock(v1::UnlockRequest { key }).await {
         Ok(_) => Ok(answer::empty(StatusCode::OK)),
-        Err(refused) if refused.code() == Code::Unauthenticated => Err(Refusal::new(
+        Err(refused) if refused.code() == Code::Unauthenticated => Err(ApiError::new(
             StatusCode::UNAUTHORIZED,
             "swarm could not be unlocked: invalid key provided",
         )),

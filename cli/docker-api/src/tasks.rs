@@ -20,9 +20,9 @@ use serde_json::value::{RawValue, to_raw_value};
 use crate::{
     answer::{self, Outcome, write_json},
     call::Call,
+    error::ApiError,
     filters::Filters,
     networks, nodes, reference,
-    refusal::Refusal,
     server::Api,
     services::{self, Index, Specs, Templates, shape, shown},
     value::write_time,
@@ -72,7 +72,7 @@ pub(crate) async fn inspect(api: &Api, call: &Call, id: &str) -> Outcome {
     Ok(answer::of_json(StatusCode::OK, body.into()))
 }
 
-pub(crate) fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a Task, Refusal> {
+pub(crate) fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a Task, ApiError> {
     if let Some(found) = wanted.parse().ok().and_then(|id| state.task(id)) {
         return Ok(found);
     }
@@ -101,7 +101,7 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn read(filters: &Filters, state: &State) -> Result<Self, Refusal> {
+    fn read(filters: &Filters, state: &State) -> Result<Self, ApiError> {
         let services = filters.values("service").iter();
         let services: BTreeSet<ServiceId> = services
             .map(|wanted| services::find(state, wanted).map(|service| service.id))
@@ -143,14 +143,14 @@ impl Wanted {
     }
 }
 
-fn desired_state(text: &str) -> Result<&'static str, Refusal> {
+fn desired_state(text: &str) -> Result<&'static str, ApiError> {
     match text {
         "running" => Ok("running"),
         "ready" | "accepted" => Ok("ready"),
         "complete" => Ok("complete"),
         "shutdown" => Ok("shutdown"),
         "remove" => Ok("remove"),
-        other => Err(Refusal::malformed(format!(
+        other => Err(ApiError::malformed(format!(
             "invalid filter 'desired-state={other}'; write running, complete, shutdown or accepted"
         ))),
     }
@@ -188,7 +188,7 @@ impl<'a> Answers<'a> {
 
     /// Appends the task. A list has 200,000 names of fields, and serde would spend a quarter of its time on
     /// looking for characters to escape in them. So only the values go through serde.
-    fn write(&self, task: &Task, out: &mut Vec<u8>) -> Result<(), Refusal> {
+    fn write(&self, task: &Task, out: &mut Vec<u8>) -> Result<(), ApiError> {
         let service = self.state.service(task.service_id);
         field(out, r#"{"ID":"#, &task.id)?;
         field(out, r#","Version":{"Index":"#, &task.version.0)?;
@@ -241,12 +241,12 @@ fn iteration(service: &Service, task: &Task) -> Option<Index> {
 }
 
 /// Appends JSON that needs no escaping, and a value.
-fn field(out: &mut Vec<u8>, before: &'static str, value: &impl Serialize) -> Result<(), Refusal> {
+fn field(out: &mut Vec<u8>, before: &'static str, value: &impl Serialize) -> Result<(), ApiError> {
     out.extend(before.as_bytes());
     write_json(out, value)
 }
 
-fn write_status(task: &Task, out: &mut Vec<u8>) -> Result<(), Refusal> {
+fn write_status(task: &Task, out: &mut Vec<u8>) -> Result<(), ApiError> {
     let status = &task.status;
     out.extend(br#","Status":{"Timestamp":"#);
     write_time(out, status.at);

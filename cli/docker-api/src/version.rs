@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
-use crate::refusal::Refusal;
+use crate::error::ApiError;
 
 /// A version such as 1.41. All versions begin with 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,7 +18,7 @@ impl ApiVersion {
     }
 
     /// Reads the first part of a path. Returns `None` if it is no version.
-    pub(crate) fn of_path(part: &str) -> Option<Result<Self, Refusal>> {
+    pub(crate) fn of_path(part: &str) -> Option<Result<Self, ApiError>> {
         let text = part.strip_prefix('v')?;
         if text.is_empty() || !text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'.')) {
             return None;
@@ -31,12 +31,12 @@ impl ApiVersion {
         let mut numbers = text.split('.').map(number);
         let (major, minor) = (numbers.next()?, Self(numbers.next().unwrap_or_default()));
         Some(if (major, minor) < (1, Self::OLDEST) {
-            Err(Refusal::malformed(format!(
+            Err(ApiError::malformed(format!(
                 "client version {text} is too old. Minimum supported API version is {}, please upgrade your client to a newer version",
                 Self::OLDEST
             )))
         } else if (major, minor) > (1, Self::NEWEST) {
-            Err(Refusal::malformed(format!(
+            Err(ApiError::malformed(format!(
                 "client version {text} is too new. Maximum supported API version is {}",
                 Self::NEWEST
             )))

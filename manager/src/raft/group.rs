@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::hand_over::HandOverError;
 pub(crate) use self::hand_over::Succession;
-use self::step::{Step, next_step};
+use self::step::{GroupStep, next_step};
 use crate::{
     raft::{
         Peer,
@@ -79,7 +79,7 @@ impl Service {
             let step = match next_step(&group, &wanted, self.members.me()) {
                 // A manager that has just died still looks alive. A change that needs its vote
                 // would never end.
-                Some(Step::SetVoters(voters))
+                Some(GroupStep::SetVoters(voters))
                     if !voters.is_superset(&group.voters) && group.joint.is_none() =>
                 {
                     let wanted = self.wanted();
@@ -128,22 +128,22 @@ impl Service {
         })
     }
 
-    async fn carry_out(&self, step: Step) -> Result<(), String> {
+    async fn carry_out(&self, step: GroupStep) -> Result<(), String> {
         let text = |why: MembersError| why.to_string();
         match step {
-            Step::AddLearner { raft_id, peer } => {
+            GroupStep::AddLearner { raft_id, peer } => {
                 self.members.add_learner(raft_id, peer).await.map_err(text)
             }
-            Step::Readdress { raft_id, peer } => self
+            GroupStep::Readdress { raft_id, peer } => self
                 .members
                 .readdress(BTreeMap::from([(raft_id, peer)]))
                 .await
                 .map_err(text),
-            Step::SetVoters(voters) => self.members.set_voters(voters).await.map_err(text),
-            Step::RemoveLearner(raft_id) => {
+            GroupStep::SetVoters(voters) => self.members.set_voters(voters).await.map_err(text),
+            GroupStep::RemoveLearner(raft_id) => {
                 self.members.remove_learner(raft_id).await.map_err(text)
             }
-            Step::HandOver => self
+            GroupStep::HandOver => self
                 .succession
                 .hand_over()
                 .await

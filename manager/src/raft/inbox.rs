@@ -24,7 +24,7 @@ use crate::{
         LEASE, Raft, SnapshotMeta,
         last_contact::LastContact,
         leadership::QuorumContact,
-        peer_authorization::{PeerAuthorization, Refusal},
+        peer_authorization::{MessageError, PeerAuthorization},
         transport::Call,
         wire::{
             self, Append, Appended, Ballot, Candidacy, Envelope, HandOver, Offer, PreVoteAnswer,
@@ -66,7 +66,7 @@ pub enum InboxError {
     #[error(transparent)]
     Unreadable(#[from] WireError),
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] MessageError),
     #[error("the manager that asks this one to take over is not its leader")]
     NotLeader,
     #[error("this manager has stopped")]
@@ -133,7 +133,7 @@ impl Inbox {
         &self,
         message: &[u8],
         sender: Option<PeerIdentity>,
-    ) -> Result<Result<Envelope<T>, Refusal>, WireError> {
+    ) -> Result<Result<Envelope<T>, MessageError>, WireError> {
         Ok(self.judge(wire::decode(message)?, sender))
     }
 
@@ -141,7 +141,7 @@ impl Inbox {
         &self,
         envelope: Envelope<T>,
         sender: Option<PeerIdentity>,
-    ) -> Result<Envelope<T>, Refusal> {
+    ) -> Result<Envelope<T>, MessageError> {
         self.peers
             .check(&envelope, sender, &self.raft.metrics().borrow())?;
         Ok(envelope)
@@ -238,7 +238,7 @@ fn given<A: Serialize>(answer: A) -> Result<Vec<u8>, InboxError> {
     Ok(wire::encode(&Reply::Given(answer))?)
 }
 
-fn refused(refusal: Refusal) -> Result<Vec<u8>, InboxError> {
+fn refused(refusal: MessageError) -> Result<Vec<u8>, InboxError> {
     tracing::debug!(%refusal, "a message from another manager was refused");
     Ok(wire::encode(&Reply::<()>::Refused(refusal))?)
 }

@@ -21,7 +21,7 @@ use crate::{
 
 /// Reasons for refusing a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
+pub enum MessageError {
     #[error("the message is of cluster {found}, this manager is of {expected}")]
     OtherCluster {
         expected: ClusterId,
@@ -111,7 +111,7 @@ impl PeerAuthorization {
         envelope: &Envelope<T>,
         sender: Option<PeerIdentity>,
         group: &Metrics,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), MessageError> {
         let &Envelope {
             cluster,
             incarnation: theirs,
@@ -120,13 +120,13 @@ impl PeerAuthorization {
             ..
         } = envelope;
         if cluster != self.cluster {
-            return Err(Refusal::OtherCluster {
+            return Err(MessageError::OtherCluster {
                 expected: self.cluster,
                 found: cluster,
             });
         }
         if sender.is_some_and(|sender| sender.raft_id != Some(RaftId(from))) {
-            return Err(Refusal::NotItself { said: from });
+            return Err(MessageError::NotItself { said: from });
         }
         let peer = group.membership_config.membership().get_node(&from);
         let is_another =
@@ -143,7 +143,7 @@ impl PeerAuthorization {
             if theirs > ours && !is_retired {
                 self.dismiss(Dismissal::Superseded { now: theirs });
             }
-            return Err(Refusal::Superseded {
+            return Err(MessageError::Superseded {
                 old: theirs.min(ours),
                 now: theirs.max(ours),
             });
@@ -156,35 +156,35 @@ impl PeerAuthorization {
             if from == self.raft_id && theirs != 0 && theirs == ours && gives_way {
                 self.dismiss(Dismissal::Superseded { now: theirs });
             }
-            return Err(Refusal::NotItself { said: from });
+            return Err(MessageError::NotItself { said: from });
         }
         // Checked after the incarnation: a recovered manager has another id than the one that
         // former managers know, and has to tell them about the recovery.
         if to != self.raft_id {
-            return Err(Refusal::NotMe {
+            return Err(MessageError::NotMe {
                 meant: to,
                 me: self.raft_id,
             });
         }
         if is_retired {
-            return Err(Refusal::Retired(from));
+            return Err(MessageError::Retired(from));
         }
         Ok(())
     }
 
     /// Handles the refusal of a message that this manager has sent.
-    pub(crate) fn refused(&self, why: Refusal) {
+    pub(crate) fn refused(&self, why: MessageError) {
         match why {
-            Refusal::Retired(_) => self.dismiss(Dismissal::Retired),
-            Refusal::Superseded { now, .. } if now > self.incarnation() => {
+            MessageError::Retired(_) => self.dismiss(Dismissal::Retired),
+            MessageError::Superseded { now, .. } if now > self.incarnation() => {
                 self.dismiss(Dismissal::Superseded { now })
             }
             // Another process answers at that address, or the other manager is the one that has to
             // stop.
-            Refusal::Superseded { .. }
-            | Refusal::OtherCluster { .. }
-            | Refusal::NotMe { .. }
-            | Refusal::NotItself { .. } => {}
+            MessageError::Superseded { .. }
+            | MessageError::OtherCluster { .. }
+            | MessageError::NotMe { .. }
+            | MessageError::NotItself { .. } => {}
         }
     }
 

@@ -13,7 +13,7 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::raft::{
-    SnapshotMeta, TypeConfig, Vote, batch, peer_authorization::Refusal,
+    SnapshotMeta, TypeConfig, Vote, batch, peer_authorization::MessageError,
     transport::MESSAGE_BYTES_MAX,
 };
 
@@ -45,7 +45,7 @@ pub(crate) struct Envelope<T> {
 pub(crate) enum Reply<T> {
     Given(T),
     /// The receiver does not accept messages from the sender.
-    Refused(Refusal),
+    Refused(MessageError),
     /// Answer to an append: the receiver follows, but has no room for the entries.
     #[serde(rename = "NoRoom")]
     DiskFull,

@@ -25,7 +25,7 @@ use crate::{
 const ENTRIES_FACTOR_MAX: u64 = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
+enum CompactionStep {
     Snapshot,
     /// Purges the entry at this index and all entries before it.
     Purge(u64),
@@ -55,11 +55,11 @@ impl Compaction {
         newest: Option<u64>,
         now: Progress,
         worth: impl FnOnce() -> u64,
-    ) -> Option<Step> {
+    ) -> Option<CompactionStep> {
         if newest > self.snapshot {
             let before = std::mem::replace(&mut self.snapshot, newest);
             self.since = now;
-            return before.map(Step::Purge);
+            return before.map(CompactionStep::Purge);
         }
         let bytes = now.bytes - self.since.bytes;
         let entries = now.index.saturating_sub(self.since.index);
@@ -71,7 +71,7 @@ impl Compaction {
         // Openraft ignores the request while another snapshot is under way. The request is repeated
         // after as much log again.
         self.since = now;
-        Some(Step::Snapshot)
+        Some(CompactionStep::Snapshot)
     }
 }
 
@@ -126,8 +126,8 @@ async fn compact(
             bytes: appended.bytes(),
         };
         match compaction.next(newest, now, || worth(snapshots)) {
-            Some(Step::Snapshot) => raft.trigger().snapshot().await?,
-            Some(Step::Purge(upto)) => raft.trigger().purge_log(upto).await?,
+            Some(CompactionStep::Snapshot) => raft.trigger().snapshot().await?,
+            Some(CompactionStep::Purge(upto)) => raft.trigger().purge_log(upto).await?,
             None if metrics.changed().await.is_err() => return Err(Fatal::Stopped),
             None => {}
         }
@@ -165,9 +165,9 @@ mod tests {
         let mut next = |newest, bytes| compaction.next(newest, at(0, bytes), || 0);
         assert_eq!(next(None, 10), None);
         assert_eq!(next(Some(100), 20), None, "the first has none before it");
-        assert_eq!(next(Some(200), 30), Some(Step::Purge(100)));
+        assert_eq!(next(Some(200), 30), Some(CompactionStep::Purge(100)));
         assert_eq!(next(Some(200), 40), None);
-        assert_eq!(next(Some(300), 50), Some(Step::Purge(200)));
+        assert_eq!(next(Some(300), 50), Some(CompactionStep::Purge(200)));
     }
 
     #[test]
@@ -176,7 +176,7 @@ mod tests {
         let last = EVERY.entries * ENTRIES_FACTOR_MAX;
         let mut next = |index| compaction.next(None, at(index, 10), || u64::MAX);
         assert_eq!(next(last - 1), None);
-        assert_eq!(next(last), Some(Step::Snapshot));
+        assert_eq!(next(last), Some(CompactionStep::Snapshot));
     }
 
     #[test]
@@ -184,10 +184,13 @@ mod tests {
         let mut compaction = new();
         let mut next = |newest, now| compaction.next(newest, now, || 0);
         assert_eq!(next(None, at(99, 999)), None);
-        assert_eq!(next(None, at(99, 1_000)), Some(Step::Snapshot));
+        assert_eq!(next(None, at(99, 1_000)), Some(CompactionStep::Snapshot));
         assert_eq!(next(None, at(100, 1_001)), None, "asked for once");
         assert_eq!(next(Some(99), at(100, 1_002)), None);
-        assert_eq!(next(Some(99), at(200, 1_003)), Some(Step::Snapshot));
+        assert_eq!(
+            next(Some(99), at(200, 1_003)),
+            Some(CompactionStep::Snapshot)
+        );
     }
 
     /// Every log entry adds a tenth of its size to the state. With a snapshot after each thousand
@@ -198,7 +201,7 @@ mod tests {
         let mut size = 0;
         for index in 1..=1_000 {
             let log = index * 1_000;
-            if compaction.next(newest, at(index, log), || size) == Some(Step::Snapshot) {
+            if compaction.next(newest, at(index, log), || size) == Some(CompactionStep::Snapshot) {
                 (newest, size) = (Some(index), log / 10);
                 written += size;
             }

@@ -1,7 +1,7 @@
 //! Managers of two versions in one group. Entries that all of them read are written, and entries
 //! that one of them cannot read stay out of the log.
 
-use muster_core::command::{Command, LOG_FORMAT};
+use muster_core::command::{Command, DOCKER_API, LOG_FORMAT};
 use muster_manager::{Start, replica::ProposeError};
 use muster_types::id::TaskId;
 
@@ -10,8 +10,8 @@ use crate::bench::{Bench, certify, service, soon};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_writes_what_its_oldest_manager_reads() {
     let mut bench = Bench::of(3).await;
-    let reads = LOG_FORMAT - 1;
-    // Manager 3 reports the log format of the previous version.
+    let reads = DOCKER_API - 1;
+    // Manager 3 reports the log format of an older version.
     bench.one(1).propose(certify(3, reads)).await;
     for id in 1..=3 {
         bench
@@ -25,8 +25,8 @@ async fn a_group_writes_what_its_oldest_manager_reads() {
     };
     assert_eq!(
         newer().format(),
-        LOG_FORMAT,
-        "a command that the version before does not know"
+        DOCKER_API,
+        "a command that the older version does not know"
     );
     for id in 1..=3 {
         let refused = soon(
@@ -37,7 +37,7 @@ async fn a_group_writes_what_its_oldest_manager_reads() {
         .unwrap_err();
         let ProposeError::OlderManager {
             reads: said,
-            needs: LOG_FORMAT,
+            needs: DOCKER_API,
             ..
         } = refused
         else {

@@ -5,13 +5,13 @@ use std::task::{Context, Poll};
 use bytes::BytesMut;
 
 use super::{
-    Moved, Next, Relay, Step,
+    Moved, Next, Relay, Transfer,
     stream::{self, Read, read},
 };
 use crate::ingress::http::ExchangeState;
 
 impl Relay {
-    pub(super) fn flush_up(&mut self, cx: &mut Context<'_>) -> Step {
+    pub(super) fn flush_up(&mut self, cx: &mut Context<'_>) -> Transfer {
         let Some(backend) = self.backend.as_mut().filter(|backend| !backend.is_broken) else {
             return Ok(Moved::No);
         };
@@ -34,7 +34,7 @@ impl Relay {
         Ok(moved)
     }
 
-    pub(super) fn fill_up(&mut self, cx: &mut Context<'_>) -> Step {
+    pub(super) fn fill_up(&mut self, cx: &mut Context<'_>) -> Transfer {
         if !self.held.is_empty() {
             return self.let_through(cx);
         }
@@ -107,7 +107,7 @@ impl Relay {
     }
 
     /// Passes on those held bytes that the backend may have.
-    fn let_through(&mut self, cx: &mut Context<'_>) -> Step {
+    fn let_through(&mut self, cx: &mut Context<'_>) -> Transfer {
         let (is_up_empty, begins) = (self.is_up_empty(), self.begins_request());
         let Some(backend) = self
             .backend

@@ -24,7 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     answer::{Answer, Body, Outcome, whole},
-    refusal::Refusal,
+    error::ApiError,
     version::ApiVersion,
 };
 
@@ -57,7 +57,7 @@ impl Known {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn versions(&self, socket: &Path) -> Result<Versions, Refusal> {
+    async fn versions(&self, socket: &Path) -> Result<Versions, ApiError> {
         let known = *self.lock();
         if let Some(known) = known {
             return Ok(known);
@@ -72,7 +72,7 @@ impl Known {
         &self,
         socket: &Path,
         version: ApiVersion,
-    ) -> Result<ApiVersion, Refusal> {
+    ) -> Result<ApiVersion, ApiError> {
         let Versions { oldest, newest } = self.versions(socket).await?;
         Ok(version.clamp(oldest, newest))
     }
@@ -99,14 +99,14 @@ struct Version {
 }
 
 /// Asks the engine for an object.
-pub(crate) async fn get<T: DeserializeOwned>(socket: &Path, path: &str) -> Result<T, Refusal> {
+pub(crate) async fn get<T: DeserializeOwned>(socket: &Path, path: &str) -> Result<T, ApiError> {
     let mut request = Request::new(whole(""));
     *request.uri_mut() = path
         .parse()
-        .map_err(|error| Refusal::malformed(format!("invalid path: {error}")))?;
+        .map_err(|error| ApiError::malformed(format!("invalid path: {error}")))?;
     let (answer, _connection) = send(socket, request).await?;
     let unclear = |why: &dyn std::fmt::Display| {
-        Refusal::new(
+        ApiError::new(
             StatusCode::BAD_GATEWAY,
             format!("Docker Engine gives an unclear answer to {path}: {why}"),
         )
@@ -117,20 +117,20 @@ pub(crate) async fn get<T: DeserializeOwned>(socket: &Path, path: &str) -> Resul
 }
 
 /// Begins to read an answer that arrives piece by piece. `path` is a valid path with its query.
-pub(crate) async fn open(socket: &Path, path: &str) -> Result<(Incoming, Connection), Refusal> {
+pub(crate) async fn open(socket: &Path, path: &str) -> Result<(Incoming, Connection), ApiError> {
     let mut request = Request::new(whole(""));
     *request.uri_mut() = path
         .parse()
-        .map_err(|error| Refusal::malformed(format!("invalid path: {error}")))?;
+        .map_err(|error| ApiError::malformed(format!("invalid path: {error}")))?;
     let (answer, connection) = send(socket, request).await?;
     match answer.status() {
         StatusCode::OK => Ok((answer.into_body(), connection)),
-        status => Err(Refusal::new(status, "Docker Engine refuses the request")),
+        status => Err(ApiError::new(status, "Docker Engine refuses the request")),
     }
 }
 
 /// Asks the engine for its versions.
-async fn ask(socket: &Path) -> Result<Versions, Refusal> {
+async fn ask(socket: &Path) -> Result<Versions, ApiError> {
     let told: Version = get(socket, "/version").await?;
     let newest = told.api_version.parse();
     let newest = newest.map_err(|()| {
@@ -138,7 +138,7 @@ async fn ask(socket: &Path) -> Result<Versions, Refusal> {
             "Docker Engine has an unknown version of the API, {}",
             told.api_version
         );
-        Refusal::new(StatusCode::BAD_GATEWAY, message)
+        ApiError::new(StatusCode::BAD_GATEWAY, message)
     })?;
     let oldest = told.min_api_version.and_then(|oldest| oldest.parse().ok());
     Ok(Versions {
@@ -170,7 +170,7 @@ pub(super) async fn forward(
     };
     let uri: Uri = uri
         .parse()
-        .map_err(|error| Refusal::malformed(format!("invalid path: {error}")))?;
+        .map_err(|error| ApiError::malformed(format!("invalid path: {error}")))?;
     let upgrade = request.headers().get(header::UPGRADE).cloned();
     let client = upgrade.as_ref().map(|_| upgrade::on(&mut request));
 
@@ -204,11 +204,11 @@ pub(crate) type Connection = AbortOnDropHandle<()>;
 pub(crate) async fn send(
     socket: &Path,
     mut request: Request<Body>,
-) -> Result<(http::Response<Incoming>, Connection), Refusal> {
+) -> Result<(http::Response<Incoming>, Connection), ApiError> {
     let host = HeaderValue::from_static("docker");
     request.headers_mut().entry(header::HOST).or_insert(host);
     let stream = UnixStream::connect(socket).await.map_err(|error| {
-        Refusal::new(
+        ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             format!(
                 "Docker Engine does not answer at {}: {error}; start it, for example with `systemctl start docker`",
@@ -217,7 +217,7 @@ pub(crate) async fn send(
         )
     })?;
     let interrupted = |error: hyper::Error| {
-        Refusal::new(
+        ApiError::new(
             StatusCode::BAD_GATEWAY,
             format!("Docker Engine ended the connection before it answered: {error}"),
         )

@@ -36,7 +36,7 @@ pub(super) use self::commands::Commands;
 use crate::{
     answer::{self, Answer, Outcome, empty},
     call::Call,
-    refusal::Refusal,
+    error::ApiError,
     route,
     server::{self, Api},
 };
@@ -136,8 +136,8 @@ async fn of_images(api: &Api, call: &Call, path: &[&str]) -> Outcome {
 }
 
 /// Refuses what the engine does not have.
-fn instead(what: &str, next: &str) -> Refusal {
-    Refusal::not_implemented(format!("this host's engine cannot {what}; {next}"))
+fn instead(what: &str, next: &str) -> ApiError {
+    ApiError::not_implemented(format!("this host's engine cannot {what}; {next}"))
 }
 
 /// The connection that a client has asked for, to write and read without HTTP.

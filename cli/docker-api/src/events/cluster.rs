@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, Streaming, transport::Channel};
 
 use super::{Lines, Period, message::Message};
-use crate::{filters::Filters, refusal::Refusal, server::Api};
+use crate::{error::ApiError, filters::Filters, server::Api};
 
 /// Maximum time until this host's manager answers again, for example after a change of its role.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ pub(super) async fn events(
     period: Period,
     filters: &Filters,
     lost: &CancellationToken,
-) -> Result<Option<Lines>, Refusal> {
+) -> Result<Option<Lines>, ApiError> {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let request = v1::WatchEventsRequest {
         after: None,

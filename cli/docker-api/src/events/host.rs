@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Lines, Period, now};
 use crate::{
-    call::Call, daemon::Engine, engine::docker::Connection, filters::Filters, refusal::Refusal,
+    call::Call, daemon::Engine, engine::docker::Connection, error::ApiError, filters::Filters,
     server::Api, version::ApiVersion,
 };
 
@@ -71,7 +71,7 @@ fn path(version: Option<ApiVersion>, filters: &Filters) -> String {
 }
 
 impl Follower {
-    async fn open(&self) -> Result<(Incoming, Connection), Refusal> {
+    async fn open(&self) -> Result<(Incoming, Connection), ApiError> {
         let time = |name: &str, time: Option<Duration>| match time {
             Some(time) => format!("&{name}={}.{:09}", time.as_secs(), time.subsec_nanos()),
             None => String::new(),
@@ -85,7 +85,7 @@ impl Follower {
         );
         let opened = timeout(ENGINE_MAX, crate::engine::docker::open(&self.socket, &path)).await;
         opened.unwrap_or_else(|_elapsed| {
-            Err(Refusal::internal("Docker Engine does not answer in time"))
+            Err(ApiError::internal("Docker Engine does not answer in time"))
         })
     }
 

@@ -8,7 +8,7 @@ use muster_types::{id::NetworkId, network::Network};
 use serde_json::{Value, json};
 
 use super::{host, shown, usage};
-use crate::{filters::Filters, reference, refusal::Refusal, server::Api};
+use crate::{error::ApiError, filters::Filters, reference, server::Api};
 
 pub(super) const FILTERS: [&str; 7] =
     ["id", "name", "label", "driver", "scope", "type", "dangling"];
@@ -29,7 +29,7 @@ pub(super) enum Found {
 }
 
 /// Returns the state, or nothing on a host without a manager. Docker lists only the host's networks there.
-pub(super) async fn state(api: &Api) -> Result<Option<Arc<State>>, Refusal> {
+pub(super) async fn state(api: &Api) -> Result<Option<Arc<State>>, ApiError> {
     match api.daemon.state().await {
         Ok(state) => Ok(Some(state)),
         Err(status) if status.metadata().contains_key(NO_MANAGER_METADATA) => Ok(None),
@@ -37,13 +37,13 @@ pub(super) async fn state(api: &Api) -> Result<Option<Arc<State>>, Refusal> {
     }
 }
 
-pub(super) async fn list(api: &Api, filters: &Filters) -> Result<Vec<Value>, Refusal> {
+pub(super) async fn list(api: &Api, filters: &Filters) -> Result<Vec<Value>, ApiError> {
     let wants_unused = match filters.values("dangling") {
         [] => None,
         [text] if matches!(text.as_str(), "true" | "1") => Some(true),
         [text] if matches!(text.as_str(), "false" | "0") => Some(false),
         _ => {
-            return Err(Refusal::malformed(
+            return Err(ApiError::malformed(
                 "invalid filter 'dangling': write true or false",
             ));
         }
@@ -53,7 +53,7 @@ pub(super) async fn list(api: &Api, filters: &Filters) -> Result<Vec<Value>, Ref
         .iter()
         .find(|kind| !["custom", "builtin"].contains(&kind.as_str()))
     {
-        return Err(Refusal::malformed(format!(
+        return Err(ApiError::malformed(format!(
             "invalid filter 'type'={other}: write custom or builtin"
         )));
     }
@@ -137,7 +137,7 @@ pub(super) async fn find(
     state: Option<&State>,
     wanted: &str,
     scope: &str,
-) -> Result<Found, Refusal> {
+) -> Result<Found, ApiError> {
     if let Some(state) = state.filter(|_| ["", shown::SCOPE].contains(&scope)) {
         let by_id = wanted.parse().ok().and_then(|id| state.network(id));
         if let Some(network) = by_id.or_else(|| state.network_named(wanted)) {
@@ -188,7 +188,7 @@ pub(super) async fn find(
     let found = known.into_iter().find(|(id, _, _)| *id == place);
     found
         .map(|(_, _, found)| found)
-        .ok_or_else(|| Refusal::missing("network", wanted))
+        .ok_or_else(|| ApiError::missing("network", wanted))
 }
 
 impl Found {

@@ -17,7 +17,7 @@ use crate::{
     answer::{self, Answer, JSON, Outcome},
     daemon::Engine,
     engine::docker,
-    refusal::Refusal,
+    error::ApiError,
     server::Api,
 };
 
@@ -28,7 +28,7 @@ pub(super) const OF_CLUSTER: &str = "muster.network";
 const LIST_MAX: Duration = Duration::from_secs(5);
 
 /// Returns the engine's networks. `filters` is for Docker Engine.
-pub(super) async fn networks(api: &Api, filters: &Value) -> Result<Vec<Value>, Refusal> {
+pub(super) async fn networks(api: &Api, filters: &Value) -> Result<Vec<Value>, ApiError> {
     if api.daemon.engine().await == Engine::Embedded {
         return Ok(vec![embedded("bridge"), embedded(HOST)]);
     }
@@ -37,14 +37,14 @@ pub(super) async fn networks(api: &Api, filters: &Value) -> Result<Vec<Value>, R
     let listed = timeout(LIST_MAX, ask(api, Method::GET, &path, Bytes::new())).await;
     let (status, text) = listed.map_err(|_elapsed| {
         let message = "Docker Engine does not list its networks in time";
-        Refusal::new(StatusCode::GATEWAY_TIMEOUT, message)
+        ApiError::new(StatusCode::GATEWAY_TIMEOUT, message)
     })??;
     if status != StatusCode::OK {
         return Err(refused(status, &text));
     }
     serde_json::from_slice(&text).map_err(|error| {
         let message = format!("Docker Engine lists its networks in an unknown form: {error}");
-        Refusal::new(StatusCode::BAD_GATEWAY, message)
+        ApiError::new(StatusCode::BAD_GATEWAY, message)
     })
 }
 
@@ -122,9 +122,9 @@ pub(super) async fn ask(
     method: Method,
     path: &str,
     body: Bytes,
-) -> Result<(StatusCode, Bytes), Refusal> {
+) -> Result<(StatusCode, Bytes), ApiError> {
     let Engine::Docker(socket) = api.daemon.engine().await else {
-        return Err(Refusal::not_implemented(
+        return Err(ApiError::not_implemented(
             "this host has no Docker Engine, and its networks of its own cannot change; create a network of the cluster with \
              `--driver overlay`",
         ));
@@ -133,21 +133,21 @@ pub(super) async fn ask(
     *request.method_mut() = method;
     *request.uri_mut() = path
         .parse()
-        .map_err(|error| Refusal::malformed(format!("invalid path: {error}")))?;
+        .map_err(|error| ApiError::malformed(format!("invalid path: {error}")))?;
     let json = HeaderValue::from_static("application/json");
     request.headers_mut().insert(header::CONTENT_TYPE, json);
     let (answer, _connection) = docker::send(&socket, request).await?;
     let status = answer.status();
     let text = answer.into_body().collect().await.map_err(|error| {
         let message = format!("Docker Engine's answer ended early: {error}");
-        Refusal::new(StatusCode::BAD_GATEWAY, message)
+        ApiError::new(StatusCode::BAD_GATEWAY, message)
     })?;
     Ok((status, text.to_bytes()))
 }
 
-pub(super) fn refused(status: StatusCode, text: &[u8]) -> Refusal {
+pub(super) fn refused(status: StatusCode, text: &[u8]) -> ApiError {
     let answer: Value = serde_json::from_slice(text).unwrap_or_default();
-    Refusal::new(
+    ApiError::new(
         status,
         answer["message"]
             .as_str()

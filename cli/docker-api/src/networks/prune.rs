@@ -14,8 +14,8 @@ use crate::{
     answer::{self, Outcome},
     call::Call,
     daemon::Engine,
+    error::ApiError,
     filters::Filters,
-    refusal::Refusal,
     server::Api,
 };
 
@@ -28,14 +28,18 @@ pub(crate) async fn prune(api: &Api, call: &Call) -> Outcome {
     answer::ok(&json!({"NetworksDeleted": removed}))
 }
 
-async fn of_cluster(api: &Api, filters: &Filters) -> Result<Vec<String>, Refusal> {
+async fn of_cluster(api: &Api, filters: &Filters) -> Result<Vec<String>, ApiError> {
     let Some(state) = found::state(api).await? else {
         return Ok(Vec::new());
     };
     let until = match filters.values("until") {
         [] => Timestamp::MAX,
         [text] => until(&state, text)?,
-        _ => return Err(Refusal::malformed("invalid filter 'until': write one time")),
+        _ => {
+            return Err(ApiError::malformed(
+                "invalid filter 'until': write one time",
+            ));
+        }
     };
     let mut removed = Vec::new();
     for network in state.networks() {
@@ -75,7 +79,7 @@ fn is_ingress(network: &Network) -> bool {
 }
 
 /// Reads a time, or the duration since then: `24h`, `1700000000` or `2026-11-22T00:00:00Z`.
-fn until(state: &State, text: &str) -> Result<Timestamp, Refusal> {
+fn until(state: &State, text: &str) -> Result<Timestamp, ApiError> {
     let millis = if let Ok(seconds) = text.parse::<u64>() {
         seconds.checked_mul(1_000)
     } else if let Ok(time) = DateTime::parse_from_rfc3339(text) {
@@ -86,13 +90,13 @@ fn until(state: &State, text: &str) -> Result<Timestamp, Refusal> {
             .map(|age| state.stamped().millis().saturating_sub(age))
     };
     millis.map(Timestamp::from_millis).ok_or_else(|| {
-        Refusal::malformed(format!(
+        ApiError::malformed(format!(
             "invalid filter 'until'={text}: write a time, or a duration like 24h"
         ))
     })
 }
 
-async fn of_host(api: &Api, filters: &Filters) -> Result<Vec<String>, Refusal> {
+async fn of_host(api: &Api, filters: &Filters) -> Result<Vec<String>, ApiError> {
     // Tasks that are about to start need the engine's part in their networks.
     let mut unwanted = filters.values("label!").to_vec();
     unwanted.push(host::OF_CLUSTER.to_owned());

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::shown::{DRIVER, ENCRYPTED, MTU, SCOPE, settings};
-use crate::{as_written, cluster::or_default, refusal::Refusal};
+use crate::{as_written, cluster::or_default, error::ApiError};
 
 /// Names that every engine has a network for.
 const PREDEFINED: [&str; 4] = ["bridge", "default", "host", "none"];
@@ -95,13 +95,13 @@ pub(super) struct Read {
     pub(super) warnings: Vec<String>,
 }
 
-fn parsed<T: FromStr<Err: Display>>(what: &str, text: &str) -> Result<Option<T>, Refusal> {
+fn parsed<T: FromStr<Err: Display>>(what: &str, text: &str) -> Result<Option<T>, ApiError> {
     if text.is_empty() {
         return Ok(None);
     }
     let value = text
         .parse()
-        .map_err(|error| Refusal::malformed(format!("invalid {what} {text}: {error}")))?;
+        .map_err(|error| ApiError::malformed(format!("invalid {what} {text}: {error}")))?;
     Ok(Some(value))
 }
 
@@ -115,7 +115,7 @@ impl Written {
         needs_cluster && !self.config_only
     }
 
-    pub(super) fn read(self) -> Result<Read, Refusal> {
+    pub(super) fn read(self) -> Result<Read, ApiError> {
         self.check()?;
         let mut read = Read {
             spec: NetworkSpec {
@@ -150,9 +150,9 @@ impl Written {
         Ok(read)
     }
 
-    fn check(&self) -> Result<(), Refusal> {
+    fn check(&self) -> Result<(), ApiError> {
         if PREDEFINED.contains(&self.name.as_str()) {
-            return Err(Refusal::new(
+            return Err(ApiError::new(
                 StatusCode::FORBIDDEN,
                 format!(
                     "{} is a pre-defined network and cannot be created",
@@ -161,7 +161,7 @@ impl Written {
             ));
         }
         if !["", DRIVER, BRIDGE].contains(&self.driver.as_str()) {
-            return Err(Refusal::malformed(format!(
+            return Err(ApiError::malformed(format!(
                 "networks of the cluster cannot have the driver {}; use overlay, or leave out the scope for a network of this \
                  host",
                 self.driver
@@ -172,19 +172,19 @@ impl Written {
             .as_ref()
             .is_some_and(|from| !from.network.is_empty())
         {
-            return Err(Refusal::malformed(
+            return Err(ApiError::malformed(
                 "networks of the cluster take no settings from another network; write them out",
             ));
         }
         if self.enable_ipv4 == Some(false) {
-            return Err(Refusal::malformed(
+            return Err(ApiError::malformed(
                 "networks of the cluster always have IPv4 addresses; leave out EnableIPv4",
             ));
         }
         Ok(())
     }
 
-    fn read_options(&self, read: &mut Read) -> Result<(), Refusal> {
+    fn read_options(&self, read: &mut Read) -> Result<(), ApiError> {
         for (name, value) in &self.options {
             match name.as_str() {
                 // Without a value it means yes, and Docker takes every value as yes.
@@ -214,9 +214,9 @@ impl Written {
 }
 
 impl Ipam {
-    fn read(&self, read: &mut Read) -> Result<(), Refusal> {
+    fn read(&self, read: &mut Read) -> Result<(), ApiError> {
         if !["", DEFAULT].contains(&self.driver.as_str()) {
-            return Err(Refusal::malformed(format!(
+            return Err(ApiError::malformed(format!(
                 "the IPAM driver {} is not available, because managers allocate all addresses; leave it out",
                 self.driver
             )));
@@ -234,7 +234,7 @@ impl Ipam {
             [] => return Ok(()),
             [only] => only,
             _ => {
-                return Err(Refusal::malformed(
+                return Err(ApiError::malformed(
                     "a network of the cluster has one subnet; leave out the others, or use a larger one",
                 ));
             }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::{
     as_written,
     cluster::{given, or_default, tls_info},
-    refusal::Refusal,
+    error::ApiError,
     value,
 };
 
@@ -34,10 +34,10 @@ pub(super) struct NodeSpec {
 }
 
 impl NodeSpec {
-    pub(super) fn change(self) -> Result<NodeChange, Refusal> {
+    pub(super) fn change(self) -> Result<NodeChange, ApiError> {
         let role = self.role.to_ascii_lowercase();
         let role = parse::role(&role)
-            .map_err(|_| Refusal::malformed(format!("invalid Role: {:?}", self.role)))?;
+            .map_err(|_| ApiError::malformed(format!("invalid Role: {:?}", self.role)))?;
         let availability = availability(&self.availability)?;
         let shown = spec(role, availability, &self.labels);
         let mut written = shown.clone();
@@ -53,9 +53,9 @@ impl NodeSpec {
     }
 }
 
-pub(crate) fn availability(text: &str) -> Result<Availability, Refusal> {
+pub(crate) fn availability(text: &str) -> Result<Availability, ApiError> {
     parse::availability(&text.to_ascii_lowercase())
-        .map_err(|_| Refusal::malformed(format!("invalid Availability: {text:?}")))
+        .map_err(|_| ApiError::malformed(format!("invalid Availability: {text:?}")))
 }
 
 fn spec(role: Role, availability: Availability, labels: &BTreeMap<String, String>) -> Value {

@@ -27,9 +27,9 @@ use super::{
 };
 use crate::{
     as_written::{self, LeftOut},
+    error::ApiError,
     kept::{Named, named_objects},
     networks,
-    refusal::Refusal,
     value::time,
     version::ApiVersion,
 };
@@ -143,7 +143,7 @@ impl<'a> Specs<'a> {
         }
     }
 
-    pub(super) fn spec(&self, spec: &ServiceSpec, left_out: LeftOut) -> Result<Value, Refusal> {
+    pub(super) fn spec(&self, spec: &ServiceSpec, left_out: LeftOut) -> Result<Value, ApiError> {
         let mut shown = super::to_value(&shown::service_spec(spec, &self.ids))?;
         as_written::apply_except(&spec.as_written, &mut shown, left_out);
         if self.version < NETWORKS_IN_TEMPLATE
@@ -159,7 +159,7 @@ impl<'a> Specs<'a> {
         &self,
         task: &Task,
         known: &Templates,
-    ) -> Result<Arc<RawValue>, Refusal> {
+    ) -> Result<Arc<RawValue>, ApiError> {
         let key = (task.service_id, task.template_version);
         let service = self.state.service(task.service_id);
         let updated_at = service.map_or(Timestamp::EPOCH, |service| service.updated_at);
@@ -186,7 +186,7 @@ impl<'a> Specs<'a> {
                 to_raw_value(&shown::task_template(spec, &self.ids))
             }
         };
-        let written = written.map_err(|error| Refusal::internal(error.to_string()))?;
+        let written = written.map_err(|error| ApiError::internal(error.to_string()))?;
         let written: Arc<RawValue> = written.into();
         if known.len() >= TEMPLATES_MAX {
             known.clear();
@@ -218,7 +218,7 @@ pub(super) fn service(
     service: &Service,
     specs: &Specs<'_>,
     extras: Extras,
-) -> Result<ServiceJson, Refusal> {
+) -> Result<ServiceJson, ApiError> {
     let previous = service.previous.as_deref();
     let previous = previous.map(|previous| specs.spec(&previous.spec, extras.left_out));
     let run = service.run.as_deref();

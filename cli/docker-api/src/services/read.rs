@@ -20,7 +20,7 @@ use muster_types::{
 };
 
 use super::shape;
-use crate::{refusal::Refusal, value::duration};
+use crate::{error::ApiError, value::duration};
 
 /// A spec that a client wrote.
 #[derive(Debug)]
@@ -46,8 +46,8 @@ type Compared<'a, S, T> = Option<(&'a S, &'a T)>;
 fn kept_or<S: PartialEq, T: Clone>(
     now: Compared<'_, S, T>,
     written: &S,
-    convert: impl FnOnce(&S) -> Result<T, Refusal>,
-) -> Result<T, Refusal> {
+    convert: impl FnOnce(&S) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
     match now {
         Some((shown, kept)) if shown == written => Ok(kept.clone()),
         _ => convert(written),
@@ -59,7 +59,7 @@ pub(super) fn service_spec(
     mut written: shape::ServiceSpec,
     base: Option<&Base<'_>>,
     state: &State,
-) -> Result<Read, Refusal> {
+) -> Result<Read, ApiError> {
     spell_out(&mut written);
     let mut warnings = Vec::new();
     let template = &written.task_template;
@@ -187,28 +187,28 @@ fn or_default(field: &mut String, default: &str) {
     }
 }
 
-pub(super) fn malformed(error: impl std::fmt::Display) -> Refusal {
-    Refusal::malformed(error.to_string())
+pub(super) fn malformed(error: impl std::fmt::Display) -> ApiError {
+    ApiError::malformed(error.to_string())
 }
 
 /// Refuses a setting that would be lost, or whose loss would change what the service does.
-pub(super) fn unsupported(what: &str, instead: &str) -> Refusal {
-    Refusal::not_implemented(format!("Muster has no {what}; {instead}"))
+pub(super) fn unsupported(what: &str, instead: &str) -> ApiError {
+    ApiError::not_implemented(format!("Muster has no {what}; {instead}"))
 }
 
-pub(super) fn time(name: &str, nanos: i64) -> Result<Duration, Refusal> {
-    duration(nanos).ok_or_else(|| Refusal::malformed(format!("{name} must not be negative")))
+pub(super) fn time(name: &str, nanos: i64) -> Result<Duration, ApiError> {
+    duration(nanos).ok_or_else(|| ApiError::malformed(format!("{name} must not be negative")))
 }
 
-pub(super) fn amount(name: &str, amount: i64) -> Result<u64, Refusal> {
-    u64::try_from(amount).map_err(|_| Refusal::malformed(format!("{name} must not be negative")))
+pub(super) fn amount(name: &str, amount: i64) -> Result<u64, ApiError> {
+    u64::try_from(amount).map_err(|_| ApiError::malformed(format!("{name} must not be negative")))
 }
 
-fn count(name: &str, count: u64) -> Result<u32, Refusal> {
-    u32::try_from(count).map_err(|_| Refusal::malformed(format!("{name} is too large: {count}")))
+fn count(name: &str, count: u64) -> Result<u32, ApiError> {
+    u32::try_from(count).map_err(|_| ApiError::malformed(format!("{name} is too large: {count}")))
 }
 
-fn read_mode(mode: Option<&shape::Mode>) -> Result<Mode, Refusal> {
+fn read_mode(mode: Option<&shape::Mode>) -> Result<Mode, ApiError> {
     let Some(mode) = mode else {
         return Ok(Mode::Replicated { replicas: 1 });
     };
@@ -233,13 +233,13 @@ fn read_mode(mode: Option<&shape::Mode>) -> Result<Mode, Refusal> {
             })
         }
         (None, None, None, Some(_)) => Ok(Mode::GlobalJob),
-        _ => Err(Refusal::malformed(
+        _ => Err(ApiError::malformed(
             "the service has several modes; write one of them",
         )),
     }
 }
 
-fn update_config(config: &shape::UpdateConfig) -> Result<UpdateConfig, Refusal> {
+fn update_config(config: &shape::UpdateConfig) -> Result<UpdateConfig, ApiError> {
     let defaults = UpdateConfig::default();
     // Muster keeps ratios in the smaller type. The nearest value is meant.
     let ratio = parse::ratio(&config.max_failure_ratio.to_string()).map_err(malformed)?;
@@ -257,7 +257,7 @@ fn update_config(config: &shape::UpdateConfig) -> Result<UpdateConfig, Refusal> 
     })
 }
 
-fn endpoint(endpoint: &shape::EndpointSpec) -> Result<EndpointSpec, Refusal> {
+fn endpoint(endpoint: &shape::EndpointSpec) -> Result<EndpointSpec, ApiError> {
     let ports = endpoint.ports.iter().map(|port| {
         let protocol = match port.protocol.to_ascii_lowercase().as_str() {
             "udp" => Protocol::Udp,
@@ -281,7 +281,7 @@ fn endpoint(endpoint: &shape::EndpointSpec) -> Result<EndpointSpec, Refusal> {
             "vip" => EndpointMode::VirtualAddress,
             "dnsrr" => EndpointMode::RoundRobin,
             other => {
-                return Err(Refusal::malformed(format!(
+                return Err(ApiError::malformed(format!(
                     "invalid endpoint mode {other:?}; write vip or dnsrr"
                 )));
             }

@@ -70,7 +70,7 @@ fn read_by_client(state: &State) -> Value {
 }
 
 /// Returns the spec after a client has written this one.
-fn written_back(state: &State, written: Value) -> Result<ServiceSpec, Refusal> {
+fn written_back(state: &State, written: Value) -> Result<ServiceSpec, ApiError> {
     let base = &state.services().next().expect("a service").spec;
     let base = Base {
         spec: base,
@@ -82,9 +82,9 @@ fn written_back(state: &State, written: Value) -> Result<ServiceSpec, Refusal> {
 }
 
 /// Returns the spec of a new service that a client wrote.
-fn created(written: Value) -> Result<(ServiceSpec, Vec<String>), Refusal> {
+fn created(written: Value) -> Result<(ServiceSpec, Vec<String>), ApiError> {
     let written =
-        serde_json::from_value(written).map_err(|error| Refusal::malformed(error.to_string()))?;
+        serde_json::from_value(written).map_err(|error| ApiError::malformed(error.to_string()))?;
     let state = state(ServiceSpec::new("other", "other:1"));
     remembered(read::service_spec(written, None, &state)?, &state)
 }

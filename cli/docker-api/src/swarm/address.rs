@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use nix::ifaddrs::getifaddrs;
 use serde::Deserialize;
 
-use crate::{cluster::or_default, refusal::Refusal};
+use crate::{cluster::or_default, error::ApiError};
 
 /// Port at which Docker's managers listen unless they are told otherwise.
 const DOCKER_PORT: u16 = 2377;
@@ -34,7 +34,7 @@ struct Written<'a> {
 }
 
 impl<'a> Written<'a> {
-    fn read(text: &'a str) -> Result<Self, Refusal> {
+    fn read(text: &'a str) -> Result<Self, ApiError> {
         if text.parse::<IpAddr>().is_ok() {
             return Ok(Self {
                 host: text,
@@ -52,18 +52,18 @@ impl<'a> Written<'a> {
         let port = port.map(str::parse).transpose();
         match port {
             Ok(port) if !host.is_empty() => Ok(Self { host, port }),
-            Ok(_) | Err(_) => Err(Refusal::malformed(format!(
+            Ok(_) | Err(_) => Err(ApiError::malformed(format!(
                 "invalid address {text}: write an IP address or the name of an interface, such as 10.0.0.1 or eth0:2377"
             ))),
         }
     }
 
     /// Returns the IP. `interface` returns that of an interface.
-    fn ip(&self, interface: &dyn Fn(&str) -> Option<IpAddr>) -> Result<IpAddr, Refusal> {
+    fn ip(&self, interface: &dyn Fn(&str) -> Option<IpAddr>) -> Result<IpAddr, ApiError> {
         interface(self.host)
             .or_else(|| self.host.parse().ok())
             .ok_or_else(|| {
-                Refusal::malformed(format!(
+                ApiError::malformed(format!(
                     "{} is neither an IP address nor an interface of this host that has one",
                     self.host
                 ))
@@ -83,7 +83,7 @@ impl OwnAddresses {
         &self,
         own: SocketAddr,
         interface: &dyn Fn(&str) -> Option<IpAddr>,
-    ) -> Result<String, Refusal> {
+    ) -> Result<String, ApiError> {
         let listen = match self.listen_addr.as_str() {
             "" => None,
             text => Some(Written::read(text)?),
@@ -95,7 +95,7 @@ impl OwnAddresses {
         let listen_ip = listen.map(|listen| listen.ip(interface)).transpose()?;
         let listen_ip = listen_ip.filter(|ip| !ip.is_unspecified());
         if let Some(ip) = listen_ip.filter(|ip| !own.ip().is_unspecified() && own.ip() != *ip) {
-            return Err(Refusal::malformed(format!(
+            return Err(ApiError::malformed(format!(
                 "this host's daemon listens on {own} and not on {ip}; leave out ListenAddr, or start the daemon with \
                  --listen-addr {ip}"
             )));
@@ -125,7 +125,7 @@ impl OwnAddresses {
         &self,
         advertised: Option<IpAddr>,
         interface: &dyn Fn(&str) -> Option<IpAddr>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         if self.data_path_addr.is_empty() {
             return Ok(());
         }
@@ -133,7 +133,7 @@ impl OwnAddresses {
         if advertised == Some(ip) {
             return Ok(());
         }
-        Err(Refusal::malformed(format!(
+        Err(ApiError::malformed(format!(
             "nodes send the traffic of networks to the advertised address; leave out DataPathAddr, or set AdvertiseAddr to \
              {ip} too"
         )))

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::own_info;
 use crate::{
-    refusal::Refusal,
+    error::ApiError,
     server::{Api, VERSION},
 };
 
@@ -31,7 +31,7 @@ async fn read(path: &str) -> String {
     tokio::fs::read_to_string(path).await.unwrap_or_default()
 }
 
-pub(super) async fn describe(api: &Api) -> Result<Map<String, Value>, Refusal> {
+pub(super) async fn describe(api: &Api) -> Result<Map<String, Value>, ApiError> {
     let host = own_info(api).await?;
     let images = api.images().list(v1::ListImagesRequest {}).await;
     let images = images.map_or(0, |answer| answer.into_inner().images.len());

@@ -16,7 +16,7 @@ use crate::raft::{Peer, members::Group};
 const LAG_MAX: u64 = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum GroupStep {
     AddLearner {
         raft_id: u64,
         peer: Peer,
@@ -32,27 +32,29 @@ pub(crate) enum Step {
     HandOver,
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for GroupStep {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Step::AddLearner { raft_id, peer } => {
+            GroupStep::AddLearner { raft_id, peer } => {
                 write!(out, "manager {raft_id} ({peer}) becomes a learner")
             }
-            Step::Readdress { raft_id, peer } => write!(out, "manager {raft_id} is now {peer}"),
-            Step::SetVoters(voters) => {
+            GroupStep::Readdress { raft_id, peer } => {
+                write!(out, "manager {raft_id} is now {peer}")
+            }
+            GroupStep::SetVoters(voters) => {
                 out.write_str("the voters are")?;
                 voters.iter().try_for_each(|id| write!(out, " {id}"))
             }
-            Step::RemoveLearner(raft_id) => write!(out, "learner {raft_id} is removed"),
-            Step::HandOver => out.write_str("this manager hands over the leadership"),
+            GroupStep::RemoveLearner(raft_id) => write!(out, "learner {raft_id} is removed"),
+            GroupStep::HandOver => out.write_str("this manager hands over the leadership"),
         }
     }
 }
 
 /// `wanted` holds the managers in the state by Raft id. `me` is the leader.
-pub(crate) fn next_step(group: &Group, wanted: &BTreeMap<u64, Peer>, me: u64) -> Option<Step> {
+pub(crate) fn next_step(group: &Group, wanted: &BTreeMap<u64, Peer>, me: u64) -> Option<GroupStep> {
     if let Some(goal) = group.joint.as_ref().filter(|_| !group.uncommitted) {
-        return Some(Step::SetVoters(goal.clone()));
+        return Some(GroupStep::SetVoters(goal.clone()));
     }
     if group.changing || group.voters.iter().all(|id| !wanted.contains_key(id)) {
         return None;
@@ -64,7 +66,7 @@ pub(crate) fn next_step(group: &Group, wanted: &BTreeMap<u64, Peer>, me: u64) ->
                 .learners
                 .iter()
                 .find(|id| !wanted.contains_key(id))
-                .map(|id| Step::RemoveLearner(*id))
+                .map(|id| GroupStep::RemoveLearner(*id))
         })
         .or_else(|| look.remove_voter(Presence::Silent))
         .or_else(|| look.add_learner())
@@ -86,29 +88,29 @@ struct GroupView<'a> {
 }
 
 impl GroupView<'_> {
-    fn readdress(&self) -> Option<Step> {
+    fn readdress(&self) -> Option<GroupStep> {
         let moved = self
             .wanted
             .iter()
             .find(|(id, peer)| self.group.peers.get(id).is_some_and(|known| known != *peer));
-        moved.map(|(id, peer)| Step::Readdress {
+        moved.map(|(id, peer)| GroupStep::Readdress {
             raft_id: *id,
             peer: peer.clone(),
         })
     }
 
-    fn add_learner(&self) -> Option<Step> {
+    fn add_learner(&self) -> Option<GroupStep> {
         let missing = self
             .wanted
             .iter()
             .find(|(id, _)| !self.group.peers.contains_key(id));
-        missing.map(|(id, peer)| Step::AddLearner {
+        missing.map(|(id, peer)| GroupStep::AddLearner {
             raft_id: *id,
             peer: peer.clone(),
         })
     }
 
-    fn promote(&self) -> Option<Step> {
+    fn promote(&self) -> Option<GroupStep> {
         let ready = |id: &&u64| {
             self.wanted.contains_key(id) && self.group.is_current(**id, self.me, LAG_MAX)
         };
@@ -119,12 +121,12 @@ impl GroupView<'_> {
         });
         promoted
             .find(|voters| self.keeps_quorum(voters))
-            .map(Step::SetVoters)
+            .map(GroupStep::SetVoters)
     }
 
     /// Removes a voter that is no longer wanted. Silent voters go first, because without them the
     /// others need fewer votes for a majority.
-    fn remove_voter(&self, presence: Presence) -> Option<Step> {
+    fn remove_voter(&self, presence: Presence) -> Option<GroupStep> {
         let of_presence = |id: u64| match presence {
             Presence::Heard => self.group.is_heard(id, self.me),
             Presence::Silent => !self.group.is_heard(id, self.me),
@@ -140,10 +142,10 @@ impl GroupView<'_> {
             voters
         });
         left.find(|voters| self.keeps_quorum(voters))
-            .map(Step::SetVoters)
+            .map(GroupStep::SetVoters)
     }
 
-    fn hand_over(&self) -> Option<Step> {
+    fn hand_over(&self) -> Option<GroupStep> {
         let mut successors = self
             .group
             .voters
@@ -151,7 +153,7 @@ impl GroupView<'_> {
             .filter(|id| **id != self.me && self.wanted.contains_key(id));
         let leaves = !self.wanted.contains_key(&self.me);
         (leaves && successors.any(|id| self.group.is_current(*id, self.me, LAG_MAX)))
-            .then_some(Step::HandOver)
+            .then_some(GroupStep::HandOver)
     }
 
     fn keeps_quorum(&self, voters: &BTreeSet<u64>) -> bool {

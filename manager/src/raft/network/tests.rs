@@ -19,7 +19,7 @@ use tokio::{
 use super::*;
 use crate::{
     changes::Publisher,
-    raft::peer_authorization::Refusal,
+    raft::peer_authorization::MessageError,
     replica::Shared,
     storage::{disk::HostDisk, snapshots::Chunks},
 };
@@ -214,7 +214,7 @@ async fn an_append_that_openraft_gave_up_on_continues_and_is_confirmed() {
 
 /// Refuses every request.
 #[derive(Debug)]
-struct Refuses(Refusal);
+struct Refuses(MessageError);
 
 impl Transport for Refuses {
     fn call<'a>(
@@ -239,8 +239,8 @@ impl Transport for Refuses {
 #[tokio::test]
 async fn no_node_that_is_told_of_the_incarnation_dismisses_this_manager() {
     for refusal in [
-        Refusal::Retired(1),
-        Refusal::Superseded {
+        MessageError::Retired(1),
+        MessageError::Superseded {
             old: 0,
             now: u64::MAX,
         },

@@ -137,16 +137,16 @@ fn a_manager_cannot_speak_for_another() {
     assert_eq!(from(2, certified(2, 2)), Ok(()));
     assert_eq!(
         from(2, certified(3, 3)),
-        Err(Refusal::NotItself { said: 2 })
+        Err(MessageError::NotItself { said: 2 })
     );
     assert_eq!(
         from(2, certified(3, 2)),
-        Err(Refusal::NotItself { said: 2 }),
+        Err(MessageError::NotItself { said: 2 }),
         "a number that was given twice"
     );
     assert_eq!(
         from(1, certified(2, 2)),
-        Err(Refusal::NotItself { said: 1 })
+        Err(MessageError::NotItself { said: 1 })
     );
     assert_eq!(
         from(9, certified(9, 9)),
@@ -159,18 +159,18 @@ fn a_manager_cannot_speak_for_another() {
         raft_id: None,
         ..sender
     });
-    assert_eq!(from(2, worker), Err(Refusal::NotItself { said: 2 }));
+    assert_eq!(from(2, worker), Err(MessageError::NotItself { said: 2 }));
 }
 
 #[test]
 fn the_certificate_of_a_demoted_manager_is_refused() {
     let peers = peers(demoted());
     let from = |from, sender| peers.check(&said(from, 1), sender, &group());
-    assert_eq!(from(3, certified(3, 3)), Err(Refusal::Retired(3)));
+    assert_eq!(from(3, certified(3, 3)), Err(MessageError::Retired(3)));
     for unheard_of in [4, 9, 9_999] {
         assert_eq!(
             from(unheard_of, certified(3, 3)),
-            Err(Refusal::NotItself { said: unheard_of })
+            Err(MessageError::NotItself { said: unheard_of })
         );
     }
     assert_eq!(
@@ -194,7 +194,7 @@ fn only_a_sender_that_may_be_a_manager_dismisses_a_manager() {
     }
     assert_eq!(
         told(4, certified(1, 4)),
-        Err(Refusal::Superseded {
+        Err(MessageError::Superseded {
             old: 1,
             now: u64::MAX
         })
@@ -214,11 +214,11 @@ fn the_earlier_of_two_separate_recoveries_gives_way() {
         let incarnation = if asked_by_the_later { 2 } else { 0 };
         let said = peers.check(&said(1, incarnation), certified(2, 1), &group());
         if asked_by_the_later {
-            assert_eq!(said, Err(Refusal::Superseded { old: 1, now: 2 }));
+            assert_eq!(said, Err(MessageError::Superseded { old: 1, now: 2 }));
         } else {
             assert_eq!(
                 said,
-                Err(Refusal::NotItself { said: 1 }),
+                Err(MessageError::NotItself { said: 1 }),
                 "of no incarnation it is another's number"
             );
         }
@@ -278,7 +278,10 @@ fn a_recovered_manager_tells_former_ones_that_know_it_by_another_id() {
     };
     let check =
         |to, incarnation| peers.check(&envelope(to, incarnation), certified(2, 2), &group());
-    assert_eq!(check(1, 1), Err(Refusal::Superseded { old: 1, now: 2 }));
-    assert_eq!(check(1, 2), Err(Refusal::NotMe { meant: 1, me: 5 }));
+    assert_eq!(
+        check(1, 1),
+        Err(MessageError::Superseded { old: 1, now: 2 })
+    );
+    assert_eq!(check(1, 2), Err(MessageError::NotMe { meant: 1, me: 5 }));
     assert!(peers.dismissed().borrow().is_none());
 }

@@ -17,30 +17,30 @@ const ID: [usize; 2] = [25, 12];
 /// Subcommands of `docker` that change nothing.
 const READING: &[&str] = &["ls", "ps", "inspect", "services", "logs", "info"];
 
-struct Step<'a> {
+struct Exchange<'a> {
     command: &'a str,
     expected: Vec<&'a str>,
 }
 
 /// Runs a transcript with the version of docker's command line that is in the folder `programs`.
 pub(super) fn replay(transcript: &str, daemon: &Daemon, programs: &Path, home: &Path) {
-    for step in steps(transcript) {
+    for exchange in exchanges(transcript) {
         let run = || {
             let mut shell: Command = client("sh", daemon, home);
             let path = std::env::var("PATH").unwrap_or_default();
             shell.env("PATH", format!("{}:{path}", programs.display()));
-            let output = shell.args(["-c", step.command]).output();
+            let output = shell.args(["-c", exchange.command]).output();
             normalized(&said(&output.expect("a shell runs")))
         };
-        let check = |printed: String| match matches(&step.expected, &printed) {
+        let check = |printed: String| match matches(&exchange.expected, &printed) {
             true => Ok(()),
             false => Err(format!(
                 "$ {}\n--- expected\n{}\n--- printed\n{printed}",
-                step.command,
-                step.expected.join("\n")
+                exchange.command,
+                exchange.expected.join("\n")
             )),
         };
-        if reads(step.command) {
+        if reads(exchange.command) {
             wait::until("the expected output", || check(run()).map_err(Lines));
         } else if let Err(difference) = check(run()) {
             panic!("{difference}\n{}", daemon.log());
@@ -57,20 +57,20 @@ impl std::fmt::Debug for Lines {
     }
 }
 
-fn steps(transcript: &str) -> Vec<Step<'_>> {
-    let mut steps: Vec<Step<'_>> = Vec::new();
+fn exchanges(transcript: &str) -> Vec<Exchange<'_>> {
+    let mut exchanges: Vec<Exchange<'_>> = Vec::new();
     for line in transcript.lines() {
-        match (line.strip_prefix("$ "), steps.last_mut()) {
-            (Some(command), _) => steps.push(Step {
+        match (line.strip_prefix("$ "), exchanges.last_mut()) {
+            (Some(command), _) => exchanges.push(Exchange {
                 command,
                 expected: Vec::new(),
             }),
-            (None, Some(step)) if !line.is_empty() => step.expected.push(line),
+            (None, Some(exchange)) if !line.is_empty() => exchange.expected.push(line),
             // Comments are at the beginning.
             (None, _) => {}
         }
     }
-    steps
+    exchanges
 }
 
 fn reads(command: &str) -> bool {

@@ -12,13 +12,17 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{PIECES_MAX, Raw, containers, containers::not_running, output};
+use super::{
+    PIECES_MAX, Raw,
+    containers::{self, not_running},
+    output,
+};
 use crate::{
     answer::{self, Outcome, empty},
     call::Call,
     engine::frame,
+    error::ApiError,
     logs::{self, Wanted},
-    refusal::Refusal,
     server::Api,
 };
 
@@ -40,7 +44,7 @@ async fn lines(
     api: &Api,
     container: &v1::HostContainer,
     wanted: Wanted,
-) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + 'static, Refusal> {
+) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + 'static, ApiError> {
     let request = v1::HostLogsRequest {
         id: container.id.clone(),
         follow: wanted.follow,
@@ -147,7 +151,7 @@ pub(super) async fn kill(api: &Api, call: &Call, id: &str) -> Outcome {
         name => name,
     };
     let number = parse::signal_number(name)
-        .ok_or_else(|| Refusal::malformed(format!("invalid signal: {name}")))?;
+        .ok_or_else(|| ApiError::malformed(format!("invalid signal: {name}")))?;
     let container = containers::find(api, id).await?;
     if container.process.is_none() {
         return Err(not_running(&container));

@@ -23,7 +23,7 @@ use crate::{
     answer::{self, Outcome, empty},
     call::Call,
     engine::frame::{self, Stream, frame},
-    refusal::Refusal,
+    error::ApiError,
     server::Api,
 };
 
@@ -93,7 +93,7 @@ impl Commands {
         &self,
         container: v1::HostContainer,
         description: Description,
-    ) -> Result<String, Refusal> {
+    ) -> Result<String, ApiError> {
         let id = format!(
             "{:032x}{:032x}",
             rand::random::<u128>(),
@@ -103,7 +103,7 @@ impl Commands {
         if commands.len() >= COMMANDS_MAX {
             let idle = |command: &Command| !matches!(command.state, State::Running(_));
             let Some(oldest) = commands.iter().position(idle) else {
-                return Err(Refusal::new(
+                return Err(ApiError::new(
                     StatusCode::SERVICE_UNAVAILABLE,
                     format!("{COMMANDS_MAX} commands run already; end one of them"),
                 ));
@@ -121,11 +121,11 @@ impl Commands {
         Ok(id)
     }
 
-    fn with<T>(&self, id: &str, work: impl FnOnce(&mut Command) -> T) -> Result<T, Refusal> {
+    fn with<T>(&self, id: &str, work: impl FnOnce(&mut Command) -> T) -> Result<T, ApiError> {
         let mut commands = self.lock();
         let found = commands.iter_mut().find(|command| command.id == id);
         found.map(work).ok_or_else(|| {
-            Refusal::new(
+            ApiError::new(
                 StatusCode::NOT_FOUND,
                 format!("No such exec instance: {id}"),
             )
@@ -133,17 +133,17 @@ impl Commands {
     }
 
     /// Marks a command as running. Each can run only once.
-    fn begin(&self, id: &str, sizes: mpsc::Sender<v1::TerminalSize>) -> Result<Command, Refusal> {
+    fn begin(&self, id: &str, sizes: mpsc::Sender<v1::TerminalSize>) -> Result<Command, ApiError> {
         self.with(id, |command| match command.state {
             State::Created => {
                 command.state = State::Running(sizes);
                 Ok(command.clone())
             }
-            State::Running(_) => Err(Refusal::new(
+            State::Running(_) => Err(ApiError::new(
                 StatusCode::CONFLICT,
                 format!("exec command {id} is already running"),
             )),
-            State::Ended(_) => Err(Refusal::new(
+            State::Ended(_) => Err(ApiError::new(
                 StatusCode::CONFLICT,
                 format!("exec command {id} has already run"),
             )),
@@ -171,7 +171,7 @@ impl Drop for Running {
 pub(super) async fn create(api: &Api, call: &Call, container: &str) -> Outcome {
     let description: Description = call.json()?;
     if description.cmd.as_ref().is_none_or(Vec::is_empty) {
-        return Err(Refusal::malformed("No exec command specified"));
+        return Err(ApiError::malformed("No exec command specified"));
     }
     let container = containers::find(api, container).await?;
     if container.process.is_none() {
@@ -224,7 +224,7 @@ pub(super) fn resize(api: &Api, call: &Call, id: &str) -> Outcome {
                 let _ = sizes.try_send(v1::TerminalSize { rows, columns });
                 Ok(empty(StatusCode::OK))
             }
-            State::Created | State::Ended(_) => Err(Refusal::new(
+            State::Created | State::Ended(_) => Err(ApiError::new(
                 StatusCode::CONFLICT,
                 format!("exec command {id} is not running"),
             )),

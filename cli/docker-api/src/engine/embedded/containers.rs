@@ -7,9 +7,9 @@ use super::shape;
 use crate::{
     answer::{self, Outcome},
     call::Call,
+    error::ApiError,
     filters::Filters,
     reference,
-    refusal::Refusal,
     server::Api,
 };
 
@@ -18,7 +18,7 @@ const KNOWN: [&str; 8] = [
 ];
 
 /// Returns the containers of this node's tasks, newest first.
-pub(super) async fn all(api: &Api) -> Result<Vec<v1::HostContainer>, Refusal> {
+pub(super) async fn all(api: &Api) -> Result<Vec<v1::HostContainer>, ApiError> {
     let request = v1::ListHostContainersRequest {};
     let answer = api.host_engine().list(request).await?.into_inner();
     let mut containers = answer.containers;
@@ -30,7 +30,7 @@ pub(super) async fn all(api: &Api) -> Result<Vec<v1::HostContainer>, Refusal> {
 }
 
 /// Returns the container that a client names. Programs in a container know it by its host name.
-pub(super) async fn find(api: &Api, wanted: &str) -> Result<v1::HostContainer, Refusal> {
+pub(super) async fn find(api: &Api, wanted: &str) -> Result<v1::HostContainer, ApiError> {
     let containers = all(api).await?;
     choose(&containers, wanted).cloned()
 }
@@ -38,7 +38,7 @@ pub(super) async fn find(api: &Api, wanted: &str) -> Result<v1::HostContainer, R
 fn choose<'a>(
     containers: &'a [v1::HostContainer],
     wanted: &str,
-) -> Result<&'a v1::HostContainer, Refusal> {
+) -> Result<&'a v1::HostContainer, ApiError> {
     let name = wanted.strip_prefix('/').unwrap_or(wanted);
     let found = reference::find(
         "container",
@@ -56,16 +56,16 @@ fn choose<'a>(
         .filter(|other| other.hostname == name && !name.is_empty());
     match (hosts.next(), hosts.next()) {
         (Some(only), None) => Ok(only),
-        _ => Err(Refusal::new(
+        _ => Err(ApiError::new(
             missing.status,
             format!("No such container: {wanted}"),
         )),
     }
 }
 
-pub(super) fn not_running(container: &v1::HostContainer) -> Refusal {
+pub(super) fn not_running(container: &v1::HostContainer) -> ApiError {
     let message = format!("container {} is not running", container.id);
-    Refusal::new(http::StatusCode::CONFLICT, message)
+    ApiError::new(http::StatusCode::CONFLICT, message)
 }
 
 pub(super) async fn list(api: &Api, call: &Call) -> Outcome {

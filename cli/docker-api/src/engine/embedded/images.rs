@@ -14,8 +14,8 @@ use crate::{
     answer::{self, Outcome},
     call::Call,
     distribution,
+    error::ApiError,
     filters::Filters,
-    refusal::Refusal,
     server::Api,
     value,
     version::ApiVersion,
@@ -24,7 +24,7 @@ use crate::{
 /// First version without the second name of an image's size.
 const ONE_SIZE: ApiVersion = ApiVersion::new(44);
 
-pub(super) async fn all(api: &Api) -> Result<Vec<v1::Image>, Refusal> {
+pub(super) async fn all(api: &Api) -> Result<Vec<v1::Image>, ApiError> {
     match api.images().list(v1::ListImagesRequest {}).await {
         Ok(answer) => Ok(answer.into_inner().images),
         // Simulated containers have no images.
@@ -48,7 +48,7 @@ pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
     });
     for name in ["label", "before", "since", "until"] {
         if !filters.values(name).is_empty() {
-            return Err(Refusal::not_implemented(format!(
+            return Err(ApiError::not_implemented(format!(
                 "this host's engine cannot filter images by {name}"
             )));
         }
@@ -103,7 +103,7 @@ pub(super) async fn inspect(api: &Api, name: &str) -> Outcome {
     };
     let found = api.host_engine().inspect_image(request).await?.into_inner();
     let config: Map<String, Value> = serde_json::from_slice(&found.config)
-        .map_err(|error| Refusal::internal(format!("image {name} is damaged: {error}")))?;
+        .map_err(|error| ApiError::internal(format!("image {name} is damaged: {error}")))?;
     let image = found.image.unwrap_or_default();
     let of = |key: &str| config.get(key).cloned().unwrap_or_default();
     let created = image
@@ -127,10 +127,10 @@ pub(super) async fn inspect(api: &Api, name: &str) -> Outcome {
 }
 
 /// Returns the name with its tag or digest, which clients also send alone.
-fn wanted(call: &Call) -> Result<String, Refusal> {
+fn wanted(call: &Call) -> Result<String, ApiError> {
     let name = call.value("fromImage").unwrap_or_default();
     if name.is_empty() {
-        return Err(Refusal::not_implemented(
+        return Err(ApiError::not_implemented(
             "this host's engine makes no images from files; load an archive with `docker load`",
         ));
     }
@@ -211,7 +211,7 @@ pub(super) async fn remove(api: &Api, name: &str) -> Outcome {
         .await
         .map_err(|error| match error.code() {
             // A container uses it.
-            Code::FailedPrecondition => Refusal::new(StatusCode::CONFLICT, error.message()),
+            Code::FailedPrecondition => ApiError::new(StatusCode::CONFLICT, error.message()),
             _ => error.into(),
         })?;
     answer::ok(&removed_lines(&removed.into_inner().removed))

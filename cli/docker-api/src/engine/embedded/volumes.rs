@@ -8,13 +8,13 @@ use super::{containers, images, shape};
 use crate::{
     answer::{self, Outcome},
     call::Call,
+    error::ApiError,
     filters::Filters,
-    refusal::Refusal,
     server::Api,
     value,
 };
 
-async fn all(api: &Api) -> Result<Vec<v1::HostVolume>, Refusal> {
+async fn all(api: &Api) -> Result<Vec<v1::HostVolume>, ApiError> {
     let answer = api
         .host_engine()
         .list_volumes(v1::ListVolumesRequest {})
@@ -39,7 +39,7 @@ pub(super) async fn inspect(api: &Api, name: &str) -> Outcome {
     let volumes = all(api).await?;
     match volumes.iter().find(|volume| volume.name == name) {
         Some(found) => answer::ok(&shown(found)),
-        None => Err(Refusal::new(
+        None => Err(ApiError::new(
             http::StatusCode::NOT_FOUND,
             format!("get {name}: no such volume"),
         )),

@@ -140,7 +140,7 @@ fn a_worker_that_has_never_spoken_is_shown() {
 }
 
 /// Returns the settings that are shown after a client has written `text`.
-fn round(text: &str) -> Result<Value, Refusal> {
+fn round(text: &str) -> Result<Value, ApiError> {
     let change = serde_json::from_str::<NodeSpec>(text).unwrap().change()?;
     let mut node = node(Role::Worker);
     node.spec = Spec {

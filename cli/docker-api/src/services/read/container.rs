@@ -19,13 +19,13 @@ use super::{
     },
     Compared, amount, kept_or, malformed, time, unsupported,
 };
-use crate::refusal::Refusal;
+use crate::error::ApiError;
 
 pub(super) fn container(
     written: &shape::ContainerSpec,
     now: Compared<'_, shape::ContainerSpec, ContainerSpec>,
     warnings: &mut Vec<String>,
-) -> Result<ContainerSpec, Refusal> {
+) -> Result<ContainerSpec, ApiError> {
     without_effect(written, warnings);
     let some = |text: &String| (!text.is_empty()).then(|| text.clone());
     let mut spec = ContainerSpec::new(written.image.clone());
@@ -69,7 +69,7 @@ fn read_surroundings(
     spec: &mut ContainerSpec,
     written: &shape::ContainerSpec,
     now: Compared<'_, shape::ContainerSpec, ContainerSpec>,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     (spec.health, spec.health_timing) = match now {
         Some((shown, kept)) if shown.healthcheck == written.healthcheck => {
             (kept.health.clone(), kept.health_timing)
@@ -153,25 +153,25 @@ fn ulimit(limit: &shape::Ulimit) -> Ulimit {
 }
 
 /// Reads a line of a hosts file: an address with one or more names.
-fn hosts(line: &str) -> Result<Vec<String>, Refusal> {
+fn hosts(line: &str) -> Result<Vec<String>, ApiError> {
     let mut words = line.split_whitespace();
     let address = words.next().unwrap_or_default();
     let entries: Vec<String> = words
         .map(|name| parse::host_entry(&format!("{name}:{address}")).map_err(malformed))
         .collect::<Result<_, _>>()?;
     if entries.is_empty() {
-        return Err(Refusal::malformed(format!(
+        return Err(ApiError::malformed(format!(
             "invalid host {line:?}; write an address and a name, such as \"10.0.0.5 db\""
         )));
     }
     Ok(entries)
 }
 
-fn dns(config: &shape::DnsConfig) -> Result<DnsConfig, Refusal> {
+fn dns(config: &shape::DnsConfig) -> Result<DnsConfig, ApiError> {
     let servers = config.nameservers.iter().map(|text| {
         let address: Result<IpAddr, _> = text.parse();
         address.map_err(|_| {
-            Refusal::malformed(format!("invalid name server {text:?}; write an IP address"))
+            ApiError::malformed(format!("invalid name server {text:?}; write an IP address"))
         })
     });
     Ok(DnsConfig {
@@ -181,7 +181,7 @@ fn dns(config: &shape::DnsConfig) -> Result<DnsConfig, Refusal> {
     })
 }
 
-fn files(written: &shape::ContainerSpec) -> Result<Vec<FileMount>, Refusal> {
+fn files(written: &shape::ContainerSpec) -> Result<Vec<FileMount>, ApiError> {
     let secrets = written
         .secrets
         .iter()
@@ -202,7 +202,7 @@ fn files(written: &shape::ContainerSpec) -> Result<Vec<FileMount>, Refusal> {
         .map(|one| (FileKind::Config, &one.name, &one.file));
     let mounts = secrets.chain(configs).map(|(kind, name, target)| {
         if name.is_empty() {
-            return Err(Refusal::malformed(format!(
+            return Err(ApiError::malformed(format!(
                 "a {kind} of the service has no name; write its name and its id"
             )));
         }
@@ -211,7 +211,7 @@ fn files(written: &shape::ContainerSpec) -> Result<Vec<FileMount>, Refusal> {
             let number = |name: &str, text: &str| match text {
                 "" => Ok(0),
                 text => text.parse().map_err(|_| {
-                    Refusal::malformed(format!(
+                    ApiError::malformed(format!(
                         "invalid {name} {text:?} of {kind} {}; write a number",
                         mount.name
                     ))
@@ -228,7 +228,7 @@ fn files(written: &shape::ContainerSpec) -> Result<Vec<FileMount>, Refusal> {
     mounts.collect()
 }
 
-fn health(check: &shape::Healthcheck) -> Result<(HealthPolicy, HealthTiming), Refusal> {
+fn health(check: &shape::Healthcheck) -> Result<(HealthPolicy, HealthTiming), ApiError> {
     let some = |name: &str, nanos: i64| match nanos {
         0 => Ok(None),
         nanos => time(name, nanos).map(Some),
@@ -240,7 +240,7 @@ fn health(check: &shape::Healthcheck) -> Result<(HealthPolicy, HealthTiming), Re
             0 => None,
             retries => Some(
                 u32::try_from(retries)
-                    .map_err(|_| Refusal::malformed("Healthcheck.Retries is out of range"))?,
+                    .map_err(|_| ApiError::malformed("Healthcheck.Retries is out of range"))?,
             ),
         },
         start_period: some("Healthcheck.StartPeriod", check.start_period)?,
@@ -260,7 +260,7 @@ fn health(check: &shape::Healthcheck) -> Result<(HealthPolicy, HealthTiming), Re
         _ => Probe::from_test(&check.test),
     };
     let probe = probe.ok_or_else(|| {
-        Refusal::malformed(format!(
+        ApiError::malformed(format!(
             "invalid Healthcheck.Test that begins with {kind:?}; begin with NONE, CMD or CMD-SHELL"
         ))
     })?;
@@ -269,7 +269,7 @@ fn health(check: &shape::Healthcheck) -> Result<(HealthPolicy, HealthTiming), Re
     Ok((HealthPolicy::Check(own), HealthTiming::default()))
 }
 
-fn mount(written: &shape::Mount, warnings: &mut Vec<String>) -> Result<Mount, Refusal> {
+fn mount(written: &shape::Mount, warnings: &mut Vec<String>) -> Result<Mount, ApiError> {
     let source = match written.r#type.as_str() {
         "volume" | "" => volume(written)?,
         "bind" => bind(written, warnings)?,
@@ -298,7 +298,7 @@ fn mount(written: &shape::Mount, warnings: &mut Vec<String>) -> Result<Mount, Re
     })
 }
 
-fn volume(written: &shape::Mount) -> Result<MountSource, Refusal> {
+fn volume(written: &shape::Mount) -> Result<MountSource, ApiError> {
     let options = written.volume_options.clone().unwrap_or_default();
     if !options.subpath.is_empty() {
         return Err(unsupported(
@@ -318,7 +318,7 @@ fn volume(written: &shape::Mount) -> Result<MountSource, Refusal> {
     })
 }
 
-fn bind(written: &shape::Mount, warnings: &mut Vec<String>) -> Result<MountSource, Refusal> {
+fn bind(written: &shape::Mount, warnings: &mut Vec<String>) -> Result<MountSource, ApiError> {
     let options = written.bind_options.clone().unwrap_or_default();
     if options.non_recursive || options.read_only_non_recursive || options.read_only_force_recursive
     {

@@ -12,7 +12,7 @@ use muster_types::{
 use super::{
     super::shape, Compared, amount, container, count, kept_or, malformed, time, unsupported,
 };
-use crate::{networks::HOST, refusal::Refusal};
+use crate::{error::ApiError, networks::HOST};
 
 /// Smallest limit of CPUs that the kernel can enforce.
 const LIMIT_NANO_CPUS_MIN: i64 = 10_000_000;
@@ -21,7 +21,7 @@ pub(super) fn task(
     template: &shape::TaskTemplate,
     now: Compared<'_, shape::TaskTemplate, TaskSpec>,
     warnings: &mut Vec<String>,
-) -> Result<TaskSpec, Refusal> {
+) -> Result<TaskSpec, ApiError> {
     if template.runtime != "container" {
         let what = format!("services with the runtime {:?}", template.runtime);
         return Err(unsupported(&what, "use containers"));
@@ -87,7 +87,7 @@ pub(super) fn task(
 fn resources(
     wanted: &shape::Resources,
     warnings: &mut Vec<String>,
-) -> Result<ResourceRequirements, Refusal> {
+) -> Result<ResourceRequirements, ApiError> {
     if wanted.swap_bytes.is_some() || wanted.memory_swappiness.is_some() {
         warnings.push("SwapBytes and MemorySwappiness have no effect".to_owned());
     }
@@ -117,7 +117,7 @@ fn resources(
     })
 }
 
-fn restart(policy: &shape::RestartPolicy) -> Result<RestartPolicy, Refusal> {
+fn restart(policy: &shape::RestartPolicy) -> Result<RestartPolicy, ApiError> {
     Ok(RestartPolicy {
         condition: parse::restart_condition(&policy.condition).map_err(malformed)?,
         delay: policy
@@ -133,7 +133,7 @@ fn restart(policy: &shape::RestartPolicy) -> Result<RestartPolicy, Refusal> {
     })
 }
 
-fn placement(wanted: &shape::Placement, warnings: &mut Vec<String>) -> Result<Placement, Refusal> {
+fn placement(wanted: &shape::Placement, warnings: &mut Vec<String>) -> Result<Placement, ApiError> {
     let constraints = wanted
         .constraints
         .iter()

@@ -43,15 +43,15 @@ fn silent(mut group: Group, id: u64) -> Group {
     group
 }
 
-fn voters(ids: impl IntoIterator<Item = u64>) -> Option<Step> {
-    Some(Step::SetVoters(ids.into_iter().collect()))
+fn voters(ids: impl IntoIterator<Item = u64>) -> Option<GroupStep> {
+    Some(GroupStep::SetVoters(ids.into_iter().collect()))
 }
 
 #[test]
 fn a_new_manager_learns_first_and_votes_once_it_has_caught_up() {
     assert_eq!(
         next_step(&group([1], []), &wanted([1, 2]), ME),
-        Some(Step::AddLearner {
+        Some(GroupStep::AddLearner {
             raft_id: 2,
             peer: peer(2)
         })
@@ -88,11 +88,11 @@ fn a_former_manager_is_taken_out_and_the_leader_hands_over_before_it_goes() {
     );
     assert_eq!(
         next_step(&group([1, 2, 3], []), &wanted([2, 3]), ME),
-        Some(Step::HandOver)
+        Some(GroupStep::HandOver)
     );
     assert_eq!(
         next_step(&group([1], [2]), &wanted([1]), ME),
-        Some(Step::RemoveLearner(2))
+        Some(GroupStep::RemoveLearner(2))
     );
     assert_eq!(next_step(&group([1, 2], []), &wanted([1]), ME), voters([1]));
 }
@@ -126,7 +126,7 @@ fn a_new_address_is_told_to_all() {
     moved.insert(2, there.clone());
     assert_eq!(
         next_step(&group([1, 2, 3], []), &moved, ME),
-        Some(Step::Readdress {
+        Some(GroupStep::Readdress {
             raft_id: 2,
             peer: there
         })
@@ -139,29 +139,29 @@ fn without_a_manager_in_common_nothing_is_done() {
     assert_eq!(next_step(&group([1], []), &wanted([7]), ME), None);
 }
 
-fn carried_out(mut group: Group, step: Step) -> Group {
+fn carried_out(mut group: Group, step: GroupStep) -> Group {
     match step {
-        Step::AddLearner { raft_id, peer } => {
+        GroupStep::AddLearner { raft_id, peer } => {
             group.learners.insert(raft_id);
             group.peers.insert(raft_id, peer);
             group.matched.insert(raft_id, LAST);
             group.silence.insert(raft_id, Duration::ZERO);
         }
-        Step::Readdress { raft_id, peer } => {
+        GroupStep::Readdress { raft_id, peer } => {
             group.peers.insert(raft_id, peer);
         }
-        Step::SetVoters(voters) => {
+        GroupStep::SetVoters(voters) => {
             group
                 .peers
                 .retain(|id, _| voters.contains(id) || group.learners.contains(id));
             group.learners.retain(|id| !voters.contains(id));
             group.voters = voters;
         }
-        Step::RemoveLearner(id) => {
+        GroupStep::RemoveLearner(id) => {
             group.learners.remove(&id);
             group.peers.remove(&id);
         }
-        Step::HandOver => {}
+        GroupStep::HandOver => {}
     }
     group
 }
@@ -180,7 +180,7 @@ proptest! {
         let learning = learning.difference(&voting).copied().collect::<Vec<_>>();
         let group = gone.iter().filter(|id| **id != ME).fold(group(voting, learning), |group, id| silent(group, *id));
         let heard = |voters: &BTreeSet<u64>| voters.iter().filter(|id| group.is_heard(**id, ME)).count();
-        if let Some(Step::SetVoters(voters)) = next_step(&group, &wanted(managers), ME) {
+        if let Some(GroupStep::SetVoters(voters)) = next_step(&group, &wanted(managers), ME) {
             prop_assert!(voters.contains(&ME));
             prop_assert!(heard(&voters) > voters.len() / 2, "{voters:?}");
             prop_assert_eq!(voters.symmetric_difference(&group.voters).count(), 1);

@@ -1,4 +1,4 @@
-//! Refusals with the status codes of Docker, because clients decide by them.
+//! Errors with the status codes of Docker, because clients decide by them.
 
 use http::StatusCode;
 use muster_proto::metadata::NO_MANAGER_METADATA;
@@ -8,12 +8,12 @@ use tonic::{Code, Status};
 const OUT_OF_SEQUENCE: &str = "update out of sequence";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub(crate) struct ApiError {
     pub(crate) status: StatusCode,
     pub(crate) message: String,
 }
 
-impl Refusal {
+impl ApiError {
     pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self {
             status,
@@ -47,7 +47,7 @@ impl Refusal {
     }
 }
 
-impl From<Status> for Refusal {
+impl From<Status> for ApiError {
     fn from(status: Status) -> Self {
         if status.metadata().contains_key(NO_MANAGER_METADATA) {
             // Clients look for the first sentence.
