@@ -128,10 +128,10 @@ struct Shared {
 
 /// Returns the number of slots for clients, given the limit of file descriptors. Clients of other
 /// nodes get the same number of slots.
-fn places(descriptors: u64) -> usize {
+fn slot_count(descriptors: u64) -> usize {
     let reserved = DESCRIPTORS_RESERVED.min(descriptors / 2);
-    let places = (descriptors - reserved) / (2 * DESCRIPTORS_EACH);
-    usize::try_from(places).map_or(CONNECTIONS_MAX, |places| places.min(CONNECTIONS_MAX))
+    let slots = (descriptors - reserved) / (2 * DESCRIPTORS_EACH);
+    usize::try_from(slots).map_or(CONNECTIONS_MAX, |slots| slots.min(CONNECTIONS_MAX))
 }
 
 /// Returns a sentence about the port's problem for the users of this host.
@@ -280,8 +280,8 @@ impl Ingress {
     pub fn new(config: Config) -> Self {
         // If the limit cannot be read, the maximum applies, and connections beyond the actual limit
         // are refused individually.
-        let places = getrlimit(Resource::RLIMIT_NOFILE)
-            .map_or(CONNECTIONS_MAX, |(soft, _hard)| places(soft));
+        let slots = getrlimit(Resource::RLIMIT_NOFILE)
+            .map_or(CONNECTIONS_MAX, |(soft, _hard)| slot_count(soft));
         Self {
             shared: Arc::new(Shared {
                 ip: config.ip,
@@ -293,10 +293,10 @@ impl Ingress {
                 closed_ports: watch::Sender::new(Vec::new()),
                 open_ports: Mutex::default(),
                 connections: TaskTracker::new(),
-                slots: Arc::new(Semaphore::new(places)),
-                waiting_slots: Semaphore::new((places / 2).max(1)),
-                relayed_slots: Arc::new(Semaphore::new(places)),
-                datagrams: udp::Limits::new(places),
+                slots: Arc::new(Semaphore::new(slots)),
+                waiting_slots: Semaphore::new((slots / 2).max(1)),
+                relayed_slots: Arc::new(Semaphore::new(slots)),
+                datagrams: udp::Limits::new(slots),
                 traffic: Traffic::default(),
                 stopping: CancellationToken::new(),
                 abort: CancellationToken::new(),

@@ -113,8 +113,9 @@ impl Run {
     /// Kills the daemon while the clients write, and waits until each client has its last answer or
     /// has lost it.
     async fn strike(&mut self, round: u32) -> anyhow::Result<()> {
-        let doors = Arc::from([self.manager.muster.clone()]);
-        let mut writers = Writers::start(std::mem::take(&mut self.clients), &doors, &self.history);
+        let endpoints = Arc::from([self.manager.muster.clone()]);
+        let mut writers =
+            Writers::start(std::mem::take(&mut self.clients), &endpoints, &self.history);
         writers.moment(&mut self.rng).await?;
         self.manager.kill()?;
         self.history.record(&Event::Killed {

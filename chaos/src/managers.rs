@@ -112,7 +112,7 @@ impl Run {
     async fn strike(&mut self, round: u32) -> anyhow::Result<()> {
         let mut writers = Writers::start(
             std::mem::take(&mut self.clients),
-            &self.trio.doors(),
+            &self.trio.endpoints(),
             &self.history,
         );
         writers.moment(&mut self.rng).await?;
@@ -137,14 +137,14 @@ impl Run {
     /// Records the services that each manager shows, and the digests of the managers' states once
     /// all have the same applied index.
     async fn compare(&mut self) -> anyhow::Result<()> {
-        for muster in self.trio.doors().iter() {
+        for muster in self.trio.endpoints().iter() {
             let services = patiently(|| muster.services()).await?;
             self.history.record(&Event::Observed { services })?;
         }
         let begun = Instant::now();
         loop {
             let mut managers: Vec<Progress> = Vec::new();
-            for muster in self.trio.doors().iter() {
+            for muster in self.trio.endpoints().iter() {
                 managers.push(patiently(|| muster.copy()).await?);
             }
             if managers
@@ -165,8 +165,8 @@ impl Run {
     async fn settle(&self) -> anyhow::Result<Vec<String>> {
         let begun = Instant::now();
         loop {
-            let doors = self.trio.doors();
-            let listed = patiently(|| doors[0].list()).await?;
+            let endpoints = self.trio.endpoints();
+            let listed = patiently(|| endpoints[0].list()).await?;
             let unsettled = listed
                 .into_iter()
                 .filter(|service| service.replicas != "1/1");

@@ -63,9 +63,9 @@ impl Trio {
         Ok(())
     }
 
-    pub(crate) fn doors(&self) -> Arc<[Muster]> {
-        let doors = self.managers.iter().map(|manager| manager.muster.clone());
-        doors.collect()
+    pub(crate) fn endpoints(&self) -> Arc<[Muster]> {
+        let endpoints = self.managers.iter().map(|manager| manager.muster.clone());
+        endpoints.collect()
     }
 
     pub(crate) fn panics(&self) -> Vec<String> {

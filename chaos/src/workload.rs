@@ -45,10 +45,10 @@ impl Client {
     /// after it.
     pub(crate) async fn write(
         &mut self,
-        doors: &[Muster],
+        endpoints: &[Muster],
         history: &Recorder,
     ) -> anyhow::Result<()> {
-        let muster = &doors[self.rng.random_range(0..doors.len())];
+        let muster = &endpoints[self.rng.random_range(0..endpoints.len())];
         let (service, write) = self.draw();
         let call = history.invoke(&service, &write)?;
         let answer = muster.write(&service, &write).await?;

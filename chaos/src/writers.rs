@@ -34,7 +34,7 @@ pub(crate) struct Writers {
 
 /// Everything that a client needs to write.
 struct Pen {
-    doors: Arc<[Muster]>,
+    endpoints: Arc<[Muster]>,
     history: Arc<Recorder>,
     answers: watch::Sender<u32>,
 }
@@ -42,7 +42,7 @@ struct Pen {
 impl Writers {
     pub(crate) fn start(
         clients: Vec<Client>,
-        doors: &Arc<[Muster]>,
+        endpoints: &Arc<[Muster]>,
         history: &Arc<Recorder>,
     ) -> Self {
         let (stop, stopped) = watch::channel(false);
@@ -51,7 +51,7 @@ impl Writers {
         let mut writing = JoinSet::new();
         for client in clients {
             let pen = Pen {
-                doors: Arc::clone(doors),
+                endpoints: Arc::clone(endpoints),
                 history: Arc::clone(history),
                 answers: answers.clone(),
             };
@@ -102,7 +102,7 @@ impl Pen {
         stopped: watch::Receiver<bool>,
     ) -> anyhow::Result<Client> {
         while !*stopped.borrow() {
-            client.write(&self.doors, &self.history).await?;
+            client.write(&self.endpoints, &self.history).await?;
             self.answers.send_modify(|count| *count += 1);
             sleep(PAUSE).await;
         }

@@ -107,7 +107,7 @@ pub struct Handle {
     /// The copy of the state that was made last. Copies share their rows.
     pub(crate) latest: Arc<Mutex<Option<Arc<State>>>>,
     /// One permit, so that managers are removed and locked one after another.
-    pub(crate) turns: Arc<Semaphore>,
+    pub(crate) manager_changes: Arc<Semaphore>,
     /// Closed before the replica when the manager stops, because open streams would hold up the
     /// server.
     pub(crate) streams: Streams,

@@ -126,7 +126,7 @@ fn require(dir: &Path, missing: Missing) -> Result<(), OpenError> {
 }
 
 /// Removes half-written snapshots, which are of no use.
-fn make_room(dir: &Path) -> Result<(), OpenError> {
+fn remove_unfinished_snapshots(dir: &Path) -> Result<(), OpenError> {
     let removed = remove_unfinished(&HostFiles, &dir.join("snapshots"));
     removed.map_err(|source| OpenError::Unusable {
         path: dir.to_owned(),

@@ -90,7 +90,7 @@ impl SmallDisk {
         filler.sync_all().ok();
     }
 
-    pub fn make_room(&self) {
+    pub fn free_space(&self) {
         fs::remove_file(self.filler()).expect("the filler is ours");
         File::open(&self.mounted)
             .and_then(|dir| dir.sync_all())

@@ -169,20 +169,20 @@ const BANNED_IN_CORE: &[&str] = &[
 /// Text that is banned from the manager, and the alternative. Managers access the outside world
 /// through `manager/src/platform.rs`.
 const BANNED_IN_MANAGER: &[(&str, &str)] = &[
-    ("SystemTime", "the clock of `Outside`"),
-    ("WallClock", "the clock of `Outside`"),
-    ("use rand::", "the random numbers of `Outside`"),
-    ("rand::random", "the random numbers of `Outside`"),
-    ("rand::rng", "the random numbers of `Outside`"),
+    ("SystemTime", "the clock of `Platform`"),
+    ("WallClock", "the clock of `Platform`"),
+    ("use rand::", "the random numbers of `Platform`"),
+    ("rand::random", "the random numbers of `Platform`"),
+    ("rand::rng", "the random numbers of `Platform`"),
     (
         "SystemRandom",
-        "the random numbers of `Outside`, or for secrets an exception here",
+        "the random numbers of `Platform`, or for secrets an exception here",
     ),
-    ("TcpStream", "the network of `Outside`, or `Connect`"),
+    ("TcpStream", "the network of `Platform`, or `Connect`"),
     ("TcpListener", "a value that the daemon passes in"),
-    ("UdpSocket", "the network of `Outside`"),
+    ("UdpSocket", "the network of `Platform`"),
     ("std::env", "`Config`"),
-    ("fs::", "the disk of `Outside`"),
+    ("fs::", "the disk of `Platform`"),
     ("Command::new(", "a value that the daemon passes in"),
 ];
 

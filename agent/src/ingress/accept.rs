@@ -120,7 +120,7 @@ async fn connect(header: Header, shared: &Shared) -> Result<(Container, BackendC
             .await
             .map(Container::Stream),
         Protocol::Udp => {
-            let place = shared.datagrams.relayed_place().ok_or(HopResult::Full)?;
+            let place = shared.datagrams.relayed_slot().ok_or(HopResult::Full)?;
             let socket = clients.datagrams(client, address).await;
             socket.map(|socket| Container::Datagrams(socket, place))
         }

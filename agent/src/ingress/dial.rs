@@ -269,7 +269,7 @@ pub(super) async fn through(
         .await
         .map_err(late)?
         .map_err(Failure::Node)?;
-    // Only the refusals that concern all tasks of the node count against the node. Flows have places
+    // Only the refusals that concern all tasks of the node count against the node. Flows have slots
     // of their own there, and an older version refuses all flows but no connections.
     let refused = |why| match header.protocol {
         Protocol::Tcp => Failure::Node(io::Error::other(why)),

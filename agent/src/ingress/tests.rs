@@ -450,7 +450,7 @@ async fn stopping_ends_idle_connections() {
 
 #[test]
 fn clients_leave_descriptors_to_everything_else() {
-    for (descriptors, places) in [(u64::MAX, 16_384), (65_536, 15_872), (1_024, 128), (0, 0)] {
-        assert_eq!(super::places(descriptors), places, "of {descriptors}");
+    for (descriptors, slots) in [(u64::MAX, 16_384), (65_536, 15_872), (1_024, 128), (0, 0)] {
+        assert_eq!(super::slot_count(descriptors), slots, "of {descriptors}");
     }
 }

@@ -43,14 +43,14 @@ const QUEUE_MAX: usize = 64;
 /// host's memory.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 
-/// Flows may use this part of the places for clients. Anybody can make up addresses of clients, and
-/// connections must still find a place.
-const SHARE_OF_PLACES: usize = 4;
+/// Flows may use this part of the slots for clients. Anybody can make up addresses of clients, and
+/// connections must still find a slot.
+const SHARE_OF_SLOTS: usize = 4;
 
 /// Pause after a failure to receive, which is a lack of memory.
 const RECEIVE_RETRY: Duration = Duration::from_millis(50);
 
-/// Places for flows of this node's clients, and of other nodes' clients.
+/// Slots for flows of this node's clients, and of other nodes' clients.
 #[derive(Debug)]
 pub(super) struct Limits {
     flows: Arc<Semaphore>,
@@ -59,9 +59,9 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    /// `places` is the maximum number of connections.
-    pub(super) fn new(places: usize) -> Self {
-        let flows = (places / SHARE_OF_PLACES).max(1);
+    /// `connections` is the maximum number of connections.
+    pub(super) fn new(connections: usize) -> Self {
+        let flows = (connections / SHARE_OF_SLOTS).max(1);
         Self {
             flows: Arc::new(Semaphore::new(flows)),
             relayed: Arc::new(Semaphore::new(flows)),
@@ -69,8 +69,8 @@ impl Limits {
         }
     }
 
-    /// Returns a place for a flow of another node's client, or `None` if there are too many.
-    pub(super) fn relayed_place(&self) -> Option<OwnedSemaphorePermit> {
+    /// Returns a slot for a flow of another node's client, or `None` if there are too many.
+    pub(super) fn relayed_slot(&self) -> Option<OwnedSemaphorePermit> {
         self.relayed.clone().try_acquire_owned().ok()
     }
 }
@@ -152,11 +152,11 @@ impl Port {
 
     fn begin(&mut self, first: Queued, peer: Peer) {
         let shared = &self.shared;
-        let places = (
+        let permits = (
             shared.datagrams.flows.clone().try_acquire_owned(),
             shared.slots.clone().try_acquire_owned(),
         );
-        let (Ok(flows), Ok(slots)) = places else {
+        let (Ok(flows), Ok(slots)) = permits else {
             tracing::debug!(port = self.port, "too many flows; a datagram was dropped");
             return;
         };

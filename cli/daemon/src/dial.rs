@@ -42,13 +42,13 @@ struct Handshakes(Arc<Mutex<BTreeMap<NodeId, Weak<Semaphore>>>>);
 impl Handshakes {
     fn with(&self, node: NodeId) -> Arc<Semaphore> {
         let mut nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(places) = nodes.get(&node).and_then(Weak::upgrade) {
-            return places;
+        if let Some(permits) = nodes.get(&node).and_then(Weak::upgrade) {
+            return permits;
         }
-        nodes.retain(|_, places| places.strong_count() > 0);
-        let places = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-        nodes.insert(node, Arc::downgrade(&places));
-        places
+        nodes.retain(|_, permits| permits.strong_count() > 0);
+        let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+        nodes.insert(node, Arc::downgrade(&permits));
+        permits
     }
 }
 
@@ -90,10 +90,10 @@ impl Dial for Secured {
     }
 
     fn node(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
-        let (places, address) = (self.handshakes.with(node), address.to_owned());
+        let (permits, address) = (self.handshakes.with(node), address.to_owned());
         let this = self.clone();
         async move {
-            let _place = places.acquire_owned().await.map_err(io::Error::other)?;
+            let _permit = permits.acquire_owned().await.map_err(io::Error::other)?;
             let stream = this.dial(&address, Expect::Node(node), Alpn::Relay).await?;
             Ok(Box::new(Relayed::new(stream)?) as Stream)
         }

@@ -112,8 +112,10 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
                 Arc::clone(&host),
             )))
             .add_service(host.proxy())
-            .add_service(proxy::GateOf::<ContainersServer<()>>::new(host.proxy()))
-            .add_service(proxy::GateOf::<EventsServer<()>>::new(host.proxy()))
+            .add_service(proxy::ServiceProxy::<ContainersServer<()>>::new(
+                host.proxy(),
+            ))
+            .add_service(proxy::ServiceProxy::<EventsServer<()>>::new(host.proxy()))
             .serve_with_incoming_shutdown(listener.incoming()?, shutdown.clone().cancelled_owned()),
     );
     let docker_api = docker_api::start(&host, group, &shutdown)?;

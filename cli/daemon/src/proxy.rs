@@ -113,9 +113,9 @@ impl ManagerProxy {
 /// With a manager behind the proxy, the manager's list of members counts. Without one, this host
 /// knows only which nodes were removed.
 impl Roll for ManagerProxy {
-    fn standing(&self, node: NodeId) -> NodeMembership {
+    fn membership(&self, node: NodeId) -> NodeMembership {
         match &*self.behind.borrow() {
-            Behind::Open { roll, .. } => roll.standing(node),
+            Behind::Open { roll, .. } => roll.membership(node),
             Behind::Elsewhere(_) | Behind::Between | Behind::Closed(..)
                 if self.removed.borrow().borrow().contains(&node) =>
             {
@@ -151,31 +151,31 @@ impl Roll for ManagerProxy {
 }
 
 /// The proxy for calls of a service of the manager other than `Control`. `S` is that service's type.
-pub(super) struct GateOf<S>(ManagerProxy, PhantomData<fn() -> S>);
+pub(super) struct ServiceProxy<S>(ManagerProxy, PhantomData<fn() -> S>);
 
-impl<S> GateOf<S> {
+impl<S> ServiceProxy<S> {
     pub(super) fn new(proxy: ManagerProxy) -> Self {
         Self(proxy, PhantomData)
     }
 }
 
-impl<S> Clone for GateOf<S> {
+impl<S> Clone for ServiceProxy<S> {
     fn clone(&self) -> Self {
         Self::new(self.0.clone())
     }
 }
 
-impl<S> fmt::Debug for GateOf<S> {
+impl<S> fmt::Debug for ServiceProxy<S> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_tuple("GateOf").field(&self.0).finish()
+        out.debug_tuple("ServiceProxy").field(&self.0).finish()
     }
 }
 
-impl<S: NamedService> NamedService for GateOf<S> {
+impl<S: NamedService> NamedService for ServiceProxy<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Service<http::Request<Body>> for GateOf<S> {
+impl<S> Service<http::Request<Body>> for ServiceProxy<S> {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
@@ -296,7 +296,7 @@ mod tests {
     async fn a_host_without_a_manager_knows_who_was_removed() {
         let (proxy, node) = (ManagerProxy::default(), NodeId::from_bits(7));
         proxy.point_to(ManagerAddresses::new(watch::channel(Vec::new()).1, &[]));
-        assert_eq!(proxy.standing(node), NodeMembership::Unlisted);
+        assert_eq!(proxy.membership(node), NodeMembership::Unlisted);
         let changed = proxy.changed();
         let (told, removed) = watch::channel(BTreeSet::new());
         proxy.heed(removed);
@@ -304,14 +304,14 @@ mod tests {
         let changed = proxy.changed();
         told.send_replace(BTreeSet::from([node]));
         changed.await;
-        assert_eq!(proxy.standing(node), NodeMembership::Removed);
+        assert_eq!(proxy.membership(node), NodeMembership::Removed);
         assert_eq!(
-            proxy.standing(NodeId::from_bits(8)),
+            proxy.membership(NodeId::from_bits(8)),
             NodeMembership::Unlisted
         );
         proxy.close();
         assert_eq!(
-            proxy.standing(node),
+            proxy.membership(node),
             NodeMembership::Removed,
             "until it is told of another cluster"
         );

@@ -78,8 +78,8 @@ pub(super) struct Session {
     held_back: Option<NodeDescription>,
     told: Option<View>,
     orders: NodeOrders,
-    /// Terms that the agent was told. The agent relies on them for as long as this session lasts.
-    terms: LeaseTiming,
+    /// Lease timing that the agent was told. The agent relies on it while this session lasts.
+    timing: LeaseTiming,
     outbox: Outbox,
     /// In order of arrival.
     unsettled: FuturesOrdered<BoxFuture<'static, Result<Settled, ProposeError>>>,
@@ -123,7 +123,7 @@ impl Session {
         hello: agent_message::Hello,
     ) -> Result<Self, Status> {
         let replica = handle.replica.clone();
-        let (welcome, orders, terms) = replica.read(|state| welcome(state, node))?;
+        let (welcome, orders, timing) = replica.read(|state| welcome(state, node))?;
         let mut session = Self {
             node,
             quorum_contact: handle.quorum_contact.clone(),
@@ -139,7 +139,7 @@ impl Session {
             held_back: None,
             told: None,
             orders,
-            terms,
+            timing,
             outbox: Outbox::new(welcome),
             unsettled: FuturesOrdered::new(),
             beats: FuturesOrdered::new(),
@@ -155,7 +155,7 @@ impl Session {
         };
         session.describe(hello.description)?;
         session.note_closed_ports(hello.closed_ports)?;
-        session.leases.welcome(node, terms.lease);
+        session.leases.welcome(node, timing.lease);
         Ok(session)
     }
 
@@ -252,7 +252,7 @@ impl Session {
                 Err(Status::invalid_argument("a session has one Hello"))
             }
             Some(agent_message::Message::Heartbeat(heartbeat)) => {
-                self.leases.renew(self.node, self.terms.lease);
+                self.leases.renew(self.node, self.timing.lease);
                 self.grant(heartbeat.sequence);
                 self.describe(heartbeat.description)?;
                 heartbeat
@@ -326,14 +326,14 @@ impl Session {
 
     fn look(&mut self) -> Result<(), Status> {
         let (node, down) = (self.node, self.down.borrow_and_update().clone());
-        let (next, orders, terms) = self
+        let (next, orders, timing) = self
             .replica
             .read(|state| {
                 assign::orders(state, node)
                     .map(|orders| (View::of(state, node, &down), orders, LeaseTiming::of(state)))
             })
             .ok_or_else(|| hello::not_a_member(node))?;
-        if terms != self.terms {
+        if timing != self.timing {
             return Err(Status::aborted(
                 "the heartbeat or the lease has changed; the next session begins with the new ones",
             ));
@@ -370,15 +370,15 @@ fn welcome(state: &State, node: NodeId) -> Result<(Welcome, NodeOrders, LeaseTim
     let cluster = state
         .cluster()
         .ok_or_else(|| status::rejected(&Rejection::NoCluster))?;
-    let terms = LeaseTiming::of(state);
+    let timing = LeaseTiming::of(state);
     let orders = assign::orders(state, node).ok_or_else(|| hello::not_a_member(node))?;
     let welcome = Welcome {
-        heartbeat_ms: millis(terms.heartbeat),
-        lease_ms: millis(terms.lease),
+        heartbeat_ms: millis(timing.heartbeat),
+        lease_ms: millis(timing.lease),
         orders: Some((&orders).into()),
         incarnation: cluster.incarnation,
     };
-    Ok((welcome, orders, terms))
+    Ok((welcome, orders, timing))
 }
 
 fn millis(span: Duration) -> u64 {

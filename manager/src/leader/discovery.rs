@@ -76,7 +76,7 @@ impl Discovery {
         };
         tokio::join!(
             is_none_of_now,
-            self.members.tell_whereabouts(&peer, word.clone())
+            self.members.tell_manager_addresses(&peer, word.clone())
         );
     }
 

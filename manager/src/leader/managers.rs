@@ -35,7 +35,7 @@ impl Handle {
     /// up. Keep the turn until the resulting change is applied. Otherwise two managers that leave
     /// at once would each be told that the other stays.
     pub(crate) async fn can_do_without(&self, id: NodeId) -> Result<Turn, Status> {
-        let Ok(turn) = Arc::clone(&self.turns).acquire_owned().await else {
+        let Ok(permit) = Arc::clone(&self.manager_changes).acquire_owned().await else {
             return Err(status::stopping());
         };
         if self
@@ -46,7 +46,7 @@ impl Handle {
         }
         let group = self.members.who_answers().await;
         quorum::without(&self.staying(&group), id).map_err(|error| status::quorum(&error))?;
-        Ok(turn)
+        Ok(permit)
     }
 
     /// Returns advice about the managers that remain without this one. Returns None if the node is

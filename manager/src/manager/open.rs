@@ -66,7 +66,7 @@ pub enum OpenError {
     Failed(Arc<str>),
 }
 
-/// Raft id of the founder. No other manager creates a group.
+/// Raft id of the manager that bootstraps the cluster. No other manager creates a group.
 const FIRST_RAFT_ID: u64 = 1;
 
 impl Manager {
@@ -294,11 +294,11 @@ pub(super) async fn start(
     };
     let leases = Leases::new(platform.clock.clone());
     let (reports, batching) = reports::new(replica.clone());
-    let places = Arc::new(Semaphore::new(proposer::IN_FLIGHT_MAX));
+    let in_flight = Arc::new(Semaphore::new(proposer::IN_FLIGHT_MAX));
     let members = Members::new(raft.clone(), network);
     let succession = Succession {
         members: members.clone(),
-        proposals: places.clone(),
+        proposals: in_flight.clone(),
     };
     let proposer = Proposer {
         raft: raft.clone(),
@@ -306,7 +306,7 @@ pub(super) async fn start(
         queue,
         leadership,
         failure: failure.clone(),
-        places,
+        in_flight,
     };
     let following = group::Service {
         members: members.clone(),
@@ -373,7 +373,7 @@ pub(super) async fn start(
         last_look: LastLook::default(),
         history,
         latest: Arc::default(),
-        turns: Arc::new(Semaphore::new(1)),
+        manager_changes: Arc::new(Semaphore::new(1)),
         streams: Streams::default(),
     };
     Ok(Manager {

@@ -55,7 +55,7 @@ pub struct Inbox {
 impl std::fmt::Debug for Inbox {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("Inbox")
-            .field("standing", &self.peers)
+            .field("peers", &self.peers)
             .finish_non_exhaustive()
     }
 }
@@ -100,7 +100,7 @@ impl Inbox {
                             ..
                         },
                     ..
-                }) => given(self.sound()),
+                }) => given(self.pre_vote()),
                 Ok(Envelope { body, .. }) => given(self.vote(body).await?),
                 Err(refusal) => refused(refusal),
             },
@@ -119,7 +119,7 @@ impl Inbox {
     ) -> Result<Receiving, InboxError> {
         let Envelope { body, .. } = self.open::<Offer>(offer, sender)??;
         self.contact.led(*body.vote.leader_id());
-        if self.disk_space.is_full() || self.snapshots.require_room(body.bytes).is_err() {
+        if self.disk_space.is_full() || self.snapshots.require_space(body.bytes).is_err() {
             return Err(InboxError::DiskFull);
         }
         Ok(Receiving {
@@ -157,12 +157,12 @@ impl Inbox {
         if append.vote.leader_id().term >= term {
             self.contact.heard_leader();
         }
-        let lacks_room = !append.entries.is_empty() && self.disk_space.is_full();
-        if lacks_room {
+        let drops_entries = !append.entries.is_empty() && self.disk_space.is_full();
+        if drops_entries {
             append.entries.clear();
         }
         match answer(self.raft.append_entries(append).await)? {
-            Appended::Success | Appended::PartialSuccess(_) if lacks_room => {
+            Appended::Success | Appended::PartialSuccess(_) if drops_entries => {
                 Ok(wire::encode(&Reply::<()>::DiskFull)?)
             }
             answer => given(answer),
@@ -171,7 +171,7 @@ impl Inbox {
 
     /// Answers a pre-vote. A leader that others follow does not miss a leader, and neither does a
     /// member that has heard from one within [`LEASE`].
-    fn sound(&self) -> PreVoteAnswer {
+    fn pre_vote(&self) -> PreVoteAnswer {
         let misses_leader =
             !self.quorum_contact.is_fresh(LEASE) && self.contact.leader().elapsed() > LEASE;
         PreVoteAnswer { misses_leader }

@@ -263,7 +263,7 @@ impl Members {
             .membership()
             .get_joint_config()
             .clone();
-        let mut answers = self.sound();
+        let mut answers = self.pre_vote();
         let mut willing = BTreeSet::from([self.me()]);
         let is_enough = |willing: &BTreeSet<u64>| {
             sets.iter()
@@ -300,7 +300,7 @@ impl Members {
         let mut silent: BTreeMap<u64, Peer> = others
             .filter_map(|id| Some((*id, group.peers.get(id)?.clone())))
             .collect();
-        let mut answers = self.sound();
+        let mut answers = self.pre_vote();
         let heard = async {
             while let Some((target, answer)) = answers.next().await {
                 match answer {
@@ -318,7 +318,7 @@ impl Members {
     }
 
     /// Sends a pre-vote to each other voter: does it miss the leader, too?
-    fn sound(
+    fn pre_vote(
         &self,
     ) -> FuturesUnordered<impl Future<Output = (Target, Result<PreVoteAnswer, TransportError>)>>
     {
@@ -372,7 +372,7 @@ impl Members {
     }
 
     /// Tells a node the addresses of the managers.
-    pub(crate) async fn tell_whereabouts(&self, peer: &Peer, word: v1::TellRequest) {
+    pub(crate) async fn tell_manager_addresses(&self, peer: &Peer, word: v1::TellRequest) {
         if let Err(why) = self.network.transport.tell(peer, word).await {
             tracing::trace!(%peer, %why, "could not tell a node where the managers are");
         }

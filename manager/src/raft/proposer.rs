@@ -62,7 +62,7 @@ pub(crate) struct Proposer {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) failure: Failure,
     /// [`IN_FLIGHT_MAX`] permits. Taking all of them holds back every proposal.
-    pub(crate) places: Arc<Semaphore>,
+    pub(crate) in_flight: Arc<Semaphore>,
 }
 
 /// Returns the encoded size of a command, or refuses a command that is too large.
@@ -115,14 +115,14 @@ impl Proposer {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                place = self.places.clone().acquire_owned(), if is_worth_an_entry(waiting.len(), commands_under_way) => {
+                permit = self.in_flight.clone().acquire_owned(), if is_worth_an_entry(waiting.len(), commands_under_way) => {
                     let batch = take_batch(&mut waiting);
                     let commands = batch.len();
                     let written = self.write(batch, stop.clone());
                     commands_under_way += commands;
                     under_way.spawn(tasks::inherit(async move {
                         written.await;
-                        drop(place);
+                        drop(permit);
                         commands
                     }));
                 }

@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// Pause before a snapshot for which there was no room is tried again.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
+const DISK_FULL_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Machine {
@@ -266,7 +266,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                 // room either; see [`crate::storage::disk_space`].
                 Err(why) if why.kind() == io::ErrorKind::StorageFull => {
                     tracing::warn!("there is no room for a snapshot on the disk; trying again");
-                    tokio::time::sleep(NO_ROOM_PAUSE).await;
+                    tokio::time::sleep(DISK_FULL_PAUSE).await;
                 }
                 Err(why) => return Err(snapshot_failed(&self.failure, &why)),
             }

@@ -79,7 +79,7 @@ impl Compaction {
 /// snapshot after it.
 fn worth(snapshots: &Snapshots) -> u64 {
     let bytes = snapshots.newest_bytes();
-    match snapshots.require_room(bytes.saturating_mul(2)) {
+    match snapshots.require_space(bytes.saturating_mul(2)) {
         Ok(()) => bytes,
         Err(_full) => 0,
     }

@@ -23,7 +23,7 @@ pub(crate) struct HostFiles;
 impl Disk for HostDisk {
     fn look(&self, dir: &Path, missing: Missing) -> Result<Arc<dyn Store>, OpenError> {
         storage::require(dir, missing)?;
-        storage::make_room(dir)?;
+        storage::remove_unfinished_snapshots(dir)?;
         Ok(Arc::new(Journal::look(dir)?))
     }
 

@@ -71,8 +71,8 @@ pub(crate) struct Service {
 }
 
 pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> (DiskSpace, Service) {
-    let (verdict, room) = watch::channel(DiskState::Enough);
-    (DiskSpace(room), Service { disk, dir, verdict })
+    let (verdict, state) = watch::channel(DiskState::Enough);
+    (DiskSpace(state), Service { disk, dir, verdict })
 }
 
 impl Service {

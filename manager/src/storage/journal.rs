@@ -241,9 +241,9 @@ impl Contents {
         let segment = self.newest();
         let (first, appended) = (segment.first(), segment.append(number, batch));
         self.failed = appended.is_err();
-        let places = appended?;
+        let locations = appended?;
         self.number = number;
-        self.take(first, batch.iter().map(Write::key).zip(places));
+        self.take(first, batch.iter().map(Write::key).zip(locations));
         Ok(())
     }
 
@@ -252,9 +252,9 @@ impl Contents {
     fn take<'a>(
         &mut self,
         segment: u64,
-        places: impl Iterator<Item = (&'a [u8], Option<(u64, u32)>)>,
+        locations: impl Iterator<Item = (&'a [u8], Option<(u64, u32)>)>,
     ) {
-        for (key, place) in places {
+        for (key, place) in locations {
             let was = match place {
                 Some((offset, bytes)) => self.values.insert(
                     key.to_vec(),

@@ -141,7 +141,7 @@ impl Snapshots {
     /// Saves a snapshot and blocks until it is on the disk. Without enough room, no part of it
     /// remains, because the rest of the disk belongs to the log.
     pub(crate) fn save(&self, meta: SnapshotMeta, state: &State) -> io::Result<Saved> {
-        self.require_room(self.newest_bytes())?;
+        self.require_space(self.newest_bytes())?;
         let path = self.path_of(&meta);
         let temporary = files::unfinished(&path);
         let written = format::write(&*self.files, &temporary, &meta, state);
@@ -168,7 +168,7 @@ impl Snapshots {
     }
 
     /// Checks that this many additional bytes leave the reserve free.
-    pub(crate) fn require_room(&self, bytes: u64) -> io::Result<()> {
+    pub(crate) fn require_space(&self, bytes: u64) -> io::Result<()> {
         // A disk that cannot report its space will report its problem when it is written to.
         match self.disk.space(&self.dir) {
             Ok(space) if !disk_space::is_left_beside(space, bytes) => {

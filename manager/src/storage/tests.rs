@@ -1,8 +1,8 @@
 //! Tests the storage as openraft uses it, and the errors for a folder that is not as it was left.
 
 mod power;
-mod room;
 mod segments;
+mod space;
 mod torn;
 
 use std::{collections::BTreeMap, fs, os::unix::fs::FileExt, path::PathBuf, sync::Arc};

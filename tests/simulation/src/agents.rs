@@ -30,7 +30,7 @@ async fn heartbeat(node: NodeId, leader: Handle, invariants: Invariants) {
 
 /// Sends the heartbeats of all nodes, except for an occasional one, and reports the tasks that
 /// changed.
-pub async fn tend(leader: &Handle, chance: &Chance, invariants: &Invariants) {
+pub async fn serve(leader: &Handle, chance: &Chance, invariants: &Invariants) {
     for node in WORKERS {
         if !chance.permille(50) {
             tokio::spawn(heartbeat(node, leader.clone(), invariants.clone()));

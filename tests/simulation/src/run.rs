@@ -102,7 +102,7 @@ async fn live_through_faults(cluster: &mut Cluster, ledger: &Ledger, seed: u64) 
                     Chance::new(agents.draw(), "round"),
                     cluster.world.invariants.clone(),
                 );
-                tokio::spawn(async move { agents::tend(&leader, &chance, &invariants).await });
+                tokio::spawn(async move { agents::serve(&leader, &chance, &invariants).await });
             }
             agents_at = next + agents.millis(500..1_000);
         }

@@ -85,7 +85,7 @@ fn a_leader_whose_disk_is_full_gives_way_and_is_a_manager_again_when_there_is_ro
     created(&cluster[1], "meanwhile-1");
     created(&cluster[0], "meanwhile-2");
 
-    disk.make_room();
+    disk.free_space();
     cluster.wait_managers(1, 3);
     // With another manager down, a write needs the first one for a majority.
     let third = if cluster.leader_by(1) == 2 { 1 } else { 2 };
@@ -132,7 +132,7 @@ fn a_single_manager_on_a_full_disk_acknowledges_nothing_keeps_everything_and_hea
     );
     assert_eq!(names(&daemon), acknowledged);
 
-    disk.make_room();
+    disk.free_space();
     wait::until("a write", || {
         let printed = daemon.run(&[create("after").as_slice(), &["sim:1"]].concat());
         if printed.status.success() {
@@ -153,7 +153,7 @@ fn a_single_manager_on_a_full_disk_acknowledges_nothing_keeps_everything_and_hea
         said.contains("make room") || said.contains("No space left"),
         "{said}"
     );
-    disk.make_room();
+    disk.free_space();
     daemon.restart();
     let shown = wait::until("the services after the restart", || {
         let shown = daemon.run(&["service", "ls", "--quiet"]);

@@ -14,7 +14,7 @@ async fn until(what: &str, reached: impl Fn() -> bool) {
 
 /// A service that is down must not block the clients of services that are up.
 #[tokio::test]
-async fn clients_that_wait_take_half_of_the_places_and_none_once_they_have_given_up() {
+async fn clients_that_wait_take_half_of_the_slots_and_none_once_they_have_given_up() {
     let edge = Edge::start();
     edge.publish(&[]);
     let shared = edge.handle.shared.clone();

@@ -1,5 +1,5 @@
 //! A TLS connection that can be cut: when its node is removed, when another stranger needs its
-//! place, or when the certificate that it was opened with expires. Reads and writes then fail.
+//! slot, or when the certificate that it was opened with expires. Reads and writes then fail.
 
 use std::{
     fmt, io,
@@ -18,7 +18,7 @@ use tokio_rustls::server::TlsStream;
 use super::connections::Seat;
 use crate::{port::unauthenticated::UnauthenticatedSlot, relayed::OverTcp};
 
-/// Status of the peer. Its place or seat is released together with the connection.
+/// Status of the peer. Its slot or seat is released together with the connection.
 #[derive(Debug)]
 pub(super) enum PeerSlot {
     Stranger(UnauthenticatedSlot),
@@ -29,21 +29,21 @@ pub(super) struct Connection {
     stream: TlsStream<TcpStream>,
     /// None once the connection has been cut.
     end: Option<BoxFuture<'static, ()>>,
-    standing: PeerSlot,
+    peer_slot: PeerSlot,
 }
 
 impl fmt::Debug for Connection {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("Connection")
-            .field("standing", &self.standing)
+            .field("peer_slot", &self.peer_slot)
             .finish_non_exhaustive()
     }
 }
 
 impl Connection {
     /// Creates a connection that ends after `life` at the latest.
-    pub(super) fn new(stream: TlsStream<TcpStream>, standing: PeerSlot, life: Duration) -> Self {
-        let cut = match &standing {
+    pub(super) fn new(stream: TlsStream<TcpStream>, peer_slot: PeerSlot, life: Duration) -> Self {
+        let cut = match &peer_slot {
             PeerSlot::Stranger(place) => place.taken.clone(),
             PeerSlot::Member(seat) => seat.cut.clone(),
         };
@@ -56,7 +56,7 @@ impl Connection {
         Self {
             stream,
             end: Some(end),
-            standing,
+            peer_slot,
         }
     }
 

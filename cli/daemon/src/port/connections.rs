@@ -113,7 +113,7 @@ impl Connections {
         table.numbers_given += 1;
         table.count += 1;
         let (number, cut) = (table.numbers_given, CancellationToken::new());
-        let was_manager = roll.standing(node) == NodeMembership::Member(Role::Manager);
+        let was_manager = roll.membership(node) == NodeMembership::Member(Role::Manager);
         let entries = table.by_node.entry(node).or_default();
         let newest = entries
             .values()
@@ -140,9 +140,9 @@ impl Connections {
     /// Cuts the connections of removed nodes, and the calls of demoted managers.
     pub(super) fn review(&self, roll: &dyn Roll) {
         for (node, entries) in &mut self.table().by_node {
-            let standing = roll.standing(*node);
+            let membership = roll.membership(*node);
             for entry in entries.values_mut() {
-                match standing {
+                match membership {
                     NodeMembership::Removed => entry.cut.cancel(),
                     NodeMembership::Member(Role::Worker)
                         if entry.was_manager && self.purpose.needs_role() =>
@@ -218,7 +218,7 @@ mod tests {
     struct Says(NodeMembership);
 
     impl Roll for Says {
-        fn standing(&self, node: NodeId) -> NodeMembership {
+        fn membership(&self, node: NodeId) -> NodeMembership {
             if node == NODE {
                 self.0
             } else {
@@ -234,19 +234,19 @@ mod tests {
     #[test]
     fn a_removed_or_demoted_node_is_cut_off_and_an_unknown_one_is_not() {
         let connections = Connections::new(Purpose::Calls);
-        let enter = |node, standing| connections.enter(node, &[], &Says(standing)).unwrap();
-        let review = |standing| connections.review(&Says(standing));
+        let enter = |node, membership| connections.enter(node, &[], &Says(membership)).unwrap();
+        let review = |membership| connections.review(&Says(membership));
         let (seat, other) = (
             enter(NODE, NodeMembership::Unlisted),
             enter(OTHER, NodeMembership::Unlisted),
         );
-        for standing in [
+        for membership in [
             NodeMembership::Unlisted,
             NodeMembership::Member(Role::Worker),
             NodeMembership::Member(Role::Manager),
         ] {
-            review(standing);
-            assert!(!seat.cut.is_cancelled(), "{standing:?}");
+            review(membership);
+            assert!(!seat.cut.is_cancelled(), "{membership:?}");
         }
         review(NodeMembership::Member(Role::Worker));
         assert!(seat.cut.is_cancelled(), "demoted");

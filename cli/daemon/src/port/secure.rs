@@ -20,7 +20,7 @@ use tower::Service;
 use super::{Refused, Shared, connection::Connection};
 use crate::{port::connection::PeerSlot, relayed::Relayed};
 
-/// Maximum time for a handshake, during which the connection holds a place in the unauthenticated.
+/// Maximum time for a handshake, during which the connection holds an unauthenticated slot.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// Maximum life of a connection without a valid certificate. Such a peer wants to join or to renew
 /// its certificate, and a minute outlasts an election and a slow disk.
@@ -76,7 +76,7 @@ pub(super) async fn serve(
     let presented = keeper.presented(Some(&certificates), now);
     // Take the seat first and read the roll afterwards. A later change of the roll then finds this
     // connection.
-    let (standing, life) = match presented {
+    let (peer_slot, life) = match presented {
         Presented::Certificate(identity) => {
             drop(place);
             let connections = match alpn {
@@ -103,7 +103,7 @@ pub(super) async fn serve(
     }
     drop(certificates);
     let caller = Caller::of(presented, now, &*shared.options.roll);
-    let connection = Connection::new(secured, standing, life);
+    let connection = Connection::new(secured, peer_slot, life);
     match alpn {
         Alpn::Grpc => calls(shared, presented, from, connection).await,
         Alpn::Network => return Err(Refused::Protocol),

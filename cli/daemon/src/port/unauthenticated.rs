@@ -1,4 +1,4 @@
-//! Places for connections without a valid certificate. This module limits their number and decides
+//! Slots for connections without a valid certificate. This module limits their number and decides
 //! which one must go when there are too many.
 //!
 //! The oldest connection goes, preferably one from the same host. A legitimate peer needs only
@@ -15,7 +15,7 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of connections from one address. Hosts behind one NAT address can join at the
-/// same time without losing a place.
+/// same time without losing a slot.
 const OF_ONE_MAX: usize = 64;
 /// Maximum number of connections from all addresses. A handshake in progress takes about 20 KiB.
 const ALL_MAX: usize = 512;
@@ -30,12 +30,12 @@ struct Table {
     numbers_given: u64,
 }
 
-/// A place in the unauthenticated. Released when dropped.
+/// A slot for one unauthenticated connection. Released when dropped.
 #[derive(Debug)]
 pub(super) struct UnauthenticatedSlot {
     unauthenticated: Unauthenticated,
     number: u64,
-    /// Cancelled when another connection needs the place.
+    /// Cancelled when another connection needs the slot.
     pub(super) taken: CancellationToken,
 }
 
@@ -105,10 +105,10 @@ mod tests {
         Ipv4Addr::new(10, 0, high, low).into()
     }
 
-    fn staying(places: &[UnauthenticatedSlot]) -> usize {
-        places
+    fn staying(slots: &[UnauthenticatedSlot]) -> usize {
+        slots
             .iter()
-            .filter(|place| !place.taken.is_cancelled())
+            .filter(|slot| !slot.taken.is_cancelled())
             .count()
     }
 
@@ -116,16 +116,16 @@ mod tests {
     fn the_oldest_of_the_same_host_makes_room() {
         let unauthenticated = Unauthenticated::default();
         let other = unauthenticated.enter(ip(9));
-        let places: Vec<UnauthenticatedSlot> = (0..OF_ONE_MAX + 3)
+        let slots: Vec<UnauthenticatedSlot> = (0..OF_ONE_MAX + 3)
             .map(|_| unauthenticated.enter(ip(1)))
             .collect();
-        assert_eq!(staying(&places), OF_ONE_MAX);
-        assert!(places[..3].iter().all(|place| place.taken.is_cancelled()));
+        assert_eq!(staying(&slots), OF_ONE_MAX);
+        assert!(slots[..3].iter().all(|slot| slot.taken.is_cancelled()));
         assert!(!other.taken.is_cancelled());
     }
 
     #[test]
-    fn a_full_lobby_drops_a_connection_of_the_host_with_the_most() {
+    fn at_the_limit_the_host_with_the_most_connections_loses_one() {
         let unauthenticated = Unauthenticated::default();
         let greedy: Vec<UnauthenticatedSlot> = (0..OF_ONE_MAX)
             .map(|_| unauthenticated.enter(ip(1)))
@@ -153,8 +153,8 @@ mod tests {
         );
         assert!(unauthenticated.table().waiting.is_empty());
         for _ in 0..3 * OF_ONE_MAX {
-            let place = unauthenticated.enter(ip(1));
-            assert!(!place.taken.is_cancelled());
+            let slot = unauthenticated.enter(ip(1));
+            assert!(!slot.taken.is_cancelled());
         }
     }
 }

@@ -42,14 +42,14 @@ pub enum NodeMembership {
 
 /// Member list of this host.
 pub trait Roll: std::fmt::Debug + Send + Sync + 'static {
-    fn standing(&self, node: NodeId) -> NodeMembership;
+    fn membership(&self, node: NodeId) -> NodeMembership;
 
-    /// Resolves once a standing may have changed since the call.
+    /// Resolves once a membership may have changed since the call.
     fn changed(&self) -> BoxFuture<'static, ()>;
 }
 
 impl Roll for Replica {
-    fn standing(&self, node: NodeId) -> NodeMembership {
+    fn membership(&self, node: NodeId) -> NodeMembership {
         self.read(|state| match state.node(node) {
             _ if state.was_removed(node) => NodeMembership::Removed,
             Some(row) => NodeMembership::Member(row.spec.role),
@@ -78,7 +78,7 @@ impl Caller {
             Presented::Certificate(identity) => identity,
         };
         let node = identity.node_id;
-        match (roll.standing(node), identity.role) {
+        match (roll.membership(node), identity.role) {
             (NodeMembership::Removed, _) => Self::Removed(node),
             _ if identity.expires_at < now => Self::Expired(node),
             (NodeMembership::Unlisted, role) => Self::Unlisted { node, role },

@@ -257,7 +257,7 @@ fn denied_callers_are_told_why() {
 struct Says(NodeMembership);
 
 impl Roll for Says {
-    fn standing(&self, _node: NodeId) -> NodeMembership {
+    fn membership(&self, _node: NodeId) -> NodeMembership {
         self.0
     }
 
@@ -283,7 +283,7 @@ fn a_role_has_to_hold_in_the_certificate_and_in_the_state() {
         NodeMembership::Member(Role::Worker),
         NodeMembership::Member(Role::Manager),
     );
-    let caller = |role, standing| Caller::of(shows(role), at(500), &Says(standing));
+    let caller = |role, membership| Caller::of(shows(role), at(500), &Says(membership));
     assert_eq!(caller(Role::Manager, manager), Caller::Manager(NODE));
     assert_eq!(caller(Role::Manager, worker), Caller::Demoted(NODE));
     assert_eq!(
@@ -296,7 +296,7 @@ fn a_role_has_to_hold_in_the_certificate_and_in_the_state() {
         Caller::Removed(NODE)
     );
 
-    let later = |standing| Caller::of(shows(Role::Manager), at(1_001), &Says(standing));
+    let later = |membership| Caller::of(shows(Role::Manager), at(1_001), &Says(membership));
     assert_eq!(later(manager), Caller::Expired(NODE));
     assert_eq!(
         later(NodeMembership::Removed),

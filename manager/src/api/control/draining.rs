@@ -11,9 +11,13 @@ const NAMES_SHOWN_MAX: usize = 5;
 const REASONS_SHOWN_MAX: usize = 3;
 
 /// Returns the warning as one line, or None if every task finds a node.
-pub(super) fn warning(state: &State, node: &str, stranded: &[UnplaceableTask]) -> Option<String> {
+pub(super) fn warning(
+    state: &State,
+    node: &str,
+    unplaceable: &[UnplaceableTask],
+) -> Option<String> {
     let mut by_reason: Vec<(String, Vec<String>)> = Vec::new();
-    for task in stranded {
+    for task in unplaceable {
         let service = state
             .service(task.service)
             .map(|service| service.spec.name.as_str())
@@ -39,11 +43,11 @@ pub(super) fn warning(state: &State, node: &str, stranded: &[UnplaceableTask]) -
     } else {
         format!(", and {others} more")
     };
-    let stay = stranded
+    let stay = unplaceable
         .iter()
         .filter(|task| task.meanwhile == Meanwhile::Stays)
         .count();
-    let what = match (stay, stranded.len() - stay) {
+    let what = match (stay, unplaceable.len() - stay) {
         (0, 0) => return None,
         (1, 0) => format!("1 task stays on {node}, because no other node can run it"),
         (stay, 0) => format!("{stay} tasks stay on {node}, because no other node can run them"),
@@ -79,7 +83,7 @@ mod tests {
 
     use super::*;
 
-    fn stranded(count: u32, why: &WaitingOn) -> Vec<UnplaceableTask> {
+    fn unplaceable(count: u32, why: &WaitingOn) -> Vec<UnplaceableTask> {
         let one = |number| UnplaceableTask {
             service: ServiceId::from_bits(1),
             slot: Slot::Number(number),
@@ -92,7 +96,7 @@ mod tests {
     #[test]
     fn pending_tasks_are_not_reported_as_staying() {
         let state = State::default();
-        let stays = stranded(2, &WaitingOn::NoNodes);
+        let stays = unplaceable(2, &WaitingOn::NoNodes);
         let waits: Vec<UnplaceableTask> = stays
             .iter()
             .map(|task| UnplaceableTask {
@@ -115,8 +119,8 @@ mod tests {
                 "no other node can run 2 tasks of host1 (1 still running there, 1 waiting): ",
             ),
         ];
-        for (stranded, words) in cases {
-            let said = warning(&state, "host1", stranded).expect("it is said");
+        for (unplaceable, words) in cases {
+            let said = warning(&state, "host1", unplaceable).expect("it is said");
             assert!(said.contains(words), "{said}");
         }
     }
@@ -127,7 +131,7 @@ mod tests {
         assert_eq!(warning(&state, "host1", &[]), None);
         let mut all: Vec<UnplaceableTask> = Vec::new();
         for max_attempts in 0..5 {
-            all.extend(stranded(7, &WaitingOn::RestartsUsedUp { max_attempts }));
+            all.extend(unplaceable(7, &WaitingOn::RestartsUsedUp { max_attempts }));
         }
         let said = warning(&state, "host1", &all).expect("it is said");
         assert!(said.contains("35 tasks stay on host1"), "{said}");

@@ -23,10 +23,10 @@ impl Control {
     ) -> RpcResult<v1::GetUnlockKeyResponse> {
         let (asked, change) = (self.asked(&request)?, request.get_ref().change());
         // Two users who lock the managers at the same time get the same key.
-        let _turn = match change {
+        let _permit = match change {
             LockChange::Unspecified => None,
             LockChange::On | LockChange::Off | LockChange::Rotate => {
-                self.handle.turns.acquire().await.ok()
+                self.handle.manager_changes.acquire().await.ok()
             }
         };
         self.up_to_date().await?;

@@ -130,7 +130,7 @@ impl Control {
             }
         };
         if begins_drain {
-            warnings.extend(self.stranded(id, &movable));
+            warnings.extend(self.unplaceable(id, &movable));
         }
         // The role change comes last. A demoted node is cut off as a manager at once, and this call
         // with it if the call runs on that node.
@@ -201,7 +201,7 @@ impl Control {
 
     /// Warns of tasks that the drain cannot move. The drain is under way, and reports such tasks
     /// itself only to clients that wait for it.
-    fn stranded(&self, id: NodeId, movable: &[Task]) -> Option<String> {
+    fn unplaceable(&self, id: NodeId, movable: &[Task]) -> Option<String> {
         let (liveness, now) = (
             self.handle.leases.liveness(),
             self.handle.platform.clock.now(),

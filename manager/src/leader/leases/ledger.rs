@@ -56,7 +56,7 @@ pub(super) struct Ledger {
 
 #[derive(Debug)]
 struct Leading {
-    terms: LeaseTiming,
+    timing: LeaseTiming,
     begun: Now,
     ticked: Now,
     /// Time that the state's clock has gained on the monotonic clock since this manager began to
@@ -74,20 +74,20 @@ impl Ledger {
     pub(super) fn begin(
         &mut self,
         now: Now,
-        terms: LeaseTiming,
+        timing: LeaseTiming,
         first_lease: Duration,
         nodes: impl Iterator<Item = NodeId>,
     ) {
         let known: BTreeSet<_> = nodes.collect();
         let ends = known
             .iter()
-            .map(|node| (*node, now.elapsed + first_lease.max(terms.lease)))
+            .map(|node| (*node, now.elapsed + first_lease.max(timing.lease)))
             .collect();
         *self = Self::default();
         self.liveness.begin(now.state);
         let (begun, ticked) = (now, now);
         self.leading = Some(Leading {
-            terms,
+            timing,
             begun,
             ticked,
             ahead: Duration::ZERO,
@@ -97,15 +97,15 @@ impl Ledger {
         });
     }
 
-    pub(super) fn cover(&mut self, now: Duration, terms: LeaseTiming, nodes: &BTreeSet<NodeId>) {
+    pub(super) fn cover(&mut self, now: Duration, timing: LeaseTiming, nodes: &BTreeSet<NodeId>) {
         let Some(leading) = &mut self.leading else {
             return;
         };
-        leading.terms = terms;
+        leading.timing = timing;
         for node in nodes.difference(&leading.known) {
             // The node's first heartbeat can arrive before this manager has processed the commit
             // that made the node a member.
-            leading.ends.entry(*node).or_insert(now + terms.lease);
+            leading.ends.entry(*node).or_insert(now + timing.lease);
         }
         for node in leading.known.difference(nodes) {
             leading.ends.remove(node);
@@ -142,7 +142,7 @@ impl Ledger {
         };
         leading
             .ends
-            .insert(node, now + told.max(leading.terms.lease));
+            .insert(node, now + told.max(leading.timing.lease));
         leading.seen.insert(node, now);
         let changed = self.liveness.of(node) != NodeState::Ready;
         if changed {
@@ -167,9 +167,9 @@ impl Ledger {
             .since(leading.begun.state)
             .saturating_sub(now.elapsed.saturating_sub(leading.begun.elapsed));
         let leapt = ahead.saturating_sub(leading.ahead);
-        if gap > (leading.terms.lease / GAP_IN_A_LEASE).max(GAP_MIN) {
+        if gap > (leading.timing.lease / GAP_IN_A_LEASE).max(GAP_MIN) {
             for end in leading.ends.values_mut() {
-                *end = (*end).max(now.elapsed + leading.terms.lease);
+                *end = (*end).max(now.elapsed + leading.timing.lease);
             }
             leading.ahead = ahead;
             self.liveness.skip(now.state.since(before.state), now.state);
@@ -217,7 +217,7 @@ mod tests {
 
     use super::*;
 
-    const TERMS: LeaseTiming = LeaseTiming {
+    const TIMING: LeaseTiming = LeaseTiming {
         heartbeat: Duration::from_secs(1),
         lease: Duration::from_secs(3),
     };
@@ -240,7 +240,7 @@ mod tests {
 
     fn begun(nodes: &[NodeId]) -> Ledger {
         let mut ledger = Ledger::default();
-        ledger.begin(at(0), TERMS, TERMS.lease, nodes.iter().copied());
+        ledger.begin(at(0), TIMING, TIMING.lease, nodes.iter().copied());
         ledger
     }
 
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn a_silent_node_is_down_when_its_lease_ends_and_not_before() {
         let mut ledger = begun(&[A]);
-        assert!(ledger.renew(ms(0), A, TERMS.lease));
+        assert!(ledger.renew(ms(0), A, TIMING.lease));
         run(&mut ledger, 0, 2_800);
         assert_eq!(ledger.liveness().of(A), NodeState::Ready);
         run(&mut ledger, 2_800, 3_000);
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn a_new_leader_grants_everyone_one_lease() {
         let mut ledger = begun(&[A, B]);
-        ledger.renew(ms(100), A, TERMS.lease);
+        ledger.renew(ms(100), A, TIMING.lease);
         run(&mut ledger, 0, 2_800);
         assert_eq!(ledger.liveness().of(B), NodeState::Unknown);
         run(&mut ledger, 2_800, 3_000);
@@ -279,14 +279,14 @@ mod tests {
     #[test]
     fn a_leader_knows_which_nodes_it_has_heard_before_they_went_down() {
         let mut ledger = begun(&[A, B]);
-        ledger.renew(ms(0), A, TERMS.lease);
+        ledger.renew(ms(0), A, TIMING.lease);
         run(&mut ledger, 0, 3_000);
         let loss = |ledger: &Ledger, node| ledger.liveness().lost(node).map(|(_, loss)| loss);
         assert_eq!(
             (loss(&ledger, A), loss(&ledger, B)),
             (Some(Loss::Witnessed), Some(Loss::Inherited))
         );
-        ledger.renew(ms(3_100), B, TERMS.lease);
+        ledger.renew(ms(3_100), B, TIMING.lease);
         assert_eq!(loss(&ledger, B), None);
         run(&mut ledger, 3_000, 6_200);
         assert_eq!(loss(&ledger, B), Some(Loss::Witnessed));
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn a_pause_of_the_leader_never_counts() {
         let mut ledger = begun(&[A]);
-        ledger.renew(ms(0), A, TERMS.lease);
+        ledger.renew(ms(0), A, TIMING.lease);
         run(&mut ledger, 0, 1_000);
         assert!(!ledger.tick(at(60_000)));
         run(&mut ledger, 60_000, 62_800);
@@ -307,11 +307,11 @@ mod tests {
     #[test]
     fn a_heartbeat_shorter_than_a_tick_does_not_keep_lost_nodes_alive() {
         let mut ledger = Ledger::default();
-        let terms = LeaseTiming {
+        let timing = LeaseTiming {
             heartbeat: ms(50),
             lease: ms(1_000),
         };
-        ledger.begin(at(0), terms, terms.lease, [A].into_iter());
+        ledger.begin(at(0), timing, timing.lease, [A].into_iter());
         run(&mut ledger, 0, 1_000);
         assert_eq!(ledger.liveness().of(A), NodeState::Down);
     }
@@ -319,7 +319,7 @@ mod tests {
     #[test]
     fn a_suspended_host_shows_on_the_wall_clock_only() {
         let mut ledger = begun(&[A]);
-        ledger.renew(ms(0), A, TERMS.lease);
+        ledger.renew(ms(0), A, TIMING.lease);
         run(&mut ledger, 0, 2_800);
         assert!(!ledger.tick(Now {
             wall: at(3_600_000).wall,
@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn a_wall_clock_set_back_changes_nothing() {
         let mut ledger = begun(&[A]);
-        ledger.renew(ms(0), A, TERMS.lease);
+        ledger.renew(ms(0), A, TIMING.lease);
         for millis in (200..=3_000).step_by(200) {
             ledger.tick(Now {
                 wall: Timestamp::from_millis(5),
@@ -349,17 +349,17 @@ mod tests {
         ledger.tick(at(9_000));
         assert_eq!(ledger.liveness().of(A), NodeState::Down);
         ledger.take_changed();
-        assert!(ledger.renew(ms(9_100), A, TERMS.lease));
-        assert!(!ledger.renew(ms(9_200), A, TERMS.lease));
+        assert!(ledger.renew(ms(9_100), A, TIMING.lease));
+        assert!(!ledger.renew(ms(9_200), A, TIMING.lease));
         assert_eq!(ledger.take_changed(), [A].into());
     }
 
     #[test]
     fn members_come_and_go() {
         let mut ledger = begun(&[A]);
-        ledger.renew(ms(0), A, TERMS.lease);
+        ledger.renew(ms(0), A, TIMING.lease);
         run(&mut ledger, 0, 1_000);
-        ledger.cover(ms(1_000), TERMS, &[B].into());
+        ledger.cover(ms(1_000), TIMING, &[B].into());
         assert_eq!(ledger.liveness().of(A), NodeState::Unknown);
         run(&mut ledger, 1_000, 4_000);
         assert_eq!(
@@ -377,7 +377,7 @@ mod tests {
             ..at(millis)
         };
         let mut ledger = Ledger::default();
-        ledger.begin(ahead(0), TERMS, TERMS.lease, [A].into_iter());
+        ledger.begin(ahead(0), TIMING, TIMING.lease, [A].into_iter());
         for millis in (200..=3_000).step_by(200) {
             ledger.tick(ahead(millis));
         }
@@ -424,11 +424,11 @@ mod tests {
     fn a_lease_that_was_shortened_is_waited_for_as_the_agent_counts_it() {
         let short = LeaseTiming {
             lease: ms(1_000),
-            ..TERMS
+            ..TIMING
         };
         let mut ledger = begun(&[A]);
         ledger.cover(ms(0), short, &[A].into());
-        ledger.renew(ms(0), A, TERMS.lease);
+        ledger.renew(ms(0), A, TIMING.lease);
         ledger.welcome(ms(200), A, short.lease);
         run(&mut ledger, 0, 2_800);
         assert_eq!(
@@ -446,8 +446,8 @@ mod tests {
     #[test]
     fn a_new_leader_waits_for_the_lease_that_the_one_before_may_have_granted() {
         let mut ledger = Ledger::default();
-        ledger.begin(at(0), TERMS, ms(10_000), [A, B].into_iter());
-        ledger.renew(ms(0), B, TERMS.lease);
+        ledger.begin(at(0), TIMING, ms(10_000), [A, B].into_iter());
+        ledger.renew(ms(0), B, TIMING.lease);
         run(&mut ledger, 0, 9_800);
         assert_eq!(
             (ledger.liveness().of(A), ledger.liveness().of(B)),
@@ -460,9 +460,9 @@ mod tests {
     #[test]
     fn a_former_leader_knows_no_node_states() {
         let mut ledger = begun(&[A]);
-        ledger.renew(ms(0), A, TERMS.lease);
+        ledger.renew(ms(0), A, TIMING.lease);
         ledger.end();
-        assert!(!ledger.renew(ms(100), A, TERMS.lease));
+        assert!(!ledger.renew(ms(100), A, TIMING.lease));
         assert_eq!(ledger.liveness().of(A), NodeState::Unknown);
     }
 }

@@ -114,7 +114,7 @@ impl Segment {
         writes: &[Write],
     ) -> io::Result<Vec<Option<(u64, u32)>>> {
         let mut batch = vec![0; BATCH_HEADER_BYTES];
-        let mut places = Vec::with_capacity(writes.len());
+        let mut locations = Vec::with_capacity(writes.len());
         for write in writes {
             let (kind, key, value): (_, _, &[u8]) = match write {
                 Write::Put { key, value } => (PUT, key, value),
@@ -124,7 +124,7 @@ impl Segment {
             batch.extend(short(key.len())?.to_be_bytes());
             batch.extend(short(value.len())?.to_be_bytes());
             batch.extend(key);
-            places.push(
+            locations.push(
                 (kind == PUT).then_some((self.bytes + batch.len() as u64, short(value.len())?)),
             );
             batch.extend(value);
@@ -138,7 +138,7 @@ impl Segment {
         self.bytes += batch.len() as u64;
         // Without free space, the rest of the last reservation lasts for a while.
         let _ = self.reserve();
-        Ok(places)
+        Ok(locations)
     }
 
     /// Keeps at least half of the reservation ahead of the writes, if the disk has the space.

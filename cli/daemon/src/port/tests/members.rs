@@ -78,7 +78,7 @@ async fn a_removed_node_is_cut_off_at_once_and_told_so_when_it_comes_back() {
         .expect("one");
 
     let (held, ()) = tokio::join!(hold(&channel), async {
-        site.book.write(WORKER, NodeMembership::Removed);
+        site.roll.write(WORKER, NodeMembership::Removed);
         soon("the end there", there.read_u8())
             .await
             .expect_err("cut");
@@ -109,7 +109,7 @@ async fn a_demoted_manager_is_cut_off_and_may_do_what_a_worker_may() {
         Code::Ok
     );
     let (held, ()) = tokio::join!(hold(&channel), async {
-        site.book
+        site.roll
             .write(MANAGER, NodeMembership::Member(Role::Worker));
     });
     assert_ne!(held.code(), Code::Ok, "{held}");
@@ -136,7 +136,7 @@ async fn a_demoted_managers_clients_are_served_on() {
         .await
         .expect("one");
     let (held, ()) = tokio::join!(hold(&channel), async {
-        site.book
+        site.roll
             .write(MANAGER, NodeMembership::Member(Role::Worker));
     });
     assert_ne!(held.code(), Code::Ok, "calls were cut off: {held}");
@@ -184,11 +184,11 @@ async fn a_node_that_is_behind_does_not_cut_off_an_unknown_manager() {
     let site = Site::start().await;
     let channel = site.channel(&site.keeper(DEMOTED, Role::Manager));
     let (first, ()) = tokio::join!(hold_until(&channel, &site), async {
-        for standing in [
+        for membership in [
             NodeMembership::Unlisted,
             NodeMembership::Member(Role::Worker),
         ] {
-            site.book.write(DEMOTED, standing);
+            site.roll.write(DEMOTED, membership);
             assert_eq!(
                 call(&channel, "muster.v1.Raft/Append").await.code(),
                 Code::Ok

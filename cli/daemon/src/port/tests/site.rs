@@ -56,18 +56,18 @@ pub(super) async fn soon<T>(what: &str, happens: impl Future<Output = T>) -> T {
 
 /// A roll that tests write.
 #[derive(Debug)]
-pub(super) struct Book(watch::Sender<BTreeMap<NodeId, NodeMembership>>);
+pub(super) struct FakeRoll(watch::Sender<BTreeMap<NodeId, NodeMembership>>);
 
-impl Book {
-    pub(super) fn write(&self, node: NodeId, standing: NodeMembership) {
+impl FakeRoll {
+    pub(super) fn write(&self, node: NodeId, membership: NodeMembership) {
         self.0.send_modify(|rows| {
-            rows.insert(node, standing);
+            rows.insert(node, membership);
         });
     }
 }
 
-impl Roll for Book {
-    fn standing(&self, node: NodeId) -> NodeMembership {
+impl Roll for FakeRoll {
+    fn membership(&self, node: NodeId) -> NodeMembership {
         self.0
             .borrow()
             .get(&node)
@@ -84,7 +84,7 @@ impl Roll for Book {
 pub(super) struct Site {
     pub(super) address: SocketAddr,
     pub(super) authority: Authority,
-    pub(super) book: Arc<Book>,
+    pub(super) roll: Arc<FakeRoll>,
     /// Identity of this host.
     pub(super) keeper: Keeper,
     pub(super) relayed: Mutex<mpsc::UnboundedReceiver<(NodeId, Stream)>>,
@@ -141,13 +141,13 @@ impl Site {
             (REMOVED, NodeMembership::Removed),
             (DEMOTED, NodeMembership::Member(Role::Worker)),
         ]);
-        let book = Arc::new(Book(watch::Sender::new(rows)));
+        let roll = Arc::new(FakeRoll(watch::Sender::new(rows)));
         let (sender, relayed) = mpsc::unbounded_channel();
         let keeper =
             Keeper::new(issue(&authority, MYSELF, Role::Manager, NODE_VALIDITY)).expect("a keeper");
         let options = Options {
             keeper: keeper.clone(),
-            roll: book.clone(),
+            roll: roll.clone(),
             services,
             relay: Arc::new(move |node, stream| drop(sender.send((node, stream)))),
             network: Arc::new(|_| {}),
@@ -157,7 +157,7 @@ impl Site {
         Self {
             address,
             authority,
-            book,
+            roll,
             keeper,
             relayed: Mutex::new(relayed),
             shutdown,
