@@ -165,6 +165,8 @@ pub(crate) fn begin_rollout(
         trust: Trust::default(),
         canaries: BTreeSet::new(),
         unfit: BTreeSet::new(),
+        summary: None,
+        rollback_cause: None,
     }
 }
 

@@ -25,6 +25,7 @@ pub mod draft;
 mod entries;
 mod goal;
 mod keep;
+mod message;
 mod monitor;
 mod moves;
 mod orchestrate;

@@ -2,41 +2,7 @@
 
 use std::time::Duration;
 
-use muster_types::{
-    rollout::{Rollout, RolloutFailure},
-    service::Service,
-    task::{Slot, Task},
-};
-
-/// Returns the first failure as a clause: `first web.1: ended with exit code 1`. The record of a
-/// rollback also has the failures that led to it, which are skipped.
-pub(super) fn first_failure(service: &Service, rollout: &Rollout) -> String {
-    let is_its_own =
-        |failure: &&RolloutFailure| !rollout.state.is_rollback() || failure.at > rollout.started_at;
-    match rollout.failures.iter().find(is_its_own) {
-        Some(failure) => format!(
-            "first {}.{}: {}",
-            service.spec.name, failure.slot, failure.error
-        ),
-        None => "no task says why".to_owned(),
-    }
-}
-
-const ROLLING_BACK: &str = "rolling back: ";
-
-/// Returns the message of a rollback that the planner starts.
-pub(super) fn rolling_back(reason: &str) -> String {
-    format!("{ROLLING_BACK}{reason}")
-}
-
-/// Returns why the planner started this rollback. None if a user asked for it.
-///
-/// This is the only place that reads a message. The replicated state has the reason only as this
-/// text, because log formats up to 5 have no field for it. Managers of older versions would drop a
-/// new field, and the states would differ. The next log format should have one.
-pub(super) fn reason_for_rollback(rollout: &Rollout) -> Option<&str> {
-    rollout.message.strip_prefix(ROLLING_BACK)
-}
+use muster_types::task::{Slot, Task};
 
 /// Returns what went wrong, or what the task waits for.
 pub(super) fn cause(task: &Task) -> String {
