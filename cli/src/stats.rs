@@ -72,12 +72,12 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 async fn show(args: &Args, daemon: &Daemon, context: &mut Context<'_>) -> Result<(), Error> {
-    let mut turns = interval(INTERVAL);
-    turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = interval(INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut before: Option<Reading> = None;
     let mut told = Vec::new();
     loop {
-        turns.tick().await;
+        ticks.tick().await;
         let tasks = match tasks(daemon, &args.of).await {
             // A task may be between its end and its replacement.
             Err(Error::Failed(_)) if before.is_some() => Vec::new(),

@@ -22,7 +22,7 @@ use muster_core::{
     command::{Command, Move, Outcome},
     plan::{
         Dirty, Plan,
-        concern::{OutageWatch, slots_of_nodes},
+        affected::{OutageWatch, slots_of_nodes},
         rebalance::{self, Held, Rebalance, Relocation},
     },
     state::State,

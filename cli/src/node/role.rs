@@ -74,7 +74,7 @@ async fn each(args: &Shared, role: Role, context: &mut Context<'_>) -> Result<()
     let daemon = context.connect().await?;
     let (mut each, mut warnings) = (Each::default(), Vec::new());
     for node in &args.nodes {
-        let outcome = turn(&daemon, node, role, args, &mut warnings, context.out).await;
+        let outcome = change_role(&daemon, node, role, args, &mut warnings, context.out).await;
         each.note(outcome, context.out)?;
     }
     // Print only the warnings of the last change. An even number of managers is no problem on the
@@ -83,7 +83,7 @@ async fn each(args: &Shared, role: Role, context: &mut Context<'_>) -> Result<()
     each.outcome()
 }
 
-async fn turn(
+async fn change_role(
     daemon: &Daemon,
     node: &str,
     role: Role,

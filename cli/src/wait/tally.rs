@@ -66,28 +66,28 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub fn show(&mut self, standing: &Tallied, out: &mut Out) {
+    pub fn show(&mut self, tallied: &Tallied, out: &mut Out) {
         match out.screen {
-            Screen::Lines => self.tell(standing, out),
+            Screen::Lines => self.tell(tallied, out),
             Screen::Terminal => {
-                self.shown = lines(standing);
+                self.shown = lines(tallied);
                 out.show_live(&self.shown);
             }
         }
     }
 
     /// Prints one line for each thing that changed.
-    fn tell(&mut self, standing: &Tallied, out: &mut Out) {
-        for (name, word) in &standing.each {
+    fn tell(&mut self, tallied: &Tallied, out: &mut Out) {
+        for (name, word) in &tallied.each {
             let Word::Waits(text) = word else { continue };
             if self.waits.get(name) != Some(text) {
                 out.note(format_args!("{name}: {text}"));
                 self.waits.insert(name.clone(), text.clone());
             }
         }
-        if self.overall != standing.overall {
-            out.note(&standing.overall);
-            self.overall.clone_from(&standing.overall);
+        if self.overall != tallied.overall {
+            out.note(&tallied.overall);
+            self.overall.clone_from(&tallied.overall);
         }
     }
 
@@ -97,13 +97,13 @@ impl Tally {
     }
 }
 
-fn lines(standing: &Tallied) -> Vec<String> {
+fn lines(tallied: &Tallied) -> Vec<String> {
     let overall = format!(
         "{} {}",
-        bar(standing.done, standing.of, BAR_WIDTH),
-        standing.overall
+        bar(tallied.done, tallied.of, BAR_WIDTH),
+        tallied.overall
     );
-    let each = standing
+    let each = tallied
         .each
         .iter()
         .take(LINES_MAX)

@@ -16,7 +16,7 @@ use muster_core::{
     liveness::Liveness,
     plan::{
         Dirty, IdSource, Input, Plan,
-        concern::{OutageWatch, slots_of_nodes},
+        affected::{OutageWatch, slots_of_nodes},
         plan,
     },
     state::State,
@@ -208,14 +208,14 @@ impl World {
 
     /// Encodes, decodes and applies an entry, then the agents' reports about it.
     fn execute(&mut self, actions: Vec<Action>) {
-        let concerned: Vec<TaskId> = actions.iter().filter_map(task_of).collect();
+        let affected: Vec<TaskId> = actions.iter().filter_map(task_of).collect();
         let command = Command::Execute {
             term: self.at.term,
             actions,
         };
         let bytes = rmp_serde::to_vec_named(&command).expect("a command can be encoded");
         self.commit(rmp_serde::from_slice(&bytes).expect("an encoded command can be decoded"));
-        let reports: Vec<_> = concerned.iter().filter_map(|id| self.answer(*id)).collect();
+        let reports: Vec<_> = affected.iter().filter_map(|id| self.answer(*id)).collect();
         for reports in reports.chunks(REPORTS_MAX) {
             self.commit(Command::ReportTasks {
                 reports: reports.to_vec(),

@@ -37,7 +37,7 @@ pub fn assignments(state: &State, node: NodeId) -> BTreeMap<TaskId, Assignment> 
         .unwrap_or_default();
     let held = state
         .tasks_of_node(node)
-        .filter(|task| standing(task).is_some());
+        .filter(|task| changeable_part(task).is_some());
     held.map(|task| (task.id, assignment(state, &cluster, task)))
         .collect()
 }
@@ -74,7 +74,9 @@ pub(crate) fn has_ingress(service: &Service) -> bool {
 }
 
 /// Returns the part of a row that its node is told and that can change.
-pub(crate) fn standing(task: &Task) -> Option<(NodeId, Fence, DesiredState, TemplateVersion)> {
+pub(crate) fn changeable_part(
+    task: &Task,
+) -> Option<(NodeId, Fence, DesiredState, TemplateVersion)> {
     let node = task.node_id.filter(|_| !task.status.removed)?;
     Some((node, task.fence, told(task), task.template_version))
 }

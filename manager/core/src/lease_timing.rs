@@ -1,10 +1,10 @@
-//! Session terms: heartbeat interval and lease. The settings contain the maximum heartbeat interval
+//! Lease timing: heartbeat interval and lease. The settings contain the maximum heartbeat interval
 //! and the lease. A lease has at least ten heartbeats. Both are stretched if the cluster has so
 //! many nodes that their heartbeats alone would keep the leader busy.
 //!
-//! Every session begins with these terms and ends when they change. The leader never grants less
+//! Every session begins with this timing and ends when it changes. The leader never grants less
 //! than an agent may rely on: after a change, the longer lease counts until the agent has begun a
-//! session under the new terms.
+//! session under the new timing.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ impl LeaseTiming {
         }
     }
 
-    /// Returns the terms for this number of nodes. Both values are doubled until the nodes send at
+    /// Returns the timing for this number of nodes. Both values are doubled until the nodes send at
     /// most [`HEARTBEATS_PER_SECOND_MAX`]. The steps are coarse, because each one ends all sessions
     /// once.
     #[must_use]
@@ -80,7 +80,7 @@ pub fn longest_lease(state: &State, now: Timestamp) -> Duration {
         .max(counts.map(|former| former.lease).unwrap_or_default())
 }
 
-/// Returns the lease to remember after a change of the terms `before`, or None if the lease did not
+/// Returns the lease to remember after a change of the timing `before`, or None if the lease did not
 /// become shorter.
 pub(crate) fn former_lease(
     state: &State,

@@ -2,7 +2,7 @@
 //!
 //! Stages for each service: `moves` (cancels moves that have become impossible), `orchestrate`
 //! (slots that it should have), `update` (progress of the rollout), `keep` (containers that stay
-//! under the new template), `turns` (slots that may get another task now), `slot` (restart,
+//! under the new template), `in_flight` (slots that may get another task now), `slot` (restart,
 //! replacement, migration or release in each slot) and `reap`. `slot_state` classifies each slot.
 //! The scheduler then places the waiting tasks of all services. The pass yields one bounded list of
 //! actions, which is proposed in log entries of limited size ([`Plan::into_entries`]).
@@ -16,14 +16,16 @@
 //!   dirty services and slots equals a plan for everything.
 
 pub(crate) mod addresses;
+pub mod affected;
 pub mod allocate;
 mod canary;
-pub mod concern;
 mod dirty;
 mod disruption;
 pub mod draft;
+pub mod drain_check;
 mod entries;
 mod goal;
+mod in_flight;
 mod keep;
 mod message;
 mod monitor;
@@ -42,8 +44,6 @@ mod room;
 pub mod schedule;
 mod slot;
 mod slot_state;
-pub mod stranded;
-mod turns;
 mod unplaceable;
 mod update;
 mod view;
@@ -58,7 +58,7 @@ use muster_types::{
 
 pub use self::dirty::{Dirty, Scope};
 pub use self::entries::Step;
-use self::{pass::Pass, turns::Turns};
+use self::{in_flight::Budget, pass::Pass};
 use crate::{action::Action, liveness::Liveness, state::State};
 
 /// Maximum number of actions in a plan. It bounds the time and the memory for one plan. The next
@@ -161,16 +161,16 @@ fn plan_service(pass: &mut Pass<'_, '_>, id: ServiceId, part: &Scope) {
             pass.is_guessing |= view.is_unheard(pass);
         }
         let slots = slot_state::classify(pass, &service, &wanted.slots);
-        let mut turns = Turns::of(pass, &service, &slots);
+        let mut budget = Budget::of(pass, &service, &slots);
         for slot in &slots {
             if pass.draft.is_full() {
                 pass.again.insert(id);
                 return;
             }
-            if turns.replaces(slot.view.slot) {
+            if budget.replaces(slot.view.slot) {
                 slot::begin_replacement(pass, &service, slot);
             } else {
-                slot::fill(pass, &service, slot.view, &mut turns);
+                slot::fill(pass, &service, slot.view, &mut budget);
             }
         }
     }

@@ -316,12 +316,12 @@ fn a_rollback_of_the_planner_gives_the_failed_spec_up() {
     let mut log = Log::with_service();
     let first = log.web().template_version;
     log.update(image("v2"));
-    let books = Rollout {
+    let record = Rollout {
         state: RolloutState::RollbackStarted,
         target: first,
         ..*log.web().rollout.clone().expect("a rollout")
     };
-    let (version, rollout) = (log.web().version, Box::new(books));
+    let (version, rollout) = (log.web().version, Box::new(record));
     let action = Action::StartRollback {
         service_id: WEB,
         version,
@@ -481,7 +481,7 @@ fn a_lease_that_was_made_shorter_is_remembered_for_a_while() {
     assert_eq!(set(20), [30, 20]);
 }
 
-/// Every session began with the former terms.
+/// Every session began with the former lease timing.
 #[test]
 fn a_change_of_heartbeat_or_lease_touches_every_session() {
     let mut log = Log::new();

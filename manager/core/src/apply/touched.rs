@@ -36,7 +36,7 @@ pub struct Touched {
     /// Nodes, addresses, names or ready tasks of a network changed. This can affect each of its
     /// nodes.
     pub networks: bool,
-    /// Roles, managers' addresses, removed nodes, root certificates or session terms changed. This
+    /// Roles, managers' addresses, removed nodes, root certificates or lease timing changed. This
     /// can affect every node's orders and session.
     pub orders: bool,
     /// Events for users. [`super::apply_telling`] takes them out, so that nobody else finds any.
@@ -92,8 +92,8 @@ impl Touched {
             self.dirty.add_slot(service_id, slot);
         }
         let (told, tell) = (
-            before.and_then(assign::standing),
-            after.and_then(assign::standing),
+            before.and_then(assign::changeable_part),
+            after.and_then(assign::changeable_part),
         );
         if told != tell {
             self.nodes

@@ -3,7 +3,7 @@
 //! ([`super::rebalance`]). This stage starts each move in its turn, or cancels it. After a
 //! cancelled move, the task stays where it is and its replacement is told to stop.
 //!
-//! The rest is the same migration as in a drain: [`super::slot`] and [`super::turns`].
+//! The rest is the same migration as in a drain: [`super::slot`] and [`super::in_flight`].
 
 use muster_types::{
     id::NodeId,
@@ -17,10 +17,10 @@ use muster_types::{
 
 use super::{
     disruption::disruption,
+    in_flight::Budget,
     pass::{NextTask, Pass},
     rebalance,
     schedule::{self, Start},
-    turns::Turns,
 };
 
 /// Cancels the service's moves that have become impossible.
@@ -76,7 +76,7 @@ pub(super) fn begin(
     service: &Service,
     task: &Task,
     to: NodeId,
-    turns: &mut Turns,
+    budget: &mut Budget,
 ) {
     // A new leader has not heard from every node yet. It cancels no move that an earlier leader
     // began.
@@ -87,7 +87,7 @@ pub(super) fn begin(
         pass.draft.keep(task.id);
         return forget_turn(pass, task);
     }
-    turns.take(task.slot);
+    budget.take(task.slot);
     forget_turn(pass, task);
     let next = NextTask {
         template: task.template_version,

@@ -191,7 +191,7 @@ impl<'a> Placer<'a> {
             return false;
         };
         let own = self.footprints_of(service.id, present.slot);
-        let (seats, focus, _) = self.turn_to(service.id);
+        let (seats, focus, _) = self.focus_on(service.id);
         focus.in_use.set_aside(own, seats);
         let would_do = explain::would_do(seats, focus, template, &footprint);
         focus.in_use.take_back(seats);
@@ -214,7 +214,7 @@ impl<'a> Placer<'a> {
             return true;
         };
         let own = self.footprints_of(service.id, present.slot);
-        let (seats, focus, _) = self.turn_to(service.id);
+        let (seats, focus, _) = self.focus_on(service.id);
         focus.in_use.set_aside(own, seats);
         let present = std::iter::once(&footprint);
         let holds = explain::passes_without(seats, focus, footprint.node, present, |offer| {
@@ -227,7 +227,7 @@ impl<'a> Placer<'a> {
     /// Returns a node where `task` is better placed according to the score.
     pub fn better_for(&mut self, service: &Service, task: &Task, gain: Gain) -> Option<NodeId> {
         let own = self.footprints_of(service.id, task.slot);
-        let (seats, focus, _) = self.turn_to(service.id);
+        let (seats, focus, _) = self.focus_on(service.id);
         let present = seats.index_of(task.node_id?)?;
         focus.in_use.set_aside(own, seats);
         let at = focus.ranking(&task.template, seats);
@@ -323,7 +323,7 @@ impl<'a> Placer<'a> {
         start: Start,
     ) -> Result<NodeId, WaitingOn> {
         let own = self.footprints_of(service.id, slot);
-        let (seats, focus, common) = self.turn_to(service.id);
+        let (seats, focus, common) = self.focus_on(service.id);
         focus.in_use.set_aside(own, seats);
         match start {
             Start::AtOnce => {}
@@ -344,7 +344,7 @@ impl<'a> Placer<'a> {
         placed
     }
 
-    fn turn_to(
+    fn focus_on(
         &mut self,
         service: ServiceId,
     ) -> (&mut Seats<'a>, &mut Focus<'a>, &mut Option<Ranking>) {

@@ -24,14 +24,15 @@ use muster_types::{
 
 use super::{
     disruption::Disruption,
-    goal, moves,
+    goal,
+    in_flight::Budget,
+    moves,
     pass::{NextTask, Pass},
     predecessor::{self, MayRun, cannot_run_twice},
     restart::{self, AfterEnd, Why},
     rollout,
     schedule::Start,
     slot_state::ClassifiedSlot,
-    turns::Turns,
     view::{ClassifiedTask, SlotView, waited_for_the_planner},
 };
 use crate::effect;
@@ -41,7 +42,7 @@ pub(super) fn fill(
     pass: &mut Pass<'_, '_>,
     service: &Service,
     view: &SlotView<'_>,
-    turns: &mut Turns,
+    budget: &mut Budget,
 ) {
     let goal = goal::goal(pass, service, view);
     let stays =
@@ -68,7 +69,7 @@ pub(super) fn fill(
             let others: Vec<_> = others.collect();
             retire(pass, others.into_iter());
         }
-        Some(_) if turns.gave_away(view.slot) => wait_for_turn(pass, view),
+        Some(_) if budget.gave_away(view.slot) => wait_for_turn(pass, view),
         Some(keeper) => {
             release(pass, service, view, &keeper);
             retire(
@@ -77,7 +78,7 @@ pub(super) fn fill(
                     .filter(|task| task.id != keeper.id && !may_serve(task)),
             );
         }
-        None => start_attempt(pass, service, view, goal, turns),
+        None => start_attempt(pass, service, view, goal, budget),
     }
 }
 
@@ -99,14 +100,14 @@ fn start_attempt(
     service: &Service,
     view: &SlotView<'_>,
     goal: TemplateVersion,
-    turns: &mut Turns,
+    budget: &mut Budget,
 ) {
     let next = |start, restarts| NextTask {
         template: goal,
         start,
         restarts,
     };
-    if is_leaving(view) && !turns.has_one_for(view.slot) {
+    if is_leaving(view) && !budget.has_turn_for(view.slot) {
         return wait_for_turn(pass, view);
     }
     let last = view
@@ -119,11 +120,11 @@ fn start_attempt(
             service,
             view,
             next(Start::AtOnce, RestartRecord::default()),
-            turns,
+            budget,
         );
     };
     if let Some(to) = pass.destination(&last) {
-        return moves::begin(pass, service, &last, to, turns);
+        return moves::begin(pass, service, &last, to, budget);
     }
     match last.disruption {
         Some(Disruption::Ended) => match after_end(pass, service, view, &last) {
@@ -131,7 +132,7 @@ fn start_attempt(
                 let Some(start) = after_pause(pass, service, &last, pause) else {
                     return;
                 };
-                attempt(pass, service, view, next(start, record), turns);
+                attempt(pass, service, view, next(start, record), budget);
             }
             AfterEnd::Stay(Why::AttemptsUsedUp { max_attempts }) => {
                 pass.draft
@@ -145,7 +146,7 @@ fn start_attempt(
                 service,
                 view,
                 next(Start::AtOnce, restart::carried(&last, pass.now)),
-                turns,
+                budget,
             );
         }
         Some(Disruption::Outage) => {
@@ -199,11 +200,11 @@ fn attempt(
     service: &Service,
     view: &SlotView<'_>,
     mut next: NextTask,
-    turns: &mut Turns,
+    budget: &mut Budget,
 ) {
     let is_leaving = is_leaving(view);
     if is_leaving {
-        turns.take(view.slot);
+        budget.take(view.slot);
     }
     let template = effect::template_of(service, next.template).cloned();
     let exclusive = template

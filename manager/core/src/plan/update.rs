@@ -25,7 +25,7 @@ use super::{
 };
 use crate::effect;
 
-/// Returns the service after this step and the slots that it then wants. A rollback changes the
+/// Returns the advanced service and the slots that it then wants. A rollback changes the
 /// spec.
 pub(super) fn advance<'a>(
     pass: &mut Pass<'a, '_>,
@@ -34,30 +34,33 @@ pub(super) fn advance<'a>(
     part: &Scope,
 ) -> (Service, Wanted<'a>) {
     let wanted = orchestrate(pass, &service, rows, part);
-    match step(pass, service, &wanted.slots) {
-        Step::Same(service) => (service, wanted),
+    match advance_once(pass, service, &wanted.slots) {
+        Advanced::Kept(service) => (service, wanted),
         // The rollback has its own records, and slots that never left the previous version finish
         // at once. A rollback never fails into another one, so the recursion ends.
-        Step::Back(restored) => advance(pass, restored, rows, part),
+        Advanced::RolledBack(restored) => advance(pass, restored, rows, part),
     }
 }
 
-enum Step {
-    Same(Service),
-    Back(Service),
+/// The service after its rollout was advanced once.
+enum Advanced {
+    /// The spec is the same.
+    Kept(Service),
+    /// The previous spec is restored.
+    RolledBack(Service),
 }
 
-fn step(pass: &mut Pass<'_, '_>, service: Service, slots: &Slots<'_>) -> Step {
+fn advance_once(pass: &mut Pass<'_, '_>, service: Service, slots: &Slots<'_>) -> Advanced {
     let Some(stored) = service
         .rollout
         .as_deref()
         .filter(|rollout| rollout.state.is_moving())
     else {
-        return Step::Same(service);
+        return Advanced::Kept(service);
     };
     // A new leader is about to learn which nodes are there. A judgement before that would be a guess.
     if slots.values().any(|view| view.is_unheard(pass)) {
-        return Step::Same(service);
+        return Advanced::Kept(service);
     }
     let slots = slot_state::classify(pass, &service, slots);
     let mut record = rollout_condition::record(pass, &service, stored, &slots);
@@ -92,7 +95,7 @@ fn step(pass: &mut Pass<'_, '_>, service: Service, slots: &Slots<'_>) -> Step {
             return fail(pass, service, record, &reason);
         }
     }
-    Step::Same(store(pass, service, record))
+    Advanced::Kept(store(pass, service, record))
 }
 
 fn hold_canaries(
@@ -242,7 +245,12 @@ fn give_up_on<'v, 'a: 'v>(
 
 /// Reacts to a failed rollout as the spec asks. A failed rollback has no version to return to and
 /// pauses. A rollout that continues after failures also pauses if it is stuck for good.
-fn fail(pass: &mut Pass<'_, '_>, service: Service, mut record: Rollout, reason: &Message) -> Step {
+fn fail(
+    pass: &mut Pass<'_, '_>,
+    service: Service,
+    mut record: Rollout,
+    reason: &Message,
+) -> Advanced {
     let name = &service.spec.name;
     let wants_rollback = match rollout::config(&service).failure_action {
         FailureAction::Rollback => !record.state.is_rollback(),
@@ -253,7 +261,7 @@ fn fail(pass: &mut Pass<'_, '_>, service: Service, mut record: Rollout, reason: 
         match way_back(pass, &service) {
             Ok((previous, allocation)) => {
                 let restored = effect::restore(&service, &previous, allocation);
-                return Step::Back(start_rollback(pass, restored, &record, reason));
+                return Advanced::RolledBack(start_rollback(pass, restored, &record, reason));
             }
             Err(obstacle) => reason
                 .headed("paused")
@@ -270,7 +278,7 @@ fn fail(pass: &mut Pass<'_, '_>, service: Service, mut record: Rollout, reason: 
     message.store(pass.draft.state(), &mut record);
     record.state = rollout::paused(&record);
     record.hold = Some(Hold::Failure);
-    Step::Same(store(pass, service, record))
+    Advanced::Kept(store(pass, service, record))
 }
 
 /// Returns the previous spec with its ports and addresses, or the obstacle to a rollback.

@@ -145,7 +145,7 @@ fn line(event: &Event) -> String {
 }
 
 /// Lets some time pass, and returns the events since the last call.
-fn story(world: &mut World) -> String {
+fn next_events(world: &mut World) -> String {
     world.run_until(world.now + Duration::from_secs(30));
     std::mem::take(&mut world.events).iter().map(line).collect()
 }
@@ -166,7 +166,7 @@ fn the_life_of_a_service_with_its_reasons() {
         task create web.1 on n1 image=v1
         task start web.1 on n1
     "#]]
-    .assert_eq(&story(&mut world));
+    .assert_eq(&next_events(&mut world));
 
     spec::set(&mut spec, "image=v2");
     let version = world.state.service(id).expect("there").version;
@@ -184,7 +184,7 @@ fn the_life_of_a_service_with_its_reasons() {
         task stop web.1 on n1 because the service has a new version
         task shutdown web.1 on n1
         rollout complete web updatestate.new=completed updatestate.old=updating: 1 task of web runs the new version
-    "#]].assert_eq(&story(&mut world));
+    "#]].assert_eq(&next_events(&mut world));
 
     let of_task = world.state.tasks().find(|task| task.is_active());
     let node = of_task.and_then(|task| task.node_id).expect("a node");
@@ -197,7 +197,7 @@ fn the_life_of_a_service_with_its_reasons() {
         task stop web.1 on n1 because its node is drained
         task shutdown web.1 on n1
     "#]]
-    .assert_eq(&story(&mut world));
+    .assert_eq(&next_events(&mut world));
 
     world.commit(Command::RemoveService { id });
     expect![[r#"
@@ -205,6 +205,6 @@ fn the_life_of_a_service_with_its_reasons() {
         task stop web.1 on n2 because its service was removed
         task shutdown web.1 on n2
     "#]]
-    .assert_eq(&story(&mut world));
+    .assert_eq(&next_events(&mut world));
     assert!(world.state.node(node_id(1)).is_some());
 }

@@ -71,7 +71,7 @@ enum Op {
     /// Sets the leader's clock forward by this many milliseconds.
     Step(u64),
     /// Heartbeat and lease in milliseconds.
-    Terms(u64, u64),
+    LeaseTiming(u64, u64),
     NewLeader,
 }
 
@@ -199,7 +199,7 @@ fn op() -> impl Strategy<Value = Op> {
         6 => prop_oneof![Just(0), Just(100), Just(400), Just(1_500), Just(9_000), Just(70_000)].prop_map(Op::Run),
         1 => prop::sample::select(vec![150, 3_000, 60_000]).prop_map(Op::Step),
         1 => prop::sample::select(vec![(1_000, 3_000), (500, 1_000), (2_000, 20_000)])
-            .prop_map(|(heartbeat, lease)| Op::Terms(heartbeat, lease)),
+            .prop_map(|(heartbeat, lease)| Op::LeaseTiming(heartbeat, lease)),
         1 => (1..5usize).prop_map(Op::Rebalance),
         1 => (0..12usize).prop_map(Op::HearAgain),
         1 => Just(Op::NewLeader),
@@ -332,7 +332,7 @@ fn cut_op() -> impl Strategy<Value = Op> {
         8 => prop::sample::select(vec![100, 500, 1_000, 2_900, 3_000, 9_000, 12_000]).prop_map(Op::Run),
         1 => prop::sample::select(vec![150, 3_000, 60_000]).prop_map(Op::Step),
         1 => prop::sample::select(vec![(1_000, 3_000), (500, 1_000), (2_000, 20_000)])
-            .prop_map(|(heartbeat, lease)| Op::Terms(heartbeat, lease)),
+            .prop_map(|(heartbeat, lease)| Op::LeaseTiming(heartbeat, lease)),
         1 => (0..12usize).prop_map(Op::HearAgain),
         1 => Just(Op::NewLeader),
     ]
@@ -460,7 +460,7 @@ fn perform(world: &mut World, op: &Op) {
             world.run_until(end);
         }
         Op::Step(millis) => world.step_clock(Duration::from_millis(*millis)),
-        Op::Terms(heartbeat, lease) => {
+        Op::LeaseTiming(heartbeat, lease) => {
             let cluster = world.state.cluster().expect("a cluster").clone();
             let (heartbeat, lease) = (
                 Duration::from_millis(*heartbeat),

@@ -185,9 +185,13 @@ fn shown(world: &World, action: &Action) -> String {
         }
         Action::OrphanTask { id, .. } => format!("orphan {}", named(*id)),
         Action::ForgetTask { id, .. } => format!("forget {}", task(*id)),
-        Action::SetRollout { rollout: books, .. }
-        | Action::StartRollback { rollout: books, .. } => {
-            format!("rollout {}", rollout(books))
+        Action::SetRollout {
+            rollout: record, ..
+        }
+        | Action::StartRollback {
+            rollout: record, ..
+        } => {
+            format!("rollout {}", rollout(record))
         }
     }
 }
@@ -273,7 +277,7 @@ pub(crate) fn show(world: &World, service: &Service) -> Vec<String> {
         service
             .rollout
             .as_ref()
-            .map(|books| format!("  {}", rollout(books))),
+            .map(|record| format!("  {}", rollout(record))),
     );
     lines.extend(service.run.as_ref().map(|run| {
         let completed = run.completed.iter();

@@ -15,7 +15,7 @@ use muster_core::{
     liveness::Liveness,
     plan::{
         Dirty, IdSource, Input, Plan,
-        concern::{OutageWatch, slots_of_nodes},
+        affected::{OutageWatch, slots_of_nodes},
         plan,
         rebalance::{Rebalance, Relocation, automatic, rebalance},
     },

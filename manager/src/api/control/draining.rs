@@ -1,7 +1,7 @@
 //! Warning for a user who drains a node whose tasks fit on no other node. Pure.
 
 use muster_core::{
-    plan::stranded::{Meanwhile, UnplaceableTask},
+    plan::drain_check::{Meanwhile, UnplaceableTask},
     state::State,
 };
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_core::{
     command::{Command, Departure},
-    plan::stranded,
+    plan::drain_check,
     state::State,
 };
 use muster_proto::v1;
@@ -107,7 +107,7 @@ impl Control {
             true => self
                 .handle
                 .replica
-                .read(|state| stranded::movable(state, id)),
+                .read(|state| drain_check::movable(state, id)),
             false => Vec::new(),
         };
         let version = match self.look(asked.second(), |state| lookup::member(state, id).cloned())? {
@@ -211,7 +211,7 @@ impl Control {
             draining::warning(
                 state,
                 &name,
-                &stranded::stranded(state, &liveness, now, id, movable),
+                &drain_check::unplaceable_tasks(state, &liveness, now, id, movable),
             )
         })
     }

@@ -19,7 +19,7 @@ use super::{Placer, Start, fixture};
 use crate::{liveness::Liveness, state::State};
 
 #[derive(Clone, Debug)]
-enum Step {
+enum Op {
     /// Places one more task, in a slot that may already be filled.
     Place {
         service: Index,
@@ -93,13 +93,13 @@ fn services() -> impl Strategy<Value = Vec<Service>> {
     })
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let step = prop_oneof![
-        4 => (any::<Index>(), 1..6u32).prop_map(|(service, slot)| Step::Place { service, slot }),
-        1 => any::<Index>().prop_map(Step::Retire),
-        1 => any::<Index>().prop_map(Step::End),
+fn ops() -> impl Strategy<Value = Vec<Op>> {
+    let op = prop_oneof![
+        4 => (any::<Index>(), 1..6u32).prop_map(|(service, slot)| Op::Place { service, slot }),
+        1 => any::<Index>().prop_map(Op::Retire),
+        1 => any::<Index>().prop_map(Op::End),
     ];
-    vec(step, 1..40)
+    vec(op, 1..40)
 }
 
 fn cluster(
@@ -170,13 +170,13 @@ fn assert_within_bounds(nodes: &[(Node, NodeState)], tasks: &BTreeMap<TaskId, Ta
 proptest! {
     /// A placer that followed the plan decides like one that starts from the state after the plan.
     #[test]
-    fn following_a_plan_and_starting_anew_agree(nodes in nodes(), services in services(), steps in steps()) {
+    fn following_a_plan_and_starting_anew_agree(nodes in nodes(), services in services(), ops in ops()) {
         let (state, liveness) = cluster(&nodes, []);
         let mut placer = Placer::new(&state, &liveness, fixture::NOW);
         let mut tasks: BTreeMap<TaskId, Task> = BTreeMap::new();
-        for (number, step) in (1..).zip(steps) {
-            let changed = match step {
-                Step::Place { service, slot } => {
+        for (number, op) in (1..).zip(ops) {
+            let changed = match op {
+                Op::Place { service, slot } => {
                     let service = service.get(&services);
                     let (later, _) = cluster(&nodes, tasks.values().cloned());
                     let anew = Placer::new(&later, &liveness, fixture::NOW)
@@ -185,11 +185,11 @@ proptest! {
                     prop_assert_eq!(&placed, &anew);
                     placed.ok().map(|node| fixture::task(number, service, slot, &fixture::node(node.bits())))
                 }
-                Step::Retire(which) => one_of(&tasks, which).map(|mut task| {
+                Op::Retire(which) => one_of(&tasks, which).map(|mut task| {
                     task.desired = DesiredState::Shutdown;
                     task
                 }),
-                Step::End(which) => one_of(&tasks, which).map(|mut task| {
+                Op::End(which) => one_of(&tasks, which).map(|mut task| {
                     task.status = TaskStatus::new(TaskState::Complete, fixture::NOW, "ended");
                     task
                 }),

@@ -22,7 +22,7 @@ use muster_types::{
 
 use super::{
     field, filter,
-    score::{Gain, NodeScore, Score, Standing},
+    score::{Gain, NodeScore, Reliability, Score},
     seats::{Seat, SeatIndex, Seats},
     service_use::ServiceUse,
 };
@@ -131,8 +131,8 @@ impl Ranking {
             *looks -= 1;
             let seat = seats.at(score.seat);
             if in_use.on(seat.node.id) == 0
-                && failures.get(&score.seat).copied().map(Standing::after)
-                    != Some(Standing::FailsOften)
+                && failures.get(&score.seat).copied().map(Reliability::after)
+                    != Some(Reliability::FailsOften)
                 && filter::check(&seats.want(template), &seat.offer(0)).is_ok()
             {
                 return Some(seat.node.id);
@@ -159,15 +159,15 @@ impl Ranking {
         let leaf = self.leaves.get(self.places.get(present)?.leaf)?;
         let of_service = in_use.on(seats.at(present).node.id);
         let now = Score {
-            standing: Standing::Good,
+            reliability: Reliability::Good,
             branches: leaf
                 .branches
                 .iter()
                 .map(|branch| self.branches[*branch])
                 .collect(),
-            node: NodeScore::of(seats, present, of_service, Standing::Good),
+            node: NodeScore::of(seats, present, of_service, Reliability::Good),
         };
-        (best.standing == Standing::Good && best.is_gain_over(&now, gain))
+        (best.reliability == Reliability::Good && best.is_gain_over(&now, gain))
             .then(|| seats.at(best.node.seat).node.id)
     }
 
@@ -186,7 +186,7 @@ impl Ranking {
             .map(|branch| self.branches[*branch])
             .collect();
         Some(Score {
-            standing: node.standing,
+            reliability: node.reliability,
             branches,
             node,
         })
@@ -255,7 +255,7 @@ impl Ranking {
             .ok()
             .map(|()| {
                 let failures = self.failures.get(&index).copied().unwrap_or(0);
-                NodeScore::of(seats, index, of_service, Standing::after(failures))
+                NodeScore::of(seats, index, of_service, Reliability::after(failures))
             });
         (of_service, score)
     }

@@ -11,8 +11,8 @@ use super::{
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Score {
     /// Comes before the spread. A bad node has the fewest tasks because they fail there, so the
-    /// spread would send it more. If a template fails everywhere, all nodes have the same standing.
-    pub standing: Standing,
+    /// spread would send it more. If a template fails everywhere, all nodes are equal in this.
+    pub reliability: Reliability,
     /// This service's tasks in the node's branch of each preference, starting with the first
     /// preference.
     pub branches: Vec<u32>,
@@ -20,14 +20,14 @@ pub(super) struct Score {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Standing {
+pub(super) enum Reliability {
     Good,
     FailsOften,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NodeScore {
-    pub standing: Standing,
+    pub reliability: Reliability,
     /// Active tasks of this service on the node.
     pub of_service: u32,
     /// Active tasks of all services on the node.
@@ -64,12 +64,12 @@ impl Score {
     }
 }
 
-impl Standing {
+impl Reliability {
     pub(super) fn after(failures: u32) -> Self {
         if failures >= FAILURES_MANY {
-            Standing::FailsOften
+            Reliability::FailsOften
         } else {
-            Standing::Good
+            Reliability::Good
         }
     }
 }
@@ -79,12 +79,12 @@ impl NodeScore {
         seats: &Seats<'_>,
         index: SeatIndex,
         of_service: u32,
-        standing: Standing,
+        reliability: Reliability,
     ) -> Self {
         let seat = seats.at(index);
         let free = seat.free();
         Self {
-            standing,
+            reliability,
             of_service,
             of_all: seat.in_use.active,
             free_memory_bytes: Reverse(free.memory_bytes),

@@ -1,6 +1,6 @@
-//! Limits how many slots of a service may be between two tasks at once. The limit is the
-//! parallelism of updates. Rollouts, drains and rebalances share it, and a rollout takes its turns
-//! first.
+//! The in-flight budget limits how many slots of a service may be between two tasks at once. Its size
+//! is the parallelism of updates, and a turn is one unit of it. Rollouts, drains and rebalances share
+//! the budget, and a rollout takes its turns first.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ use super::{
 
 /// Slots that are between two tasks, and the turns that are left.
 #[derive(Clone, Debug)]
-pub(super) struct Turns {
+pub(super) struct Budget {
     /// Slots whose task the rollout replaces in this pass.
     replaced: BTreeSet<Slot>,
     left: usize,
@@ -32,7 +32,7 @@ pub(super) struct Turns {
     given_away: BTreeSet<Slot>,
 }
 
-impl Turns {
+impl Budget {
     pub(super) fn of(
         pass: &mut Pass<'_, '_>,
         service: &Service,
@@ -41,16 +41,16 @@ impl Turns {
         // Also needed if the rollout starts no slot: a drain may wait for the turn of a resting
         // slot.
         wake_for_delays(pass, service, slots);
-        let mut turns = Self {
+        let mut budget = Self {
             replaced: next_slots(pass, service, slots),
             left: usize::MAX,
             held: BTreeSet::new(),
             given_away: BTreeSet::new(),
         };
         if let Some(limit) = limit(service) {
-            turns.share(pass, service, slots, limit);
+            budget.share(pass, service, slots, limit);
         }
-        turns
+        budget
     }
 
     fn share(
@@ -104,7 +104,7 @@ impl Turns {
         self.given_away.contains(&slot)
     }
 
-    pub(super) fn has_one_for(&self, slot: Slot) -> bool {
+    pub(super) fn has_turn_for(&self, slot: Slot) -> bool {
         self.left > 0 || self.held.contains(&slot)
     }
 
@@ -119,7 +119,7 @@ impl Turns {
 fn limit(service: &Service) -> Option<usize> {
     match rollout::config(service).parallelism {
         0 => None,
-        turns => Some(usize::try_from(turns).unwrap_or(usize::MAX)),
+        parallelism => Some(usize::try_from(parallelism).unwrap_or(usize::MAX)),
     }
 }
 

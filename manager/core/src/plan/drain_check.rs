@@ -52,7 +52,7 @@ pub fn movable(state: &State, node: NodeId) -> Vec<Task> {
 /// Returns the tasks that fit no other node, out of those that were [`movable`]. Returns none for a
 /// node that is down, because its tasks are replaced anyway.
 #[must_use]
-pub fn stranded(
+pub fn unplaceable_tasks(
     state: &State,
     liveness: &Liveness,
     now: Timestamp,
@@ -63,7 +63,7 @@ pub fn stranded(
         return Vec::new();
     }
     let (draft, mut placer) = (Draft::new(state, now), Placer::new(state, liveness, now));
-    let mut stranded = Vec::new();
+    let mut unplaceable = Vec::new();
     for task in movable.iter().filter(|task| !is_elsewhere(state, task)) {
         let Some(service) = state.service(task.service_id) else {
             continue;
@@ -77,7 +77,7 @@ pub fn stranded(
             Ok(to) => placer.relocate(task, to),
             // A leaving task holds the room, which becomes free by itself.
             Err(WaitingOn::Predecessor) => {}
-            Err(why) => stranded.push(UnplaceableTask {
+            Err(why) => unplaceable.push(UnplaceableTask {
                 service: service.id,
                 slot: task.slot,
                 meanwhile,
@@ -85,7 +85,7 @@ pub fn stranded(
             }),
         }
     }
-    stranded
+    unplaceable
 }
 
 /// Returns whether the task's service is replicated. A task of a global service ends with the
@@ -144,7 +144,7 @@ mod tests {
         let (mut state, liveness) = cluster(nodes, tasks);
         state.services.insert(service.id, service.into());
         let movable = movable(&state, NodeId::from_bits(1));
-        let found = stranded(&state, &liveness, NOW, NodeId::from_bits(1), &movable);
+        let found = unplaceable_tasks(&state, &liveness, NOW, NodeId::from_bits(1), &movable);
         found
             .into_iter()
             .map(|task| (task.slot, task.why))
@@ -172,8 +172,8 @@ mod tests {
             state.services.insert(web.id, web.clone().into());
         }
         let movable = movable(&before, NodeId::from_bits(1));
-        let at_once = stranded(&before, &liveness, NOW, NodeId::from_bits(1), &movable);
-        let later = stranded(&after, &liveness, NOW, NodeId::from_bits(1), &movable);
+        let at_once = unplaceable_tasks(&before, &liveness, NOW, NodeId::from_bits(1), &movable);
+        let later = unplaceable_tasks(&after, &liveness, NOW, NodeId::from_bits(1), &movable);
         let meanwhile: Vec<Meanwhile> = at_once.iter().map(|task| task.meanwhile).collect();
         assert_eq!(meanwhile, [Meanwhile::Stays, Meanwhile::Waits]);
         assert_eq!(later, at_once);
