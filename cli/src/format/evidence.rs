@@ -1,52 +1,62 @@
 //! Evidence that a failed task left, as lines for `service ps`, `service inspect --pretty` and the
 //! end of a wait.
 
-use muster_types::task::Evidence;
+use muster_types::task::{Evidence, TaskStatus};
 
 use super::text::one_line;
 
-/// Returns the error, followed by the exit code unless the error already names it.
+/// An exit code that the text of a failure does not name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnnamedCode(i32);
+
+impl UnnamedCode {
+    /// Returns the exit code of a failure with an error, unless the exit itself is that error.
+    #[must_use]
+    pub fn of_error(exit_code: Option<i32>, evidence: Option<&Evidence>) -> Option<Self> {
+        let code = exit_code?;
+        evidence?.explains(code).then_some(Self(code))
+    }
+
+    /// Returns the exit code of a task, unless its error names it.
+    #[must_use]
+    pub fn of_task(status: &TaskStatus) -> Option<Self> {
+        match status.error.as_deref() {
+            None | Some("") => status.exit_code.map(Self),
+            Some(_) => Self::of_error(status.exit_code, status.evidence.as_deref()),
+        }
+    }
+}
+
+/// Returns the error, followed by the exit code.
 #[must_use]
-pub fn error(error: &str, exit_code: Option<i32>) -> String {
-    match exit_code.filter(|code| !names(error, *code)) {
+pub fn error(error: &str, exit_code: Option<UnnamedCode>) -> String {
+    match exit_code {
         None => error.to_owned(),
         Some(code) if error.is_empty() => exit(code),
         Some(code) => format!("{error} ({})", exit(code)),
     }
 }
 
-/// Returns the exit code unless the error already names it, the output of the health check, and the
-/// last lines of output.
+/// Returns the exit code and the other evidence.
 #[must_use]
-pub fn lines(error: &str, exit_code: Option<i32>, evidence: Option<&Evidence>) -> Vec<String> {
-    let mut lines = Vec::new();
-    lines.extend(exit_code.filter(|code| !names(error, *code)).map(exit));
-    lines.extend(
-        evidence
-            .into_iter()
-            .flat_map(|evidence| left(error, evidence)),
-    );
-    lines
+pub fn lines(exit_code: Option<UnnamedCode>, evidence: Option<&Evidence>) -> Vec<String> {
+    let rest = evidence.into_iter().flat_map(left);
+    exit_code.map(exit).into_iter().chain(rest).collect()
 }
 
 /// Returns all evidence except the exit code. The error of an unhealthy task already contains the
 /// output of its health check.
 #[must_use]
-pub fn left(error: &str, evidence: &Evidence) -> Vec<String> {
+pub fn left(evidence: &Evidence) -> Vec<String> {
     let Evidence {
         log_tail,
-        health,
+        health: _,
         oom_killed,
     } = evidence;
     let mut lines = Vec::new();
     if *oom_killed {
         lines.push("ran out of memory; raise --limit-memory".to_owned());
     }
-    let health = health
-        .as_ref()
-        .map(|output| one_line(output.trim_end()))
-        .filter(|output| !error.contains(output));
-    lines.extend(health.map(|output| format!("health check: {output}")));
     if !log_tail.is_empty() {
         lines.push("last output:".to_owned());
         lines.extend(
@@ -58,61 +68,41 @@ pub fn left(error: &str, evidence: &Evidence) -> Vec<String> {
     lines
 }
 
-fn exit(code: i32) -> String {
+fn exit(UnnamedCode(code): UnnamedCode) -> String {
     format!("exit code {code}")
-}
-
-/// Returns true if the error begins with this exit code. The agent's errors do so if the exit was
-/// the cause, and errors of a rollout put `ended with` before it. Exit codes further on have other
-/// origins, such as the command of a health check. `exit code 137` does not name the code 1.
-fn names(error: &str, code: i32) -> bool {
-    let error = error.strip_prefix("ended with ").unwrap_or(error);
-    error
-        .strip_prefix(&exit(code))
-        .is_some_and(|rest| !rest.starts_with(|c: char| c.is_ascii_digit()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn an_exit_code_is_told_once() {
-        assert_eq!(
-            error("unhealthy: HTTP 503", Some(137)),
-            "unhealthy: HTTP 503 (exit code 137)"
-        );
-        assert_eq!(error("exit code 3", Some(3)), "exit code 3");
-        assert_eq!(
-            error("ended with exit code 0", Some(0)),
-            "ended with exit code 0"
-        );
-        assert_eq!(
-            error("exit code 139 (SIGSEGV)", Some(139)),
-            "exit code 139 (SIGSEGV)"
-        );
-        assert_eq!(error("exit code 13", Some(1)), "exit code 13 (exit code 1)");
-        assert_eq!(
-            error("unhealthy: exit code 1", Some(1)),
-            "unhealthy: exit code 1 (exit code 1)"
-        );
-        assert_eq!(error("", Some(1)), "exit code 1");
-        assert_eq!(error("no such image", None), "no such image");
-        assert!(lines("exit code 3", Some(3), None).is_empty());
+    fn told(text: &str, code: i32, health: Option<&str>, oom_killed: bool) -> String {
+        let evidence = Evidence {
+            log_tail: Vec::new(),
+            health: health.map(str::to_owned),
+            oom_killed,
+        };
+        error(text, UnnamedCode::of_error(Some(code), Some(&evidence)))
     }
 
     #[test]
-    fn a_health_checks_output_is_told_once() {
-        let evidence = Evidence {
-            log_tail: Vec::new(),
-            health: Some("HTTP 503\nbusy\n".to_owned()),
-            oom_killed: false,
-        };
-        assert!(left("unhealthy: HTTP 503 busy ", &evidence).is_empty());
+    fn an_exit_code_is_told_once_whatever_the_words_of_the_error() {
+        assert_eq!(told("exit code 3", 3, None, false), "exit code 3");
+        assert_eq!(told("status 3", 3, None, false), "status 3");
         assert_eq!(
-            left("exit code 3", &evidence),
-            ["health check: HTTP 503 busy"]
+            told("status 3, a child was killed", 3, None, true),
+            "status 3, a child was killed"
         );
+        assert_eq!(
+            told("out of memory", 137, None, true),
+            "out of memory (exit code 137)"
+        );
+        assert_eq!(
+            told("unhealthy: exit code 1", 1, Some("exit code 1"), false),
+            "unhealthy: exit code 1 (exit code 1)"
+        );
+        assert_eq!(error("", Some(UnnamedCode(1))), "exit code 1");
+        assert_eq!(UnnamedCode::of_error(None, None), None);
     }
 
     #[test]
@@ -123,13 +113,8 @@ mod tests {
             oom_killed: false,
         };
         assert_eq!(
-            lines("unhealthy", Some(1), Some(&evidence)),
-            [
-                "exit code 1",
-                "health check: HTTP 503 busy",
-                "last output:",
-                "  |  [2Jgone"
-            ]
+            lines(Some(UnnamedCode(1)), Some(&evidence)),
+            ["exit code 1", "last output:", "  |  [2Jgone"]
         );
     }
 }

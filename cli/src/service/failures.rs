@@ -12,7 +12,7 @@ use muster_types::{show::counted, task::Slot, time::Timestamp};
 use super::tasks::Layout;
 use crate::{
     format::{
-        evidence,
+        evidence::{self, UnnamedCode},
         text::{ago, one_line},
         trouble::{Trouble, merged},
     },
@@ -89,14 +89,13 @@ fn last_failures<'a>(shown: &[&'a Task]) -> Vec<&'a Task> {
 /// Returns `None` if the row shows everything.
 fn of_failed<'a>(task: &'a Task, layout: &Layout) -> Option<Note<'a>> {
     let (error, evidence) = (task.failure(), task.status.evidence.as_deref());
-    let left_something =
-        evidence.is_some_and(|evidence| !evidence::left(error, evidence).is_empty());
+    let left_something = evidence.is_some_and(|evidence| !evidence::left(evidence).is_empty());
     (left_something || layout.cut_error(task).is_some()).then(|| Note {
         name: task.name(),
         task_id: &task.id,
         at: task.status.at,
         text: one_line(error),
-        left: evidence::lines(error, task.status.exit_code, evidence),
+        left: evidence::lines(UnnamedCode::of_task(&task.status), evidence),
     })
 }
 
@@ -117,13 +116,16 @@ fn of_rollout<'a>(service: &Service, failure: &'a Failure) -> Option<Note<'a>> {
     let evidence = failure
         .evidence
         .as_ref()
-        .filter(|left| !evidence::left(&failure.error, left).is_empty())?;
+        .filter(|left| !evidence::left(left).is_empty())?;
     Some(Note {
         name: format!("{}.{}", service.spec.name, failure.slot),
         task_id: &failure.task_id,
         at: failure.at,
         text: one_line(&failure.error),
-        left: evidence::lines(&failure.error, failure.exit_code, Some(evidence)),
+        left: evidence::lines(
+            UnnamedCode::of_error(failure.exit_code, Some(evidence)),
+            Some(evidence),
+        ),
     })
 }
 

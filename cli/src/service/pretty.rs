@@ -20,7 +20,8 @@ use muster_types::{
 use super::ls;
 use crate::{
     format::{
-        closed_ports, evidence,
+        closed_ports,
+        evidence::{self, UnnamedCode},
         lines::Lines,
         text::{ago, labels},
     },
@@ -201,13 +202,10 @@ fn update_status(lines: &mut Lines, service: &str, rollout: &Rollout, now: Times
     );
     lines.under("Message", rollout.reason(service));
     for failure in &rollout.failures {
-        let error = evidence::error(&failure.error, failure.exit_code);
+        let code = UnnamedCode::of_error(failure.exit_code, failure.evidence.as_ref());
+        let error = evidence::error(&failure.error, code);
         lines.under("Failed", format!("slot {}: {error}", failure.slot));
-        for line in failure
-            .evidence
-            .iter()
-            .flat_map(|evidence| evidence::left(&failure.error, evidence))
-        {
+        for line in failure.evidence.iter().flat_map(evidence::left) {
             lines.more(format_args!("  {line}"));
         }
     }

@@ -8,7 +8,7 @@ use crate::{
     error::Error,
     filter::{Filter, Filters},
     format::{
-        evidence,
+        evidence::{self, UnnamedCode},
         list::{Column, List, ListFlags, in_table, titles},
         text::{Truncate, ago, cut},
     },
@@ -229,10 +229,8 @@ fn hostnames(nodes: &[Node]) -> BTreeMap<&str, &str> {
 }
 
 /// Returns the exit code if the task failed. Exit codes of other tasks explain no error.
-fn exit_code(task: &Task) -> Option<i32> {
-    task.status
-        .exit_code
-        .filter(|_| task.status.state.is_failure())
+fn exit_code(task: &Task) -> Option<UnnamedCode> {
+    UnnamedCode::of_task(&task.status).filter(|_| task.status.state.is_failure())
 }
 
 fn desired_named(text: &str) -> Option<DesiredState> {

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     format::{
-        evidence,
+        evidence::{self, UnnamedCode},
         text::{cut, wrapped},
         trouble::{Trouble, merged},
     },
@@ -243,7 +243,7 @@ fn trouble(name: &str, view: &SlotTasks<'_>) -> Option<Trouble> {
         SlotPhase::Blocked => (String::new(), view.task?.pending_reason().to_owned()),
         SlotPhase::Underway | SlotPhase::Restarting | SlotPhase::GivenUp => {
             let failed = view.last_failure?;
-            let error = evidence::error(failed.failure(), failed.status.exit_code);
+            let error = evidence::error(failed.failure(), UnnamedCode::of_task(&failed.status));
             (format!(" {}", failed.how_it_went()), error)
         }
     };

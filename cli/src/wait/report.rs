@@ -12,7 +12,7 @@ use muster_types::{
 use super::snapshot::{ServiceProgress, SlotTasks, Snapshot, count};
 use crate::{
     format::{
-        evidence,
+        evidence::{self, UnnamedCode},
         text::Truncate,
         trouble::{self, Trouble},
     },
@@ -132,7 +132,10 @@ fn failed_task(name: &str, failure: &Failure) -> Trouble {
         name: format!("{name}.{}", failure.slot),
         detail: format!(" (task {})", Truncate::Short.id(&failure.task_id)),
         text: failure.error.clone(),
-        left: evidence::lines(&failure.error, failure.exit_code, failure.evidence.as_ref()),
+        left: evidence::lines(
+            UnnamedCode::of_error(failure.exit_code, failure.evidence.as_ref()),
+            failure.evidence.as_ref(),
+        ),
     }
 }
 
@@ -224,8 +227,7 @@ fn last_failure(view: &SlotTasks<'_>) -> Option<Trouble> {
         detail: format!(" (task {})", Truncate::Short.id(&task.id)),
         text: task.failure().to_owned(),
         left: evidence::lines(
-            task.failure(),
-            task.status.exit_code,
+            UnnamedCode::of_task(&task.status),
             task.status.evidence.as_deref(),
         ),
     })

@@ -324,7 +324,6 @@ fn failures_in_a_row_end_the_wait() {
             1s going
             2s failed: service web does not stay up: web.2 failed 3 times in a row
               web.2 (task t20000000000): cannot start the container: no such command
-                exit code 3
                 last output:
                   | no database
             muster tries again with growing pauses; look at `muster service logs web`, then fix it with `muster service update web` or remove it with `muster service rm web`
@@ -400,7 +399,6 @@ fn a_slot_that_waits_for_its_next_attempt_is_not_given_up() {
             20s going
             23s failed: service web is given up in 1 slot: its restart policy allows no further attempt
               web.1 (task t30000000000): no such image: app:1
-                exit code 3
                 last output:
                   | no database
             look at `muster service ps web`, then start it again with `muster service update --force web`
@@ -538,7 +536,6 @@ fn repeated_rejections_are_counted_up_to_the_last() {
         0s going
         1s failed: service web does not stay up: web.1 failed 3 times in a row
           web.1 (task t30000000000): no such image: app:1
-            exit code 3
             last output:
               | no database
         muster tries again with growing pauses; look at `muster service ps web`, then fix it with `muster service update web` or remove it with `muster service rm web`
@@ -554,7 +551,6 @@ fn an_attempt_that_is_a_long_way_off_is_not_waited_for() {
     Scene::new(Change::Spec).at(0, &web, &[&rejected]).says(expect![[r#"
         0s failed: service web does not stay up: web.1 failed, and its restart delay is 1h
           web.1 (task t10000000000): no such image: app:1
-            exit code 3
             last output:
               | no database
         look at `muster service ps web`, then fix it with `muster service update web`, or try again at once with `muster service update --force web`

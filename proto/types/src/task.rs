@@ -174,7 +174,7 @@ pub enum Slot {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
     pub log_tail: Vec<String>,
-    /// Output of the last failed health check.
+    /// Output of the health check that ended the task. The task's error contains it too.
     pub health: Option<String>,
     pub oom_killed: bool,
 }
@@ -183,6 +183,15 @@ impl Evidence {
     pub const LOG_LINES_MAX: usize = 10;
     /// Maximum length of each log line and of the health output.
     pub const TEXT_BYTES_MAX: usize = 512;
+
+    /// Returns whether the task was killed by its health check or for lack of memory. Its error then
+    /// names that cause. The error of any other task with an exit code names the code.
+    #[must_use]
+    pub fn explains(&self, exit_code: i32) -> bool {
+        // 128 + SIGKILL. With another code, some other process than the main one ran out of memory.
+        const KILLED: i32 = 137;
+        self.health.is_some() || self.oom_killed && exit_code == KILLED
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -324,7 +324,7 @@ fn failures_of_before_the_change_are_not_told_again() {
     expect![[r#"
         web
         stderr: web: 0 of 1 updated; 1 starting
-        stderr: web.1 failed: exit code 5 (exit code 3)
+        stderr: web.1 failed: exit code 5
         stderr: web: 1 of 1 running
         stderr: service web converged: 1 task running
         exit code 0

@@ -142,7 +142,6 @@ fn a_long_reason_is_shown_whole_and_once() {
            3 [                              ] waiting
         web.1 and web.2 failed: image app:1 cannot be pulled: pull access denied for
         app, repository does not exist or may require 'docker login'; check its name
-        (exit code 3)
     "#]]);
     // The final report has the reason.
     watched.ends().shows(expect![[r#"
