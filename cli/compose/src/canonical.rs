@@ -11,7 +11,7 @@ use std::path::{Component, PathBuf};
 pub use ports::{port, range};
 
 use crate::{
-    finding::{Findings, Place},
+    finding::{Findings, Location},
     words,
     yaml::{Map, Node, Value},
 };
@@ -209,7 +209,7 @@ fn names(
     key: &str,
     path: &str,
     findings: &mut Findings,
-    value: impl Fn(Place) -> Node,
+    value: impl Fn(Location) -> Node,
 ) {
     let Some(node) = map.get_mut(key) else { return };
     let Value::List(list) = &node.value else {

@@ -17,7 +17,7 @@ const FINDINGS_MAX: usize = 500;
 
 /// Position in one of the files that were read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct Location {
     /// Index in [`Findings::files`].
     pub file: u16,
     /// Number of the line, starting at 1. Zero stands for the whole file.
@@ -81,7 +81,7 @@ impl fmt::Display for Finding {
 
 #[derive(Debug)]
 struct Entry {
-    place: Place,
+    location: Location,
     level: Level,
     key: String,
     text: String,
@@ -94,7 +94,7 @@ pub struct Findings {
     folder: Option<PathBuf>,
     files: Vec<String>,
     entries: Vec<Entry>,
-    known: BTreeSet<(Place, String)>,
+    known: BTreeSet<(Location, String)>,
     left_out: usize,
     has_errors: bool,
 }
@@ -124,32 +124,38 @@ impl Findings {
         u16::try_from(self.files.len() - 1).unwrap_or(u16::MAX)
     }
 
-    pub fn error(&mut self, place: Place, key: &str, text: impl Into<String>) {
-        self.add(place, Level::Error, key, text);
+    pub fn error(&mut self, location: Location, key: &str, text: impl Into<String>) {
+        self.add(location, Level::Error, key, text);
     }
 
-    pub fn warning(&mut self, place: Place, key: &str, text: impl Into<String>) {
-        self.add(place, Level::Warning, key, text);
+    pub fn warning(&mut self, location: Location, key: &str, text: impl Into<String>) {
+        self.add(location, Level::Warning, key, text);
     }
 
-    pub fn advice(&mut self, place: Place, practice: Practice, key: &str, text: impl Into<String>) {
-        self.add(place, Level::Advice(practice), key, text);
+    pub fn advice(
+        &mut self,
+        location: Location,
+        practice: Practice,
+        key: &str,
+        text: impl Into<String>,
+    ) {
+        self.add(location, Level::Advice(practice), key, text);
     }
 
-    fn add(&mut self, place: Place, level: Level, key: &str, text: impl Into<String>) {
+    fn add(&mut self, location: Location, level: Level, key: &str, text: impl Into<String>) {
         let text = text.into();
         self.has_errors |= level == Level::Error;
         // An alias repeats the mistakes of its anchor.
-        if self.known.contains(&(place, text.clone())) {
+        if self.known.contains(&(location, text.clone())) {
             return;
         }
         if self.entries.len() >= FINDINGS_MAX {
             self.left_out += 1;
             return;
         }
-        self.known.insert((place, text.clone()));
+        self.known.insert((location, text.clone()));
         self.entries.push(Entry {
-            place,
+            location,
             level,
             key: key.to_owned(),
             text,
@@ -165,16 +171,16 @@ impl Findings {
     #[must_use]
     pub fn list(&self) -> Vec<Finding> {
         let mut entries: Vec<&Entry> = self.entries.iter().collect();
-        entries.sort_by_key(|entry| (entry.place, entry.level));
+        entries.sort_by_key(|entry| (entry.location, entry.level));
         let shown = entries.into_iter().map(|entry| Finding {
             level: entry.level,
             file: self
                 .files
-                .get(usize::from(entry.place.file))
+                .get(usize::from(entry.location.file))
                 .cloned()
                 .unwrap_or_default(),
-            line: entry.place.line,
-            column: entry.place.column,
+            line: entry.location.line,
+            column: entry.location.column,
             key: entry.key.clone(),
             text: entry.text.clone(),
         });
@@ -201,18 +207,18 @@ impl Findings {
 /// of a large file does not hide everything else.
 #[must_use]
 pub fn joined(list: Vec<Finding>) -> Vec<Finding> {
-    let mut places: BTreeMap<String, usize> = BTreeMap::new();
+    let mut locations: BTreeMap<String, usize> = BTreeMap::new();
     for finding in list
         .iter()
         .filter(|finding| finding.level == Level::Warning)
     {
-        *places.entry(finding.text.clone()).or_default() += 1;
+        *locations.entry(finding.text.clone()).or_default() += 1;
     }
     let mut joined = Vec::new();
     for mut finding in list {
         if finding.level == Level::Warning {
             // The count is gone once the first warning has it.
-            let Some(count) = places.remove(&finding.text) else {
+            let Some(count) = locations.remove(&finding.text) else {
                 continue;
             };
             match count {

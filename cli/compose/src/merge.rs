@@ -107,14 +107,14 @@ fn maps(mut base: Map, over: Map, spot: Spot) -> Map {
 
 /// Replaces entries with the same identity, and appends the others.
 fn keyed(base: Vec<Node>, over: Vec<Node>, identity: Identity) -> Vec<Node> {
-    let mut places: HashMap<String, usize> = HashMap::new();
+    let mut locations: HashMap<String, usize> = HashMap::new();
     let mut list: Vec<Node> = Vec::new();
     for node in base.into_iter().chain(over) {
         let key = key(&node, identity);
-        match places.get(&key) {
+        match locations.get(&key) {
             Some(at) => list[*at] = node,
             None => {
-                places.insert(key, list.len());
+                locations.insert(key, list.len());
                 list.push(node);
             }
         }

@@ -13,7 +13,7 @@ use std::{
 use crate::{
     Outside,
     canonical::Origin,
-    finding::{Findings, Place},
+    finding::{Findings, Location},
     merge::{self, Spot, merge},
     variables::Variables,
     yaml::{Budget, Map, Node, Value},
@@ -25,7 +25,7 @@ const FILES_MAX: usize = 200;
 const BYTES_MAX: u64 = 8 << 20;
 
 /// Place of the files that the command line names. They start at the caller's folder.
-const COMMAND_LINE: Place = Place {
+const COMMAND_LINE: Location = Location {
     file: u16::MAX,
     line: 0,
     column: 0,
@@ -132,7 +132,7 @@ impl Project {
         };
         let variables = loader.variables(request, &here, &folder);
         let scope = Scope { folder, variables };
-        let files: Vec<(PathBuf, Place)> = request
+        let files: Vec<(PathBuf, Location)> = request
             .files
             .iter()
             .map(|path| (path.clone(), COMMAND_LINE))
@@ -257,23 +257,23 @@ impl<'a> Loader<'a> {
     }
 
     /// Reads files, merges them in order over what they include, and resolves `extends`.
-    fn files(&mut self, files: &[(PathBuf, Place)], scope: &Scope<'a>) -> Node {
-        let mut merged = Node::new(Place::default(), Value::Map(Map::new()));
-        for (path, place) in files {
-            for document in self.source(path, *place, scope) {
+    fn files(&mut self, files: &[(PathBuf, Location)], scope: &Scope<'a>) -> Node {
+        let mut merged = Node::new(Location::default(), Value::Map(Map::new()));
+        for (path, location) in files {
+            for document in self.source(path, *location, scope) {
                 merged = merge(merged, document, Spot::Root);
             }
         }
         let includes = merged.as_map_mut().and_then(|root| root.remove("include"));
         if let Some(includes) = includes {
-            let mut included = Node::new(Place::default(), Value::Map(Map::new()));
+            let mut included = Node::new(Location::default(), Value::Map(Map::new()));
             for part in self.include(includes, scope) {
                 included = merge(included, part, Spot::Root);
             }
             merged = merge(included, merged, Spot::Root);
         }
         let here = self.outside.folder().unwrap_or_default();
-        let folder = if files.iter().any(|(_, place)| *place == COMMAND_LINE) {
+        let folder = if files.iter().any(|(_, location)| *location == COMMAND_LINE) {
             &here
         } else {
             &scope.folder
@@ -356,7 +356,12 @@ impl<'a> Loader<'a> {
     }
 
     /// Does the work for a file, unless the file is already being read.
-    fn enter<T>(&mut self, path: &Path, at: Place, work: impl FnOnce(&mut Self) -> T) -> Option<T> {
+    fn enter<T>(
+        &mut self,
+        path: &Path,
+        at: Location,
+        work: impl FnOnce(&mut Self) -> T,
+    ) -> Option<T> {
         let path = self
             .origin(Path::new("/"), false)
             .path(&path.to_string_lossy());

@@ -16,7 +16,7 @@ use muster_types::{file::FileKind, health::HealthPolicy, parse::Quoted, service:
 
 use crate::{
     Outside, Project,
-    finding::{Findings, Place},
+    finding::{Findings, Location},
     project::Values,
     similar::nearest,
     stack::{Condition, Content, Stack},
@@ -71,9 +71,9 @@ impl Project {
                 ),
             };
             findings.error(
-                Place {
+                Location {
                     line: 0,
-                    ..Place::default()
+                    ..Location::default()
                 },
                 "",
                 text,
@@ -116,7 +116,7 @@ impl Project {
 
     /// Checks `depends_on`, and lets services end that others wait for.
     fn dependencies(&self, stack: &mut Stack, findings: &mut Findings) {
-        let mut ending: BTreeMap<String, Place> = BTreeMap::new();
+        let mut ending: BTreeMap<String, Location> = BTreeMap::new();
         let declared = self.root.get("services").and_then(Node::as_map);
         let names: Vec<String> = declared.into_iter().flat_map(Map::keys).cloned().collect();
         for (key, service) in &mut stack.services {
@@ -150,7 +150,7 @@ impl Project {
             let at = stack
                 .services
                 .get(&cycle[0])
-                .map_or(Place::default(), |service| service.at);
+                .map_or(Location::default(), |service| service.at);
             let text = format!(
                 "the services wait for each other: {}; remove one of the steps",
                 cycle.join(" -> ")

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use muster_types::{file::FileSpec, network::NetworkSpec, service::ServiceSpec};
 
-use crate::finding::Place;
+use crate::finding::Location;
 
 /// Label of all objects of a stack, as `docker stack` sets it.
 pub const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
@@ -26,7 +26,7 @@ pub struct Stack {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct StackService {
-    pub at: Place,
+    pub at: Location,
     /// Its name has the stack's prefix, and so have its networks and volumes.
     pub spec: ServiceSpec,
     pub depends_on: Vec<Dependency>,
@@ -63,7 +63,7 @@ pub struct StackVolume {
 /// A secret or a config at the top level of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StackFile {
-    pub at: Place,
+    pub at: Location,
     pub spec: FileSpec,
     pub content: Content,
 }

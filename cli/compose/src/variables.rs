@@ -6,7 +6,7 @@ use muster_types::parse;
 
 use crate::{
     Outside, dotenv,
-    finding::{Findings, Place},
+    finding::{Findings, Location},
     interpolate::Note,
 };
 
@@ -27,25 +27,25 @@ impl std::fmt::Debug for Variables<'_> {
     }
 }
 
-/// Reads a text file. Returns `None` if it cannot be read, which is then a finding at `place`.
+/// Reads a text file. Returns `None` if it cannot be read, which is then a finding at `location`.
 pub fn text(
     path: &Path,
-    place: Place,
+    location: Location,
     outside: &dyn Outside,
     findings: &mut Findings,
 ) -> Option<(u16, String)> {
-    let bytes = read(path, FILE_BYTES_MAX, place, outside, findings)?;
+    let bytes = read(path, FILE_BYTES_MAX, location, outside, findings)?;
     let file = findings.file(path);
     match parse::decode(&bytes) {
         Ok(text) => Some((file, text.replace("\r\n", "\n"))),
         Err(error) => {
             let line = u32::try_from(error.line).unwrap_or(u32::MAX);
-            let place = Place {
+            let location = Location {
                 file,
                 line,
                 column: 1,
             };
-            findings.error(place, "", error.to_string());
+            findings.error(location, "", error.to_string());
             None
         }
     }
@@ -55,7 +55,7 @@ pub fn text(
 pub fn read(
     path: &Path,
     max: u64,
-    place: Place,
+    location: Location,
     outside: &dyn Outside,
     findings: &mut Findings,
 ) -> Option<Vec<u8>> {
@@ -66,11 +66,11 @@ pub fn read(
             let limit = muster_types::show::bytes(max);
             let text =
                 format!("the file {shown} is larger than {limit}; check that it is the right one");
-            findings.error(place, "", text);
+            findings.error(location, "", text);
         }
         Err(error) => {
             let text = format!("cannot read {shown}: {error}; check the path");
-            findings.error(place, "", text);
+            findings.error(location, "", text);
         }
     }
     None
@@ -97,12 +97,12 @@ impl<'a> Variables<'a> {
     pub fn add_files<'p>(
         &mut self,
         paths: impl IntoIterator<Item = &'p Path>,
-        place: Place,
+        location: Location,
         findings: &mut Findings,
     ) {
         let mut added = BTreeMap::new();
         for path in paths {
-            let Some((file, text)) = text(path, place, self.outside, findings) else {
+            let Some((file, text)) = text(path, location, self.outside, findings) else {
                 continue;
             };
             let found = dotenv::read(&text, &|name| self.get(name));
@@ -127,18 +127,18 @@ impl<'a> Variables<'a> {
 
 /// Reports what is wrong in an env file.
 pub fn report(found: &dotenv::Dotenv, file: u16, findings: &mut Findings) {
-    let place = |line: u32| Place {
+    let location = |line: u32| Location {
         file,
         line,
         column: 1,
     };
     for (line, note) in &found.notes {
         if let Note::Unset(name) = note {
-            findings.warning(place(*line), "", unset(name));
+            findings.warning(location(*line), "", unset(name));
         }
     }
     for (line, text) in &found.mistakes {
-        findings.error(place(*line), "", text.clone());
+        findings.error(location(*line), "", text.clone());
     }
 }
 

@@ -1,4 +1,4 @@
-//! YAML as a tree in which each value knows its place.
+//! YAML as a tree in which each value knows its location.
 //!
 //! Scalars keep the text as it was written, because a Compose key decides what its value means:
 //! `0440` is a number in one place and a text in another.
@@ -10,16 +10,16 @@ use std::collections::BTreeMap;
 
 pub use compose::{Budget, compose, size};
 
-use crate::finding::Place;
+use crate::finding::Location;
 
 pub type Map = BTreeMap<String, Node>;
 
 #[derive(Clone, Debug)]
 pub struct Node {
     /// Place of the value.
-    pub at: Place,
-    /// Place of the key that the value belongs to. Values without a key repeat their own place.
-    pub key: Place,
+    pub at: Location,
+    /// Location of the key that the value belongs to. Values without a key repeat their own location.
+    pub key: Location,
     pub mark: Mark,
     pub value: Value,
 }
@@ -54,7 +54,7 @@ pub struct Text {
 
 impl Node {
     #[must_use]
-    pub fn new(at: Place, value: Value) -> Self {
+    pub fn new(at: Location, value: Value) -> Self {
         Self {
             at,
             key: at,
@@ -65,7 +65,7 @@ impl Node {
 
     /// Creates a quoted text.
     #[must_use]
-    pub fn text(at: Place, text: impl Into<String>) -> Self {
+    pub fn text(at: Location, text: impl Into<String>) -> Self {
         let text = Text {
             text: text.into(),
             is_plain: false,
@@ -76,7 +76,7 @@ impl Node {
 
     /// Creates a text that stands for a number or a truth value.
     #[must_use]
-    pub fn plain(at: Place, text: impl Into<String>) -> Self {
+    pub fn plain(at: Location, text: impl Into<String>) -> Self {
         let text = Text {
             text: text.into(),
             is_plain: true,
@@ -86,7 +86,7 @@ impl Node {
     }
 
     #[must_use]
-    pub fn map(at: Place, entries: impl IntoIterator<Item = (&'static str, Node)>) -> Self {
+    pub fn map(at: Location, entries: impl IntoIterator<Item = (&'static str, Node)>) -> Self {
         let entries = entries
             .into_iter()
             .map(|(key, node)| (key.to_owned(), node));

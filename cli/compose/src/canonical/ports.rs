@@ -3,7 +3,7 @@
 use std::{net::IpAddr, ops::RangeInclusive};
 
 use crate::{
-    finding::{Findings, Place},
+    finding::{Findings, Location},
     yaml::{Map, Node, Value},
 };
 
@@ -50,7 +50,7 @@ fn defaults(mut item: Node) -> Node {
     item
 }
 
-fn long(port: &Port, at: Place) -> Node {
+fn long(port: &Port, at: Location) -> Node {
     let number = |port: u16| Node::plain(at, port.to_string());
     let mut map = Node::map(
         at,

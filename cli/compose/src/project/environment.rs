@@ -7,7 +7,7 @@ use muster_types::parse::{self, EnvEntry, Oddity};
 
 use crate::{
     Outside, dotenv,
-    finding::{Findings, Place},
+    finding::{Findings, Location},
     variables::{self, Variables},
     yaml::{Map, Node, Value},
 };
@@ -16,7 +16,7 @@ use crate::{
 const BYTES_MAX: u64 = 1 << 20;
 
 /// Values of a file. `None` stands for the caller's value.
-type Entries = Vec<(String, Option<String>, Place)>;
+type Entries = Vec<(String, Option<String>, Location)>;
 
 /// Gives the names without a value in `environment` those of the caller.
 pub(super) fn take_values(service: &mut Map, variables: &Variables<'_>) {
@@ -32,8 +32,8 @@ pub(super) fn take_values(service: &mut Map, variables: &Variables<'_>) {
 #[derive(Debug, Default)]
 pub(super) struct Included<'a> {
     projects: Vec<Variables<'a>>,
-    /// Index of the project that has the entry of `env_file` at a place.
-    entries: BTreeMap<Place, usize>,
+    /// Index of the project that has the entry of `env_file` at a location.
+    entries: BTreeMap<Location, usize>,
 }
 
 impl<'a> Included<'a> {
@@ -121,7 +121,7 @@ impl<'a, 'b> Files<'a, 'b> {
             }
         }
         let own = service.remove(key);
-        let at = own.as_ref().map_or(Place::default(), |own| own.key);
+        let at = own.as_ref().map_or(Location::default(), |own| own.key);
         if let Some(Value::Map(own)) = own.map(|own| own.value) {
             values.extend(own);
         }
@@ -134,7 +134,7 @@ impl<'a, 'b> Files<'a, 'b> {
         &mut self,
         key: (String, bool, Option<usize>),
         variables: &Variables<'_>,
-        at: Place,
+        at: Location,
     ) -> Entries {
         if let Some(known) = self.known.get(&key) {
             return known.clone();
@@ -149,13 +149,13 @@ impl<'a, 'b> Files<'a, 'b> {
     }
 
     /// Reads a file in the dialect of the Compose specification.
-    fn quoted(&mut self, path: &Path, variables: &Variables<'_>, at: Place) -> Entries {
+    fn quoted(&mut self, path: &Path, variables: &Variables<'_>, at: Location) -> Entries {
         let Some((file, text)) = variables::text(path, at, self.outside, self.findings) else {
             return Vec::new();
         };
         let found = dotenv::read(&text, &|name| variables.get(name));
         variables::report(&found, file, self.findings);
-        let place = Place {
+        let location = Location {
             file,
             line: 1,
             column: 1,
@@ -163,18 +163,18 @@ impl<'a, 'b> Files<'a, 'b> {
         found
             .variables
             .into_iter()
-            .map(|(name, value)| (name, value, place))
+            .map(|(name, value)| (name, value, location))
             .collect()
     }
 
     /// Reads a file in the dialect of `docker stack deploy`, in which quotes and comments are a
     /// part of the value.
-    fn raw(&mut self, path: &Path, at: Place) -> Entries {
+    fn raw(&mut self, path: &Path, at: Location) -> Entries {
         let Some(bytes) = variables::read(path, BYTES_MAX, at, self.outside, self.findings) else {
             return Vec::new();
         };
         let file = self.findings.file(path);
-        let place = |line: usize| Place {
+        let location = |line: usize| Location {
             file,
             line: u32::try_from(line).unwrap_or(u32::MAX),
             column: 1,
@@ -183,7 +183,7 @@ impl<'a, 'b> Files<'a, 'b> {
             Ok(found) => found,
             Err(error) => {
                 self.findings
-                    .error(place(error.line), "", error.to_string());
+                    .error(location(error.line), "", error.to_string());
                 return Vec::new();
             }
         };
@@ -197,16 +197,16 @@ impl<'a, 'b> Files<'a, 'b> {
                 "the value of {} includes {what}, as in `docker stack deploy`; remove them, or remove version: from the file",
                 variable.name
             );
-            self.findings.warning(place(variable.line), "", text);
+            self.findings.warning(location(variable.line), "", text);
         }
         let entries = found.entries.into_iter().zip(found.lines);
         entries
             .map(|(entry, line)| match entry {
                 EnvEntry::Given(text) => {
                     let (name, value) = text.split_once('=').unwrap_or((&text, ""));
-                    (name.to_owned(), Some(value.to_owned()), place(line))
+                    (name.to_owned(), Some(value.to_owned()), location(line))
                 }
-                EnvEntry::FromCaller(name) => (name, None, place(line)),
+                EnvEntry::FromCaller(name) => (name, None, location(line)),
             })
             .collect()
     }

@@ -7,7 +7,7 @@ use std::{
 
 use super::{Loader, Scope};
 use crate::{
-    finding::Place,
+    finding::Location,
     merge::{Spot, merge},
     similar::nearest,
     yaml::{self, Map, Node},
@@ -19,7 +19,7 @@ struct Base {
     path: String,
     service: String,
     file: Option<PathBuf>,
-    at: Place,
+    at: Location,
 }
 
 fn base(name: &str, service: &Node) -> Option<Base> {

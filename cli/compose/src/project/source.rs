@@ -7,7 +7,7 @@ use muster_types::{parse, show};
 use super::{BYTES_MAX, COMMAND_LINE, FILES_MAX, Loader, Scope};
 use crate::{
     canonical,
-    finding::{Findings, Place},
+    finding::{Findings, Location},
     interpolate::{self, Note},
     variables::{self, Variables},
     yaml::{self, Budget, Node, Value},
@@ -15,8 +15,13 @@ use crate::{
 
 impl<'a> Loader<'a> {
     /// Returns the documents of a file. Those without any content are left out.
-    pub(super) fn source(&mut self, path: &Path, place: Place, scope: &Scope<'a>) -> Vec<Node> {
-        let Some(bytes) = self.bytes(path, place, scope) else {
+    pub(super) fn source(
+        &mut self,
+        path: &Path,
+        location: Location,
+        scope: &Scope<'a>,
+    ) -> Vec<Node> {
+        let Some(bytes) = self.bytes(path, location, scope) else {
             return Vec::new();
         };
         let file = self.findings.file(path);
@@ -25,7 +30,7 @@ impl<'a> Loader<'a> {
             Err(error) => {
                 let line = u32::try_from(error.line).unwrap_or(u32::MAX);
                 self.findings.error(
-                    Place {
+                    Location {
                         file,
                         line,
                         column: 1,
@@ -65,16 +70,16 @@ impl<'a> Loader<'a> {
         found
     }
 
-    fn bytes(&mut self, path: &Path, place: Place, scope: &Scope<'a>) -> Option<Vec<u8>> {
+    fn bytes(&mut self, path: &Path, location: Location, scope: &Scope<'a>) -> Option<Vec<u8>> {
         if self.files_left == 0 {
             let text =
                 format!("the project has more than {FILES_MAX} files; check what they include");
-            self.findings.error(place, "", text);
+            self.findings.error(location, "", text);
             return None;
         }
         self.files_left -= 1;
         let is_input = path.as_os_str() == "-";
-        let here = if place == COMMAND_LINE {
+        let here = if location == COMMAND_LINE {
             self.outside.folder().ok()
         } else {
             None
@@ -84,14 +89,14 @@ impl<'a> Loader<'a> {
             (false, Some(here)) => here.join(path),
             (false, None) => scope.folder.join(path),
         };
-        let bytes = variables::read(&full, BYTES_MAX, place, self.outside, self.findings)?;
+        let bytes = variables::read(&full, BYTES_MAX, location, self.outside, self.findings)?;
         let size = bytes.len() as u64;
         if size > self.bytes_left {
             let limit = show::bytes(BYTES_MAX);
             let text = format!(
                 "the Compose files are larger than {limit} together; check that they are the right ones"
             );
-            self.findings.error(place, "", text);
+            self.findings.error(location, "", text);
             return None;
         }
         self.bytes_left -= size;
@@ -135,7 +140,7 @@ impl Replace<'_, '_> {
         }
     }
 
-    fn note(&mut self, note: &Note, at: Place) {
+    fn note(&mut self, note: &Note, at: Location) {
         match note {
             Note::Unset(name) => self.findings.warning(at, "", variables::unset(name)),
             Note::Differs(part) if self.is_versioned => {

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use muster_types::parse::{self, ParseError};
 
 use crate::{
-    finding::{Findings, Place},
+    finding::{Findings, Location},
     similar::nearest,
     yaml::{Map, Node, Value},
 };
@@ -30,7 +30,7 @@ pub(crate) type Keys = &'static [(&'static str, Support)];
 pub(crate) struct Fields<'a> {
     /// Path of the mapping, such as `services.web`.
     pub(crate) path: String,
-    pub(crate) at: Place,
+    pub(crate) at: Location,
     map: &'a Map,
 }
 
@@ -166,7 +166,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Returns the entries of a list of texts.
-    pub(crate) fn texts(&self, key: &str, findings: &mut Findings) -> Vec<(&'a str, Place)> {
+    pub(crate) fn texts(&self, key: &str, findings: &mut Findings) -> Vec<(&'a str, Location)> {
         let mut texts = Vec::new();
         for node in self.list(key, findings) {
             match node.as_text() {

@@ -9,7 +9,7 @@ use muster_types::{
 
 use super::{Known, fields::Fields, files, keys};
 use crate::{
-    finding::{Findings, Place},
+    finding::{Findings, Location},
     similar::nearest,
     stack::StackVolume,
     yaml::Node,
@@ -203,7 +203,7 @@ fn in_memory(mount: &Fields<'_>, findings: &mut Findings) -> MountSource {
 }
 
 /// Reads `PATH[:OPTION,…]`.
-fn tmpfs(text: &str, at: Place, path: &str, findings: &mut Findings) -> Mount {
+fn tmpfs(text: &str, at: Location, path: &str, findings: &mut Findings) -> Mount {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     let (mut size_bytes, mut mode, mut read_only) = (0, None, false);
     for option in options.split(',').filter(|option| !option.is_empty()) {

@@ -14,7 +14,7 @@ use muster_types::{
 
 use super::{Known, deploy, fields::Fields, files, health, keys, mounts, networks, ports};
 use crate::{
-    finding::{Findings, Place},
+    finding::{Findings, Location},
     stack::{Condition, Dependency, IMAGE_LABEL, NAMESPACE_LABEL, StackService},
     yaml::Node,
 };
@@ -296,7 +296,12 @@ fn dependencies(fields: &Fields<'_>, findings: &mut Findings) -> Vec<Dependency>
 }
 
 /// Turns a service into a job, because another service waits for its end.
-pub(super) fn end_once(service: &mut StackService, name: &str, at: Place, findings: &mut Findings) {
+pub(super) fn end_once(
+    service: &mut StackService,
+    name: &str,
+    at: Location,
+    findings: &mut Findings,
+) {
     if service.spec.mode.is_job() {
         return;
     }

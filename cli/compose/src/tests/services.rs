@@ -14,7 +14,7 @@ fn a_small_service_has_defaults() {
             name: "shop",
             services: {
                 "web": StackService {
-                    at: Place {
+                    at: Location {
                         file: 0,
                         line: 2,
                         column: 3,
@@ -248,7 +248,7 @@ fn every_key_reaches_the_spec() {
             name: "shop",
             services: {
                 "web": StackService {
-                    at: Place {
+                    at: Location {
                         file: 0,
                         line: 3,
                         column: 3,

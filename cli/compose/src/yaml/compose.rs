@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use granit_parser::{Event, Parser, Span, Tag};
 
 use super::{Map, Mark, Node, Text, Value, syntax};
-use crate::finding::{Findings, Place};
+use crate::finding::{Findings, Location};
 
 /// Maximum number of nested lists and mappings. Compose files have about ten.
 const DEPTH_MAX: usize = 100;
@@ -46,7 +46,7 @@ impl Default for Budget {
 
 /// A list or a mapping that is not closed yet.
 struct Open {
-    at: Place,
+    at: Location,
     mark: Mark,
     anchor: usize,
     parts: Parts,
@@ -64,7 +64,7 @@ struct OpenMap {
     merged: Vec<Node>,
     has_merged: bool,
     /// The key whose value comes next.
-    key: Option<(String, Place)>,
+    key: Option<(String, Location)>,
     /// A key was no text, so that the mapping cannot be used.
     is_broken: bool,
 }
@@ -96,15 +96,15 @@ pub fn compose(text: &str, file: u16, findings: &mut Findings, budget: &mut Budg
     for next in Parser::new_from_str_with_options(text, options) {
         match next {
             Ok((event, span)) => {
-                let place = composer.place(&span);
-                if composer.event(event, place).is_none() {
+                let location = composer.location(&span);
+                if composer.event(event, location).is_none() {
                     return Vec::new();
                 }
             }
             Err(error) => {
                 let (line, column, text) = syntax::explain(text, &error);
-                let place = Place { file, line, column };
-                composer.findings.error(place, "", text);
+                let location = Location { file, line, column };
+                composer.findings.error(location, "", text);
                 return Vec::new();
             }
         }
@@ -148,9 +148,9 @@ pub fn size(node: &Node) -> (usize, usize) {
 }
 
 impl Composer<'_> {
-    fn place(&self, span: &Span) -> Place {
+    fn location(&self, span: &Span) -> Location {
         let number = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-        Place {
+        Location {
             file: self.file,
             line: number(span.start.line()),
             column: number(span.start.col() + 1),
@@ -158,7 +158,7 @@ impl Composer<'_> {
     }
 
     /// Returns `None` if a limit is exceeded.
-    fn event(&mut self, event: Event<'_>, at: Place) -> Option<()> {
+    fn event(&mut self, event: Event<'_>, at: Location) -> Option<()> {
         match event {
             Event::Scalar {
                 value,
@@ -197,7 +197,7 @@ impl Composer<'_> {
         Some(())
     }
 
-    fn take(&mut self, nodes: usize, bytes: usize, at: Place) -> Option<()> {
+    fn take(&mut self, nodes: usize, bytes: usize, at: Location) -> Option<()> {
         if self.budget.take(nodes, bytes) {
             return Some(());
         }
@@ -210,7 +210,7 @@ impl Composer<'_> {
         None
     }
 
-    fn begin(&mut self, at: Place, mark: Mark, anchor: usize, parts: Parts) -> Option<()> {
+    fn begin(&mut self, at: Location, mark: Mark, anchor: usize, parts: Parts) -> Option<()> {
         self.take(1, 0, at)?;
         if self.open.len() >= DEPTH_MAX {
             let text = format!(
@@ -263,7 +263,7 @@ impl Composer<'_> {
         }
     }
 
-    fn alias(&mut self, anchor: usize, at: Place) -> Option<()> {
+    fn alias(&mut self, anchor: usize, at: Location) -> Option<()> {
         let Some((node, nodes, bytes)) = self.anchors.get(&anchor) else {
             let text = "an anchor contains an alias of itself; take the alias out";
             self.findings.error(at, "", text);
@@ -290,7 +290,7 @@ impl Composer<'_> {
             Parts::List(list) => return list.push(node),
             Parts::Map(open) => open,
         };
-        let Some((name, place)) = open.key.take() else {
+        let Some((name, location)) = open.key.take() else {
             let name = match &node.value {
                 Value::Text(text) => text.text.clone(),
                 Value::Null => "null".to_owned(),
@@ -308,7 +308,7 @@ impl Composer<'_> {
         if name == "<<" {
             if std::mem::replace(&mut open.has_merged, true) {
                 let text = "a mapping has two keys <<; write one with a list, like <<: [*a, *b]";
-                self.findings.error(place, "", text);
+                self.findings.error(location, "", text);
             }
             return merge_key(node, &mut open.merged, self.findings);
         }
@@ -317,9 +317,15 @@ impl Composer<'_> {
                 "the key {name} is there twice, first in line {}; join the two, or remove one",
                 first.key.line
             );
-            return self.findings.error(place, "", text);
+            return self.findings.error(location, "", text);
         }
-        open.map.insert(name, Node { key: place, ..node });
+        open.map.insert(
+            name,
+            Node {
+                key: location,
+                ..node
+            },
+        );
     }
 }
 
