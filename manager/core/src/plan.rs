@@ -23,15 +23,16 @@ mod dirty;
 mod disruption;
 pub mod draft;
 pub mod drain_check;
-mod entries;
 mod goal;
 mod in_flight;
+mod input;
 mod keep;
 mod message;
 mod monitor;
 mod moves;
 mod orchestrate;
 pub mod outage;
+mod output;
 mod pass;
 mod placement;
 mod predecessor;
@@ -49,51 +50,17 @@ mod update;
 mod view;
 mod words;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use muster_types::{
-    id::{ServiceId, TaskId},
-    time::Timestamp,
+use muster_types::id::ServiceId;
+
+pub use self::{
+    dirty::{Dirty, Scope},
+    input::{IdSource, Input},
+    output::{ACTIONS_MAX, ENTRY_ACTIONS_MAX, Plan, Step},
 };
-
-pub use self::dirty::{Dirty, Scope};
-pub use self::entries::Step;
 use self::{in_flight::Budget, pass::Pass};
-use crate::{action::Action, liveness::Liveness, state::State};
-
-/// Maximum number of actions in a plan. It bounds the time and the memory for one plan. The next
-/// plan contains the rest. Unit tests fill a plan with less work.
-pub const ACTIONS_MAX: usize = if cfg!(test) { 1_000 } else { 50_000 };
-/// Maximum number of actions in one log entry. Each entry is one write and one message.
-pub const ENTRY_ACTIONS_MAX: usize = 2_000;
-
-/// Source of new ids. The leader draws them at random, a simulation from its seed.
-pub trait IdSource {
-    fn task_id(&mut self) -> TaskId;
-}
-
-#[derive(Clone, Copy, Debug)]
-pub struct Input<'a> {
-    pub state: &'a State,
-    pub liveness: &'a Liveness,
-    pub now: Timestamp,
-    pub dirty: &'a Dirty,
-}
-
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Plan {
-    pub actions: Vec<Action>,
-    /// Times at which to look at a service again although nothing changes: the end of a delay, a
-    /// monitor window or a deadline.
-    pub wake: BTreeMap<ServiceId, Timestamp>,
-    /// Services to plan again once this plan is applied. Either [`ACTIONS_MAX`] cut the list, or
-    /// the plan itself may have made more possible. It may have ended an outage, given the turn of
-    /// a successor without a node to another slot, called off a migration, stopped the last serving
-    /// task of a slot, or changed anything about a service with a rollout.
-    pub again: BTreeSet<ServiceId>,
-    /// Step that each action belongs to.
-    steps: Vec<Step>,
-}
+use crate::state::State;
 
 pub fn plan(input: Input<'_>, ids: &mut dyn IdSource) -> Plan {
     let mut pass = Pass::new(input, ids);
@@ -179,9 +146,10 @@ fn plan_service(pass: &mut Pass<'_, '_>, id: ServiceId, part: &Scope) {
 
 #[cfg(test)]
 mod tests {
-    use muster_types::{node::NodeState, service::Mode};
+    use muster_types::{id::TaskId, node::NodeState, service::Mode};
 
     use super::{schedule::fixture, *};
+    use crate::action::Action;
 
     struct Ids(u128);
 

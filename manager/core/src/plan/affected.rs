@@ -10,7 +10,7 @@ use muster_types::{
     time::Timestamp,
 };
 
-use super::{Dirty, outage::Outage};
+use super::{dirty::Dirty, outage::Outage};
 use crate::{liveness::Liveness, state::State};
 
 /// Returns the slots that a change of these nodes can affect: slots with tasks there or on their

@@ -16,7 +16,10 @@ use muster_types::{
     waiting::WaitingOn,
 };
 
-use super::{ACTIONS_MAX, addresses::Allocator, entries::Step};
+use super::{
+    addresses::Allocator,
+    output::{ACTIONS_MAX, Step},
+};
 use crate::{
     action::{Action, Grant},
     effect::{self, NewTask},

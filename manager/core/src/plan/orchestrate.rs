@@ -15,7 +15,9 @@ use muster_types::{
 };
 
 use super::{
-    ACTIONS_MAX, Scope, canary,
+    canary,
+    dirty::Scope,
+    output::ACTIONS_MAX,
     pass::Pass,
     reap, schedule,
     view::{SlotView, Slots, serves, slots_of},

@@ -18,9 +18,11 @@ use muster_types::{
 };
 
 use super::{
-    IdSource, Input, Plan, dirty,
+    dirty,
     draft::Draft,
+    input::{IdSource, Input},
     outage::Outage,
+    output::Plan,
     schedule::{Placer, Start},
 };
 use crate::{effect::NewTask, liveness::Liveness};

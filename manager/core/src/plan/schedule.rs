@@ -21,6 +21,7 @@ mod field;
 mod filter;
 mod focus;
 mod footprint;
+mod offer;
 mod ranking;
 mod score;
 mod seats;
@@ -49,9 +50,9 @@ use muster_types::{
 };
 
 use self::{
-    filter::Want,
     focus::Focus,
     footprint::Footprint,
+    offer::Want,
     ranking::Ranking,
     seats::{Seat, Seats},
     service_use::ServiceUse,

@@ -10,9 +10,9 @@ use muster_types::{
 };
 
 use super::{
-    Scope,
     allocate::{self, Allocation},
     canary,
+    dirty::Scope,
     message::Message,
     orchestrate::{Wanted, orchestrate},
     pass::Pass,

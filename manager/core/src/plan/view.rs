@@ -14,7 +14,7 @@ use muster_types::{
 };
 
 use super::{
-    Scope,
+    dirty::Scope,
     disruption::{Disruption, disruption},
     pass::Pass,
 };

@@ -9,9 +9,10 @@ use muster_types::{
 };
 
 use super::{
-    Focus,
-    filter::{self, Offer},
+    filter,
+    focus::Focus,
     footprint::Footprint,
+    offer::Offer,
     seats::{Seat, Seats},
 };
 

@@ -15,29 +15,10 @@ mod version;
 
 use muster_types::{
     node::{Node, NodeState},
-    task::Template,
     waiting::Refusal,
 };
 
-use crate::state::{State, counts::NodeUse};
-
-/// The task to place.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Want<'a> {
-    pub template: &'a Template,
-    /// Has the networks that the template names.
-    pub state: &'a State,
-}
-
-/// A node and its free resources.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Offer<'a> {
-    pub node: &'a Node,
-    pub state: NodeState,
-    pub in_use: &'a NodeUse,
-    /// Active tasks of the service on this node, without the slot to be placed.
-    pub replicas: u32,
-}
+use super::offer::{Offer, Want};
 
 type NodeFilter = fn(&Want<'_>, &Node) -> Result<(), Refusal>;
 type RoomFilter = fn(&Want<'_>, &Offer<'_>) -> Result<(), Refusal>;

@@ -24,7 +24,7 @@ use muster_types::{
     version::{Fence, TemplateVersion, Version},
 };
 
-use super::filter::{Offer, Want};
+use super::offer::{Offer, Want};
 use crate::{
     command::LOG_FORMAT,
     liveness::Liveness,

@@ -8,8 +8,8 @@ use muster_types::{
 };
 
 use super::{
-    filter::{Offer, Want},
     footprint::Footprint,
+    offer::{Offer, Want},
 };
 use crate::{liveness::Liveness, state::State, state::counts::NodeUse};
 

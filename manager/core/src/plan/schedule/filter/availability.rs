@@ -5,7 +5,7 @@ use muster_types::{
     waiting::Refusal,
 };
 
-use super::Want;
+use crate::plan::schedule::offer::Want;
 
 pub(super) fn check(_: &Want<'_>, node: &Node) -> Result<(), Refusal> {
     match node.spec.availability {

@@ -10,8 +10,7 @@ use muster_types::{
     waiting::Refusal,
 };
 
-use super::Want;
-use crate::plan::schedule::field;
+use crate::plan::schedule::{field, offer::Want};
 
 pub(super) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
     let unmet = want

@@ -5,7 +5,7 @@
 
 use muster_types::waiting::Refusal;
 
-use super::{Offer, Want};
+use crate::plan::schedule::offer::{Offer, Want};
 
 pub(super) fn check(want: &Want<'_>, offer: &Offer<'_>) -> Result<(), Refusal> {
     let held = offer.in_use.host_ports.keys();

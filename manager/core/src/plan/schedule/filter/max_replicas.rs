@@ -3,7 +3,7 @@
 
 use muster_types::waiting::Refusal;
 
-use super::{Offer, Want};
+use crate::plan::schedule::offer::{Offer, Want};
 
 pub(super) fn check(want: &Want<'_>, offer: &Offer<'_>) -> Result<(), Refusal> {
     match want.template.spec.placement.max_replicas_per_node {

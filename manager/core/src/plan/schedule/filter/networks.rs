@@ -2,7 +2,7 @@
 
 use muster_types::{node::Node, waiting::Refusal};
 
-use super::Want;
+use crate::plan::schedule::offer::Want;
 
 pub(super) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
     let spec = &want.template.spec;

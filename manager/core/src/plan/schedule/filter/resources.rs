@@ -3,8 +3,10 @@
 
 use muster_types::waiting::Refusal;
 
-use super::{Offer, Want};
-use crate::plan::schedule::seats;
+use crate::plan::schedule::{
+    offer::{Offer, Want},
+    seats,
+};
 
 pub(super) fn check(want: &Want<'_>, offer: &Offer<'_>) -> Result<(), Refusal> {
     let asked = &want.template.spec.resources.reservations;

@@ -4,7 +4,7 @@
 
 use muster_types::{endpoint::PortConfig, node::Node, waiting::Refusal};
 
-use super::Want;
+use crate::plan::schedule::offer::Want;
 
 pub(super) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
     let mut ports = want.template.host_ports.iter();

@@ -1,19 +1,39 @@
-//! Cuts a plan into log entries of limited size.
+//! Output of the planner: a plan, and its division into log entries of limited size.
 //!
 //! Actions name the versions of the rows that they were made for, and each entry gives the rows
 //! that it changes a new version. The actions of one step therefore belong in one entry. Steps are
 //! independent of each other, so the leader can leave out those whose basis has changed since the
 //! plan was made.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use muster_types::{id::ServiceId, task::Slot};
+use muster_types::{id::ServiceId, task::Slot, time::Timestamp};
 
-use super::{ENTRY_ACTIONS_MAX, Plan};
 use crate::action::Action;
+
+/// Maximum number of actions in a plan. It bounds the time and the memory for one plan. The next
+/// plan contains the rest. Unit tests fill a plan with less work.
+pub const ACTIONS_MAX: usize = if cfg!(test) { 1_000 } else { 50_000 };
+/// Maximum number of actions in one log entry. Each entry is one write and one message.
+pub const ENTRY_ACTIONS_MAX: usize = 2_000;
 
 /// A slot, or None for the service itself.
 pub type Step = (ServiceId, Option<Slot>);
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Plan {
+    pub actions: Vec<Action>,
+    /// Times at which to look at a service again although nothing changes: the end of a delay, a
+    /// monitor window or a deadline.
+    pub wake: BTreeMap<ServiceId, Timestamp>,
+    /// Services to plan again once this plan is applied. Either [`ACTIONS_MAX`] cut the list, or
+    /// the plan itself may have made more possible. It may have ended an outage, given the turn of
+    /// a successor without a node to another slot, called off a migration, stopped the last serving
+    /// task of a slot, or changed anything about a service with a rollout.
+    pub again: BTreeSet<ServiceId>,
+    /// Step that each action belongs to.
+    pub(super) steps: Vec<Step>,
+}
 
 impl Plan {
     /// Returns the actions in entries of at most [`ENTRY_ACTIONS_MAX`] actions.
