@@ -9,7 +9,10 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use futures_util::{StreamExt, stream, stream::BoxStream};
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use muster_proto::v1::{self, exec_output, node_containers_server::NodeContainers};
 use muster_types::{
     id::{NodeId, TaskId},
@@ -21,9 +24,8 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::{
     clock::{Clock, SystemClock},
     executor::{ContainerId, Executor, ExecutorError, command::EXIT_MISSING},
-    metrics::ContainerCounts,
     session::known_managers::KnownManagers,
-    task::{Context, Directory},
+    task::{ContainerCounts, Context, Directory},
     usage::{Kernel, Usage},
 };
 

@@ -16,39 +16,48 @@
 mod accept;
 mod clients;
 mod dial;
+mod health;
 mod hop;
 mod http;
 mod listener;
+mod lock;
+mod port;
 mod ports;
 mod relay;
 mod rotation;
+mod shared;
 pub(crate) mod traffic;
 mod udp;
 
 use std::{
-    collections::BTreeSet,
     net::IpAddr,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-use clients::Clients;
 use muster_types::{
     assignment::IngressService,
     endpoint::{ClosedPort, ClosedReason, Protocol},
     id::{NodeId, ServiceId, TaskId},
 };
 use nix::sys::resource::{Resource, getrlimit};
-use ports::{Ports, Socket};
-use rotation::Rotation;
 use tokio::{
     sync::{Semaphore, watch},
     time::{Instant, sleep, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use traffic::{PortTraffic, Traffic};
 
+pub use self::health::Health;
+use self::{
+    clients::Clients,
+    lock::locked,
+    ports::{Ports, Socket},
+    rotation::Rotation,
+    shared::Shared,
+    traffic::{PortTraffic, Traffic},
+    udp::limits::Limits,
+};
 use crate::dial::{Dial, Stream};
 
 /// Maximum number of concurrent client connections over all ports. Connections from clients of
@@ -68,9 +77,6 @@ const BIND_RETRY: Duration = Duration::from_secs(1);
 /// stopped daemon is usually about to be started again.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
-/// A port of the hosts or of a container.
-type Port = (Protocol, u16);
-
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Id of this node.
@@ -84,12 +90,6 @@ pub struct Config {
     pub shows_clients: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
-    Healthy,
-    Unhealthy,
-}
-
 /// Owns the sockets, which are open while [`Ingress::run`] runs.
 #[derive(Debug)]
 pub struct Ingress {
@@ -100,30 +100,6 @@ pub struct Ingress {
 #[derive(Clone, Debug)]
 pub struct Handle {
     shared: Arc<Shared>,
-}
-
-#[derive(Debug)]
-struct Shared {
-    ip: IpAddr,
-    dial: Arc<dyn Dial>,
-    clients: Clients,
-    begun: Instant,
-    rotation: Mutex<Rotation>,
-    /// Counts changes of the rotation, to wake the port loop and clients that wait for a backend.
-    changed: watch::Sender<u64>,
-    closed_ports: watch::Sender<Vec<ClosedPort>>,
-    open_ports: Mutex<BTreeSet<Port>>,
-    connections: TaskTracker,
-    slots: Arc<Semaphore>,
-    /// Slots for clients that wait for a backend.
-    waiting_slots: Semaphore,
-    relayed_slots: Arc<Semaphore>,
-    datagrams: udp::Limits,
-    traffic: Traffic,
-    /// Closes idle connections when cancelled.
-    stopping: CancellationToken,
-    /// Closes all connections when cancelled.
-    abort: CancellationToken,
 }
 
 /// Returns the number of slots for clients, given the limit of file descriptors. Clients of other
@@ -168,21 +144,6 @@ fn log_closed(before: &[ClosedPort], now: &[ClosedPort]) {
         .filter(|known| now.iter().all(|closed| key(closed) != *known))
     {
         tracing::info!(port, %protocol, "the published port is no longer blocked");
-    }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The guarded data is consistent after every statement, so a panic elsewhere cannot corrupt it.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl Shared {
-    fn rotation(&self) -> MutexGuard<'_, Rotation> {
-        locked(&self.rotation)
-    }
-
-    fn wake(&self) {
-        self.changed.send_modify(|count| *count += 1);
     }
 }
 
@@ -296,7 +257,7 @@ impl Ingress {
                 slots: Arc::new(Semaphore::new(slots)),
                 waiting_slots: Semaphore::new((slots / 2).max(1)),
                 relayed_slots: Arc::new(Semaphore::new(slots)),
-                datagrams: udp::Limits::new(slots),
+                datagrams: Limits::new(slots),
                 traffic: Traffic::default(),
                 stopping: CancellationToken::new(),
                 abort: CancellationToken::new(),

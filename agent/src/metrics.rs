@@ -3,7 +3,10 @@
 use muster_types::node::EngineHealth;
 
 use crate::Handle;
-pub use crate::ingress::traffic::{PORTS_MAX, PortTraffic};
+pub use crate::{
+    ingress::traffic::{PORTS_MAX, PortTraffic},
+    task::ContainerCounts,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeMetrics {
@@ -16,13 +19,6 @@ pub struct NodeMetrics {
     pub closed_ports: usize,
     /// The agent has a session with a manager, or looks for its first one.
     pub is_connected: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ContainerCounts {
-    pub running: usize,
-    /// Containers that have ended and are kept for their logs, and those that have not started yet.
-    pub stopped: usize,
 }
 
 impl Handle {

@@ -18,4 +18,5 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use context::{Context, Directory};
+pub use self::context::ContainerCounts;
+pub(crate) use self::context::{Context, Directory};

@@ -19,9 +19,9 @@ use tokio::{
 use tracing::debug;
 
 use super::{
-    Shared,
     hop::{self, Header},
     rotation::Admission,
+    shared::Shared,
     udp,
 };
 use crate::{
@@ -120,9 +120,9 @@ async fn connect(header: Header, shared: &Shared) -> Result<(Container, BackendC
             .await
             .map(Container::Stream),
         Protocol::Udp => {
-            let place = shared.datagrams.relayed_slot().ok_or(HopResult::Full)?;
+            let slot = shared.datagrams.relayed_slot().ok_or(HopResult::Full)?;
             let socket = clients.datagrams(client, address).await;
-            socket.map(|socket| Container::Datagrams(socket, place))
+            socket.map(|socket| Container::Datagrams(socket, slot))
         }
     };
     match connected {

@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::locked;
+use super::lock::locked;
 
 /// Interval between two looks whether the packet rules are still there. Firewalls that reload remove
 /// them, and connections pause until they are back.

@@ -16,9 +16,10 @@ use tokio::{
 };
 
 use super::{
-    Port, Shared,
     hop::{self, Header},
+    port::Port,
     rotation::{Choice, Pick, Tried, Way},
+    shared::Shared,
 };
 use crate::{
     dial::{Duplex, Stream},

@@ -11,7 +11,7 @@ use muster_types::endpoint::{ClosedPort, ClosedReason, Protocol};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
-use super::{Port, Shared, relay};
+use super::{port::Port, relay, shared::Shared};
 
 /// Maximum number of clients that the kernel queues while all connection slots are taken.
 const BACKLOG: u32 = 1024;

@@ -6,7 +6,7 @@ use muster_types::endpoint::{ClosedPort, Protocol};
 use tokio::{net::TcpListener, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::{Port, Shared, listener, locked, udp};
+use super::{listener, lock::locked, port::Port, shared::Shared, udp};
 
 /// The socket of a published port.
 pub(super) enum Socket {

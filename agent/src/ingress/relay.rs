@@ -26,11 +26,13 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use super::{Shared, dial, http::Tracker, traffic::Visit};
+use self::{
+    backend::Backend,
+    bulk::Bulk,
+    stream::{Moved, Read, read},
+};
+use super::{dial, http::Tracker, shared::Shared, traffic::Visit};
 use crate::ingress::http::ExchangeState;
-use backend::Backend;
-use bulk::Bulk;
-use stream::{Read, read};
 
 /// Maximum time that a client may stay connected between requests without a backend. It is longer
 /// than clients keep idle connections, so that the client closes first.
@@ -71,13 +73,6 @@ enum Next {
     Dial,
     Close,
     Abort,
-}
-
-/// Result of a step. If no step has transferred anything, all wakers of the relay are registered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Moved {
-    Yes,
-    No,
 }
 
 type Transfer = Result<Moved, Next>;

@@ -24,7 +24,7 @@ use tokio_util::{
     task::{TaskTracker, task_tracker::TaskTrackerToken},
 };
 
-use super::{Health, Port};
+use super::{health::Health, port::Port};
 
 /// Time for which a backend that refused a connection, or a node that did not answer, is the last
 /// choice. Without this pause, a backend that is down would be everybody's first choice, because it

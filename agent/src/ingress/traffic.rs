@@ -17,7 +17,7 @@ use muster_types::{
 };
 use tokio::time::Instant;
 
-use super::{Port, locked};
+use super::{lock::locked, port::Port};
 
 /// Maximum number of ports that are counted separately, so that the number of time series is limited. The
 /// clients of further ports are added up.

@@ -6,6 +6,7 @@
 
 mod flow;
 mod frame;
+pub(super) mod limits;
 mod relayed;
 mod socket;
 
@@ -13,85 +14,26 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use muster_types::endpoint::Protocol;
 use tokio::{
-    sync::{
-        OwnedSemaphorePermit, Semaphore,
-        mpsc::{self, error::TrySendError},
-    },
+    sync::mpsc::{self, error::TrySendError},
     task::JoinSet,
     time::sleep,
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Shared, traffic::Counters};
-use flow::Flow;
-pub(super) use relayed::serve as serve_relayed;
-use socket::Peer;
-pub(super) use socket::Published;
-
-/// Time without a datagram in either direction after which a flow is forgotten. The protocols that
-/// keep one alive, such as QUIC and WireGuard, send at least every 30 s.
-const IDLE_MAX: Duration = Duration::from_secs(60);
-
-/// Maximum size of a datagram in bytes. IP allows no larger ones.
-const DATAGRAM_BYTES_MAX: usize = 65_535;
+use self::{
+    flow::Flow,
+    limits::Queued,
+    socket::{DATAGRAM_BYTES_MAX, Peer},
+};
+pub(super) use self::{relayed::serve as serve_relayed, socket::Published};
+use super::{shared::Shared, traffic::Counters};
 
 /// Maximum number of datagrams that wait in one flow while its task or its node is busy. It covers a
 /// burst of a few milliseconds. Older datagrams would be of no use to the receiver.
 const QUEUE_MAX: usize = 64;
 
-/// Maximum number of bytes that wait in all flows together, so that large datagrams cannot use up the
-/// host's memory.
-const QUEUED_BYTES_MAX: usize = 64 << 20;
-
-/// Flows may use this part of the slots for clients. Anybody can make up addresses of clients, and
-/// connections must still find a slot.
-const SHARE_OF_SLOTS: usize = 4;
-
 /// Pause after a failure to receive, which is a lack of memory.
 const RECEIVE_RETRY: Duration = Duration::from_millis(50);
-
-/// Slots for flows of this node's clients, and of other nodes' clients.
-#[derive(Debug)]
-pub(super) struct Limits {
-    flows: Arc<Semaphore>,
-    relayed: Arc<Semaphore>,
-    queued_bytes: Arc<Semaphore>,
-}
-
-impl Limits {
-    /// `connections` is the maximum number of connections.
-    pub(super) fn new(connections: usize) -> Self {
-        let flows = (connections / SHARE_OF_SLOTS).max(1);
-        Self {
-            flows: Arc::new(Semaphore::new(flows)),
-            relayed: Arc::new(Semaphore::new(flows)),
-            queued_bytes: Arc::new(Semaphore::new(QUEUED_BYTES_MAX)),
-        }
-    }
-
-    /// Returns a slot for a flow of another node's client, or `None` if there are too many.
-    pub(super) fn relayed_slot(&self) -> Option<OwnedSemaphorePermit> {
-        self.relayed.clone().try_acquire_owned().ok()
-    }
-}
-
-/// A datagram in a queue.
-struct Queued {
-    bytes: Vec<u8>,
-    _room: OwnedSemaphorePermit,
-}
-
-impl Queued {
-    /// Returns `None` if too many bytes wait already.
-    fn new(bytes: &[u8], limits: &Limits) -> Option<Self> {
-        let size = u32::try_from(bytes.len()).ok()?;
-        let room = limits.queued_bytes.clone().try_acquire_many_owned(size);
-        Some(Self {
-            _room: room.ok()?,
-            bytes: bytes.to_vec(),
-        })
-    }
-}
 
 /// Serves one port until `closing` is cancelled, which ends its flows.
 pub(super) async fn serve(

@@ -14,7 +14,6 @@ use crate::{
     files::Files,
     ingress,
     isolation::Isolation,
-    metrics::ContainerCounts,
     networks::Networks,
     session::reports::Outbox,
     store::Store,
@@ -38,6 +37,13 @@ pub(crate) struct Directory {
 struct Entry {
     container: ContainerId,
     runs: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ContainerCounts {
+    pub running: usize,
+    /// Containers that have ended and are kept for their logs, and those that have not started yet.
+    pub stopped: usize,
 }
 
 impl Directory {

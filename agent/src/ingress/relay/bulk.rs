@@ -14,10 +14,7 @@ use std::{
 use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
 use tokio::{io::Interest, net::TcpStream};
 
-use super::{
-    Moved,
-    stream::{CHUNK_BYTES, Read},
-};
+use super::stream::{CHUNK_BYTES, Moved, Read};
 
 /// Maximum number of bytes to ask for at once. The kernel refuses impossible numbers, and a pipe
 /// holds less.

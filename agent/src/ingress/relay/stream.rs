@@ -10,8 +10,6 @@ use std::{
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::Moved;
-
 /// Maximum number of bytes per read.
 pub(super) const CHUNK_BYTES: usize = 32 * 1024;
 
@@ -20,6 +18,13 @@ pub(super) enum Read<T> {
     /// Bytes have arrived. The value is the result of `take`.
     Bytes(T),
     End,
+}
+
+/// Result of a step. If no step has transferred anything, all wakers of the relay are registered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Moved {
+    Yes,
+    No,
 }
 
 impl<T> Read<T> {

@@ -5,8 +5,8 @@ use std::task::{Context, Poll};
 use bytes::BytesMut;
 
 use super::{
-    Moved, Next, Relay, Transfer,
-    stream::{self, Read, read},
+    Next, Relay, Transfer,
+    stream::{self, Moved, Read, read},
 };
 use crate::ingress::http::ExchangeState;
 

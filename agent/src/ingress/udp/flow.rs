@@ -12,17 +12,18 @@ use tokio::{
 use tracing::debug;
 
 use super::{
-    IDLE_MAX, Queued, frame,
+    frame,
+    limits::Queued,
     socket::{Peer, Published, receive_from_task},
 };
 use crate::{
     dial::Stream,
     ingress::{
-        Shared,
         dial::{self, Failure, Found, Reach, Round},
         hop::Header,
-        locked,
+        lock::locked,
         rotation::{Choice, Way},
+        shared::Shared,
         traffic::Visit,
     },
 };
@@ -50,6 +51,10 @@ pub(super) enum Link {
 
 /// Time of the last datagram in either direction.
 struct Activity(std::sync::Mutex<Instant>);
+
+/// Time without a datagram in either direction after which a flow is forgotten. The protocols that
+/// keep one alive, such as QUIC and WireGuard, send at least every 30 s.
+const IDLE_MAX: Duration = Duration::from_secs(60);
 
 impl Activity {
     fn note(&self) {

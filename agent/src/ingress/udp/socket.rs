@@ -16,8 +16,6 @@ use nix::{
 };
 use tokio::{io::Interest, net::UdpSocket};
 
-use super::DATAGRAM_BYTES_MAX;
-
 /// A client, and the address of this host that it has asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Peer {
@@ -28,6 +26,9 @@ pub(super) struct Peer {
 
 #[derive(Debug)]
 pub(in crate::ingress) struct Published(UdpSocket);
+
+/// Maximum size of a datagram in bytes. IP allows no larger ones.
+pub(super) const DATAGRAM_BYTES_MAX: usize = 65_535;
 
 impl Published {
     pub(in crate::ingress) fn bind(ip: IpAddr, port: u16) -> io::Result<Self> {
