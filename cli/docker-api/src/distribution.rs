@@ -18,9 +18,9 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     answer::{self, Outcome},
+    api::Api,
     call::Call,
     error::ApiError,
-    server::Api,
 };
 
 /// Header with the client's login for a registry.

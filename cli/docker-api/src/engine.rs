@@ -3,39 +3,19 @@
 //! Docker Engine gets them as they are. For the embedded engine, this module answers what clients need that
 //! are after services: the containers of this host's tasks, and its images and volumes.
 
+mod command_table;
 pub(crate) mod docker;
 mod embedded;
 mod exec;
 pub(crate) mod frame;
+pub(crate) mod shared;
 #[cfg(test)]
 pub(crate) mod tests;
-
-use std::path::Path;
 
 use http::Request;
 use hyper::body::Incoming;
 
-use crate::{
-    answer::Outcome, call::Call, daemon::Engine, error::ApiError, server::Api, version::ApiVersion,
-};
-
-/// State that requests for the engine share.
-#[derive(Debug, Default)]
-pub(crate) struct Shared {
-    docker: docker::Known,
-    commands: embedded::Commands,
-}
-
-impl Shared {
-    /// Returns the version to ask Docker Engine with on behalf of a client that uses `version`.
-    pub(crate) async fn docker_version(
-        &self,
-        socket: &Path,
-        version: ApiVersion,
-    ) -> Result<ApiVersion, ApiError> {
-        self.docker.fitting(socket, version).await
-    }
-}
+use crate::{answer::Outcome, api::Api, call::Call, daemon::Engine};
 
 pub(crate) async fn answer(api: &Api, call: Call, request: Request<Incoming>) -> Outcome {
     match api.daemon.engine().await {

@@ -13,6 +13,16 @@ pub(crate) struct ApiError {
     pub(crate) message: String,
 }
 
+/// Refuses what the engine does not have.
+pub(crate) fn instead(what: &str, next: &str) -> ApiError {
+    ApiError::not_implemented(format!("this host's engine cannot {what}; {next}"))
+}
+
+/// Docker has the same answer for an unknown path and a wrong method.
+pub(crate) fn no_such_page() -> ApiError {
+    ApiError::new(StatusCode::NOT_FOUND, "page not found")
+}
+
 impl ApiError {
     pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self {

@@ -8,20 +8,19 @@ mod cluster;
 mod host;
 mod message;
 mod order;
+mod period;
 #[cfg(test)]
 mod tests;
-
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::{StreamExt, stream};
 use tokio_util::sync::CancellationToken;
 
+use self::period::{Lines, Period, now};
 use crate::{
     answer::{self, Outcome},
+    api::Api,
     call::Call,
-    error::ApiError,
     filters::Filters,
-    server::Api,
 };
 
 /// Filters that Docker knows.
@@ -41,63 +40,6 @@ const FILTERS: &[&str] = &[
     "type",
     "volume",
 ];
-
-/// Period that a client asks for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Period {
-    /// Time since 1970. `None` begins with the next event.
-    since: Option<Duration>,
-    /// `None` goes on until the client leaves.
-    until: Option<Duration>,
-}
-
-impl Period {
-    fn of(call: &Call) -> Result<Self, ApiError> {
-        let period = Self {
-            since: time(call, "since")?,
-            until: time(call, "until")?,
-        };
-        match period {
-            Period {
-                since: Some(since),
-                until: Some(until),
-            } if until < since => Err(ApiError::malformed(
-                "`since` time cannot be after `until` time",
-            )),
-            _ => Ok(period),
-        }
-    }
-
-    fn is_over(self) -> bool {
-        self.until.is_some_and(|until| until <= now())
-    }
-}
-
-fn now() -> Duration {
-    // Only a clock before 1970 has no value.
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-}
-
-/// Reads seconds with up to nine decimals.
-fn time(call: &Call, name: &str) -> Result<Option<Duration>, ApiError> {
-    let text = call.value(name).unwrap_or_default();
-    if text.is_empty() {
-        return Ok(None);
-    }
-    let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    let nanos = format!("{fraction:0<9}");
-    let parts = seconds.parse().ok().zip(nanos.parse().ok());
-    let parts = parts.filter(|_| is_number(seconds) && is_number(fraction) && nanos.len() == 9);
-    match parts {
-        Some((seconds, nanos)) => Ok(Some(Duration::new(seconds, nanos))),
-        None => Err(ApiError::malformed(format!(
-            "invalid {name} '{text}': write the seconds since 1970, with up to nine decimals"
-        ))),
-    }
-}
 
 /// Answers at once, before there is an event.
 pub(crate) async fn stream(api: &Api, call: &Call) -> Outcome {
@@ -126,9 +68,6 @@ pub(crate) async fn stream(api: &Api, call: &Call) -> Outcome {
     let lines = lines.take_until(lost.cancelled_owned());
     Ok(answer::stream("application/json", lines.map(Ok)))
 }
-
-/// Lines of JSON.
-type Lines = stream::BoxStream<'static, bytes::Bytes>;
 
 /// Returns no event until the end of the period.
 fn quiet(period: Period) -> Lines {

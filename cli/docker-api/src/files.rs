@@ -17,13 +17,13 @@ use tonic::Code;
 
 use crate::{
     answer::{self, Outcome},
+    api::Api,
     call::Call,
     cluster::or_default,
     error::ApiError,
     filters::Filters,
     reference,
     removal::when_tasks_have_stopped,
-    server::Api,
     value,
 };
 

@@ -7,7 +7,9 @@
 
 mod answer;
 mod any_case;
+mod api;
 mod as_written;
+mod body;
 mod call;
 mod cluster;
 mod daemon;
@@ -33,6 +35,7 @@ mod tasks;
 mod value;
 mod version;
 
+pub use api::Access;
 pub use daemon::{Daemon, Engine, Membership};
 pub use metrics::METRICS_TYPE;
-pub use server::{Access, serve};
+pub use server::serve;

@@ -14,11 +14,11 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::{
     answer::{self, Outcome},
+    api::Api,
     call::Call,
     engine::frame::{self, Stream, frame},
     error::ApiError,
     reference,
-    server::Api,
 };
 
 const NODE: &str = "com.docker.swarm.node.id";

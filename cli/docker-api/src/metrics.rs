@@ -4,7 +4,7 @@ use http::{HeaderValue, Response, header};
 
 use crate::{
     answer::{Outcome, whole},
-    server::Api,
+    api::Api,
 };
 
 /// Prometheus' text format.

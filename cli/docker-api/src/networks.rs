@@ -25,24 +25,23 @@ use self::{
     written::{Read, Written},
 };
 pub(crate) use self::{
+    host::HOST,
     prune::prune,
     shown::{address, of_task},
 };
 use crate::{
     answer::{self, Outcome},
+    api::Api,
     call::Call,
     cluster::or_default,
     daemon::Engine,
     error::ApiError,
     filters::Filters,
     removal::when_tasks_have_stopped,
-    server::Api,
 };
 
 /// Name of Docker Swarm's network for published ports. Muster needs none.
 const INGRESS: &str = "ingress";
-/// Name of the network that a host has without containers.
-pub(crate) const HOST: &str = "host";
 
 /// Returns how services name the network that a client means: by the id of a network of the cluster, or with
 /// the word `host`.

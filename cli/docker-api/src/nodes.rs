@@ -17,11 +17,11 @@ use tonic::Code;
 pub(crate) use self::shape::{availability, host};
 use crate::{
     answer::{self, Outcome},
+    api::Api,
     call::Call,
     error::ApiError,
     filters::Filters,
     reference,
-    server::Api,
 };
 
 const FILTERS: [&str; 6] = ["id", "name", "label", "node.label", "role", "membership"];

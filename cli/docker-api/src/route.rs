@@ -6,12 +6,12 @@ use muster_types::file::FileKind;
 
 use crate::{
     answer::Outcome,
+    api::{Access, Api},
+    body,
     call::Call,
     distribution, engine,
-    error::ApiError,
-    events, files, logs, metrics, networks, nodes,
-    server::{self, Access, Api},
-    services, swarm, system, tasks,
+    error::{ApiError, no_such_page},
+    events, files, logs, metrics, networks, nodes, services, swarm, system, tasks,
 };
 
 pub(crate) async fn answer(api: &Api, request: Request<Incoming>) -> Outcome {
@@ -26,7 +26,7 @@ pub(crate) async fn answer(api: &Api, request: Request<Incoming>) -> Outcome {
     if begins_with(&call, &OF_ENGINE) {
         return engine::answer(api, call, Request::from_parts(parts, body)).await;
     }
-    call.body = server::read(body).await?;
+    call.body = body::read(body).await?;
     let outcome = of_cluster(api, &call).await;
     outcome.map_err(|refusal| swarm::explain(api, &call, refusal))
 }
@@ -157,11 +157,6 @@ async fn of_cluster(api: &Api, call: &Call) -> Outcome {
         }
         _ => Err(no_such_page()),
     }
-}
-
-/// Docker has the same answer for an unknown path and a wrong method.
-pub(crate) fn no_such_page() -> ApiError {
-    ApiError::new(StatusCode::NOT_FOUND, "page not found")
 }
 
 #[cfg(test)]

@@ -2,9 +2,10 @@
 
 mod answer;
 mod read;
-mod seen;
+pub(crate) mod seen;
 pub(crate) mod shape;
 pub(crate) mod shown;
+pub(crate) mod templates;
 
 use http::{StatusCode, header::HeaderName};
 use muster_core::state::State;
@@ -18,27 +19,23 @@ use muster_types::{
 };
 use prost::Message as _;
 use serde::Serialize;
-use serde_json::Value;
 use tonic::{Code, Response, Status};
 
+pub(crate) use self::answer::{Index, Specs, mode_name};
 use self::{
-    answer::Extras,
+    answer::{Extras, to_value},
     read::{Base, Read},
     shown::Ids,
 };
-pub(crate) use self::{
-    answer::{Index, Specs, Templates, mode_name},
-    seen::Seen,
-};
 use crate::{
     answer::{self as answers, Outcome},
+    api::Api,
     as_written::{self, LeftOut},
     call::Call,
     distribution,
     error::ApiError,
     filters::Filters,
     networks, reference,
-    server::Api,
 };
 
 /// Number of attempts to update a service while its rollout raises its version.
@@ -200,10 +197,6 @@ fn remembered(read: Read, state: &State) -> Result<(ServiceSpec, Vec<String>), A
     let shown = to_value(&shown::service_spec(&spec, &Ids::of(state)))?;
     spec.as_written = as_written::difference(&shown, &to_value(&written)?);
     Ok((spec, warnings))
-}
-
-fn to_value(spec: &impl serde::Serialize) -> Result<Value, ApiError> {
-    serde_json::to_value(spec).map_err(|error| ApiError::internal(error.to_string()))
 }
 
 /// Update of a service that a client asks for.

@@ -15,11 +15,11 @@ use tonic::{Code, Status};
 use self::address::OwnAddresses;
 use crate::{
     answer::{self, Outcome},
+    api::{Access, Api},
     call::Call,
     cluster::{self, SwarmSpec, or_default},
     error::ApiError,
     nodes,
-    server::{Access, Api},
 };
 
 /// Maximum time to wait for the first node of a new cluster. It works without this client, too.

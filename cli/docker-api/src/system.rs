@@ -6,20 +6,19 @@ use std::{path::Path, time::Duration};
 
 use http::{HeaderValue, Method, StatusCode, header};
 use muster_core::state::State;
-use muster_proto::v1;
 use muster_types::{node::Role, quorum};
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
 use crate::{
     answer::{self, Outcome},
+    api::Api,
     call::Call,
     cluster,
     daemon::{Engine, Membership},
     engine::docker,
     nodes,
-    server::{Api, VERSION},
-    version::ApiVersion,
+    version::{ApiVersion, VERSION},
 };
 
 /// Maximum time for Docker Engine to describe itself. Clients wait for the answer, and can do without it.
@@ -170,15 +169,6 @@ fn add_cluster(shown: &mut Value, state: &State) {
     if let Some(cluster) = state.cluster() {
         shown["Cluster"] = cluster::show(cluster, state);
     }
-}
-
-/// Returns the daemon's view of this host.
-async fn own_info(api: &Api) -> Result<v1::InfoResponse, tonic::Status> {
-    Ok(api
-        .local()
-        .info(v1::InfoRequest::default())
-        .await?
-        .into_inner())
 }
 
 #[cfg(test)]

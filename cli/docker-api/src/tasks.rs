@@ -19,12 +19,12 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use crate::{
     answer::{self, Outcome, write_json},
+    api::Api,
     call::Call,
     error::ApiError,
     filters::Filters,
     networks, nodes, reference,
-    server::Api,
-    services::{self, Index, Specs, Templates, shape, shown},
+    services::{self, Index, Specs, shape, shown, templates::Templates},
     value::write_time,
 };
 

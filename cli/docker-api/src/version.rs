@@ -2,11 +2,19 @@
 
 use std::{fmt, str::FromStr};
 
+use http::HeaderValue;
+
 use crate::error::ApiError;
 
 /// A version such as 1.41. All versions begin with 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ApiVersion(u16);
+
+/// Version of Docker Engine whose API this is. Clients compare it with the one that they need.
+pub(crate) const VERSION: &str = "29.0.0";
+
+/// The same, with the name of the program.
+pub(crate) const SERVER: HeaderValue = HeaderValue::from_static("Docker/29.0.0 (linux)");
 
 impl ApiVersion {
     /// Old versions of Traefik always ask for this one.

@@ -7,44 +7,24 @@ mod attach;
 mod commands;
 mod containers;
 mod images;
+mod raw;
 mod shape;
 mod stats;
 mod volumes;
 
-use std::{
-    io::{self, Cursor},
-    os::fd::{AsFd, OwnedFd},
-    time::Duration,
-};
-
-use bytes::{Bytes, BytesMut};
-use futures_util::{Stream, StreamExt};
-use http::{HeaderValue, Method, Request, StatusCode, header};
+use http::{Method, Request, header};
 use hyper::{
     body::Incoming,
     upgrade::{self, OnUpgrade},
 };
-use hyper_util::rt::TokioIo;
-use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest},
-    net::UnixStream,
-    sync::mpsc,
-    time::sleep,
-};
 
-pub(super) use self::commands::Commands;
 use crate::{
-    answer::{self, Answer, Outcome, empty},
+    answer::{self, Outcome},
+    api::Api,
+    body,
     call::Call,
-    error::ApiError,
-    route,
-    server::{self, Api},
+    error::{instead, no_such_page},
 };
-
-/// Maximum pieces of input that wait for a container. The client then waits, too.
-const PIECES_MAX: usize = 8;
-/// Time between two looks at whether a client is still there.
-const LOOK: Duration = Duration::from_secs(1);
 
 pub(super) async fn answer(api: &Api, mut call: Call, mut request: Request<Incoming>) -> Outcome {
     let path: Vec<String> = std::mem::take(&mut call.path);
@@ -61,14 +41,14 @@ pub(super) async fn answer(api: &Api, mut call: Call, mut request: Request<Incom
     }
     let connection = request.headers().contains_key(header::UPGRADE);
     let connection = connection.then(|| upgrade::on(&mut request));
-    call.body = server::read(request.into_body()).await?;
+    call.body = body::read(request.into_body()).await?;
     match path.as_slice() {
         ["containers", rest @ ..] => of_containers(api, &call, rest, connection).await,
         ["exec", id, rest @ ..] => match (call.method.as_str(), rest) {
             ("POST", ["start"]) => commands::start(api, &call, id, connection).await,
             ("POST", ["resize"]) => commands::resize(api, &call, id),
             ("GET", ["json"]) => commands::inspect(api, id).await,
-            _ => Err(route::no_such_page()),
+            _ => Err(no_such_page()),
         },
         ["images", rest @ ..] => of_images(api, &call, rest).await,
         ["volumes", rest @ ..] => match (call.method.as_str(), rest) {
@@ -81,7 +61,7 @@ pub(super) async fn answer(api: &Api, mut call: Call, mut request: Request<Incom
         },
         ["plugins"] if call.method == Method::GET => answer::ok(&[(); 0]),
         ["system", "df"] => volumes::disk_use(api, &call).await,
-        _ => Err(route::no_such_page()),
+        _ => Err(no_such_page()),
     }
 }
 
@@ -116,7 +96,7 @@ async fn of_containers(
             "change single containers, because they belong to services",
             "use `docker service update`, `scale` or `rm`",
         )),
-        _ => Err(route::no_such_page()),
+        _ => Err(no_such_page()),
     }
 }
 
@@ -131,114 +111,6 @@ async fn of_images(api: &Api, call: &Call, path: &[&str]) -> Outcome {
             "push, tag or export images",
             "do it on a host with Docker Engine",
         )),
-        _ => Err(route::no_such_page()),
+        _ => Err(no_such_page()),
     }
-}
-
-/// Refuses what the engine does not have.
-fn instead(what: &str, next: &str) -> ApiError {
-    ApiError::not_implemented(format!("this host's engine cannot {what}; {next}"))
-}
-
-/// The connection that a client has asked for, to write and read without HTTP.
-struct Raw {
-    connection: OnUpgrade,
-    /// Takes what the client writes. It is closed when the client ends its direction.
-    input: Option<mpsc::Sender<Bytes>>,
-    /// The client has a terminal, which ends with its input.
-    is_interactive: bool,
-}
-
-/// Answers with output that comes bit by bit: on the raw connection if the client has asked for one, and
-/// otherwise as a body.
-fn output(
-    raw: Option<Raw>,
-    content_type: &'static str,
-    pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
-) -> Answer {
-    let Some(raw) = raw else {
-        return answer::stream(content_type, pieces);
-    };
-    tokio::spawn(async move {
-        match raw.connection.await {
-            Ok(connection) => {
-                let Ok(parts) = connection.downcast::<TokioIo<UnixStream>>() else {
-                    return tracing::warn!("a Docker client has an unknown kind of connection");
-                };
-                let stream = parts.io.into_inner();
-                let left = left(stream.as_fd().try_clone_to_owned());
-                let (reader, writer) = stream.into_split();
-                let reader = Cursor::new(parts.read_buf).chain(reader);
-                tokio::select! {
-                    () = write(writer, pieces) => {}
-                    () = read(reader, raw.input, raw.is_interactive) => {}
-                    () = left => {}
-                }
-            }
-            Err(error) => tracing::debug!("a Docker client has left early: {error}"),
-        }
-    });
-    let mut answer = empty(StatusCode::SWITCHING_PROTOCOLS);
-    for (name, value) in [
-        (header::CONNECTION, "Upgrade"),
-        (header::UPGRADE, "tcp"),
-        (header::CONTENT_TYPE, content_type),
-    ] {
-        let value = HeaderValue::from_static(value);
-        answer.headers_mut().insert(name, value);
-    }
-    answer
-}
-
-/// Returns when the client has closed its socket. The end of its input is no sign of that, and a container that
-/// writes nothing gives no other.
-async fn left(socket: io::Result<OwnedFd>) {
-    let socket = socket.and_then(|socket| UnixStream::from_std(socket.into()));
-    if let Ok(socket) = socket {
-        while socket
-            .ready(Interest::WRITABLE)
-            .await
-            .is_ok_and(|ready| !ready.is_write_closed())
-        {
-            sleep(LOOK).await;
-        }
-    } else {
-        std::future::pending().await
-    }
-}
-
-/// Returns after the last piece, or when the client has gone.
-async fn write(mut client: impl AsyncWrite + Unpin, pieces: impl Stream<Item = io::Result<Bytes>>) {
-    let mut pieces = std::pin::pin!(pieces);
-    while let Some(Ok(piece)) = pieces.next().await {
-        let written = async {
-            client.write_all(&piece).await?;
-            client.flush().await
-        };
-        if written.await.is_err() {
-            return;
-        }
-    }
-    // The client may have gone.
-    let _ = client.shutdown().await;
-}
-
-/// Passes on the client's input. Returns only if that was the end of an interactive client.
-async fn read(
-    mut client: impl AsyncRead + Unpin,
-    input: Option<mpsc::Sender<Bytes>>,
-    is_interactive: bool,
-) {
-    let mut bytes = BytesMut::new();
-    if let Some(input) = input {
-        while client.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {
-            if input.send(bytes.split().freeze()).await.is_err() {
-                break;
-            }
-        }
-        if is_interactive {
-            return;
-        }
-    }
-    std::future::pending().await
 }

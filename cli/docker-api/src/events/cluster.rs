@@ -12,8 +12,11 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, Streaming, transport::Channel};
 
-use super::{Lines, Period, message::Message};
-use crate::{error::ApiError, filters::Filters, server::Api};
+use super::{
+    message::Message,
+    period::{Lines, Period},
+};
+use crate::{api::Api, error::ApiError, filters::Filters};
 
 /// Maximum time until this host's manager answers again, for example after a change of its role.
 const SILENCE_MAX: Duration = Duration::from_secs(60);

@@ -8,10 +8,10 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio::time::{sleep, timeout};
 
-use super::{Lines, Period, now};
+use super::period::{Lines, Period, now};
 use crate::{
-    call::Call, daemon::Engine, engine::docker::Connection, error::ApiError, filters::Filters,
-    server::Api, version::ApiVersion,
+    api::Api, call::Call, daemon::Engine, engine::docker::Connection, error::ApiError,
+    filters::Filters, version::ApiVersion,
 };
 
 /// Pause before the engine is asked again after its stream has ended, for example because it restarts.

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use super::Lines;
+use super::period::Lines;
 
 /// A source that is silent for this long has no more past events.
 const QUIET: Duration = Duration::from_millis(200);

@@ -1,6 +1,9 @@
 //! The stream of events, with a cluster and an engine that tests play.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use expect_test::expect;
 use http::{HeaderMap, Method};
@@ -16,6 +19,7 @@ use super::*;
 use crate::{
     daemon::Engine,
     engine::tests::harness::{Site, request, text},
+    events::period::time,
 };
 
 fn call(query: &str) -> Call {

@@ -8,7 +8,7 @@ use muster_types::{id::NetworkId, network::Network};
 use serde_json::{Value, json};
 
 use super::{host, shown, usage};
-use crate::{error::ApiError, filters::Filters, reference, server::Api};
+use crate::{api::Api, error::ApiError, filters::Filters, reference};
 
 pub(super) const FILTERS: [&str; 7] =
     ["id", "name", "label", "driver", "scope", "type", "dangling"];

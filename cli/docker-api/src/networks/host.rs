@@ -9,16 +9,13 @@ use muster_types::id::NetworkId;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{
-    HOST,
-    shown::{DRIVER, SCOPE},
-};
+use super::shown::{DRIVER, SCOPE};
 use crate::{
     answer::{self, Answer, JSON, Outcome},
+    api::Api,
     daemon::Engine,
     engine::docker,
     error::ApiError,
-    server::Api,
 };
 
 /// Label of the networks that Docker Engine has for those of the cluster. Its value is the id there.
@@ -26,6 +23,9 @@ pub(super) const OF_CLUSTER: &str = "muster.network";
 
 /// Maximum time for the list of the engine's networks. Those of the cluster can be listed without it.
 const LIST_MAX: Duration = Duration::from_secs(5);
+
+/// Name of the network that a host has without containers.
+pub(crate) const HOST: &str = "host";
 
 /// Returns the engine's networks. `filters` is for Docker Engine.
 pub(super) async fn networks(api: &Api, filters: &Value) -> Result<Vec<Value>, ApiError> {

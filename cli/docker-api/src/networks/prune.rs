@@ -12,11 +12,11 @@ use tonic::Code;
 use super::{found, host, shown, usage};
 use crate::{
     answer::{self, Outcome},
+    api::Api,
     call::Call,
     daemon::Engine,
     error::ApiError,
     filters::Filters,
-    server::Api,
 };
 
 pub(crate) async fn prune(api: &Api, call: &Call) -> Outcome {

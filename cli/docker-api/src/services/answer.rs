@@ -1,19 +1,14 @@
 //! Services and the templates of their tasks, as answers have them.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::sync::{Arc, PoisonError};
 
 use muster_core::state::State;
 use muster_types::{
-    id::ServiceId,
     rollout::Rollout,
     service::{Mode, Service, ServiceSpec},
     task::{Task, Template},
     task_state::{DesiredState, TaskState},
     time::Timestamp,
-    version::TemplateVersion,
 };
 use serde::Serialize;
 use serde_json::{
@@ -30,6 +25,7 @@ use crate::{
     error::ApiError,
     kept::{Named, named_objects},
     networks,
+    services::templates::Templates,
     value::time,
     version::ApiVersion,
 };
@@ -38,14 +34,6 @@ use crate::{
 const TEMPLATES_MAX: usize = 10_000;
 /// Before this version, a spec also has its networks beside the template.
 const NETWORKS_IN_TEMPLATE: ApiVersion = ApiVersion::new(25);
-
-/// A template with what it was written from: the service as of its last change, and the objects that it
-/// names.
-type Kept = (Timestamp, Named, Arc<RawValue>);
-
-/// The templates that answers have had, so that a list of tasks does not write each of them again.
-#[derive(Debug, Default)]
-pub(crate) struct Templates(Mutex<HashMap<(ServiceId, TemplateVersion), Kept>>);
 
 /// The specs of one answer.
 pub(crate) struct Specs<'a> {
@@ -133,6 +121,10 @@ struct JobStatus {
     last_execution: String,
 }
 
+pub(super) fn to_value(spec: &impl serde::Serialize) -> Result<Value, ApiError> {
+    serde_json::to_value(spec).map_err(|error| ApiError::internal(error.to_string()))
+}
+
 impl<'a> Specs<'a> {
     pub(crate) fn new(state: &'a State, version: ApiVersion) -> Self {
         Self {
@@ -144,7 +136,7 @@ impl<'a> Specs<'a> {
     }
 
     pub(super) fn spec(&self, spec: &ServiceSpec, left_out: LeftOut) -> Result<Value, ApiError> {
-        let mut shown = super::to_value(&shown::service_spec(spec, &self.ids))?;
+        let mut shown = to_value(&shown::service_spec(spec, &self.ids))?;
         as_written::apply_except(&spec.as_written, &mut shown, left_out);
         if self.version < NETWORKS_IN_TEMPLATE
             && let Some(networks) = shown.pointer("/TaskTemplate/Networks").cloned()
@@ -174,7 +166,7 @@ impl<'a> Specs<'a> {
                 // The client's wording is kept by paths from the top of the spec.
                 let template = shown::task_template(&spec.task, &self.ids);
                 let mut shown = Value::Null;
-                shown["TaskTemplate"] = super::to_value(&template)?;
+                shown["TaskTemplate"] = to_value(&template)?;
                 as_written::apply(&spec.as_written, &mut shown);
                 to_raw_value(&shown["TaskTemplate"].take())
             }

@@ -5,9 +5,8 @@
 //! such as canaries.
 
 mod container;
+mod field;
 mod task;
-
-use std::time::Duration;
 
 use muster_core::state::State;
 use muster_types::{
@@ -19,8 +18,9 @@ use muster_types::{
     service::{Mode, ServiceSpec},
 };
 
+use self::field::{count, kept_or, malformed, time, unsupported};
 use super::shape;
-use crate::{error::ApiError, value::duration};
+use crate::error::ApiError;
 
 /// A spec that a client wrote.
 #[derive(Debug)]
@@ -37,21 +37,6 @@ pub(super) struct Read {
 pub(super) struct Base<'a> {
     pub(super) spec: &'a ServiceSpec,
     pub(super) shown: shape::ServiceSpec,
-}
-
-/// A part of the present spec, with its shown form.
-type Compared<'a, S, T> = Option<(&'a S, &'a T)>;
-
-/// Returns the present value if the client wrote what it was shown, and converts the written one otherwise.
-fn kept_or<S: PartialEq, T: Clone>(
-    now: Compared<'_, S, T>,
-    written: &S,
-    convert: impl FnOnce(&S) -> Result<T, ApiError>,
-) -> Result<T, ApiError> {
-    match now {
-        Some((shown, kept)) if shown == written => Ok(kept.clone()),
-        _ => convert(written),
-    }
 }
 
 /// Converts the spec of a new service, or of one that is updated. Its networks are named by their ids.
@@ -185,27 +170,6 @@ fn or_default(field: &mut String, default: &str) {
     if field.is_empty() {
         default.clone_into(field);
     }
-}
-
-pub(super) fn malformed(error: impl std::fmt::Display) -> ApiError {
-    ApiError::malformed(error.to_string())
-}
-
-/// Refuses a setting that would be lost, or whose loss would change what the service does.
-pub(super) fn unsupported(what: &str, instead: &str) -> ApiError {
-    ApiError::not_implemented(format!("Muster has no {what}; {instead}"))
-}
-
-pub(super) fn time(name: &str, nanos: i64) -> Result<Duration, ApiError> {
-    duration(nanos).ok_or_else(|| ApiError::malformed(format!("{name} must not be negative")))
-}
-
-pub(super) fn amount(name: &str, amount: i64) -> Result<u64, ApiError> {
-    u64::try_from(amount).map_err(|_| ApiError::malformed(format!("{name} must not be negative")))
-}
-
-fn count(name: &str, count: u64) -> Result<u32, ApiError> {
-    u32::try_from(count).map_err(|_| ApiError::malformed(format!("{name} is too large: {count}")))
 }
 
 fn read_mode(mode: Option<&shape::Mode>) -> Result<Mode, ApiError> {

@@ -1,5 +1,7 @@
 //! Services that clients write, read and write back.
 
+use std::time::Duration;
+
 use muster_core::{
     apply::apply,
     command::{Command, Entry, LogPosition, Outcome},
@@ -17,8 +19,7 @@ use muster_types::{
     version::Term,
 };
 use proptest::prelude::*;
-use serde_json::json;
-use std::time::Duration;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::version::ApiVersion;

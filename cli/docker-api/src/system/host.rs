@@ -3,15 +3,20 @@
 use muster_proto::v1;
 use serde_json::{Map, Value, json};
 
-use super::own_info;
-use crate::{
-    error::ApiError,
-    server::{Api, VERSION},
-};
+use crate::{api::Api, error::ApiError, version::VERSION};
 
 const KERNEL: &str = "/proc/sys/kernel/osrelease";
 const SYSTEM: &str = "/etc/os-release";
 const MEMORY: &str = "/proc/meminfo";
+
+/// Returns the daemon's view of this host.
+pub(super) async fn own_info(api: &Api) -> Result<v1::InfoResponse, tonic::Status> {
+    Ok(api
+        .local()
+        .info(v1::InfoRequest::default())
+        .await?
+        .into_inner())
+}
 
 /// Returns the processor architecture in the words of the Go language.
 pub(super) fn go_arch() -> &'static str {

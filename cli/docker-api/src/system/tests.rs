@@ -3,7 +3,7 @@
 use muster_types::id::NodeId;
 
 use super::*;
-use crate::server::SERVER;
+use crate::version::SERVER;
 
 #[test]
 fn a_worker_knows_its_managers() {

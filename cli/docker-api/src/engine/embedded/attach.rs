@@ -13,26 +13,22 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
-    PIECES_MAX, Raw,
     containers::{self, not_running},
-    output,
+    raw::{PIECES_MAX, Raw, output},
 };
 use crate::{
     answer::{self, Outcome, empty},
+    api::Api,
     call::Call,
     engine::frame,
-    error::ApiError,
+    error::{ApiError, instead},
     logs::{self, Wanted},
-    server::Api,
 };
 
 pub(super) async fn logs(api: &Api, call: &Call, id: &str) -> Outcome {
     let wanted = Wanted::read(call)?;
     if !matches!(call.value("until").unwrap_or_default(), "" | "0") {
-        return Err(super::instead(
-            "logs until a certain time",
-            "leave `--until` out",
-        ));
+        return Err(instead("logs until a certain time", "leave `--until` out"));
     }
     let container = containers::find(api, id).await?;
     let lines = lines(api, &container, wanted).await?;

@@ -1,11 +1,7 @@
 //! Commands in containers. A client first describes a command, then starts it, and asks for its exit code
 //! at the end.
 
-use std::{
-    collections::VecDeque,
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::io;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -18,19 +14,21 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{PIECES_MAX, Raw, containers, output};
+use super::{
+    containers,
+    raw::{PIECES_MAX, Raw, output},
+};
 use crate::{
     answer::{self, Outcome, empty},
+    api::Api,
     call::Call,
-    engine::frame::{self, Stream, frame},
+    engine::{
+        command_table::{Command, Commands, Description, State},
+        frame::{self, Stream, frame},
+    },
     error::ApiError,
-    server::Api,
 };
 
-/// Maximum number of commands whose state is kept for clients.
-const COMMANDS_MAX: usize = 1000;
-/// Label with the id of a container's task.
-const TASK: &str = "com.docker.swarm.task.id";
 /// Maximum number of new sizes of a terminal that wait for the command.
 const SIZES_MAX: usize = 4;
 
@@ -39,116 +37,11 @@ const EXIT_MISSING: i32 = 127;
 /// Exit code of a command whose client has gone. It got a hangup.
 const EXIT_HANGUP: i32 = 129;
 
-/// Command that a client wants to run, without the settings that Muster has no use for.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct Description {
-    attach_stdin: bool,
-    attach_stdout: bool,
-    attach_stderr: bool,
-    tty: bool,
-    cmd: Option<Vec<String>>,
-    env: Option<Vec<String>>,
-    working_dir: String,
-    user: String,
-    privileged: bool,
-    /// Rows and columns.
-    console_size: Option<[u32; 2]>,
-}
-
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Start {
     detach: bool,
     console_size: Option<[u32; 2]>,
-}
-
-#[derive(Clone, Debug)]
-enum State {
-    Created,
-    /// Takes new sizes of the terminal.
-    Running(mpsc::Sender<v1::TerminalSize>),
-    Ended(i32),
-}
-
-#[derive(Clone, Debug)]
-struct Command {
-    id: String,
-    container: String,
-    task: String,
-    description: Description,
-    state: State,
-}
-
-/// Commands of all clients, oldest first.
-#[derive(Clone, Debug, Default)]
-pub(in crate::engine) struct Commands(Arc<Mutex<VecDeque<Command>>>);
-
-impl Commands {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Command>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn add(
-        &self,
-        container: v1::HostContainer,
-        description: Description,
-    ) -> Result<String, ApiError> {
-        let id = format!(
-            "{:032x}{:032x}",
-            rand::random::<u128>(),
-            rand::random::<u128>()
-        );
-        let mut commands = self.lock();
-        if commands.len() >= COMMANDS_MAX {
-            let idle = |command: &Command| !matches!(command.state, State::Running(_));
-            let Some(oldest) = commands.iter().position(idle) else {
-                return Err(ApiError::new(
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    format!("{COMMANDS_MAX} commands run already; end one of them"),
-                ));
-            };
-            commands.remove(oldest);
-        }
-        let task = container.labels.get(TASK).cloned().unwrap_or_default();
-        commands.push_back(Command {
-            id: id.clone(),
-            container: container.id,
-            task,
-            description,
-            state: State::Created,
-        });
-        Ok(id)
-    }
-
-    fn with<T>(&self, id: &str, work: impl FnOnce(&mut Command) -> T) -> Result<T, ApiError> {
-        let mut commands = self.lock();
-        let found = commands.iter_mut().find(|command| command.id == id);
-        found.map(work).ok_or_else(|| {
-            ApiError::new(
-                StatusCode::NOT_FOUND,
-                format!("No such exec instance: {id}"),
-            )
-        })
-    }
-
-    /// Marks a command as running. Each can run only once.
-    fn begin(&self, id: &str, sizes: mpsc::Sender<v1::TerminalSize>) -> Result<Command, ApiError> {
-        self.with(id, |command| match command.state {
-            State::Created => {
-                command.state = State::Running(sizes);
-                Ok(command.clone())
-            }
-            State::Running(_) => Err(ApiError::new(
-                StatusCode::CONFLICT,
-                format!("exec command {id} is already running"),
-            )),
-            State::Ended(_) => Err(ApiError::new(
-                StatusCode::CONFLICT,
-                format!("exec command {id} has already run"),
-            )),
-        })?
-    }
 }
 
 /// A running command. Its exit code is known before its client sees the end of the output.

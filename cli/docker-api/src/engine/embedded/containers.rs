@@ -6,11 +6,11 @@ use serde_json::Value;
 use super::shape;
 use crate::{
     answer::{self, Outcome},
+    api::Api,
     call::Call,
     error::ApiError,
     filters::Filters,
     reference,
-    server::Api,
 };
 
 const KNOWN: [&str; 8] = [

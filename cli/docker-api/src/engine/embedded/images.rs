@@ -12,11 +12,11 @@ use tonic::{Code, Status};
 
 use crate::{
     answer::{self, Outcome},
+    api::Api,
     call::Call,
     distribution,
     error::ApiError,
     filters::Filters,
-    server::Api,
     value,
     version::ApiVersion,
 };

@@ -14,8 +14,8 @@ use tokio::time::sleep;
 use super::containers;
 use crate::{
     answer::{self, Outcome},
+    api::Api,
     call::Call,
-    server::Api,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -7,10 +7,10 @@ use serde_json::{Map, Value, json};
 use super::{containers, images, shape};
 use crate::{
     answer::{self, Outcome},
+    api::Api,
     call::Call,
     error::ApiError,
     filters::Filters,
-    server::Api,
     value,
 };
 

@@ -22,9 +22,10 @@ use tonic::{
 
 use crate::{
     answer::{Body, whole},
+    api::Access,
     daemon::{Daemon, Engine, Membership},
     engine::docker::{self, Connection},
-    server::{Access, serve},
+    server::serve,
 };
 
 #[derive(Debug)]

@@ -17,7 +17,7 @@ use super::{
         shape,
         shown::{HTTP, TCP},
     },
-    Compared, amount, kept_or, malformed, time, unsupported,
+    field::{Compared, amount, kept_or, malformed, time, unsupported},
 };
 use crate::error::ApiError;
 

@@ -10,7 +10,9 @@ use muster_types::{
 };
 
 use super::{
-    super::shape, Compared, amount, container, count, kept_or, malformed, time, unsupported,
+    super::shape,
+    container,
+    field::{Compared, amount, count, kept_or, malformed, time, unsupported},
 };
 use crate::{error::ApiError, networks::HOST};
 
