@@ -22,6 +22,7 @@ pub mod raft;
 pub mod replica;
 pub mod storage;
 
-pub use manager::{Bootstrap, Config, Handle, Manager, OpenError, RunError, Start};
+pub use ca::bootstrap::Bootstrap;
+pub use manager::{Config, Handle, Manager, OpenError, RunError, Start};
 pub use platform::Platform;
 pub use storage::OpenError as StorageError;

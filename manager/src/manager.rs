@@ -4,6 +4,7 @@
 //! Opening starts the tasks. `run` owns them and waits for them. A manager that cannot write, or
 //! that meets an entry that it does not understand, stops by itself and reports the reason.
 
+mod leaderless;
 mod open;
 
 use std::{
@@ -11,10 +12,9 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use muster_core::{command::InitialTrust, state::State};
+use muster_core::state::State;
 use muster_proto::unlock_key::UnlockKey;
 use muster_types::{
-    cluster::ClusterSpec,
     id::{ClusterId, NodeId},
     registry::{Login, Registry},
     version::RaftId,
@@ -30,7 +30,7 @@ use tonic::Status;
 pub use self::open::OpenError;
 use crate::{
     api::{leaderless::LastLook, status, streams::Streams},
-    ca::{ClusterKey, SealError, logins, unlock},
+    ca::{ClusterKey, SealError, bootstrap::Bootstrap, logins, unlock},
     dispatcher::{
         reports::ReportBatcher,
         sessions::{ClosedPorts, Sessions},
@@ -38,7 +38,7 @@ use crate::{
     events::History,
     failure::Failure,
     leader::leases::Leases,
-    membership::Attempts,
+    membership::attempts::Attempts,
     platform::{Platform, preflight::Preflight},
     raft::{
         Metrics, Raft,
@@ -78,14 +78,6 @@ pub enum Start {
     /// An empty store, unless the manager has started this way before. The leader adds the manager
     /// to the group and sends it everything.
     Member,
-}
-
-/// Contents of the first entry of a cluster.
-#[derive(Clone, Debug)]
-pub struct Bootstrap {
-    pub spec: ClusterSpec,
-    /// See [`crate::ca::bootstrap::begin`].
-    pub founding: Box<InitialTrust>,
 }
 
 /// Everything that the services of this manager need.

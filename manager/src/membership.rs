@@ -9,7 +9,7 @@
 //! state by itself.
 
 mod admit;
-mod attempts;
+pub(crate) mod attempts;
 mod containers;
 mod depart;
 mod grant;
@@ -27,16 +27,12 @@ use muster_proto::v1::{
 use muster_types::version::Version;
 use tonic::{Request, Response, Status};
 
-pub(crate) use self::attempts::Attempts;
-pub use self::wish::address;
+pub use self::wish::{JOIN_PROTOCOL, address};
 use crate::{
     api::{forward::PassedOn, status},
     ca,
     manager::Handle,
 };
-
-/// Protocol version of `Join`. It is incremented when a manager could misread a request.
-pub const JOIN_PROTOCOL: u32 = 1;
 
 /// Maximum size of a request, which consists of a key and a few short texts.
 const REQUEST_BYTES_MAX: usize = 16 << 10;

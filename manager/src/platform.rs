@@ -12,20 +12,17 @@ pub mod disk;
 pub mod network;
 pub mod preflight;
 pub mod random;
+pub(crate) mod store;
 pub(crate) mod tasks;
 
 use std::{future::Future, io, path::Path, sync::Arc};
 
 pub use self::{
-    disk::{Commits, Disk, FileIn, FileOut, Files, SnapshotEvery, Space},
+    disk::{Commits, Disk, Durable, FileIn, FileOut, Files, Missing, SnapshotEvery, Space},
     network::Network,
     random::Random,
-    tasks::{TaskGate, inherit},
-};
-pub use crate::storage::{
-    Missing,
-    commit::Durable,
     store::{Pair, Store, Write},
+    tasks::{TaskGate, inherit},
 };
 use crate::{
     platform::clock::{Clock, WallClock},

@@ -3,7 +3,9 @@
 
 pub mod alone;
 pub(crate) mod batch;
+pub(crate) mod disk_watch;
 pub(crate) mod election;
+pub(crate) mod entry;
 pub mod group;
 pub mod grpc;
 pub mod inbox;
@@ -13,11 +15,14 @@ pub mod members;
 pub(crate) mod network;
 pub mod peer_authorization;
 pub mod promise;
+pub(crate) mod propose_error;
 pub(crate) mod proposer;
 pub(crate) mod read_index;
 pub(crate) mod recent;
 pub(crate) mod runtime;
 pub mod service;
+pub(crate) mod shared;
+pub(crate) mod state_clock;
 pub(crate) mod state_machine;
 pub mod transport;
 pub mod wire;
@@ -25,6 +30,7 @@ pub mod wire;
 use std::{
     fmt,
     ops::{Bound, RangeBounds},
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -34,7 +40,7 @@ use muster_types::{id::NodeId, version::Term};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::batch::Batch;
-use crate::{platform::SnapshotEvery, storage::snapshots::SnapshotFile};
+use crate::platform::disk::SnapshotEvery;
 
 /// The outcomes of a [`Batch`], in its order. Empty for entries that openraft makes itself.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -46,6 +52,12 @@ pub struct Peer {
     pub node_id: NodeId,
     /// `host:port`.
     pub address: String,
+}
+
+/// A snapshot's file: saved here, or being received from another manager.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SnapshotFile {
+    pub(crate) path: PathBuf,
 }
 
 /// Openraft requires a default for members that are added without a node. Muster never adds such

@@ -3,10 +3,7 @@
 
 pub mod digest;
 
-use std::{
-    sync::{Arc, PoisonError, RwLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use muster_core::{
     command::{Command, DEPARTURES, DOCKER_API, Departure, Outcome},
@@ -22,86 +19,22 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+pub use crate::raft::propose_error::{DEADLINE, ProposeError};
 use crate::{
     api::names::Names,
-    changes::{Publisher, Watcher},
+    changes::Watcher,
     failure::Failure,
     raft::{
         leadership::Leadership,
         proposer::{self, Proposal},
         read_index::Waiting,
+        shared::Shared,
     },
     storage::disk_space::DiskSpace,
 };
 
-/// Maximum time for a proposal or a read index from the call to the answer, elections included.
-pub const DEADLINE: Duration = Duration::from_secs(10);
-
 /// Additional wait for a proposal's answer after its deadline.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum ProposeError {
-    #[error("another manager leads ({leader}); ask it instead")]
-    NotLeader { leader: String },
-    #[error(
-        "the managers have no leader, so nothing can be read or changed; make sure that a majority of them runs, then \
-         repeat the command"
-    )]
-    NoLeader,
-    /// The change was not made.
-    #[error(
-        "the disk of the manager that has to write the change is nearly full, so nothing can be changed; make room on \
-         it, and the manager continues by itself"
-    )]
-    DiskFull,
-    /// The change was not made.
-    #[error("the manager has too many changes waiting; repeat in a moment")]
-    Busy,
-    /// The change was not made.
-    #[error(
-        "manager {manager} reads log entries up to format {reads} and this needs format {needs}; upgrade muster there first"
-    )]
-    OlderManager {
-        manager: String,
-        reads: u16,
-        needs: u16,
-    },
-    #[error("the change takes {bytes} bytes and may take at most {max}; make it smaller")]
-    TooLarge { bytes: usize, max: usize },
-    /// The change may still be made.
-    #[error(
-        "the managers did not confirm the change within {} s; check whether it was made before you repeat it",
-        DEADLINE.as_secs()
-    )]
-    Unconfirmed,
-    #[error("this manager is stopping; repeat the command once it runs again")]
-    Stopping,
-    #[error("this manager has stopped: {0}")]
-    Failed(Arc<str>),
-}
-
-/// The state and its notifications, shared between the state machine, which writes, and all
-/// readers.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) state: RwLock<State>,
-    pub(crate) applied: watch::Sender<u64>,
-    pub(crate) changes: Publisher,
-}
-
-impl Shared {
-    pub(crate) fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.state.read().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    pub(crate) fn replace(&self, state: State) -> State {
-        std::mem::replace(
-            &mut self.state.write().unwrap_or_else(PoisonError::into_inner),
-            state,
-        )
-    }
-}
 
 #[derive(Clone, Debug)]
 pub struct Replica(Arc<Inner>);

@@ -22,7 +22,6 @@ pub(crate) mod journal;
 pub(crate) mod log;
 pub(crate) mod record;
 pub(crate) mod snapshots;
-pub(crate) mod store;
 mod watermark;
 
 use std::{
@@ -32,16 +31,10 @@ use std::{
     sync::Arc,
 };
 
-pub use error::OpenError;
-
+pub use self::error::OpenError;
 use crate::{
-    platform::Disk,
-    storage::{
-        disk::HostFiles,
-        journal::Journal,
-        log::Log,
-        snapshots::{Snapshots, remove_unfinished},
-    },
+    platform::disk::{Disk, Missing},
+    storage::{journal::Journal, log::Log, snapshots::Snapshots},
 };
 
 /// Format of the folder: names, record layout and snapshot files. Entries have a format of their
@@ -50,13 +43,6 @@ pub(crate) const FORMAT: u32 = 2;
 
 const MARKER: &str = "STORE";
 const MARKER_FIRST_LINE: &str = "muster store";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Missing {
-    /// Creates a store if there is none.
-    Create,
-    Refuse,
-}
 
 #[derive(Debug)]
 pub(crate) struct Opened {
@@ -120,15 +106,6 @@ fn require(dir: &Path, missing: Missing) -> Result<(), OpenError> {
         (None, Missing::Create) => create(dir)?,
     }
     files::check_writable(dir).map_err(|source| OpenError::Unusable {
-        path: dir.to_owned(),
-        source,
-    })
-}
-
-/// Removes half-written snapshots, which are of no use.
-fn remove_unfinished_snapshots(dir: &Path) -> Result<(), OpenError> {
-    let removed = remove_unfinished(&HostFiles, &dir.join("snapshots"));
-    removed.map_err(|source| OpenError::Unusable {
         path: dir.to_owned(),
         source,
     })

@@ -15,20 +15,12 @@ use ring::rand::{SecureRandom, SystemRandom};
 use x509_parser::pem::parse_x509_pem;
 
 use super::{
-    CaError, manager_name, node_name,
-    peer::{RAFT_ID, only},
+    error::CaError,
+    names::{manager_name, node_name},
+    peer::{CertifiedRole, RAFT_ID, only},
 };
-use crate::ca::CertifiedRole;
+use crate::ca::validity::{CA_VALIDITY, CLOCK_SKEW};
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// Validity of a root. Longer than most clusters live, and one command creates a new root before
-/// that.
-const CA_VALIDITY: Duration = Duration::from_secs(20 * 365 * DAY.as_secs());
-/// Validity of a node's certificate. The same as in Swarm.
-pub const NODE_VALIDITY: Duration = Duration::from_secs(90 * DAY.as_secs());
-/// Certificates are valid from this long before their issue, so that a node whose clock is behind
-/// the issuer's accepts them.
-pub(super) const CLOCK_SKEW: Duration = DAY;
 /// RFC 5280 requires a positive number of at most 20 bytes. 128 random bits never repeat.
 const SERIAL_BYTES: usize = 16;
 

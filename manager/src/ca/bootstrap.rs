@@ -21,7 +21,6 @@ use muster_types::{
 
 use crate::{
     ca::{self, Authority, CaError, CertifiedRole, ClusterKey, SealError, unlock},
-    manager::Bootstrap,
     platform::Random,
 };
 
@@ -48,6 +47,14 @@ pub struct Begun {
     pub bootstrap: Bootstrap,
     pub root_pem: String,
     pub certificate_pem: String,
+}
+
+/// Contents of the first entry of a cluster.
+#[derive(Clone, Debug)]
+pub struct Bootstrap {
+    pub spec: ClusterSpec,
+    /// See [`begin`].
+    pub founding: Box<InitialTrust>,
 }
 
 /// Creates the authority, certificate and tokens of a new cluster. `public_key_der` belongs to the

@@ -9,8 +9,12 @@ use muster_types::{
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::parse_x509_certificate;
 
-use super::{Authority, CaError, NodeKey, PeerIdentity, authority::cluster_of, peer};
-use crate::ca::CertifiedRole;
+use super::{
+    authority::{Authority, cluster_of},
+    error::CaError,
+    node_key::NodeKey,
+    peer::{self, CertifiedRole, PeerIdentity},
+};
 
 /// A node's certificate and key with the roots it trusts, in PEM.
 #[derive(Clone)]

@@ -19,7 +19,11 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::{Channel, Endpoint};
 
 use super::{
-    Alpn, CaError, DialError, Keeper, NETWORK_PREFACE, keeper, manager_name, node_name,
+    dial_error::DialError,
+    error::CaError,
+    handshake::{Alpn, NETWORK_PREFACE},
+    keeper::{self, Keeper},
+    names::{manager_name, node_name},
     pinned::PinnedRoot,
 };
 

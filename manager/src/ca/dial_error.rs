@@ -71,7 +71,7 @@ pub enum DialError {
     #[error(
         "this node's own certificate cannot be used; restore the data folder's `member` folder from a copy"
     )]
-    OwnCertificate(#[source] super::CaError),
+    OwnCertificate(#[source] super::error::CaError),
 }
 
 /// Marks that a server sent no root with the expected digest.

@@ -4,7 +4,7 @@ use muster_proto::digest::digest_of;
 use muster_types::trust::Digest;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 
-use super::CaError;
+use super::error::CaError;
 
 /// Returns the digest of the certificate in this PEM, taken over its DER form. The first
 /// certificate counts if there are several. Join tokens contain this digest.

@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use muster_proto::digest::digest_of;
 use muster_types::{
     id::{ClusterId, NodeId},
     time::Timestamp,
@@ -33,9 +34,10 @@ use rustls::{
 use tokio::sync::watch;
 
 use super::{
-    Alpn, CaError, Credentials, PeerIdentity, digest_of,
-    handshake::{AnyCaller, NoCaller, Only, TLS_VERSIONS, provider},
-    peer,
+    credentials::Credentials,
+    error::CaError,
+    handshake::{Alpn, AnyCaller, NoCaller, Only, TLS_VERSIONS, provider},
+    peer::{self, PeerIdentity},
 };
 
 /// Maximum number of sessions of other nodes that are kept for resumption. Each takes about a

@@ -3,7 +3,7 @@
 
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
 
-use super::CaError;
+use super::error::CaError;
 
 pub struct NodeKey(pub(super) KeyPair);
 

@@ -18,7 +18,7 @@ use x509_parser::{
     x509::{AttributeTypeAndValue, X509Name},
 };
 
-use super::authority::CLOCK_SKEW;
+use super::validity::CLOCK_SKEW;
 
 /// X.520's serial number, which tells several subjects apart. Not to be confused with the serial
 /// number of the certificate.

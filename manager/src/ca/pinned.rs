@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use muster_proto::digest::digest_of;
 use muster_types::trust::Digest;
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
@@ -13,9 +14,10 @@ use rustls::{
 };
 
 use super::{
-    dial_error, digest_of,
+    dial_error,
     handshake::{provider, refuse_tls12, signature_schemes, verify_signature},
-    manager_name, peer,
+    names::manager_name,
+    peer,
 };
 
 /// Accepts a manager whose certificate is signed by the root with this digest. The server sends

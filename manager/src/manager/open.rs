@@ -17,20 +17,18 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Bootstrap, Config, Handle, Manager, Start};
+use super::{Config, Handle, Manager, Start};
 use crate::{
     api::{leaderless::LastLook, streams::Streams},
+    ca::bootstrap::Bootstrap,
     dispatcher::{reports, sessions::Sessions},
     events::History,
     failure::Failure,
     leader::{self, leases::Leases, root_rotation},
-    membership::Attempts,
-    platform::{
-        Platform,
-        clock::{Clock, StateClock},
-    },
+    membership::attempts::Attempts,
+    platform::{Platform, clock::Clock, disk::Missing},
     raft::{
-        self, Peer, Raft, election,
+        self, Peer, Raft, disk_watch, election,
         group::{self, Succession},
         inbox::{Inbox, Installing, Invited},
         last_contact::LastContact,
@@ -41,10 +39,12 @@ use crate::{
         proposer::{self, Proposer},
         read_index::{self, ReadIndex},
         recent::Recent,
+        shared::Shared,
+        state_clock::StateClock,
         state_machine::Machine,
     },
-    replica::{ProposeError, Replica, Shared},
-    storage::{self, Missing, Opened, compaction, disk_space, log::Appended, snapshots::Snapshots},
+    replica::{ProposeError, Replica},
+    storage::{self, Opened, compaction, log::Appended, snapshots::Snapshots},
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -274,7 +274,7 @@ pub(super) async fn start(
     } = replicate(&config, &platform, settings, opened).await?;
     let clock: Arc<dyn Clock> = Arc::new(StateClock::new(platform.clock.clone(), shared.clone()));
     let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
-    let (disk_space, looking) = disk_space::new(platform.disk.clone(), config.data_dir.clone());
+    let (disk_space, looking) = disk_watch::new(platform.disk.clone(), config.data_dir.clone());
     let (leading, leadership, quorum_contact) = leadership::new(raft.clone(), contact.clone());
     let (proposals, queue) = mpsc::channel(proposer::QUEUED_MAX);
     let (read_index, readers) = mpsc::channel(read_index::WAITING_MAX);

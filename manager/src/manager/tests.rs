@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use muster_core::command::{Command, Entry, LOG_FORMAT, Outcome};
 use muster_types::{
     assignment::TaskReport,
+    cluster::ClusterSpec,
     endpoint::Protocol,
     id::{ServiceId, TaskId},
     pin::{ImagePin, Unresolved},
@@ -31,16 +32,14 @@ use super::*;
 use crate::{
     ca::ClusterKey,
     manager::open::start,
-    platform::SnapshotEvery,
-    raft::{self, Batch, alone::Alone},
-    replica::ProposeError,
-    storage::{
-        self, Missing, Opened,
-        journal::Journal,
-        log::Log,
-        snapshots::Snapshots,
+    platform::{
+        SnapshotEvery,
+        disk::Missing,
         store::{Pair, Store, Write},
     },
+    raft::{self, Batch, alone::Alone},
+    replica::ProposeError,
+    storage::{self, Opened, journal::Journal, log::Log, snapshots::Snapshots},
 };
 
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -28,12 +28,12 @@ use openraft::{
 
 use crate::{
     events,
-    platform::Disk,
+    platform::{Disk, disk::Missing},
     raft::{
         LogId, Peer, SnapshotMeta, StorageError, StoredMembership, Vote, raft_term,
         state_machine::apply_batch, term_of,
     },
-    storage::{self, Missing, OpenError, disk::HostDisk, files},
+    storage::{self, OpenError, disk::HostDisk, files},
 };
 
 const NEW: &str = "manager.new";

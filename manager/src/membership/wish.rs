@@ -6,8 +6,6 @@ use muster_proto::{join_token::JoinSecret, v1};
 use muster_types::{id::NodeId, node::Availability, parse};
 use tonic::Status;
 
-use super::JOIN_PROTOCOL;
-
 /// Maximum size of a public key in DER. The keys that the CA signs take 91 bytes.
 const PUBLIC_KEY_BYTES_MAX: usize = 512;
 /// Maximum length of a host name in DNS, with a port and brackets.
@@ -32,6 +30,9 @@ pub(super) struct Wish {
     pub(super) hostname: String,
     pub(super) log_format: u16,
 }
+
+/// Protocol version of `Join`. It is incremented when a manager could misread a request.
+pub const JOIN_PROTOCOL: u32 = 1;
 
 impl Wish {
     /// `own` is the address of this manager.

@@ -11,7 +11,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
-use crate::storage::{Missing, OpenError, commit::Durable, store::Store};
+use crate::{platform::store::Store, storage::error::OpenError};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
@@ -63,6 +63,16 @@ pub struct SnapshotEvery {
     /// disk a few times as much, and a start reads it twice.
     pub bytes: u64,
 }
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Missing {
+    /// Creates a store if there is none.
+    Create,
+    Refuse,
+}
+
+/// Called once the writes that it waits for are durable, or can never become durable.
+pub type Durable = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 impl Default for SnapshotEvery {
     fn default() -> Self {

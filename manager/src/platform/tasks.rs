@@ -11,7 +11,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use crate::platform::Random;
+use crate::platform::random::Random;
 
 pub trait TaskGate: Debug + Send + Sync + 'static {
     /// Returns ready if the task may continue. After pending, the task is woken when it may.

@@ -24,11 +24,11 @@ use crate::{
         LEASE, Raft, SnapshotMeta,
         last_contact::LastContact,
         leadership::QuorumContact,
-        peer_authorization::{MessageError, PeerAuthorization},
+        peer_authorization::PeerAuthorization,
         transport::Call,
         wire::{
-            self, Append, Appended, Ballot, Candidacy, Envelope, HandOver, Offer, PreVoteAnswer,
-            Reply, VoteGiven, WireError,
+            self, Append, Appended, Ballot, Candidacy, Envelope, HandOver, MessageError, Offer,
+            PreVoteAnswer, Reply, VoteGiven, WireError,
         },
     },
     storage::{

@@ -15,9 +15,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    raft::{Metrics, Peer, Raft, last_contact::LastContact, term_of},
-    replica::ProposeError,
+use crate::raft::{
+    Metrics, Peer, Raft, last_contact::LastContact, propose_error::ProposeError, term_of,
 };
 
 /// Maximum delay until [`Service`] has published a change that openraft already knows.

@@ -10,34 +10,16 @@ use std::{fmt, sync::Arc};
 
 use muster_proto::refusal::Reason;
 use muster_types::{id::ClusterId, version::RaftId};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::{
     ca::PeerIdentity,
-    raft::{Metrics, wire::Envelope},
-    replica::Shared,
-};
-
-/// Reasons for refusing a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum MessageError {
-    #[error("the message is of cluster {found}, this manager is of {expected}")]
-    OtherCluster {
-        expected: ClusterId,
-        found: ClusterId,
+    raft::{
+        Metrics,
+        shared::Shared,
+        wire::{Envelope, MessageError},
     },
-    #[error("the message is for manager {meant}, this is manager {me}")]
-    NotMe { meant: u64, me: u64 },
-    #[error(
-        "the message says that it is of manager {said}, and the certificate of who sent it does not"
-    )]
-    NotItself { said: u64 },
-    #[error("manager {0} is no manager of the cluster any more")]
-    Retired(u64),
-    #[error("the cluster was recovered: it is in incarnation {now}, and the message is of {old}")]
-    Superseded { old: u64, now: u64 },
-}
+};
 
 /// Reasons for which this manager is no longer one. Its node may continue as a worker, or has to
 /// join again.

@@ -25,8 +25,8 @@ use crate::{
     raft::{
         Batch, Raft,
         leadership::{Leadership, elsewhere},
+        propose_error::ProposeError,
     },
-    replica::ProposeError,
 };
 
 /// Maximum proposals that wait. Further callers are held back.

@@ -21,9 +21,9 @@ use crate::{
     raft::{
         Raft,
         leadership::{Leadership, elsewhere},
+        propose_error::{DEADLINE, ProposeError},
         proposer,
     },
-    replica::{DEADLINE, ProposeError},
 };
 
 /// Maximum readers that wait. Further readers are held back.

@@ -17,7 +17,7 @@ use openraft::{
 };
 
 use crate::{
-    raft::{LogId, StorageError, TypeConfig, Vote, batch, ends_of},
+    raft::{LogId, StorageError, TypeConfig, Vote, ends_of, entry},
     storage::log::Log,
 };
 
@@ -50,7 +50,7 @@ impl Tail {
         if !follows {
             self.clear();
         }
-        let bytes = batch::encoded_len(&entry);
+        let bytes = entry::encoded_len(&entry);
         self.entries.push_back((entry, bytes));
         self.bytes += bytes;
         while self.bytes > BYTES_MAX && self.drop_first() {}
@@ -225,8 +225,9 @@ mod tests {
 
     use super::*;
     use crate::{
+        platform::disk::Missing,
         raft::{Batch, state_machine::Machine},
-        storage::{Missing, disk::HostDisk, open},
+        storage::{disk::HostDisk, open},
     };
 
     struct Builder;

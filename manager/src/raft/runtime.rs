@@ -7,7 +7,10 @@ use std::{future::Future, time::Duration};
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime, async_runtime::TokioOneShotSender};
 use openraft_rand::{Error, RngCore, impls};
 
-use crate::platform::{Random, random::HostRandom, tasks};
+use crate::platform::{
+    random::{HostRandom, Random},
+    tasks,
+};
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Runtime;

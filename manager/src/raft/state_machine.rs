@@ -26,10 +26,10 @@ use crate::{
     events::{self, History, Told},
     failure::Failure,
     raft::{
-        Batch, LogId, Outcomes, SnapshotMeta, StorageError, StoredMembership, TypeConfig, term_of,
+        Batch, LogId, Outcomes, SnapshotFile, SnapshotMeta, StorageError, StoredMembership,
+        TypeConfig, shared::Shared, term_of,
     },
-    replica::Shared,
-    storage::snapshots::{Saved, SnapshotFile, Snapshots},
+    storage::snapshots::{Saved, Snapshots},
 };
 
 /// Pause before a snapshot for which there was no room is tried again.

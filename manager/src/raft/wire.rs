@@ -12,10 +12,7 @@ use muster_types::id::ClusterId;
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::raft::{
-    SnapshotMeta, TypeConfig, Vote, batch, peer_authorization::MessageError,
-    transport::MESSAGE_BYTES_MAX,
-};
+use crate::raft::{SnapshotMeta, TypeConfig, Vote, entry, transport::MESSAGE_BYTES_MAX};
 
 pub(crate) type Append = openraft::raft::AppendEntriesRequest<TypeConfig>;
 pub(crate) type Appended = openraft::raft::AppendEntriesResponse<u64>;
@@ -104,6 +101,26 @@ pub enum WireError {
     TooLarge(usize),
 }
 
+/// Reasons for refusing a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum MessageError {
+    #[error("the message is of cluster {found}, this manager is of {expected}")]
+    OtherCluster {
+        expected: ClusterId,
+        found: ClusterId,
+    },
+    #[error("the message is for manager {meant}, this is manager {me}")]
+    NotMe { meant: u64, me: u64 },
+    #[error(
+        "the message says that it is of manager {said}, and the certificate of who sent it does not"
+    )]
+    NotItself { said: u64 },
+    #[error("manager {0} is no manager of the cluster any more")]
+    Retired(u64),
+    #[error("the cluster was recovered: it is in incarnation {now}, and the message is of {old}")]
+    Superseded { old: u64, now: u64 },
+}
+
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, WireError> {
     let mut bytes = FORMAT.to_be_bytes().to_vec();
     rmp_serde::encode::write_named(&mut bytes, value).map_err(|_| WireError::Unreadable)?;
@@ -159,7 +176,7 @@ pub(crate) fn decode_append(bytes: &[u8]) -> Result<Envelope<Append>, WireError>
 pub(crate) fn fitting(append: &Append) -> usize {
     let mut room = MESSAGE_BYTES_MAX - ENVELOPE_BYTES_MAX;
     let fitting = append.entries.iter().take_while(|entry| {
-        let bytes = batch::encoded_len(entry);
+        let bytes = entry::encoded_len(entry);
         let fits = bytes <= room;
         room = room.saturating_sub(bytes);
         fits
@@ -250,7 +267,7 @@ mod tests {
 
         let bytes = encode(&sent).unwrap();
         let arrived = decode_append(&bytes).unwrap();
-        let stored = batch::encode_entry(&arrived.body.entries[1]).unwrap();
+        let stored = entry::encode_entry(&arrived.body.entries[1]).unwrap();
         assert!(stored.windows(4).any(|part| part == b"kept"));
         assert_eq!(encode(&arrived), Ok(bytes));
     }

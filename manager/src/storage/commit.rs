@@ -10,10 +10,10 @@ use std::{
     thread,
 };
 
-use crate::{platform::Commits, storage::store::Store};
-
-/// Called once the writes that it waits for are durable, or can never become durable.
-pub type Durable = Box<dyn FnOnce(io::Result<()>) + Send>;
+use crate::platform::{
+    disk::{Commits, Durable},
+    store::Store,
+};
 
 /// Owned by the log. The thread ends with it, after handling everything that was handed in before.
 #[derive(Debug)]
@@ -90,7 +90,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::storage::store::{Pair, Write};
+    use crate::platform::store::{Pair, Write};
 
     /// A store whose syncs wait until the test releases them, and fail from sync number
     /// `fails_from` on.

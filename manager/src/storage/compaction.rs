@@ -15,7 +15,7 @@ use openraft::error::Fatal;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    platform::SnapshotEvery,
+    platform::disk::SnapshotEvery,
     raft::Raft,
     storage::{log::Appended, snapshots::Snapshots},
 };

@@ -10,8 +10,13 @@ use futures_util::future::BoxFuture;
 
 use crate::{
     events,
-    platform::{Commits, Disk, FileIn, FileOut, Files, Space},
-    storage::{self, Missing, OpenError, commit::Committer, files, journal::Journal, store::Store},
+    platform::{
+        disk::{Commits, Disk, FileIn, FileOut, Files, Missing, Space},
+        store::Store,
+    },
+    storage::{
+        self, OpenError, commit::Committer, files, journal::Journal, snapshots::remove_unfinished,
+    },
 };
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,10 +25,19 @@ pub(crate) struct HostDisk;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct HostFiles;
 
+/// Removes half-written snapshots, which are of no use.
+fn remove_unfinished_snapshots(dir: &Path) -> Result<(), OpenError> {
+    let removed = remove_unfinished(&HostFiles, &dir.join("snapshots"));
+    removed.map_err(|source| OpenError::Unusable {
+        path: dir.to_owned(),
+        source,
+    })
+}
+
 impl Disk for HostDisk {
     fn look(&self, dir: &Path, missing: Missing) -> Result<Arc<dyn Store>, OpenError> {
         storage::require(dir, missing)?;
-        storage::remove_unfinished_snapshots(dir)?;
+        remove_unfinished_snapshots(dir)?;
         Ok(Arc::new(Journal::look(dir)?))
     }
 

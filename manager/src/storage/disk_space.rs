@@ -1,38 +1,26 @@
-//! Watches the free space on this manager's disk. A manager whose disk is nearly full stops
+//! Decides when this manager's disk is nearly full. A manager whose disk is nearly full stops
 //! accepting entries early, so that acknowledged entries are kept and votes and the like still fit.
 //! A leader hands over to another manager. Once there is room again, the manager continues by
 //! itself.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use tokio::sync::watch;
 
-use tokio::{
-    sync::watch,
-    time::{Instant, MissedTickBehavior, interval},
-};
-use tokio_util::sync::CancellationToken;
-
-use crate::{
-    platform::{Disk, Space},
-    raft::group::Succession,
-};
+use crate::platform::disk::Space;
 
 /// Space that is kept free on disks that are not small. Everything that is written between two
 /// checks fits in it.
 const RESERVE_BYTES: u64 = 32 << 20;
 /// On small disks, the reserve is the size of the disk divided by this number.
 const RESERVE_SHARE: u64 = 20;
-const LOOK: Duration = Duration::from_millis(250);
-/// Interval between attempts to hand over.
-const HAND_OVER: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DiskState {
+pub(crate) enum DiskState {
     Enough,
     Full,
 }
 
 /// A full disk needs twice the reserve to count as free again, so that the verdict does not flap.
-fn judge(before: DiskState, space: Space) -> DiskState {
+pub(crate) fn judge(before: DiskState, space: Space) -> DiskState {
     let reserve = RESERVE_BYTES.min(space.total_bytes / RESERVE_SHARE);
     let needed = match before {
         DiskState::Enough => reserve,
@@ -56,66 +44,11 @@ pub(crate) fn is_left_beside(space: Space, bytes: u64) -> bool {
 
 /// Read by components that accept entries.
 #[derive(Clone, Debug)]
-pub(crate) struct DiskSpace(watch::Receiver<DiskState>);
+pub(crate) struct DiskSpace(pub(crate) watch::Receiver<DiskState>);
 
 impl DiskSpace {
     pub(crate) fn is_full(&self) -> bool {
         *self.0.borrow() == DiskState::Full
-    }
-}
-
-pub(crate) struct Service {
-    disk: Arc<dyn Disk>,
-    dir: PathBuf,
-    verdict: watch::Sender<DiskState>,
-}
-
-pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> (DiskSpace, Service) {
-    let (verdict, state) = watch::channel(DiskState::Enough);
-    (DiskSpace(state), Service { disk, dir, verdict })
-}
-
-impl Service {
-    pub(crate) async fn run(self, succession: Succession, stop: CancellationToken) {
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = self.watch(&succession) => {}
-        }
-    }
-
-    async fn watch(&self, succession: &Succession) {
-        let mut looks = interval(LOOK);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut handed_over: Option<Instant> = None;
-        loop {
-            looks.tick().await;
-            let before = *self.verdict.borrow();
-            // If the free space cannot be read, the last verdict stays. The next write to the disk
-            // will show the error.
-            let now = self
-                .disk
-                .space(&self.dir)
-                .map_or(before, |space| judge(before, space));
-            if now != before {
-                match now {
-                    DiskState::Full => tracing::error!(
-                        "the disk of {} is nearly full; this manager takes no changes until there is room",
-                        self.dir.display()
-                    ),
-                    DiskState::Enough => {
-                        tracing::info!("the disk has room again; this manager goes on")
-                    }
-                }
-                self.verdict.send_replace(now);
-            }
-            let due = handed_over.is_none_or(|at| at.elapsed() >= HAND_OVER);
-            if now == DiskState::Full && due {
-                handed_over = Some(Instant::now());
-                // If no other manager can take over, this one continues to lead, and reports why
-                // nothing can be changed.
-                let _ = succession.hand_over().await;
-            }
-        }
     }
 }
 

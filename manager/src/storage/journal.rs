@@ -27,13 +27,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::storage::{
-    error::OpenError,
-    files,
-    store::{Pair, Store, Write},
-    watermark::Watermark,
+use self::segment::Segment;
+use crate::{
+    platform::store::{Pair, Store, Write},
+    storage::{error::OpenError, files, watermark::Watermark},
 };
-use segment::Segment;
 
 pub(super) const LOG: &str = "log";
 pub(super) const MARKER_GONE: &str = "its file STORE is gone";

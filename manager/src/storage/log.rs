@@ -28,12 +28,14 @@ use tokio::sync::oneshot;
 
 use crate::{
     failure::Failure,
-    platform::Commits,
+    platform::{
+        disk::Commits,
+        store::{Store, Write},
+    },
     raft::{LogId, StorageError, TypeConfig, Vote, ends_of},
     storage::{
         error::OpenError,
         log::codec::{Assembler, COMMITTED, Entry, PURGED, Unreadable, VOTE},
-        store::{Store, Write},
     },
 };
 

@@ -21,19 +21,13 @@ use muster_core::state::State;
 
 pub(crate) use self::transfer::{Chunks, Incoming};
 use crate::{
-    platform::{Disk, Files, SnapshotEvery},
-    raft::{LogId, SnapshotMeta},
-    storage::{OpenError, disk_space, files, snapshots::format::ReadError},
+    platform::disk::{Disk, Files, SnapshotEvery},
+    raft::{LogId, SnapshotFile, SnapshotMeta},
+    storage::{disk_space, error::OpenError, files, snapshots::format::ReadError},
 };
 
 const KEPT: usize = 2;
 const SUFFIX: &str = "snapshot";
-
-/// A snapshot's file: saved here, or being received from another manager.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SnapshotFile {
-    pub(crate) path: PathBuf,
-}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Saved {

@@ -22,12 +22,12 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::{
+    platform::store::{Store, Write},
     raft::{Batch, SnapshotMeta, TypeConfig, Vote, state_machine::Machine},
     storage::{
         disk::HostDisk,
         files::watched::{Sync, watch},
         log::LIMITED_BYTES_MAX,
-        store::Write,
     },
 };
 
@@ -135,8 +135,6 @@ impl Folder {
         store.make_durable().unwrap();
     }
 }
-
-use crate::storage::store::Store;
 
 struct Builder;
 

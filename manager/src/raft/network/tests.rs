@@ -19,8 +19,7 @@ use tokio::{
 use super::*;
 use crate::{
     changes::Publisher,
-    raft::peer_authorization::MessageError,
-    replica::Shared,
+    raft::{shared::Shared, wire::MessageError},
     storage::{disk::HostDisk, snapshots::Chunks},
 };
 

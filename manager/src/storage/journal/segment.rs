@@ -17,7 +17,7 @@ use std::{
 
 use nix::fcntl::{FallocateFlags, fallocate};
 
-use crate::storage::{files, store::Write};
+use crate::{platform::store::Write, storage::files};
 
 const MAGIC: &[u8; 8] = b"muster/2";
 /// Space reserved for the next writes. A full disk is noticed before the log needs space that does

@@ -6,11 +6,9 @@ use openraft::EntryPayload;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    raft::{TypeConfig, batch},
-    storage::{
-        record::{self, PAYLOAD_BYTES_MAX, Record},
-        store::{Pair, Write},
-    },
+    platform::store::{Pair, Write},
+    raft::{TypeConfig, entry},
+    storage::record::{self, PAYLOAD_BYTES_MAX, Record},
 };
 
 pub(crate) type Entry = openraft::Entry<TypeConfig>;
@@ -61,7 +59,7 @@ fn format_of(entry: &Entry) -> u16 {
 }
 
 pub(super) fn encode_entry(entry: &Entry) -> Result<Vec<Write>, rmp_serde::encode::Error> {
-    let payload = batch::encode_entry(entry)?;
+    let payload = entry::encode_entry(entry)?;
     let format = format_of(entry);
     let pieces: Vec<_> = payload.chunks(PAYLOAD_BYTES_MAX).collect();
     let parts = u16::try_from(pieces.len()).expect("an entry is bounded far below 65,535 parts");
@@ -152,7 +150,7 @@ impl Assembler {
         if record.format > LOG_FORMAT {
             return Err(Unreadable::Format(record.format));
         }
-        let entry = batch::decode_entry(&self.payload).ok_or_else(|| damaged("cannot be read"))?;
+        let entry = entry::decode_entry(&self.payload).ok_or_else(|| damaged("cannot be read"))?;
         if entry.log_id.index != index {
             return Err(damaged("has the index of another entry"));
         }

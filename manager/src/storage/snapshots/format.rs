@@ -19,7 +19,7 @@ use muster_core::state::{
 };
 
 use crate::{
-    platform::{FileIn, Files},
+    platform::disk::{FileIn, Files},
     raft::SnapshotMeta,
 };
 

@@ -9,8 +9,8 @@ use std::{
 };
 
 use crate::{
-    platform::{Disk, FileIn, FileOut},
-    storage::snapshots::SnapshotFile,
+    platform::disk::{Disk, FileIn, FileOut},
+    raft::SnapshotFile,
 };
 
 /// Size of a chunk. One chunk fits in a transport message, and a few of them fill a connection.

@@ -13,9 +13,12 @@ use std::sync::mpsc;
 use futures_util::poll;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
+use self::platter::{Files, Moment, Platter, Shared};
 use super::*;
-use crate::{platform::Commits, raft::LogId, storage::commit::Durable};
-use platter::{Files, Moment, Platter, Shared};
+use crate::{
+    platform::{Commits, disk::Durable},
+    raft::LogId,
+};
 
 /// Encoded size of a command.
 const COMMAND_BYTES: usize = 80;
