@@ -101,7 +101,7 @@ impl World {
             node_id: node_id(0),
             node: NodeSpec::default(),
             address: "10.0.0.0:7377".to_owned(),
-            founding: muster_fixtures::founding(),
+            trust: muster_fixtures::founding(),
         });
         for number in 0..nodes {
             world.join(number);

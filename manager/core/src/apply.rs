@@ -134,17 +134,17 @@ fn dispatch(
         node_id,
         node,
         address,
-        founding,
+        trust,
     } = command
     {
         let first = node::Newcomer {
             id: *node_id,
             spec: node,
             address,
-            certificate: &founding.certificate,
-            log_format: founding.log_format,
+            certificate: &trust.certificate,
+            log_format: trust.log_format,
         };
-        let version = node::create_cluster(state, stamp, (*id, spec), &first, founding, touched)?;
+        let version = node::create_cluster(state, stamp, (*id, spec), &first, trust, touched)?;
         return Ok(Outcome::Done { version });
     }
     if state.cluster.is_none() {

@@ -84,7 +84,8 @@ pub enum Command {
         node_id: NodeId,
         node: NodeSpec,
         address: String,
-        founding: Box<InitialTrust>,
+        #[serde(rename = "founding")]
+        trust: Box<InitialTrust>,
     },
     /// Changes the cluster's settings. Refused if the cluster is no longer at `version`.
     UpdateCluster {

@@ -179,7 +179,7 @@ impl Manager {
                 ..NodeSpec::default()
             },
             address: advertise_addr.clone(),
-            founding: bootstrap.founding,
+            trust: bootstrap.founding,
         };
         match self.handle.replica.propose(command).await {
             Ok(

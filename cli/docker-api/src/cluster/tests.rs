@@ -54,7 +54,7 @@ fn state(spec: ClusterSpec) -> State {
             ..NodeSpec::default()
         },
         address: "10.0.0.1:7377".to_owned(),
-        founding,
+        trust: founding,
     };
     let mut state = State::default();
     let at = LogPosition {

@@ -30,7 +30,7 @@ pub(super) fn create_cluster(
     stamp: Stamp,
     (id, spec): (ClusterId, &ClusterSpec),
     first: &Newcomer<'_>,
-    founding: &InitialTrust,
+    trust: &InitialTrust,
     touched: &mut Touched,
 ) -> Result<Version, Rejection> {
     if state.cluster.is_some() {
@@ -44,17 +44,17 @@ pub(super) fn create_cluster(
         next_raft_id: RaftId(1),
         former_lease: None,
         incarnation: 1,
-        unlock_key: founding.unlock_key.clone(),
+        unlock_key: trust.unlock_key.clone(),
     });
-    state.authority = Some(founding.authority.clone());
-    state.tokens = founding
+    state.authority = Some(trust.authority.clone());
+    state.tokens = trust
         .tokens
         .iter()
         .map(|token| (token.id, token.clone()))
         .collect();
     // No older manager may join it.
-    if founding.log_format >= LAST_SEEN {
-        state.newest_entry = founding.log_format;
+    if trust.log_format >= LAST_SEEN {
+        state.newest_entry = trust.log_format;
     }
     join(state, stamp, first, first.spec.role, touched)
 }

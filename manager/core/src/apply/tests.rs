@@ -43,7 +43,7 @@ impl Log {
             node_id: NODE,
             node: NodeSpec::default(),
             address: "10.0.0.1:7377".to_owned(),
-            founding: membership::founding(),
+            trust: membership::initial_trust(),
         });
         log
     }

@@ -10,8 +10,8 @@ pub(super) fn are_in(command: &Command) -> bool {
     if let Command::CreateNetwork { spec, .. } = command {
         return !spec.as_written.is_empty();
     }
-    if let Command::CreateCluster { spec, founding, .. } = command {
-        return !spec.as_written.is_empty() || founding.unlock_key.is_some();
+    if let Command::CreateCluster { spec, trust, .. } = command {
+        return !spec.as_written.is_empty() || trust.unlock_key.is_some();
     }
     if let Command::UpdateCluster { spec, .. } = command {
         return !spec.as_written.is_empty();

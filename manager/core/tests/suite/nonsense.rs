@@ -438,7 +438,7 @@ fn membership() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn founding() -> impl Strategy<Value = Box<InitialTrust>> {
+fn initial_trust() -> impl Strategy<Value = Box<InitialTrust>> {
     (
         authority(),
         certificate(),
@@ -506,8 +506,8 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
     let node = || id().prop_map(NodeId::from_bits);
     let version = || index().prop_map(Version);
     prop_oneof![
-        1 => (node(), node_spec(), founding()).prop_map(|(node_id, node, founding)| Command::CreateCluster {
-            id: ClusterId::from_bits(1), spec: ClusterSpec::default(), node_id, node, address: String::new(), founding
+        1 => (node(), node_spec(), initial_trust()).prop_map(|(node_id, node, trust)| Command::CreateCluster {
+            id: ClusterId::from_bits(1), spec: ClusterSpec::default(), node_id, node, address: String::new(), trust
         }),
         2 => (service(), service_spec()).prop_map(|(id, spec)| Command::CreateService { id, spec: Box::new(spec) }),
         4 => (service(), version(), service_spec()).prop_map(|(id, version, spec)| Command::UpdateService {

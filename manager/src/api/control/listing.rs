@@ -314,7 +314,7 @@ mod tests {
             node_id: node(1),
             node: spec.clone(),
             address: address(1),
-            founding: muster_fixtures::founding(),
+            trust: muster_fixtures::founding(),
         };
         run(&mut state, found);
         let commands = [

@@ -81,7 +81,7 @@ fn remove(id: NodeId) -> Command {
 }
 
 /// Returns a root certificate and two standing tokens.
-pub(super) fn founding() -> Box<InitialTrust> {
+pub(super) fn initial_trust() -> Box<InitialTrust> {
     Box::new(InitialTrust {
         authority: authority(1),
         certificate: certificate(1, 1, Role::Manager),
@@ -92,7 +92,7 @@ pub(super) fn founding() -> Box<InitialTrust> {
 }
 
 /// Returns a cluster with a manager.
-fn founded() -> Log {
+fn bootstrapped() -> Log {
     let mut log = Log {
         state: State::default(),
         index: 0,
@@ -109,7 +109,7 @@ fn founded() -> Log {
             ..NodeSpec::default()
         },
         address: "10.0.0.1:7377".to_owned(),
-        founding: founding(),
+        trust: initial_trust(),
     });
     log
 }
@@ -170,7 +170,7 @@ impl Log {
 
 #[test]
 fn a_node_cannot_move_to_the_address_of_another() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     log.done(admission(B, 2, WORKERS));
     let describe = |address: &str| Command::DescribeNode {
         id: B,
@@ -199,7 +199,7 @@ fn a_node_cannot_move_to_the_address_of_another() {
 
 #[test]
 fn a_host_is_admitted_once_in_the_role_of_its_token() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     log.done(Command::CreateToken {
         token: Token {
             uses_left: Some(1),
@@ -234,7 +234,7 @@ fn a_host_is_admitted_once_in_the_role_of_its_token() {
 
 #[test]
 fn a_token_that_expired_admits_nobody() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     let expires_at = Some(Timestamp::from_millis(4));
     let passing = Token {
         expires_at,
@@ -256,7 +256,7 @@ fn a_token_that_expired_admits_nobody() {
 
 #[test]
 fn an_address_belongs_to_one_node() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     let mut second = admission(B, 2, WORKERS);
     if let Command::AdmitNode { address, .. } = &mut second {
         "10.0.0.1:7377".clone_into(address);
@@ -270,7 +270,7 @@ fn an_address_belongs_to_one_node() {
 
 #[test]
 fn a_manager_must_read_the_log_and_uses_up_no_token_otherwise() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     let once = Token {
         uses_left: Some(1),
         ..token(MANAGERS, Role::Manager)
@@ -300,7 +300,7 @@ fn a_manager_must_read_the_log_and_uses_up_no_token_otherwise() {
 
 #[test]
 fn the_cluster_uses_what_its_oldest_manager_reads() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     log.done(admission(B, 2, MANAGERS));
     assert_eq!(log.state.log_format(), LOG_FORMAT);
     let certificate = certificate(2, 1, Role::Manager);
@@ -317,7 +317,7 @@ fn the_cluster_uses_what_its_oldest_manager_reads() {
 
 #[test]
 fn every_promotion_gives_another_raft_id() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     log.done(admission(B, 2, WORKERS));
     for number in [2, 3] {
         assert!(matches!(log.role(B, Role::Manager), Outcome::Done { .. }));
@@ -342,7 +342,7 @@ fn every_promotion_gives_another_raft_id() {
 
 #[test]
 fn a_certificate_is_for_the_role_there_is_and_changes_no_version() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     log.done(admission(B, 2, WORKERS));
     let version = log.state.node(B).expect("the node").version;
     let certify = |role| Command::CertifyNode {
@@ -364,7 +364,7 @@ fn a_certificate_is_for_the_role_there_is_and_changes_no_version() {
 
 #[test]
 fn a_removed_node_stays_out_and_loses_its_tasks() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     log.done(admission(B, 2, WORKERS));
     log.done(Command::CreateService {
         id: WEB,
@@ -400,7 +400,7 @@ fn a_removed_node_stays_out_and_loses_its_tasks() {
 #[test]
 fn tasks_record_how_their_node_left_the_cluster() {
     let ended = |departure, on_isolation| {
-        let mut log = founded();
+        let mut log = bootstrapped();
         log.done(admission(B, 2, WORKERS));
         let address = log.state.node(B).expect("the node").address.clone();
         log.done(Command::DescribeNode {
@@ -448,7 +448,7 @@ fn tasks_record_how_their_node_left_the_cluster() {
 
 #[test]
 fn a_removed_node_is_remembered_until_its_last_certificate_has_expired() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     log.done(admission(B, 2, WORKERS));
     let certify = |expires_at| {
         let expires_at = Timestamp::from_millis(expires_at);
@@ -474,7 +474,7 @@ fn a_removed_node_is_remembered_until_its_last_certificate_has_expired() {
 
 #[test]
 fn removed_nodes_beyond_the_limit_are_forgotten_by_earliest_expiry() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     // The node with the smallest id has the certificate that lasts longest.
     for number in (1_000..5_097u64).rev() {
         let id = NodeId::from_bits(u128::from(number));
@@ -504,7 +504,7 @@ fn removed_nodes_beyond_the_limit_are_forgotten_by_earliest_expiry() {
 
 #[test]
 fn a_rotation_voids_the_tokens_of_its_role_and_there_is_a_limit() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     let of = |number: u128| token(TokenId::from_bits(number), Role::Worker);
     log.done(Command::CreateToken {
         token: of(3),
@@ -534,7 +534,7 @@ fn a_rotation_voids_the_tokens_of_its_role_and_there_is_a_limit() {
 
 #[test]
 fn a_root_is_given_up_once_nobody_needs_it() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     log.done(admission(B, 2, WORKERS));
     log.done(Command::RotateRoot {
         authority: CertificateAuthority {
@@ -594,7 +594,7 @@ fn a_root_is_given_up_once_nobody_needs_it() {
 
 #[test]
 fn a_repeated_request_is_answered_and_not_carried_out_again() {
-    let mut log = founded();
+    let mut log = bootstrapped();
     let create = |id| Command::CreateService {
         id: ServiceId::from_bits(id),
         spec: Box::new(spec("v1")),
