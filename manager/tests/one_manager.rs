@@ -78,10 +78,10 @@ fn config(dir: &Path) -> Config {
     }
 }
 
-fn founding() -> Start {
+fn new_cluster() -> Start {
     Start::Cluster(Bootstrap {
         spec: ClusterSpec::default(),
-        founding: muster_fixtures::founding(),
+        trust: muster_fixtures::initial_trust(),
     })
 }
 
@@ -207,7 +207,7 @@ fn placed(state: &State) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_is_planned_and_survives_a_restart() {
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), founding()).await;
+    let manager = Running::open(dir.path(), new_cluster()).await;
     manager.propose(describe(NODE, "127.0.0.1:7377")).await;
     let created = async {
         assert!(matches!(
@@ -263,7 +263,7 @@ async fn a_service_is_planned_and_survives_a_restart() {
 async fn a_large_service_is_planned_beside_other_work() {
     const REPLICAS: u32 = 6_000;
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), founding()).await;
+    let manager = Running::open(dir.path(), new_cluster()).await;
     manager.propose(describe(NODE, "127.0.0.1:7377")).await;
     let created = async {
         manager.propose(service(SERVICE, "large", REPLICAS)).await;
@@ -287,7 +287,7 @@ async fn a_large_service_is_planned_beside_other_work() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_waits_for_a_node_and_gets_it_with_its_first_heartbeat() {
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), founding()).await;
+    let manager = Running::open(dir.path(), new_cluster()).await;
     manager.propose(describe(NODE, "127.0.0.1:7377")).await;
     manager.propose(service(SERVICE, "web", 1)).await;
     manager
@@ -311,7 +311,7 @@ async fn a_task_waits_for_a_node_and_gets_it_with_its_first_heartbeat() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tasks_of_a_lost_node_are_replaced_on_another() {
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), founding()).await;
+    let manager = Running::open(dir.path(), new_cluster()).await;
     let join = manager.handle.replica().read(|state| {
         muster_fixtures::admission(state, OTHER, NodeSpec::default(), "127.0.0.1:7378")
     });
@@ -355,7 +355,7 @@ async fn the_tasks_of_a_lost_node_are_replaced_on_another() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_proposals_all_get_their_own_answer() {
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), founding()).await;
+    let manager = Running::open(dir.path(), new_cluster()).await;
     let proposals = (0..200u128).map(|number| {
         let replica = manager.handle.replica().clone();
         // Each name occurs twice, and one of the two must be refused.
@@ -384,10 +384,10 @@ async fn concurrent_proposals_all_get_their_own_answer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn init_can_be_repeated_and_keeps_what_is_there() {
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), founding()).await;
+    let manager = Running::open(dir.path(), new_cluster()).await;
     manager.propose(service(SERVICE, "web", 0)).await;
     manager.stop().await;
-    let manager = Running::open(dir.path(), founding()).await;
+    let manager = Running::open(dir.path(), new_cluster()).await;
     assert!(
         manager
             .handle
@@ -409,7 +409,7 @@ async fn a_folder_without_a_cluster_or_of_another_one_is_refused() {
         .unwrap_err();
     assert!(missing.to_string().contains("`muster init`"), "{missing}");
 
-    Running::open(dir.path(), founding()).await.stop().await;
+    Running::open(dir.path(), new_cluster()).await.stop().await;
     let other = Config {
         cluster_id: ClusterId::from_bits(9),
         ..config(dir.path())
@@ -428,7 +428,7 @@ async fn a_folder_without_a_cluster_or_of_another_one_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopped_manager_refuses_proposals() {
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), founding()).await;
+    let manager = Running::open(dir.path(), new_cluster()).await;
     let replica = manager.handle.replica().clone();
     manager.stop().await;
     let refused = replica

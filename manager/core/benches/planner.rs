@@ -101,7 +101,7 @@ impl World {
             node_id: node_id(0),
             node: NodeSpec::default(),
             address: "10.0.0.0:7377".to_owned(),
-            trust: muster_fixtures::founding(),
+            trust: muster_fixtures::initial_trust(),
         });
         for number in 0..nodes {
             world.join(number);

@@ -54,7 +54,7 @@ pub struct Begun {
 pub struct Bootstrap {
     pub spec: ClusterSpec,
     /// See [`begin`].
-    pub founding: Box<InitialTrust>,
+    pub trust: Box<InitialTrust>,
 }
 
 /// Creates the authority, certificate and tokens of a new cluster. `public_key_der` belongs to the
@@ -89,7 +89,7 @@ pub fn begin(
     let tokens = [Role::Worker, Role::Manager]
         .map(|role| standing_token(key, TokenId::from_bits(random.wide_bits()), role, now))
         .to_vec();
-    let founding = InitialTrust {
+    let trust = InitialTrust {
         authority: sealed,
         certificate,
         tokens,
@@ -100,7 +100,7 @@ pub fn begin(
     };
     let bootstrap = Bootstrap {
         spec,
-        founding: Box::new(founding),
+        trust: Box::new(trust),
     };
     Ok(Begun {
         bootstrap,

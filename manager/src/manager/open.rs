@@ -179,7 +179,7 @@ impl Manager {
                 ..NodeSpec::default()
             },
             address: advertise_addr.clone(),
-            trust: bootstrap.founding,
+            trust: bootstrap.trust,
         };
         match self.handle.replica.propose(command).await {
             Ok(

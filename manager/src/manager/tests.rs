@@ -106,10 +106,10 @@ fn config(dir: &Path) -> Config {
     }
 }
 
-fn founding() -> Start {
+fn new_cluster() -> Start {
     Start::Cluster(Bootstrap {
         spec: ClusterSpec::default(),
-        founding: muster_fixtures::founding(),
+        trust: muster_fixtures::initial_trust(),
     })
 }
 
@@ -161,7 +161,7 @@ async fn a_failed_sync_stops_the_manager_and_acknowledges_nothing_more() {
     )
     .await
     .unwrap();
-    manager.settle(founding()).await.unwrap();
+    manager.settle(new_cluster()).await.unwrap();
     let replica = manager.handle().replica().clone();
     replica.propose(command()).await.unwrap();
 
@@ -181,7 +181,7 @@ async fn a_failed_sync_stops_the_manager_and_acknowledges_nothing_more() {
 #[tokio::test]
 async fn an_agent_that_sends_too_much_does_not_hold_up_the_reports_of_others() {
     let dir = TempDir::new().unwrap();
-    let manager = Manager::open(config(dir.path()), host(), founding())
+    let manager = Manager::open(config(dir.path()), host(), new_cluster())
         .await
         .unwrap();
     let reports = manager.handle().reports().clone();
@@ -236,7 +236,7 @@ async fn an_init_cut_short_is_completed_by_the_next_one() {
         .unwrap();
     manager.close().await;
 
-    let manager = Manager::open(config(dir.path()), host(), founding())
+    let manager = Manager::open(config(dir.path()), host(), new_cluster())
         .await
         .unwrap();
     assert!(
@@ -251,7 +251,7 @@ async fn an_init_cut_short_is_completed_by_the_next_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_of_a_newer_format_stops_the_manager() {
     let dir = TempDir::new().unwrap();
-    let manager = Manager::open(config(dir.path()), host(), founding())
+    let manager = Manager::open(config(dir.path()), host(), new_cluster())
         .await
         .unwrap();
     let newer = Entry {
@@ -290,7 +290,7 @@ async fn a_log_cut_behind_a_snapshot_brings_back_the_same_state() {
     let manager = start(config(dir.path()), host(), Arc::new(settings), opened)
         .await
         .unwrap();
-    manager.settle(founding()).await.unwrap();
+    manager.settle(new_cluster()).await.unwrap();
     let replica = manager.handle().replica().clone();
     let metrics = manager.raft.data_metrics();
     let cut = async {

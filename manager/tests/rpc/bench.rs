@@ -192,7 +192,7 @@ impl Bench {
             &HostRandom,
         )
         .expect("a CA");
-        begun.bootstrap.founding.log_format = log_format;
+        begun.bootstrap.trust.log_format = log_format;
         let folder = tempfile::tempdir().expect("a temporary folder");
         let host = Arc::new(Host::default());
         host.push("app:1", ONE);

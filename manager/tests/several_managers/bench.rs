@@ -575,7 +575,7 @@ impl Bench {
         first
             .start(Start::Cluster(Bootstrap {
                 spec: ClusterSpec::default(),
-                founding: muster_fixtures::founding(),
+                trust: muster_fixtures::initial_trust(),
             }))
             .await;
         let mut bench = Self {

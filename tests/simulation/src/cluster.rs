@@ -73,7 +73,7 @@ impl Cluster {
         };
         cluster.hosts[0].start(Start::Cluster(Bootstrap {
             spec: ClusterSpec::default(),
-            founding: muster_fixtures::founding(),
+            trust: muster_fixtures::initial_trust(),
         }));
         for host in &mut cluster.hosts[1..] {
             host.start(Start::Member);

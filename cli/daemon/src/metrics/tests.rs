@@ -62,7 +62,7 @@ pub(super) fn cluster_of(services: usize) -> State {
             node_id: NodeId::from_bits(1),
             node: spec.clone(),
             address: "10.0.0.1:7377".to_owned(),
-            trust: muster_fixtures::founding(),
+            trust: muster_fixtures::initial_trust(),
         },
     );
     let other = NodeId::from_bits(2);

@@ -43,8 +43,8 @@ fn pools(text: &str) -> Pools {
 
 /// Returns the state of a cluster with one node.
 fn state(spec: ClusterSpec) -> State {
-    let mut founding = muster_fixtures::founding();
-    founding.authority.root.certificate_pem = ROOT.to_owned();
+    let mut initial = muster_fixtures::initial_trust();
+    initial.authority.root.certificate_pem = ROOT.to_owned();
     let command = Command::CreateCluster {
         id: ClusterId::from_bits(1),
         spec,
@@ -54,7 +54,7 @@ fn state(spec: ClusterSpec) -> State {
             ..NodeSpec::default()
         },
         address: "10.0.0.1:7377".to_owned(),
-        trust: founding,
+        trust: initial,
     };
     let mut state = State::default();
     let at = LogPosition {

@@ -39,7 +39,7 @@ pub(crate) fn state(spec: ServiceSpec) -> State {
                 ..muster_types::node::NodeSpec::default()
             },
             address: "10.0.0.1:7377".to_owned(),
-            trust: muster_fixtures::founding(),
+            trust: muster_fixtures::initial_trust(),
         },
         Command::CreateNetwork {
             id: NETWORK,

@@ -132,7 +132,7 @@ impl World {
             node_id: node_id(1),
             node: NodeSpec::default(),
             address: "10.0.0.1:7377".to_owned(),
-            trust: muster_fixtures::founding(),
+            trust: muster_fixtures::initial_trust(),
         };
         world.commit(command);
         for number in 2..=nodes {

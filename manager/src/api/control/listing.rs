@@ -314,7 +314,7 @@ mod tests {
             node_id: node(1),
             node: spec.clone(),
             address: address(1),
-            trust: muster_fixtures::founding(),
+            trust: muster_fixtures::initial_trust(),
         };
         run(&mut state, found);
         let commands = [

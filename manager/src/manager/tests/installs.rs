@@ -70,7 +70,7 @@ struct Sent {
 
 async fn sent() -> Sent {
     let dir = TempDir::new().unwrap();
-    let manager = Manager::open(config(dir.path()), host(), founding())
+    let manager = Manager::open(config(dir.path()), host(), new_cluster())
         .await
         .unwrap();
     let replica = manager.handle().replica().clone();

@@ -74,7 +74,7 @@ fn demoted() -> State {
         node_id: node(1),
         node: manager(),
         address: "10.0.0.1:7377".to_owned(),
-        trust: muster_fixtures::founding(),
+        trust: muster_fixtures::initial_trust(),
     };
     let join = |state: &State, number: u64| {
         let address = format!("10.0.0.{number}:7377");

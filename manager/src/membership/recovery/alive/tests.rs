@@ -49,7 +49,7 @@ fn copy(address: &str) -> State {
             ..NodeSpec::default()
         },
         address: address.to_owned(),
-        trust: muster_fixtures::founding(),
+        trust: muster_fixtures::initial_trust(),
     };
     let mut state = State::default();
     apply(
