@@ -92,10 +92,9 @@ mod before_format_9 {
 mod tests {
     use muster_types::{
         id::TaskId,
-        node::Role,
         rollout::RolloutState,
         task::Slot,
-        version::{TemplateVersion, Version},
+        version::{RaftId, TemplateVersion, Version},
     };
 
     use super::*;
@@ -113,7 +112,7 @@ mod tests {
     /// Returns a cluster with this newest entry, and with a manager that reads up to `reads`.
     fn cluster(newest_entry: u16, reads: u16) -> State {
         let mut manager = fixture::node(1);
-        (manager.spec.role, manager.log_format) = (Role::Manager, reads);
+        (manager.raft_id, manager.log_format) = (Some(RaftId(1)), reads);
         let (mut state, _) = fixture::cluster([manager], []);
         state.newest_entry = newest_entry;
         state
