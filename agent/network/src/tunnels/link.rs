@@ -19,7 +19,7 @@ const VERSION: u8 = 1;
 const GREETED_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum LinkEnd {
     #[error(transparent)]
     Broken(#[from] io::Error),
     #[error("it speaks version {0} of the protocol, and this node version {VERSION}")]
@@ -27,7 +27,7 @@ pub(super) enum Refusal {
 }
 
 /// Exchanges the versions.
-pub(super) async fn greet(link: &mut Secured) -> Result<(), Refusal> {
+pub(super) async fn greet(link: &mut Secured) -> Result<(), LinkEnd> {
     let Secured {
         socket,
         sealer,
@@ -46,8 +46,8 @@ pub(super) async fn greet(link: &mut Secured) -> Result<(), Refusal> {
     };
     match timeout(GREETED_WITHIN, exchange).await {
         Ok(Ok(VERSION)) => Ok(()),
-        Ok(Ok(other)) => Err(Refusal::Version(other)),
-        Ok(Err(error)) => Err(Refusal::Broken(error)),
+        Ok(Ok(other)) => Err(LinkEnd::Version(other)),
+        Ok(Err(error)) => Err(LinkEnd::Broken(error)),
         Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
     }
 }
@@ -125,7 +125,7 @@ mod tests {
         let Secured { socket, sealer, .. } = &mut other;
         let sent = sealer.send(socket, &mut vec![9]).await;
         sent.expect("there is room");
-        assert!(matches!(greet(&mut one).await, Err(Refusal::Version(9))));
+        assert!(matches!(greet(&mut one).await, Err(LinkEnd::Version(9))));
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     Connect,
-    link::{self, Refusal},
+    link::{self, LinkEnd},
     problems::{Problems, Subject},
     queue::Queue,
     switch::Switch,
@@ -76,12 +76,12 @@ impl Links {
         loop {
             let begun = Instant::now();
             let connected = timeout(CONNECTED_WITHIN, self.connect.connect(id, &address)).await;
-            let refusal = match connected {
+            let end = match connected {
                 Ok(Ok(stream)) => self.carry(id, stream, &queue).await,
                 Ok(Err(error)) => error.into(),
                 Err(_) => io::Error::from(io::ErrorKind::TimedOut).into(),
             };
-            self.report(id, &format!(" at {address}"), &refusal);
+            self.report(id, &format!(" at {address}"), &end);
             if begun.elapsed() > BACK_OFF_MAX {
                 back_off = BACK_OFF_MIN;
             }
@@ -95,10 +95,10 @@ impl Links {
         while let Some(stream) = next {
             next = tokio::select! {
                 newer = accepted.recv() => newer,
-                refusal = self.carry(id, stream, &queue) => {
+                end = self.carry(id, stream, &queue) => {
                     // The peer dials again, and reports it if that fails.
-                    if let Refusal::Version(_) = refusal {
-                        self.report(id, "", &refusal);
+                    if let LinkEnd::Version(_) = end {
+                        self.report(id, "", &end);
                     }
                     accepted.recv().await
                 }
@@ -107,9 +107,9 @@ impl Links {
     }
 
     /// Returns the reason for the end of the link.
-    async fn carry(&self, id: NodeId, mut secured: Secured, queue: &Queue) -> Refusal {
-        if let Err(refusal) = link::greet(&mut secured).await {
-            return refusal;
+    async fn carry(&self, id: NodeId, mut secured: Secured, queue: &Queue) -> LinkEnd {
+        if let Err(end) = link::greet(&mut secured).await {
+            return end;
         }
         tracing::info!(peer = %id, "tunnel is open");
         self.problems.solve(Subject::Peer(id));
@@ -121,13 +121,13 @@ impl Links {
         end.into()
     }
 
-    fn report(&self, id: NodeId, place: &str, refusal: &Refusal) {
-        let sentence = match refusal {
-            Refusal::Version(_) => format!(
+    fn report(&self, id: NodeId, place: &str, end: &LinkEnd) {
+        let sentence = match end {
+            LinkEnd::Version(_) => format!(
                 "node {id} runs another version of muster, so encrypted networks do not reach it: \
-                 {refusal}. Install the same version on both nodes."
+                 {end}. Install the same version on both nodes."
             ),
-            Refusal::Broken(error) => format!(
+            LinkEnd::Broken(error) => format!(
                 "encrypted networks do not reach node {id}{place}: {error}. Check that muster runs \
                  there and that firewalls let this node connect to it."
             ),
