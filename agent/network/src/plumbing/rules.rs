@@ -244,6 +244,8 @@ fn balance(address: Ipv4Addr, tasks: &[&NetworkTask]) -> Vec<String> {
 
 /// Returns the chains that the kernel calls.
 fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
+    // The connection table can forget an idle connection and meet it again in its middle. That is no
+    // late connection, so `prerouting` lets it reach its task.
     let mut text = String::from(
         r#"  chain refuse {
     meta l4proto tcp reject with tcp reset
@@ -261,6 +263,7 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
   chain prerouting {
     type nat hook prerouting priority dstnat - 10;
     meta l4proto { tcp, udp } iifname . ip daddr vmap @services
+    tcp flags & (syn | ack) != syn accept
     iifname @bridges meta l4proto { tcp, udp } dnat to ip daddr map @late
   }
   chain postrouting {

@@ -226,6 +226,31 @@ fn a_leaving_task_keeps_its_connections_and_gets_no_new_ones() {
     }
 }
 
+#[test]
+fn a_connection_that_the_host_has_forgotten_stays_with_its_leaving_task() {
+    let Some(()) = present("a forgotten connection") else {
+        return;
+    };
+    let (stays, leaves) = (task(0, 2), task(1, 2));
+    let mut two = Two::new(|cluster| {
+        cluster.network();
+        cluster.service(0, &[(0, stays), (1, leaves)]);
+    });
+    let client = two.task(0, CLIENT);
+    let _tasks = [two.task(0, 2), two.task(1, 2)];
+    let forget = "echo 1 > /proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established";
+    let set = two.hosts.command(1, "sh").args(["-c", forget]).status();
+    assert!(set.is_ok_and(|status| status.success()));
+    let mut idle = client.connect(leaves).expect("it answers");
+    while two.nodes[1].connections_to(leaves) > 0 {
+        std::thread::yield_now();
+    }
+
+    two.cluster.leaving.insert(leaves);
+    two.apply();
+    assert_eq!(idle.ask().expect("it is still open").server, leaves);
+}
+
 /// A cable between the hosts takes the place of the encrypted tunnel.
 #[test]
 fn an_encrypted_network_uses_the_tunnel_as_soon_as_it_exists() {
