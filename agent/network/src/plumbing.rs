@@ -12,6 +12,7 @@
 //!
 //! Deliberately absent: containers, whose engine attaches them to the bridge, and names.
 
+mod bypass;
 mod changes;
 pub mod clients;
 mod entries;
@@ -39,6 +40,7 @@ use muster_types::id::{NetworkId, NodeId};
 
 pub(crate) use self::changes::Changes;
 use self::{
+    bypass::Bypass,
     entries::Entries,
     kernel::{Kernel, Snapshot},
     network::Settled,
@@ -77,6 +79,7 @@ pub struct Plumbing {
     /// Bridges of the previous process that this one has not looked at yet.
     inherited: BTreeSet<String>,
     installed: Option<Installed>,
+    bypass: Bypass,
     /// State of each network after the last call.
     settled: BTreeMap<NetworkId, Settled>,
 }
@@ -114,6 +117,7 @@ impl Plumbing {
             inherited: gateways.keys().cloned().collect(),
             gateways,
             installed: None,
+            bypass: Bypass::new(node),
             settled: BTreeMap::new(),
         })
     }
@@ -190,6 +194,10 @@ impl Plumbing {
             let settled = Settled { want, is_complete };
             self.settled.insert(settled.want.id, settled);
         }
+        let networks = self.settled.values().map(|settled| &settled.want);
+        if let Err(error) = self.bypass.settle(&self.kernel, networks).await {
+            tracing::debug!(%error, "large transfers cannot bypass the packet rules");
+        }
         Ok(())
     }
 
@@ -236,6 +244,7 @@ impl Plumbing {
         let snapshot = self.snapshot().await?;
         self.leave_others(&BTreeSet::new(), &snapshot).await?;
         self.settled.clear();
+        self.bypass.remove().await.map_err(PlumbingError::Rules)?;
         if let Some(bridge) = self.gateways.keys().next().cloned() {
             // The table remembers the bridges for the next attempt.
             self.set_rules(&View::empty(self.node), &PeerLocations::new())

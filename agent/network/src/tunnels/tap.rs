@@ -3,7 +3,7 @@
 //! A device is persistent, so it outlives the process. It has several queues, so the next process
 //! can attach to it before this one ends. The port of the bridge never disappears in between.
 //!
-//! This file holds the only unsafe code of the crate: three requests to `/dev/net/tun`, for which
+//! The unsafe code in this file is three requests to `/dev/net/tun`, for which
 //! neither nix nor rustix has a safe function, and the registration with the runtime. The existing
 //! crates for TAP devices either cannot hand over segments of TCP together or cannot remove a
 //! persistent device.

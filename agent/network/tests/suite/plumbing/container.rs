@@ -3,7 +3,7 @@
 
 use std::{
     io::{self, BufRead, BufReader, Write},
-    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket},
     process::Command,
     sync::mpsc,
     thread,
@@ -184,6 +184,19 @@ impl Connection {
         let mut line = String::new();
         self.0.read_line(&mut line)?;
         Ok(answer(&line))
+    }
+
+    /// Asks with a line of this many bytes.
+    pub(crate) fn send(&mut self, bytes: usize) -> io::Result<Answer> {
+        self.0.get_ref().set_write_timeout(Some(PATIENCE))?;
+        self.0.get_mut().write_all(&vec![b'?'; bytes])?;
+        self.ask()
+    }
+
+    /// Closes the connection, and waits until the server has done so too.
+    pub(crate) fn close(mut self) -> io::Result<()> {
+        self.0.get_ref().shutdown(Shutdown::Write)?;
+        self.0.read_line(&mut String::new()).map(drop)
     }
 }
 

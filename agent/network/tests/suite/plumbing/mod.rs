@@ -2,6 +2,7 @@
 //! makes them.
 
 mod between_hosts;
+mod bypass;
 mod clients;
 mod cluster;
 mod container;
