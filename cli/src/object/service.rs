@@ -75,8 +75,6 @@ pub struct Rollout {
     pub failed: usize,
     pub failures: Vec<Failure>,
     pub message: String,
-    /// `message` without the failure that it quotes, for output that also lists `failures`.
-    summary: Option<String>,
     /// The canaries work, and the rollout waits for their promotion.
     pub awaits_promotion: bool,
 }
@@ -103,18 +101,10 @@ impl Rollout {
         }
     }
 
-    /// Returns the message without the first failure, for output that also lists `failures`.
+    /// Returns the message without the first failure, for output that also lists `failures`. A message
+    /// in other words is left whole.
     #[must_use]
     pub fn reason(&self, service: &str) -> String {
-        match &self.summary {
-            Some(summary) => summary.clone(),
-            None => self.summary_before_format_9(service),
-        }
-    }
-
-    /// Fallback for older managers and for clusters with an older log format, which have only the
-    /// message. Cuts the quoted failure out of it. A message in other words is left whole.
-    fn summary_before_format_9(&self, service: &str) -> String {
         self.failures.iter().fold(
             self.message.clone(),
             |message, Failure { slot, error, .. }| {
@@ -210,7 +200,6 @@ impl TryFrom<v1::Rollout> for Rollout {
                 .map(Failure::try_from)
                 .collect::<Result<_, _>>()?,
             message: one_line(&rollout.message),
-            summary: rollout.summary.as_deref().map(one_line),
             awaits_promotion: rollout.hold.as_deref() == Some(Hold::Canary.as_str()),
         })
     }
@@ -246,40 +235,5 @@ impl TryFrom<v1::RolloutFailure> for Failure {
             exit_code: failure.exit_code,
             evidence: failure.evidence.map(Evidence::from),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::objects;
-
-    fn reason(message: &str, summary: Option<&str>) -> String {
-        let failure = v1::RolloutFailure {
-            slot: Some((&Slot::Number(1)).into()),
-            error: "no database".to_owned(),
-            ..v1::RolloutFailure::default()
-        };
-        let rollout = v1::Rollout {
-            message: message.to_owned(),
-            summary: summary.map(str::to_owned),
-            failures: vec![failure],
-            ..objects::rollout("paused", 1)
-        };
-        Rollout::try_from(rollout).unwrap().reason("web")
-    }
-
-    #[test]
-    fn the_reason_is_the_summary_whatever_the_message_says() {
-        assert_eq!(
-            reason("other words", Some("paused:\n1 failed")),
-            "paused: 1 failed"
-        );
-    }
-
-    #[test]
-    fn the_message_of_an_older_manager_loses_its_failure() {
-        let message = "paused: 1 failed; first web.1: no database; fix it";
-        assert_eq!(reason(message, None), "paused: 1 failed; fix it");
     }
 }

@@ -211,7 +211,5 @@ fn read_rollout(rollout: &v1::Rollout) -> Rollout {
         trust: muster_types::rollout::Trust::default(),
         canaries: BTreeSet::new(),
         unfit: BTreeSet::new(),
-        summary: rollout.summary.clone(),
-        rollback_cause: None,
     }
 }

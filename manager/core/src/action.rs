@@ -17,7 +17,7 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::command::{APPLICATIONS, FIRST_RELEASE, KEPT_CONTAINERS, NETWORKS, ROLLOUT_REASONS};
+use crate::command::{APPLICATIONS, FIRST_RELEASE, KEPT_CONTAINERS, NETWORKS};
 
 /// Addresses that a task gets in one network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,11 +116,6 @@ impl Action {
     pub(crate) fn format(&self) -> u16 {
         match self {
             Action::ChangeTemplate { .. } => KEPT_CONTAINERS,
-            Action::SetRollout { rollout, .. } | Action::StartRollback { rollout, .. }
-                if rollout.summary.is_some() || rollout.rollback_cause.is_some() =>
-            {
-                ROLLOUT_REASONS
-            }
             Action::SetRollout { rollout, .. } | Action::StartRollback { rollout, .. }
                 if !rollout.unfit.is_empty() =>
             {

@@ -165,8 +165,6 @@ pub(crate) fn begin_rollout(
         trust: Trust::default(),
         canaries: BTreeSet::new(),
         unfit: BTreeSet::new(),
-        summary: None,
-        rollback_cause: None,
     }
 }
 

@@ -27,7 +27,6 @@ mod goal;
 mod in_flight;
 mod input;
 mod keep;
-mod message;
 mod monitor;
 mod moves;
 mod orchestrate;

@@ -37,9 +37,7 @@ use self::counts::{NodeUse, OfNode, OfService};
 use self::files::Files;
 pub(crate) use self::requests::Requests;
 use self::task_table::TaskTable;
-use crate::command::{
-    APPLICATIONS, FILES, LAST_SEEN, LOG_FORMAT, LogPosition, NETWORKS, Outcome, ROLLOUT_REASONS,
-};
+use crate::command::{APPLICATIONS, FILES, LAST_SEEN, LOG_FORMAT, LogPosition, NETWORKS, Outcome};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
@@ -170,12 +168,6 @@ impl State {
     #[must_use]
     pub fn uses_applications(&self) -> bool {
         self.newest_entry >= APPLICATIONS
-    }
-
-    /// Returns whether plans may store the fields of [`ROLLOUT_REASONS`]. No user asks for them, so
-    /// they must not be the first entry of their format.
-    pub(crate) fn stores_rollout_reasons(&self) -> bool {
-        self.newest_entry >= ROLLOUT_REASONS && self.log_format() >= ROLLOUT_REASONS
     }
 
     /// Returns the manager that limits the cluster to [`State::log_format`].

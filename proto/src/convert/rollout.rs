@@ -16,7 +16,6 @@ impl From<&Rollout> for v1::Rollout {
             failed: domain.failed.iter().map(Into::into).collect(),
             failures: domain.failures.iter().map(Into::into).collect(),
             message: domain.message.clone(),
-            summary: domain.summary.clone(),
             hold: domain.hold.map(|hold| hold.as_str().to_owned()),
         }
     }

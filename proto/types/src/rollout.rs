@@ -166,14 +166,6 @@ pub struct RolloutFailure {
     pub evidence: Option<Box<Evidence>>,
 }
 
-/// A text for the user in two lengths.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Explanation {
-    pub full: String,
-    /// The text without the failures that it quotes.
-    pub summary: String,
-}
-
 /// Progress of a rollout. It is replicated with the service, so that a new leader continues where
 /// the old one stopped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -201,14 +193,6 @@ pub struct Rollout {
     /// Slots whose container fits the new template, but whose node does not.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unfit: BTreeSet<Slot>,
-    /// `message` without the failure that it quotes, for output that lists `failures`. None if it
-    /// quotes none, and in log formats before 9.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub summary: Option<String>,
-    /// Reason why the planner started this rollback, until the rollback ends or pauses. None if a
-    /// user asked for it, and in log formats before 9.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rollback_cause: Option<Box<Explanation>>,
 }
 
 impl Rollout {

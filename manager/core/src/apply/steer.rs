@@ -62,8 +62,6 @@ pub(super) fn held_by_hand(rollout: Rollout, state: RolloutState, name: &str) ->
     Rollout {
         state,
         message: format!("paused by hand; `muster service resume {name}` goes on"),
-        summary: None,
-        rollback_cause: None,
         hold: Some(Hold::ByHand),
         ..rollout
     }
@@ -132,8 +130,6 @@ fn go_on(rollout: &Rollout, at: Timestamp) -> Rollout {
         hold: None,
         progressed_at: at,
         message: "taken up again".to_owned(),
-        summary: None,
-        rollback_cause: None,
         ..rollout.clone()
     }
 }

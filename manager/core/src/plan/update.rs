@@ -13,7 +13,6 @@ use super::{
     allocate::{self, Allocation},
     canary,
     dirty::Scope,
-    message::Message,
     orchestrate::{Wanted, orchestrate},
     pass::Pass,
     rollout,
@@ -80,60 +79,50 @@ fn advance_once(pass: &mut Pass<'_, '_>, service: Service, slots: &Slots<'_>) ->
     }
     match condition {
         RolloutCondition::Progressing => {}
-        RolloutCondition::CanariesReady => hold_canaries(pass, &service, &mut record, &slots),
+        RolloutCondition::CanariesReady => hold_canaries(&service, &mut record, &slots),
         RolloutCondition::Complete => complete(pass, &service, &mut record, &slots),
         RolloutCondition::TooManyFailures => {
             let failed = rollout_condition::failed_count(&record, &slots);
-            let reason = Message::new(format!("{failed} of {} tasks failed", slots.len()))
-                .and_first_failure(&service, &record);
+            let reason = format!(
+                "{failed} of {} tasks failed; {}",
+                slots.len(),
+                words::first_failure(&service, &record)
+            );
             return fail(pass, service, record, &reason);
         }
         RolloutCondition::DeadlineExceeded => {
             let span = words::shown(rollout::config(&service).progress_deadline);
-            let reason = Message::new(format!("no task became ready for {span}"))
-                .and_first_failure(&service, &record);
+            let reason = format!(
+                "no task became ready for {span}; {}",
+                words::first_failure(&service, &record)
+            );
             return fail(pass, service, record, &reason);
         }
     }
     Advanced::Kept(store(pass, service, record))
 }
 
-fn hold_canaries(
-    pass: &Pass<'_, '_>,
-    service: &Service,
-    record: &mut Rollout,
-    slots: &[ClassifiedSlot<'_, '_>],
-) {
+fn hold_canaries(service: &Service, record: &mut Rollout, slots: &[ClassifiedSlot<'_, '_>]) {
     let name = &service.spec.name;
     let (working, failed) = canary::sorted(record, slots);
-    let message = Message::new(format!(
-        "{} of {} tasks of {name} run the new version as canaries",
-        working.len(),
-        slots.len(),
-    ));
-    let next = format!(
-        "go on with `muster service promote {name}`, or back with `muster service rollback {name}`"
-    );
-    with_allowed_failures(message, service, record, &failed)
-        .and(&next)
-        .store(pass.draft.state(), record);
+    let failures = match failed.is_empty() {
+        true => String::new(),
+        false => {
+            let first = words::first_failure(service, record);
+            format!(
+                "; {} failed, which is allowed; {first}",
+                words::names(name, &failed)
+            )
+        }
+    };
     record.state = RolloutState::Paused;
     record.hold = Some(Hold::Canary);
-}
-
-fn with_allowed_failures(
-    message: Message,
-    service: &Service,
-    record: &Rollout,
-    failed: &[Slot],
-) -> Message {
-    if failed.is_empty() {
-        return message;
-    }
-    let names = words::names(&service.spec.name, failed);
-    message
-        .and(&format!("{names} failed, which is allowed"))
-        .and_first_failure(service, record)
+    record.message = format!(
+        "{} of {} tasks of {name} run the new version as canaries{failures}; go on with `muster service promote {name}`, \
+         or back with `muster service rollback {name}`",
+        working.len(),
+        slots.len(),
+    );
 }
 
 fn store(pass: &mut Pass<'_, '_>, service: Service, record: Rollout) -> Service {
@@ -167,30 +156,38 @@ fn complete(
     } else {
         "new"
     };
-    let message = match (Message::cause_of(record), there) {
-        (Some(cause), _) => cause.headed("rolled back"),
-        (None, 0) if failed.is_empty() => Message::new(format!(
-            "service {name} has no tasks to replace; new tasks will run the {version} version"
-        )),
-        (None, 0) => Message::new(format!("no task of {name} runs the {version} version")),
-        (None, 1) => Message::new(format!("1 task of {name} runs the {version} version")),
-        (None, _) => Message::new(format!("{there} tasks of {name} run the {version} version")),
+    let mut message = match (words::reason_for_rollback(record), there) {
+        (Some(why), _) => format!("rolled back: {why}"),
+        (None, 0) if failed.is_empty() => {
+            format!(
+                "service {name} has no tasks to replace; new tasks will run the {version} version"
+            )
+        }
+        (None, 0) => format!("no task of {name} runs the {version} version"),
+        (None, 1) => format!("1 task of {name} runs the {version} version"),
+        (None, _) => format!("{there} tasks of {name} run the {version} version"),
     };
-    let mut message = with_allowed_failures(message, service, record, &failed);
+    if !failed.is_empty() {
+        let first = words::first_failure(service, record);
+        message.push_str(&format!(
+            "; {} failed, which is allowed; {first}",
+            words::names(name, &failed)
+        ));
+    }
     if unavailable > 0 {
-        message = message.and(&format!(
-            "{unavailable} will follow once unavailable nodes take tasks again"
+        message.push_str(&format!(
+            "; {unavailable} will follow once unavailable nodes take tasks again"
         ));
     }
     let why =
         of(SlotState::Unplaceable).find_map(|slot| unplaceable::reason(pass, service, slot.view));
     if let Some(why) = why {
-        message = message.and(&format!(
-            "{} could not be placed yet: {why}",
+        message.push_str(&format!(
+            "; {} could not be placed yet: {why}",
             words::names(name, &unplaceable)
         ));
     }
-    message.store(pass.draft.state(), record);
+    record.message = message;
     record.state = rollout::completed(record);
     record.completed_at = Some(pass.now);
 }
@@ -245,37 +242,33 @@ fn give_up_on<'v, 'a: 'v>(
 
 /// Reacts to a failed rollout as the spec asks. A failed rollback has no version to return to and
 /// pauses. A rollout that continues after failures also pauses if it is stuck for good.
-fn fail(
-    pass: &mut Pass<'_, '_>,
-    service: Service,
-    mut record: Rollout,
-    reason: &Message,
-) -> Advanced {
+fn fail(pass: &mut Pass<'_, '_>, service: Service, mut record: Rollout, reason: &str) -> Advanced {
     let name = &service.spec.name;
     let wants_rollback = match rollout::config(&service).failure_action {
         FailureAction::Rollback => !record.state.is_rollback(),
         FailureAction::Pause | FailureAction::Continue => false,
     };
-    let fix = format!("fix it and run `muster service update {name}` to go on");
-    let message = if wants_rollback {
+    if wants_rollback {
         match way_back(pass, &service) {
             Ok((previous, allocation)) => {
                 let restored = effect::restore(&service, &previous, allocation);
                 return Advanced::RolledBack(start_rollback(pass, restored, &record, reason));
             }
-            Err(obstacle) => reason
-                .headed("paused")
-                .and(&format!("cannot roll back: {obstacle}"))
-                .and(&fix),
+            Err(obstacle) => {
+                record.message = format!(
+                    "paused: {reason}; cannot roll back: {obstacle}; fix it and run `muster service update {name}` to go on"
+                );
+            }
         }
     } else if record.state.is_rollback() {
-        reason.headed("rollback paused").and(&fix)
+        record.message = format!(
+            "rollback paused: {reason}; fix it and run `muster service update {name}` to go on"
+        );
     } else {
-        reason
-            .headed("paused")
-            .and(&format!("{fix}, or `muster service rollback {name}`"))
-    };
-    message.store(pass.draft.state(), &mut record);
+        record.message = format!(
+            "paused: {reason}; fix it and run `muster service update {name}` to go on, or `muster service rollback {name}`"
+        );
+    }
     record.state = rollout::paused(&record);
     record.hold = Some(Hold::Failure);
     Advanced::Kept(store(pass, service, record))
@@ -301,18 +294,25 @@ fn start_rollback(
     pass: &mut Pass<'_, '_>,
     mut restored: Service,
     failed: &Rollout,
-    reason: &Message,
+    reason: &str,
 ) -> Service {
     let target: TemplateVersion = restored.template_version;
-    let mut back = effect::begin_rollout(
+    let fresh = effect::begin_rollout(
         RolloutState::RollbackStarted,
         target,
         pass.now,
-        String::new(),
+        words::rolling_back(reason),
     );
-    reason.store_as_cause(pass.draft.state(), &mut back);
-    let led_here = failed.failures.iter().take(Rollout::FAILURES_MAX / 2);
-    back.failures = led_here.cloned().collect();
+    let led_here: Vec<_> = failed
+        .failures
+        .iter()
+        .take(Rollout::FAILURES_MAX / 2)
+        .cloned()
+        .collect();
+    let back = Rollout {
+        failures: led_here,
+        ..fresh
+    };
     restored.rollout = Some(Box::new(back.clone()));
     pass.draft.start_rollback(restored.clone(), back);
     restored

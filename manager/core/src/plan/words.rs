@@ -2,7 +2,42 @@
 
 use std::time::Duration;
 
-use muster_types::task::{Slot, Task};
+use muster_types::{
+    rollout::{Rollout, RolloutFailure},
+    service::Service,
+    task::{Slot, Task},
+};
+
+/// Returns the first failure as a clause: `first web.1: ended with exit code 1`. The record of a
+/// rollback also has the failures that led to it, which are skipped.
+pub(super) fn first_failure(service: &Service, rollout: &Rollout) -> String {
+    let is_its_own =
+        |failure: &&RolloutFailure| !rollout.state.is_rollback() || failure.at > rollout.started_at;
+    match rollout.failures.iter().find(is_its_own) {
+        Some(failure) => format!(
+            "first {}.{}: {}",
+            service.spec.name, failure.slot, failure.error
+        ),
+        None => "no task reported an error".to_owned(),
+    }
+}
+
+/// Part of the stored data, which managers of other versions read too. It must not be reworded.
+const ROLLING_BACK: &str = "rolling back: ";
+
+/// Returns the message of a rollback that the planner starts.
+pub(super) fn rolling_back(reason: &str) -> String {
+    format!("{ROLLING_BACK}{reason}")
+}
+
+/// Returns why the planner started this rollback. None if a user asked for it.
+///
+/// This is the only place of the planner that reads a message, and the result only goes into the next
+/// message. A field for the reason would need a new log format, which would keep a cluster from
+/// returning to an older version after an automatic rollback.
+pub(super) fn reason_for_rollback(rollout: &Rollout) -> Option<&str> {
+    rollout.message.strip_prefix(ROLLING_BACK)
+}
 
 /// Returns what went wrong, or what the task waits for.
 pub(super) fn cause(task: &Task) -> String {

@@ -35,11 +35,12 @@ use serde::{Deserialize, Serialize};
 pub use self::error::SnapshotError;
 use self::rows::Rows;
 use super::{State, requests};
-use crate::command::{APPLICATIONS, DOCKER_API, FILES, LogPosition, NETWORKS, ROLLOUT_REASONS};
+use crate::command::{APPLICATIONS, DOCKER_API, FILES, LogPosition, NETWORKS};
 
-/// Newest snapshot format. It is raised when older managers could misread a snapshot, and only
-/// together with the log format: a leader sends its snapshots to such managers too.
-pub const SNAPSHOT_FORMAT: u16 = 8;
+/// Newest snapshot format. It is raised when managers of the previous release could not read a
+/// snapshot, and only together with the log format: a leader sends its snapshots to such managers
+/// too.
+pub const SNAPSHOT_FORMAT: u16 = 7;
 
 /// Format that the first release reads and writes.
 const FIRST_RELEASE: u16 = 2;
@@ -51,16 +52,12 @@ const BEFORE_FILES: u16 = 4;
 const BEFORE_APPLICATIONS: u16 = 5;
 /// Format of the versions without Docker's API.
 const BEFORE_DOCKER_API: u16 = 6;
-/// Format of the versions that store the reasons of a rollout only in its message.
-const BEFORE_ROLLOUT_REASONS: u16 = 7;
 
 /// Returns the lowest format that can represent the state. Going back to the previous release thus
 /// works until a new feature is used.
 fn format(state: &State) -> u16 {
-    if state.newest_entry >= ROLLOUT_REASONS {
+    if state.newest_entry >= DOCKER_API {
         SNAPSHOT_FORMAT
-    } else if state.newest_entry >= DOCKER_API {
-        BEFORE_ROLLOUT_REASONS
     } else if state.newest_entry >= APPLICATIONS {
         BEFORE_DOCKER_API
     } else if state.newest_entry >= FILES {
@@ -482,8 +479,6 @@ mod tests {
         state.newest_entry = APPLICATIONS;
         assert_eq!(Snapshot::of(&state).format, BEFORE_DOCKER_API);
         state.newest_entry = DOCKER_API;
-        assert_eq!(Snapshot::of(&state).format, BEFORE_ROLLOUT_REASONS);
-        state.newest_entry = ROLLOUT_REASONS;
         assert_eq!(Snapshot::of(&state).format, SNAPSHOT_FORMAT);
     }
 

@@ -167,8 +167,6 @@ fn rollout() -> impl Strategy<Value = Rollout> {
         trust: Trust::default(),
         canaries: [slot].into(),
         unfit: [slot].into(),
-        summary: Some(String::new()),
-        rollback_cause: None,
     })
 }
 

@@ -547,10 +547,6 @@ pub(crate) fn every_end_has_a_reason(service: &Service) {
             "{} ended silently",
             service.spec.name
         );
-        assert_eq!(
-            rollout.rollback_cause, None,
-            "the cause outlived its rollback"
-        );
     }
 }
 

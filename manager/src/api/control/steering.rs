@@ -74,8 +74,6 @@ mod tests {
             trust,
             canaries: BTreeSet::new(),
             unfit: BTreeSet::new(),
-            summary: None,
-            rollback_cause: None,
         };
         Service {
             id: ServiceId::from_bits(1),
