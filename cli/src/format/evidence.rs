@@ -14,7 +14,7 @@ impl UnnamedCode {
     #[must_use]
     pub fn of_error(exit_code: Option<i32>, evidence: Option<&Evidence>) -> Option<Self> {
         let code = exit_code?;
-        evidence?.explains(code).then_some(Self(code))
+        evidence?.has_cause().then_some(Self(code))
     }
 
     /// Returns the exit code of a task, unless its error names it.
@@ -90,8 +90,8 @@ mod tests {
         assert_eq!(told("exit code 3", 3, None, false), "exit code 3");
         assert_eq!(told("status 3", 3, None, false), "status 3");
         assert_eq!(
-            told("status 3, a child was killed", 3, None, true),
-            "status 3, a child was killed"
+            told("killed: out of memory", 1, None, true),
+            "killed: out of memory (exit code 1)"
         );
         assert_eq!(
             told("out of memory", 137, None, true),

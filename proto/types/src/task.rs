@@ -184,13 +184,11 @@ impl Evidence {
     /// Maximum length of each log line and of the health output.
     pub const TEXT_BYTES_MAX: usize = 512;
 
-    /// Returns whether the task was killed by its health check or for lack of memory. Its error then
-    /// names that cause. The error of any other task with an exit code names the code.
+    /// Returns whether a health check or a lack of memory ended the task. Its error may then name only
+    /// that cause. The error of any other task with an exit code names the code.
     #[must_use]
-    pub fn explains(&self, exit_code: i32) -> bool {
-        // 128 + SIGKILL. With another code, some other process than the main one ran out of memory.
-        const KILLED: i32 = 137;
-        self.health.is_some() || self.oom_killed && exit_code == KILLED
+    pub fn has_cause(&self) -> bool {
+        self.health.is_some() || self.oom_killed
     }
 }
 
