@@ -63,7 +63,7 @@ use crate::dial::{Dial, Stream};
 /// Maximum number of concurrent client connections over all ports. Connections from clients of
 /// other nodes to tasks of this node have a separate limit of the same size. Each connection uses
 /// two file descriptors and, while it transfers bytes, some KiB of memory. Clients that wait for a
-/// backend may use at most half of the slots. Services that are down thus leave the other half to
+/// backend may use at most half of the permits. Services that are down thus leave the other half to
 /// the ports of services that are up.
 const CONNECTIONS_MAX: usize = 16_384;
 const DESCRIPTORS_EACH: u64 = 2;
@@ -102,12 +102,12 @@ pub struct Handle {
     shared: Arc<Shared>,
 }
 
-/// Returns the number of slots for clients, given the limit of file descriptors. Clients of other
-/// nodes get the same number of slots.
-fn slot_count(descriptors: u64) -> usize {
+/// Returns the number of permits for clients, given the limit of file descriptors. Clients of other
+/// nodes get the same number of permits.
+fn permit_count(descriptors: u64) -> usize {
     let reserved = DESCRIPTORS_RESERVED.min(descriptors / 2);
-    let slots = (descriptors - reserved) / (2 * DESCRIPTORS_EACH);
-    usize::try_from(slots).map_or(CONNECTIONS_MAX, |slots| slots.min(CONNECTIONS_MAX))
+    let permits = (descriptors - reserved) / (2 * DESCRIPTORS_EACH);
+    usize::try_from(permits).map_or(CONNECTIONS_MAX, |permits| permits.min(CONNECTIONS_MAX))
 }
 
 /// Returns a sentence about the port's problem for the users of this host.
@@ -170,13 +170,13 @@ impl Handle {
             return;
         }
         let tracker = shared.connections.clone();
-        let slot = shared.relayed_slots.clone().try_acquire_owned();
+        let permit = shared.relayed_permits.clone().try_acquire_owned();
         tracker.spawn(async move {
             tokio::select! {
                 () = shared.abort.cancelled() => {}
                 () = async {
-                    match slot {
-                        Ok(_slot) => accept::serve(peer, stream, &shared).await,
+                    match permit {
+                        Ok(_permit) => accept::serve(peer, stream, &shared).await,
                         Err(_full) => accept::refuse(stream).await,
                     }
                 } => {}
@@ -241,8 +241,8 @@ impl Ingress {
     pub fn new(config: Config) -> Self {
         // If the limit cannot be read, the maximum applies, and connections beyond the actual limit
         // are refused individually.
-        let slots = getrlimit(Resource::RLIMIT_NOFILE)
-            .map_or(CONNECTIONS_MAX, |(soft, _hard)| slot_count(soft));
+        let permits = getrlimit(Resource::RLIMIT_NOFILE)
+            .map_or(CONNECTIONS_MAX, |(soft, _hard)| permit_count(soft));
         Self {
             shared: Arc::new(Shared {
                 ip: config.ip,
@@ -254,10 +254,10 @@ impl Ingress {
                 closed_ports: watch::Sender::new(Vec::new()),
                 open_ports: Mutex::default(),
                 connections: TaskTracker::new(),
-                slots: Arc::new(Semaphore::new(slots)),
-                waiting_slots: Semaphore::new((slots / 2).max(1)),
-                relayed_slots: Arc::new(Semaphore::new(slots)),
-                datagrams: Limits::new(slots),
+                permits: Arc::new(Semaphore::new(permits)),
+                waiting_permits: Semaphore::new((permits / 2).max(1)),
+                relayed_permits: Arc::new(Semaphore::new(permits)),
+                datagrams: Limits::new(permits),
                 traffic: Traffic::default(),
                 stopping: CancellationToken::new(),
                 abort: CancellationToken::new(),

@@ -75,7 +75,7 @@ pub(super) async fn serve(peer: NodeId, mut stream: Stream, shared: &Shared) {
     }
 }
 
-/// Refuses a connection because no slot is free.
+/// Refuses a connection because no permit is free.
 pub(super) async fn refuse(mut stream: Stream) {
     say(&mut stream, HopResult::Full).await;
 }
@@ -120,9 +120,9 @@ async fn connect(header: Header, shared: &Shared) -> Result<(Container, BackendC
             .await
             .map(Container::Stream),
         Protocol::Udp => {
-            let slot = shared.datagrams.relayed_slot().ok_or(HopResult::Full)?;
+            let permit = shared.datagrams.relayed_permit().ok_or(HopResult::Full)?;
             let socket = clients.datagrams(client, address).await;
-            socket.map(|socket| Container::Datagrams(socket, slot))
+            socket.map(|socket| Container::Datagrams(socket, permit))
         }
     };
     match connected {

@@ -113,7 +113,7 @@ pub(super) async fn upstream(
             Round::InVain(Found::Unreachable) => (HOLD_UNREACHABLE_MAX, HOLD_UNREACHABLE_MAX),
         };
         if place.is_none() {
-            place = Some(shared.waiting_slots.try_acquire().ok()?);
+            place = Some(shared.waiting_permits.try_acquire().ok()?);
         }
         let wait = async {
             tokio::select! {
@@ -270,7 +270,7 @@ pub(super) async fn through(
         .await
         .map_err(late)?
         .map_err(Failure::Node)?;
-    // Only the refusals that concern all tasks of the node count against the node. Flows have slots
+    // Only the refusals that concern all tasks of the node count against the node. Flows have permits
     // of their own there, and an older version refuses all flows but no connections.
     let refused = |why| match header.protocol {
         Protocol::Tcp => Failure::Node(io::Error::other(why)),

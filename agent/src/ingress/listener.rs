@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{port::Port, relay, shared::Shared};
 
-/// Maximum number of clients that the kernel queues while all connection slots are taken.
+/// Maximum number of clients that the kernel queues while all connection permits are taken.
 const BACKLOG: u32 = 1024;
 
 /// Pause after an accept that failed for lack of file descriptors or memory. Both become available
@@ -61,7 +61,7 @@ pub(super) async fn serve(
             accepted = accept(&listener, &shared) => accepted,
         };
         match accepted {
-            Ok((client, slot)) => {
+            Ok((client, permit)) => {
                 let shared = shared.clone();
                 let (tracker, visit) = (shared.connections.clone(), counters.begin());
                 tracker.spawn(async move {
@@ -69,7 +69,7 @@ pub(super) async fn serve(
                         () = shared.abort.cancelled() => {}
                         () = relay::run(client, port, visit, &shared) => {}
                     }
-                    drop(slot);
+                    drop(permit);
                 });
             }
             Err(error) => {
@@ -85,13 +85,13 @@ async fn accept(
     shared: &Shared,
 ) -> io::Result<(tokio::net::TcpStream, tokio::sync::OwnedSemaphorePermit)> {
     // Clients above the limit wait in the kernel's queue instead of this process's memory.
-    let slot = shared
-        .slots
+    let permit = shared
+        .permits
         .clone()
         .acquire_owned()
         .await
         .map_err(io::Error::other)?;
     let (client, _) = listener.accept().await?;
     client.set_nodelay(true)?;
-    Ok((client, slot))
+    Ok((client, permit))
 }

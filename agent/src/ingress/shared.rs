@@ -33,10 +33,10 @@ pub(super) struct Shared {
     pub(super) closed_ports: watch::Sender<Vec<ClosedPort>>,
     pub(super) open_ports: Mutex<BTreeSet<Port>>,
     pub(super) connections: TaskTracker,
-    pub(super) slots: Arc<Semaphore>,
-    /// Slots for clients that wait for a backend.
-    pub(super) waiting_slots: Semaphore,
-    pub(super) relayed_slots: Arc<Semaphore>,
+    pub(super) permits: Arc<Semaphore>,
+    /// Permits for clients that wait for a backend.
+    pub(super) waiting_permits: Semaphore,
+    pub(super) relayed_permits: Arc<Semaphore>,
     pub(super) datagrams: Limits,
     pub(super) traffic: Traffic,
     /// Closes idle connections when cancelled.

@@ -450,7 +450,11 @@ async fn stopping_ends_idle_connections() {
 
 #[test]
 fn clients_leave_descriptors_to_everything_else() {
-    for (descriptors, slots) in [(u64::MAX, 16_384), (65_536, 15_872), (1_024, 128), (0, 0)] {
-        assert_eq!(super::slot_count(descriptors), slots, "of {descriptors}");
+    for (descriptors, permits) in [(u64::MAX, 16_384), (65_536, 15_872), (1_024, 128), (0, 0)] {
+        assert_eq!(
+            super::permit_count(descriptors),
+            permits,
+            "of {descriptors}"
+        );
     }
 }

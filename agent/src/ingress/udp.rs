@@ -96,9 +96,9 @@ impl Port {
         let shared = &self.shared;
         let permits = (
             shared.datagrams.flows.clone().try_acquire_owned(),
-            shared.slots.clone().try_acquire_owned(),
+            shared.permits.clone().try_acquire_owned(),
         );
-        let (Ok(flows), Ok(slots)) = permits else {
+        let (Ok(flows), Ok(permits)) = permits else {
             tracing::debug!(port = self.port, "too many flows; a datagram was dropped");
             return;
         };
@@ -115,7 +115,7 @@ impl Port {
         let visit = self.counters.begin();
         self.flows.spawn(async move {
             flow.run(datagrams, visit).await;
-            drop((flows, slots));
+            drop((flows, permits));
             peer
         });
     }

@@ -2,7 +2,7 @@
 //! connection: calls to the manager's services, or the bytes of one ingress client on their way to
 //! a task on this node.
 //!
-//! A peer is a stranger until it has shown a valid certificate. Strangers have few slots, little
+//! A peer is a stranger until it has shown a valid certificate. Strangers have few permits, little
 //! time and only the rights of an unauthenticated caller (`unauthenticated`). Connections of
 //! members are kept by node, so that a removed node is disconnected immediately (`connections`).
 //! Every call passes [`Authorize`]. Bytes that are no handshake end their connection, and the log

@@ -92,7 +92,7 @@ pub(crate) struct Offer {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     #[error(
-        "the message is of format {0}, this muster reads {FORMAT}; run the same version on all managers"
+        "the message has format {0}, but this version reads format {FORMAT}; run the same version on all managers"
     )]
     Format(u16),
     #[error("the message cannot be read")]
@@ -104,20 +104,20 @@ pub enum WireError {
 /// Reasons for refusing a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MessageError {
-    #[error("the message is of cluster {found}, this manager is of {expected}")]
+    #[error("the message comes from cluster {found}, but this manager belongs to {expected}")]
     OtherCluster {
         expected: ClusterId,
         found: ClusterId,
     },
-    #[error("the message is for manager {meant}, this is manager {me}")]
+    #[error("the message is for manager {meant}, but this is manager {me}")]
     NotMe { meant: u64, me: u64 },
     #[error(
-        "the message says that it is of manager {said}, and the certificate of who sent it does not"
+        "the message names manager {said} as its sender, but the sender's certificate does not"
     )]
     NotItself { said: u64 },
-    #[error("manager {0} is no manager of the cluster any more")]
+    #[error("manager {0} is no longer a manager of the cluster")]
     Retired(u64),
-    #[error("the cluster was recovered: it is in incarnation {now}, and the message is of {old}")]
+    #[error("the cluster was recovered: it is in incarnation {now}, but the message is from {old}")]
     Superseded { old: u64, now: u64 },
 }
 

@@ -14,21 +14,21 @@ async fn until(what: &str, reached: impl Fn() -> bool) {
 
 /// A service that is down must not block the clients of services that are up.
 #[tokio::test]
-async fn clients_that_wait_take_half_of_the_slots_and_none_once_they_have_given_up() {
+async fn clients_that_wait_take_half_of_the_permits_and_none_once_they_have_given_up() {
     let edge = Edge::start();
     edge.publish(&[]);
     let shared = edge.handle.shared.clone();
-    let room = shared.waiting_slots.available_permits();
-    assert!(2 * room <= shared.slots.available_permits());
+    let room = shared.waiting_permits.available_permits();
+    assert!(2 * room <= shared.permits.available_permits());
     let all_but_one = shared
-        .waiting_slots
+        .waiting_permits
         .try_acquire_many(u32::try_from(room).expect("few") - 1)
         .expect("nobody waits");
     let begin = Instant::now();
     let mut waits = edge.connect().await;
     waits.send("GET / HTTP/1.1\r\n\r\n").await;
     until("the client to wait", || {
-        shared.waiting_slots.available_permits() == 0
+        shared.waiting_permits.available_permits() == 0
     })
     .await;
     assert_eq!(
@@ -39,7 +39,7 @@ async fn clients_that_wait_take_half_of_the_slots_and_none_once_they_have_given_
 
     drop(waits);
     until("the client's end to be seen", || {
-        shared.waiting_slots.available_permits() == 1
+        shared.waiting_permits.available_permits() == 1
     })
     .await;
     assert!(
@@ -50,13 +50,13 @@ async fn clients_that_wait_take_half_of_the_slots_and_none_once_they_have_given_
     let mut next = edge.connect().await;
     next.send("GET / HTTP/1.1\r\n\r\n").await;
     until("the next client to wait", || {
-        shared.waiting_slots.available_permits() == 0
+        shared.waiting_permits.available_permits() == 0
     })
     .await;
     edge.publish(&[11]);
     assert_eq!(next.answer().await.as_deref(), Some("11"));
     assert_eq!(
-        shared.waiting_slots.available_permits(),
+        shared.waiting_permits.available_permits(),
         1,
         "it waits no more"
     );

@@ -8,11 +8,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// host's memory.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 
-/// Flows may use this part of the slots for clients. Anybody can make up addresses of clients, and
-/// connections must still find a slot.
-const SHARE_OF_SLOTS: usize = 4;
+/// Flows may use this part of the permits for clients. Anybody can make up addresses of clients, and
+/// connections must still find a permit.
+const SHARE_OF_PERMITS: usize = 4;
 
-/// Slots for flows of this node's clients, and of other nodes' clients.
+/// Permits for flows of this node's clients, and of other nodes' clients.
 #[derive(Debug)]
 pub(in crate::ingress) struct Limits {
     pub(super) flows: Arc<Semaphore>,
@@ -23,7 +23,7 @@ pub(in crate::ingress) struct Limits {
 impl Limits {
     /// `connections` is the maximum number of connections.
     pub(in crate::ingress) fn new(connections: usize) -> Self {
-        let flows = (connections / SHARE_OF_SLOTS).max(1);
+        let flows = (connections / SHARE_OF_PERMITS).max(1);
         Self {
             flows: Arc::new(Semaphore::new(flows)),
             relayed: Arc::new(Semaphore::new(flows)),
@@ -31,8 +31,8 @@ impl Limits {
         }
     }
 
-    /// Returns a slot for a flow of another node's client, or `None` if there are too many.
-    pub(in crate::ingress) fn relayed_slot(&self) -> Option<OwnedSemaphorePermit> {
+    /// Returns a permit for a flow of another node's client, or `None` if there are too many.
+    pub(in crate::ingress) fn relayed_permit(&self) -> Option<OwnedSemaphorePermit> {
         self.relayed.clone().try_acquire_owned().ok()
     }
 }

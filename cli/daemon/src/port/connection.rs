@@ -1,5 +1,5 @@
 //! A TLS connection that can be cut: when its node is removed, when another stranger needs its
-//! slot, or when the certificate that it was opened with expires. Reads and writes then fail.
+//! permit, or when the certificate that it was opened with expires. Reads and writes then fail.
 
 use std::{
     fmt, io,
@@ -16,12 +16,12 @@ use tokio::{
 use tokio_rustls::server::TlsStream;
 
 use super::connections::Seat;
-use crate::{port::unauthenticated::UnauthenticatedSlot, relayed::OverTcp};
+use crate::{port::unauthenticated::UnauthenticatedPermit, relayed::OverTcp};
 
-/// Status of the peer. Its slot or seat is released together with the connection.
+/// Share of the limits on connections that the peer holds. It is released with the connection.
 #[derive(Debug)]
-pub(super) enum PeerSlot {
-    Stranger(UnauthenticatedSlot),
+pub(super) enum PeerPermit {
+    Stranger(UnauthenticatedPermit),
     Member(Seat),
 }
 
@@ -29,23 +29,27 @@ pub(super) struct Connection {
     stream: TlsStream<TcpStream>,
     /// None once the connection has been cut.
     end: Option<BoxFuture<'static, ()>>,
-    peer_slot: PeerSlot,
+    peer_permit: PeerPermit,
 }
 
 impl fmt::Debug for Connection {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("Connection")
-            .field("peer_slot", &self.peer_slot)
+            .field("peer_permit", &self.peer_permit)
             .finish_non_exhaustive()
     }
 }
 
 impl Connection {
     /// Creates a connection that ends after `life` at the latest.
-    pub(super) fn new(stream: TlsStream<TcpStream>, peer_slot: PeerSlot, life: Duration) -> Self {
-        let cut = match &peer_slot {
-            PeerSlot::Stranger(place) => place.taken.clone(),
-            PeerSlot::Member(seat) => seat.cut.clone(),
+    pub(super) fn new(
+        stream: TlsStream<TcpStream>,
+        peer_permit: PeerPermit,
+        life: Duration,
+    ) -> Self {
+        let cut = match &peer_permit {
+            PeerPermit::Stranger(place) => place.taken.clone(),
+            PeerPermit::Member(seat) => seat.cut.clone(),
         };
         let end = Box::pin(async move {
             tokio::select! {
@@ -56,7 +60,7 @@ impl Connection {
         Self {
             stream,
             end: Some(end),
-            peer_slot,
+            peer_permit,
         }
     }
 

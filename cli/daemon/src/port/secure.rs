@@ -18,9 +18,9 @@ use tonic::{body::Body, transport::server::TcpConnectInfo};
 use tower::Service;
 
 use super::{Refused, Shared, connection::Connection};
-use crate::{port::connection::PeerSlot, relayed::Relayed};
+use crate::{port::connection::PeerPermit, relayed::Relayed};
 
-/// Maximum time for a handshake, during which the connection holds an unauthenticated slot.
+/// Maximum time for a handshake, during which the connection holds an unauthenticated permit.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// Maximum life of a connection without a valid certificate. Such a peer wants to join or to renew
 /// its certificate, and a minute outlasts an election and a slow disk.
@@ -76,7 +76,7 @@ pub(super) async fn serve(
     let presented = keeper.presented(Some(&certificates), now);
     // Take the seat first and read the roll afterwards. A later change of the roll then finds this
     // connection.
-    let (peer_slot, life) = match presented {
+    let (peer_permit, life) = match presented {
         Presented::Certificate(identity) => {
             drop(place);
             let connections = match alpn {
@@ -90,11 +90,11 @@ pub(super) async fn serve(
             // one.
             let life = if left.is_zero() { STRANGER_MAX } else { left };
             (
-                PeerSlot::Member(seat.ok_or(Refused::TooMany(identity.node_id))?),
+                PeerPermit::Member(seat.ok_or(Refused::TooMany(identity.node_id))?),
                 life,
             )
         }
-        Presented::Nothing | Presented::Worthless(_) => (PeerSlot::Stranger(place), STRANGER_MAX),
+        Presented::Nothing | Presented::Worthless(_) => (PeerPermit::Stranger(place), STRANGER_MAX),
     };
     // For the same reason: if the roots changed before the seat was taken, the recheck has missed
     // this connection.
@@ -103,7 +103,7 @@ pub(super) async fn serve(
     }
     drop(certificates);
     let caller = Caller::of(presented, now, &*shared.options.roll);
-    let connection = Connection::new(secured, peer_slot, life);
+    let connection = Connection::new(secured, peer_permit, life);
     match alpn {
         Alpn::Grpc => calls(shared, presented, from, connection).await,
         Alpn::Network => return Err(Refused::Protocol),

@@ -1,4 +1,4 @@
-//! Slots for connections without a valid certificate. This module limits their number and decides
+//! Permits for connections without a valid certificate. This module limits their number and decides
 //! which one must go when there are too many.
 //!
 //! The oldest connection goes, preferably one from the same host. A legitimate peer needs only
@@ -15,7 +15,7 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of connections from one address. Hosts behind one NAT address can join at the
-/// same time without losing a slot.
+/// same time without losing a permit.
 const OF_ONE_MAX: usize = 64;
 /// Maximum number of connections from all addresses. A handshake in progress takes about 20 KiB.
 const ALL_MAX: usize = 512;
@@ -30,20 +30,20 @@ struct Table {
     numbers_given: u64,
 }
 
-/// A slot for one unauthenticated connection. Released when dropped.
+/// A permit for one unauthenticated connection. Released when dropped.
 #[derive(Debug)]
-pub(super) struct UnauthenticatedSlot {
+pub(super) struct UnauthenticatedPermit {
     unauthenticated: Unauthenticated,
     number: u64,
-    /// Cancelled when another connection needs the slot.
+    /// Cancelled when another connection needs the permit.
     pub(super) taken: CancellationToken,
 }
 
 impl Unauthenticated {
-    pub(super) fn enter(&self, from: IpAddr) -> UnauthenticatedSlot {
+    pub(super) fn enter(&self, from: IpAddr) -> UnauthenticatedPermit {
         let taken = CancellationToken::new();
         let number = self.table().enter(from, taken.clone());
-        UnauthenticatedSlot {
+        UnauthenticatedPermit {
             unauthenticated: self.clone(),
             number,
             taken,
@@ -55,7 +55,7 @@ impl Unauthenticated {
     }
 }
 
-impl Drop for UnauthenticatedSlot {
+impl Drop for UnauthenticatedPermit {
     fn drop(&mut self) {
         self.unauthenticated.table().waiting.remove(&self.number);
     }
@@ -105,10 +105,10 @@ mod tests {
         Ipv4Addr::new(10, 0, high, low).into()
     }
 
-    fn staying(slots: &[UnauthenticatedSlot]) -> usize {
-        slots
+    fn staying(permits: &[UnauthenticatedPermit]) -> usize {
+        permits
             .iter()
-            .filter(|slot| !slot.taken.is_cancelled())
+            .filter(|permit| !permit.taken.is_cancelled())
             .count()
     }
 
@@ -116,21 +116,25 @@ mod tests {
     fn the_oldest_of_the_same_host_makes_room() {
         let unauthenticated = Unauthenticated::default();
         let other = unauthenticated.enter(ip(9));
-        let slots: Vec<UnauthenticatedSlot> = (0..OF_ONE_MAX + 3)
+        let permits: Vec<UnauthenticatedPermit> = (0..OF_ONE_MAX + 3)
             .map(|_| unauthenticated.enter(ip(1)))
             .collect();
-        assert_eq!(staying(&slots), OF_ONE_MAX);
-        assert!(slots[..3].iter().all(|slot| slot.taken.is_cancelled()));
+        assert_eq!(staying(&permits), OF_ONE_MAX);
+        assert!(
+            permits[..3]
+                .iter()
+                .all(|permit| permit.taken.is_cancelled())
+        );
         assert!(!other.taken.is_cancelled());
     }
 
     #[test]
     fn at_the_limit_the_host_with_the_most_connections_loses_one() {
         let unauthenticated = Unauthenticated::default();
-        let greedy: Vec<UnauthenticatedSlot> = (0..OF_ONE_MAX)
+        let greedy: Vec<UnauthenticatedPermit> = (0..OF_ONE_MAX)
             .map(|_| unauthenticated.enter(ip(1)))
             .collect();
-        let modest: Vec<UnauthenticatedSlot> = (2..2 + ALL_MAX - OF_ONE_MAX)
+        let modest: Vec<UnauthenticatedPermit> = (2..2 + ALL_MAX - OF_ONE_MAX)
             .map(|last| unauthenticated.enter(ip(last)))
             .collect();
         assert_eq!(staying(&greedy) + staying(&modest), ALL_MAX);
@@ -153,8 +157,8 @@ mod tests {
         );
         assert!(unauthenticated.table().waiting.is_empty());
         for _ in 0..3 * OF_ONE_MAX {
-            let slot = unauthenticated.enter(ip(1));
-            assert!(!slot.taken.is_cancelled());
+            let permit = unauthenticated.enter(ip(1));
+            assert!(!permit.taken.is_cancelled());
         }
     }
 }

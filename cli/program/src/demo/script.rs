@@ -23,7 +23,7 @@ const BACKEND: &str = "stock";
 const FIRST_ANSWER_MAX: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(20);
 /// Number of requests to each node that are enough to reach all replicas.
-const SURVEY: usize = 20;
+const SAMPLES: usize = 20;
 /// Time after which the other nodes send no more requests to a dead node.
 const AVOIDED_AFTER: Duration = Duration::from_secs(1);
 /// Minimum number of requests. The load runs until it is reached, so that the number of failures
@@ -53,7 +53,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     while clients.tally().requests < REQUESTS_MIN {
         tokio::time::sleep(POLL).await;
     }
-    let last = survey(cluster).await?;
+    let last = sample_replicas(cluster).await?;
     let tally = clients.finish().await;
     report(&tally, &last, died)?;
     say!("the whole demo took {:.1} s", steps.all().as_secs_f64());
@@ -129,12 +129,12 @@ async fn serve(cluster: &mut Cluster, steps: &mut Steps) -> anyhow::Result<Strin
         .collect();
     steps.next(
         "",
-        &format!("curl {}   ({SURVEY} times each)", targets.join(" ")),
+        &format!("curl {}   ({SAMPLES} times each)", targets.join(" ")),
     );
-    let seen = survey(cluster).await?;
+    let seen = sample_replicas(cluster).await?;
     steps.done(&format!(
         "{} answers from {} replicas, 0 failed",
-        SURVEY * NODES,
+        SAMPLES * NODES,
         seen.len()
     ));
     if network.is_some() {
@@ -184,7 +184,7 @@ async fn talk(
 
 /// Makes the published service ask the other one.
 async fn ask_by_name(cluster: &Cluster, steps: &mut Steps) -> anyhow::Result<()> {
-    let path = format!("/ask?name={BACKEND}&count={SURVEY}");
+    let path = format!("/ask?name={BACKEND}&count={SAMPLES}");
     let target = cluster.target(0);
     steps.next("", &format!("curl 'http://{target}{path}'"));
     let answer = load::get_path(target, &path).await?;
@@ -194,7 +194,7 @@ async fn ask_by_name(cluster: &Cluster, steps: &mut Steps) -> anyhow::Result<()>
     }
     let replicas = answer.lines().count();
     steps.done(&format!(
-        "{SERVICE} asked {BACKEND} by its name, {SURVEY} times; {replicas} replicas answered"
+        "{SERVICE} asked {BACKEND} by its name, {SAMPLES} times; {replicas} replicas answered"
     ));
     Ok(())
 }
@@ -247,10 +247,10 @@ pub(super) async fn first_answer(cluster: &Cluster, number: usize) -> anyhow::Re
 }
 
 /// Returns the distinct answers that all nodes give.
-async fn survey(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
+async fn sample_replicas(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
     let mut seen = BTreeSet::new();
     for number in 0..cluster.nodes.len() {
-        for _ in 0..SURVEY {
+        for _ in 0..SAMPLES {
             seen.insert(load::get(cluster.target(number)).await?);
         }
     }

@@ -33,7 +33,7 @@ pub(crate) struct Size {
 
 /// Managers or members that the clients connect to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Doors {
+enum Targets {
     Leader,
     All,
 }
@@ -60,17 +60,17 @@ pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
         "{} clients, values of {} bytes, {} s a run",
         size.clients, size.value_bytes, size.seconds
     );
-    for (doors, words) in [
-        (Doors::Leader, "through the leader"),
-        (Doors::All, "spread over all three"),
+    for (targets, words) in [
+        (Targets::Leader, "through the leader"),
+        (Targets::All, "spread over all three"),
     ] {
         let (mut own_rounds, mut other_rounds, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..size.rounds {
             let own = runtime
-                .block_on(async { measure(ours(&cluster, doors, size).await?, size).await })?;
+                .block_on(async { measure(ours(&cluster, targets, size).await?, size).await })?;
             if let Some(etcd) = &etcd {
                 let other = runtime
-                    .block_on(async { measure(theirs(etcd, doors, size).await?, size).await })?;
+                    .block_on(async { measure(theirs(etcd, targets, size).await?, size).await })?;
                 ratios.push(own.per_second / other.per_second);
                 other_rounds.push(other);
             }
@@ -109,10 +109,10 @@ impl Client {
     }
 }
 
-async fn ours(cluster: &Cluster, doors: Doors, size: Size) -> anyhow::Result<Vec<Client>> {
+async fn ours(cluster: &Cluster, targets: Targets, size: Size) -> anyhow::Result<Vec<Client>> {
     let (leader, mut clients) = (cluster.leader(), Vec::new());
     for client in 0..size.clients {
-        let control = api::connect(&cluster[door(doors, leader, client, MANAGERS)]).await?;
+        let control = api::connect(&cluster[target(targets, leader, client, MANAGERS)]).await?;
         clients.push(Client::Muster(Box::new(
             Register::open(control, &format!("register{client}")).await?,
         )));
@@ -120,11 +120,11 @@ async fn ours(cluster: &Cluster, doors: Doors, size: Size) -> anyhow::Result<Vec
     Ok(clients)
 }
 
-async fn theirs(etcd: &Etcd, doors: Doors, size: Size) -> anyhow::Result<Vec<Client>> {
+async fn theirs(etcd: &Etcd, targets: Targets, size: Size) -> anyhow::Result<Vec<Client>> {
     let (leader, mut clients) = (etcd.leader().await?, Vec::new());
     for client in 0..size.clients {
         let channel = etcd
-            .connect(door(doors, leader, client, etcd::MEMBERS))
+            .connect(target(targets, leader, client, etcd::MEMBERS))
             .await?;
         clients.push(Client::Etcd(
             Grpc::new(channel),
@@ -164,9 +164,9 @@ async fn measure(clients: Vec<Client>, size: Size) -> anyhow::Result<Measured> {
     })
 }
 
-fn door(doors: Doors, leader: usize, client: usize, count: usize) -> usize {
-    match doors {
-        Doors::Leader => leader,
-        Doors::All => client % count,
+fn target(targets: Targets, leader: usize, client: usize, count: usize) -> usize {
+    match targets {
+        Targets::Leader => leader,
+        Targets::All => client % count,
     }
 }

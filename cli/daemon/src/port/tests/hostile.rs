@@ -21,8 +21,8 @@ use super::{
     site::{CLUSTER, MANAGER, SESSION, Site, WORKER, call, hold, send, soon},
 };
 
-/// Number of slots for unauthenticated connections from one address.
-const SLOTS: usize = 64;
+/// Number of permits for unauthenticated connections from one address.
+const PERMITS: usize = 64;
 
 async fn connect(site: &Site) -> TcpStream {
     soon("connecting", TcpStream::connect(site.address))
@@ -80,19 +80,19 @@ async fn a_thousand_that_say_nothing_keep_nobody_out() {
         call(&joining, "muster.v1.Membership/Join").await.code(),
         Code::Ok
     );
-    // All but the last few have lost their slots to later connections, long before the handshake
+    // All but the last few have lost their permits to later connections, long before the handshake
     // timeout.
-    let early = silent.len() - SLOTS;
+    let early = silent.len() - PERMITS;
     soon("their end", join_all(silent[..early].iter_mut().map(ends))).await;
     site.stop().await;
 }
 
 #[tokio::test]
-async fn strangers_that_stay_lose_their_slots_to_others() {
+async fn strangers_that_stay_lose_their_permits_to_others() {
     let site = Site::start().await;
     let first = site.nobody().await;
     let (held, ()) = tokio::join!(hold_as_stranger(&first), async {
-        for _ in 0..2 * SLOTS {
+        for _ in 0..2 * PERMITS {
             let next = site.nobody().await;
             assert_eq!(
                 call(&next, "muster.v1.Membership/Join").await.code(),
