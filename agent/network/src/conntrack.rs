@@ -15,6 +15,8 @@ use rtnetlink::sys::{
     AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket, protocols::NETLINK_NETFILTER,
 };
 
+use crate::plumbing::RESET_MARK;
+
 // Numbers of `linux/netlink.h`, `linux/netfilter/nfnetlink.h` and `nfnetlink_conntrack.h`.
 const HEADER: usize = 16;
 const FAMILY_HEADER: usize = 4;
@@ -32,6 +34,7 @@ const TYPE: u16 = 0x3fff;
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
 const PROTOCOL_STATE: u16 = 4;
+const MARK: u16 = 8;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
 const FILTER: u16 = 25;
@@ -110,6 +113,8 @@ struct Flow {
     server: Option<SocketAddrV4>,
     protocol: u8,
     tcp_state: u8,
+    /// The connection has ended with a reset, whatever its state says.
+    is_reset: bool,
     /// Attributes that name the flow in a request.
     key: Vec<u8>,
 }
@@ -117,7 +122,7 @@ struct Flow {
 impl Flow {
     fn is_open(&self) -> bool {
         let is_open = matches!(self.tcp_state, TCP_SYN_RECEIVED | TCP_ESTABLISHED);
-        self.protocol == PROTOCOL_TCP && is_open
+        self.protocol == PROTOCOL_TCP && is_open && !self.is_reset
     }
 
     fn parse(message: &[u8]) -> Self {
@@ -133,6 +138,7 @@ impl Flow {
                     flow.server = end(value, IP_SOURCE, SOURCE_PORT);
                     flow.protocol = first(inner(value, &[TUPLE_PROTOCOL, PROTOCOL_NUMBER]));
                 }
+                MARK => flow.is_reset = value == RESET_MARK.to_be_bytes(),
                 PROTOCOL_STATE => flow.tcp_state = first(inner(value, &[TCP, TCP_STATE])),
                 _ => {}
             }

@@ -38,7 +38,6 @@ use std::{
 
 use muster_types::id::{NetworkId, NodeId};
 
-pub(crate) use self::changes::Changes;
 use self::{
     bypass::Bypass,
     entries::Entries,
@@ -48,6 +47,7 @@ use self::{
     rules::{Gateways, Rules},
     wanted::Wanted,
 };
+pub(crate) use self::{bypass::RESET_MARK, changes::Changes};
 pub use self::{
     host_bridge::{HostBridge, host_bridge, remove_host_bridge},
     probe::probe,
@@ -244,13 +244,13 @@ impl Plumbing {
         let snapshot = self.snapshot().await?;
         self.leave_others(&BTreeSet::new(), &snapshot).await?;
         self.settled.clear();
-        self.bypass.remove().await.map_err(PlumbingError::Rules)?;
         if let Some(bridge) = self.gateways.keys().next().cloned() {
             // The table remembers the bridges for the next attempt.
             self.set_rules(&View::empty(self.node), &PeerLocations::new())
                 .await?;
             return Err(PlumbingError::InUse(bridge));
         }
+        self.bypass.remove().await.map_err(PlumbingError::Rules)?;
         self.installed = None;
         let table = rules::table(self.node);
         nft::run(&format!("add table ip {table}\ndelete table ip {table}\n"))

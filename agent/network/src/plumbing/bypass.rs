@@ -6,26 +6,34 @@
 
 mod offload;
 mod rules;
+mod tracking;
 
-use std::io;
+use std::{env, io, time::Duration};
 
 use muster_types::id::NodeId;
+use rtnetlink::LinkBridge;
+use tokio::time::Instant;
 
+pub(crate) use self::rules::RESET_MARK;
 use self::rules::{Bridge, Port};
 use super::{
     kernel::{Kernel, Snapshot},
-    links::set_kernel_parameter,
-    nft,
+    links, nft,
     wanted::{Tunnel, Wanted},
 };
 
-/// The connection table misses the packets that bypass it. Without this setting, it would take the
-/// later packets of the connection for invalid, and never see its end.
-const ACCEPT_GAPS: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal";
+/// Variable in the daemon's environment. The value `off` turns the bypass off.
+const SWITCH: &str = "MUSTER_BYPASS";
+/// Time until the next attempt after a failure, unless the interfaces change.
+const RETRY: Duration = Duration::from_secs(60);
+/// Time for which a bridge remembers the port of a silent container, in hundredths of a second: a
+/// year. It would send the next packet to all ports, and the bypass would note the wrong one.
+const AGEING: u32 = 365 * 24 * 3600 * 100;
 
 #[derive(Debug)]
 pub(super) struct Bypass {
     table: String,
+    is_wanted: bool,
     state: State,
 }
 
@@ -35,14 +43,19 @@ enum State {
     Unknown,
     Absent,
     Installed(Vec<Bridge>),
-    /// The kernel did not take the rules. Other interfaces get a new attempt.
-    Refused(Vec<Bridge>),
+    /// The last attempt, for these bridges and at this time, has failed.
+    Failed(Vec<Bridge>, Instant),
 }
 
 impl Bypass {
     pub(super) fn new(node: NodeId) -> Self {
+        let switch = env::var(SWITCH).unwrap_or_default().to_lowercase();
+        if !["", "on", "off"].contains(&switch.as_str()) {
+            tracing::warn!("{SWITCH} is {switch:?}, which counts as off; set it to on or off");
+        }
         Self {
             table: rules::table(node),
+            is_wanted: ["", "on"].contains(&switch.as_str()),
             state: State::Unknown,
         }
     }
@@ -55,39 +68,60 @@ impl Bypass {
     ) -> io::Result<()> {
         let is_plain = |want: &&Wanted| matches!(want.tunnel, Tunnel::Vxlan { .. });
         let plain: Vec<&Wanted> = networks.filter(is_plain).collect();
-        if plain.is_empty() {
-            return self.remove().await;
+        if plain.is_empty() || !self.is_wanted {
+            return self.remove_tables().await;
         }
         let snapshot = kernel.snapshot().await?;
         let bridges: Vec<Bridge> = plain.iter().filter_map(|w| bridge(&snapshot, w)).collect();
         if bridges.is_empty() {
-            return self.remove().await;
+            return self.remove_tables().await;
         }
-        if matches!(&self.state, State::Refused(refused) if *refused == bridges) {
+        if matches!(&self.state, State::Failed(old, at) if *old == bridges && at.elapsed() < RETRY)
+        {
             return Ok(());
         }
-        let result = self.install(&bridges).await;
+        let result = self.install(kernel, &bridges).await;
         if result.is_ok() {
             self.state = State::Installed(bridges);
         } else {
-            self.remove().await?;
-            self.state = State::Refused(bridges);
+            self.remove_tables().await?;
+            self.state = State::Failed(bridges, Instant::now());
         }
         result
     }
 
-    async fn install(&self, bridges: &[Bridge]) -> io::Result<()> {
-        let is_same = matches!(&self.state, State::Installed(installed) if installed == bridges);
-        if !is_same || self.present().await?.len() < rules::FAMILIES.len() {
-            nft::run(&rules::whole(&self.table, bridges)).await?;
+    async fn install(&self, kernel: &Kernel, bridges: &[Bridge]) -> io::Result<()> {
+        let rules = rules::whole(&self.table, bridges);
+        if !tracking::accepts_gaps() {
+            // A host that cannot have the bypass keeps its settings.
+            nft::check(&rules).await?;
+            tracking::accept_gaps().await?;
         }
-        // After the rules, so that a host that cannot have the bypass keeps its setting.
-        set_kernel_parameter(ACCEPT_GAPS)
+        let is_same = matches!(&self.state, State::Installed(installed) if installed == bridges);
+        if is_same && self.families().await?.len() == rules::FAMILIES.len() {
+            return Ok(());
+        }
+        for bridge in bridges {
+            let message = LinkBridge::new(&bridge.name).ageing_time(AGEING).build();
+            links::change(kernel, message).await?;
+        }
+        nft::run(&rules).await
     }
 
+    /// Removes the rules. The last node of the host also restores the host's settings, so this node's
+    /// containers must be gone.
     pub(super) async fn remove(&mut self) -> io::Result<()> {
+        self.remove_tables().await?;
+        let tables = nft::list(&["tables"]).await?.unwrap_or_default();
+        if tables.contains(rules::TABLE_PREFIX) {
+            return Ok(());
+        }
+        tracking::restore().await
+    }
+
+    async fn remove_tables(&mut self) -> io::Result<()> {
         if self.state != State::Absent {
-            for family in self.present().await? {
+            for family in self.families().await? {
                 nft::run(&rules::removal(family, &self.table)).await?;
             }
             self.state = State::Absent;
@@ -96,7 +130,7 @@ impl Bypass {
     }
 
     /// Returns the families in which the table exists.
-    async fn present(&self) -> io::Result<Vec<&'static str>> {
+    async fn families(&self) -> io::Result<Vec<&'static str>> {
         let tables = nft::list(&["tables"]).await?.unwrap_or_default();
         let exists = |family: &&str| {
             let name = format!("table {family} {}", self.table);

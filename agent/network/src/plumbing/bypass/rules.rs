@@ -18,9 +18,13 @@ use std::slice;
 use muster_types::id::NodeId;
 
 pub(super) const FAMILIES: [&str; 2] = ["ip", "netdev"];
+pub(super) const TABLE_PREFIX: &str = "muster-bypass-";
 
 /// Mark of the connections and of their packets. No other program should use it.
 const MARK: u32 = 0x4d03;
+/// Mark of such a connection whose last packet was a reset. The connection table cannot check the
+/// reset, and calls the connection established for five more minutes.
+pub(crate) const RESET_MARK: u32 = 0x4d04;
 /// The largest MTU of a network. Only a sender with many bytes to send makes larger packets, which
 /// the kernel splits later.
 const LARGE_BYTES: u32 = 9_000;
@@ -49,7 +53,7 @@ pub(super) struct Port {
 }
 
 pub(super) fn table(node: NodeId) -> String {
-    crate::plumbing::rules::table(node).replacen("muster-", "muster-bypass-", 1)
+    crate::plumbing::rules::table(node).replacen("muster-", TABLE_PREFIX, 1)
 }
 
 pub(super) fn removal(family: &str, table: &str) -> String {
@@ -69,7 +73,9 @@ fn marking(bridges: &[Bridge]) -> String {
     let pairs = pairs.collect::<Vec<_>>().join(", ");
     format!(
         "  chain marked {{
+    tcp flags & rst != 0 ct mark set {RESET_MARK:#x} accept
     {CONTROL_FLAGS} != 0 ct mark set 0 accept
+    ct mark set {MARK:#x}
     meta mark 0 meta mark set {MARK:#x}
   }}
   chain forward {{
@@ -77,6 +83,7 @@ fn marking(bridges: &[Bridge]) -> String {
     meta length > {LARGE_BYTES} ct mark 0 ct status & (snat | dnat) == 0 ct state established \
 meta l4proto tcp iifname . oifname {{ {pairs} }} ct mark set {MARK:#x}
     ct mark {MARK:#x} goto marked
+    ct mark {RESET_MARK:#x} goto marked
   }}
 "
     )

@@ -221,9 +221,7 @@ fn a_leaving_task_keeps_its_connections_and_gets_no_new_ones() {
     assert!(two.nodes[1].forget_udp(leaves) >= 1);
     assert_eq!(ask_udp(&datagrams).expect("it answers").server, stays);
     drop(old);
-    while two.nodes[1].connections_to(leaves) > 0 {
-        std::thread::yield_now();
-    }
+    two.nodes[1].wait_for_no_connection_to(leaves);
 }
 
 #[test]
@@ -242,9 +240,7 @@ fn a_connection_that_the_host_has_forgotten_stays_with_its_leaving_task() {
     let set = two.hosts.command(1, "sh").args(["-c", forget]).status();
     assert!(set.is_ok_and(|status| status.success()));
     let mut idle = client.connect(leaves).expect("it answers");
-    while two.nodes[1].connections_to(leaves) > 0 {
-        std::thread::yield_now();
-    }
+    two.nodes[1].wait_for_no_connection_to(leaves);
 
     two.cluster.leaving.insert(leaves);
     two.apply();

@@ -6,7 +6,7 @@ use muster_chaos::hosts::Hosts;
 use muster_network::vxlan;
 
 use super::{
-    cluster::{Cluster, at, gateway, network_id},
+    cluster::{Cluster, at, bridge_of, gateway, network_id},
     container::{Connection, Container, run},
     node::Node,
     present,
@@ -117,6 +117,36 @@ fn a_large_transfer_bypasses_the_rules_and_still_counts_for_draining() {
 }
 
 #[test]
+fn a_reset_ends_a_connection_after_any_number_of_bytes() {
+    let Some(()) = supported() else {
+        return;
+    };
+    let pair = Pair::new();
+    let server = pair.server.address;
+    // After 2 GiB, sequence numbers seem to be in the past.
+    for lines in [1, 72] {
+        let mut connection = pair.connect(server);
+        for _ in 0..lines {
+            connection.send(BYTES).expect("the server gets all of it");
+        }
+        connection.abort().expect("a socket");
+        pair.nodes[1].wait_for_no_connection_to(server);
+    }
+}
+
+/// A bridge that has forgotten a container sends its packets to all ports.
+#[test]
+fn a_bridge_remembers_silent_containers() {
+    let Some(()) = supported() else {
+        return;
+    };
+    let pair = Pair::new();
+    let host = pair.hosts.namespace(1);
+    let shown = run(&format!("-n {host} -d link show {}", bridge_of(0)));
+    assert!(shown.contains("ageing_time 3153600000 "), "{shown}");
+}
+
+#[test]
 fn a_connection_through_the_gateway_takes_the_usual_way() {
     let Some(()) = supported() else {
         return;
@@ -146,10 +176,22 @@ fn the_bypass_returns_after_its_removal_and_ends_with_the_node() {
     pair.apply();
     assert_eq!(pair.bypasses(&mut pair.connect(server)), [true, true]);
 
+    let settings = || {
+        let files = ["be_liberal", "ignore_invalid_rst"]
+            .map(|name| format!("/proc/sys/net/netfilter/nf_conntrack_tcp_{name}"));
+        pair.hosts
+            .command(0, "cat")
+            .args(files)
+            .output()
+            .expect("cat runs")
+            .stdout
+    };
+    assert_eq!(settings(), b"1\n1\n");
     run(&format!("-n {} link del eth0", pair.client.namespace));
     let successor = Node::start(&pair.hosts, 0, 0);
     assert_eq!(successor.remove_all(), Ok(()));
     assert_eq!(pair.nft(0, "list tables"), "");
+    assert_eq!(settings(), b"0\n0\n");
 }
 
 /// Newer kernels would drop the large packets.

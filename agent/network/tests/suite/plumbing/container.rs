@@ -12,6 +12,7 @@ use std::{
 
 use muster_chaos::hosts::Hosts;
 use muster_types::network::ethernet_address;
+use socket2::SockRef;
 
 use super::{
     cluster::{MTU, bridge_of, gateway},
@@ -191,6 +192,11 @@ impl Connection {
         self.0.get_ref().set_write_timeout(Some(PATIENCE))?;
         self.0.get_mut().write_all(&vec![b'?'; bytes])?;
         self.ask()
+    }
+
+    /// Ends the connection with a reset.
+    pub(crate) fn abort(self) -> io::Result<()> {
+        SockRef::from(self.0.get_ref()).set_linger(Some(Duration::ZERO))
     }
 
     /// Closes the connection, and waits until the server has done so too.

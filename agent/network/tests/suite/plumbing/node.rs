@@ -1,6 +1,6 @@
 //! One node's plumbing on a test host. A thread in the host's network namespace runs it.
 
-use std::{fs::File, net::Ipv4Addr, path::Path, sync::mpsc, thread};
+use std::{fs::File, net::Ipv4Addr, path::Path, sync::mpsc, thread, time::Duration};
 
 use futures_util::{FutureExt, future::LocalBoxFuture};
 use muster_chaos::hosts::Hosts;
@@ -9,9 +9,14 @@ use muster_network::{
     plumbing::{Applied, Plumbing},
 };
 use nix::sched::{CloneFlags, setns};
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::{
+    sync::mpsc::{UnboundedSender, unbounded_channel},
+    time::{interval, timeout},
+};
 
 use super::cluster::node_id;
+
+const PATIENCE: Duration = Duration::from_secs(60);
 
 type Job = Box<dyn for<'a> FnOnce(&'a mut Plumbing) -> LocalBoxFuture<'a, ()> + Send>;
 
@@ -94,6 +99,17 @@ impl Node {
     pub(crate) fn connections_to(&self, address: Ipv4Addr) -> usize {
         self.ask(move |_| conntrack::connections_to(address).boxed_local())
             .expect("the kernel answers")
+    }
+
+    pub(crate) fn wait_for_no_connection_to(&self, address: Ipv4Addr) {
+        let wait = async move {
+            let mut looks = interval(Duration::from_millis(20));
+            while conntrack::connections_to(address).await.expect("an answer") > 0 {
+                looks.tick().await;
+            }
+        };
+        self.ask(|_| async { timeout(PATIENCE, wait).await }.boxed_local())
+            .expect("the connections end");
     }
 
     pub(crate) fn forget_unanswered(&self, address: Ipv4Addr) -> usize {
