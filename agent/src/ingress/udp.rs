@@ -98,7 +98,7 @@ impl Port {
             shared.datagrams.flows.clone().try_acquire_owned(),
             shared.permits.clone().try_acquire_owned(),
         );
-        let (Ok(flows), Ok(permits)) = permits else {
+        let (Ok(for_flow), Ok(for_client)) = permits else {
             tracing::debug!(port = self.port, "too many flows; a datagram was dropped");
             return;
         };
@@ -115,7 +115,7 @@ impl Port {
         let visit = self.counters.begin();
         self.flows.spawn(async move {
             flow.run(datagrams, visit).await;
-            drop((flows, permits));
+            drop((for_flow, for_client));
             peer
         });
     }
