@@ -1,0 +1,33 @@
+//! Formats of the log, named after the features that need them.
+
+/// Newest log format that this version reads. It is raised when managers that read only the formats
+/// before it could misread an entry, whether or not their version was released. An entry of a newer
+/// format stops a manager with a clear message. It is never skipped. ADR 7 lists the formats.
+pub const LOG_FORMAT: u16 = 8;
+
+/// Newest format that the first release reads. Its own entries have formats 1 to 3.
+pub const FIRST_RELEASE: u16 = 3;
+/// Services that change the timing of their image's health check.
+pub const HEALTH_TIMING: u16 = 4;
+/// Placeholders in host names and mounts, removed environment variables, and constraints that
+/// require an empty label.
+pub const SWARMS_MEANINGS: u16 = 4;
+/// Time at which nodes that are down were last heard from.
+pub const LAST_SEEN: u16 = 4;
+/// Tasks that keep their container under another template of their service.
+pub const KEPT_CONTAINERS: u16 = 4;
+/// Departures of nodes: whether a node left by itself, and its hostname on its former tasks.
+pub const DEPARTURES: u16 = 4;
+/// Networks, and services, nodes and settings that have to do with them. UDP ports, and ports on one
+/// address of a host.
+pub const NETWORKS: u16 = 5;
+/// Secrets and configs, services that use them, and nodes that can have such tasks.
+pub const FILES: u16 = 6;
+/// Jobs and logins at registries. Settings of tasks that are newer than
+/// [`muster_types::task::Settings::First`], and nodes that know them. Placeholders in secrets and configs.
+/// Practices that the cluster requires of services. Containers in networks that were started without
+/// Muster, and addresses that idle nodes give up in a full network.
+pub const APPLICATIONS: u16 = 7;
+/// Specs with what a client of Docker's API wrote. Programs that users start in containers. The key that
+/// unlocks managers.
+pub const DOCKER_API: u16 = 8;
