@@ -42,9 +42,9 @@ pub(crate) struct Size {
     /// Number of further services in the network for the second part
     #[arg(long, default_value_t = 1_000, value_parser = bounded(0, 3_000))]
     services: u64,
-    /// Measure only ways whose name contains this text, for example under a profiler
+    /// Measure only ways whose name contains this text; can be given several times
     #[arg(long, default_value = "")]
-    only: String,
+    only: Vec<String>,
 }
 
 /// A client, and the address at which it reaches the server.
@@ -188,10 +188,15 @@ pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
 
 /// Measures the ways in turns and prints their figures.
 fn turns<const WAYS: usize>(size: &Size, ways: [Way; WAYS]) -> anyhow::Result<()> {
-    let is_chosen = |way: &Way| way.name.contains(&size.only);
+    let is_chosen = |way: &Way| size.only.iter().any(|text| way.name.contains(text));
     let mut ways: Vec<Way> = ways.into_iter().filter(is_chosen).collect();
-    for _ in 0..size.rounds {
-        for way in &mut ways {
+    for round in 0..size.rounds {
+        let mut order: Vec<&mut Way> = ways.iter_mut().collect();
+        // Otherwise, a way would always meet what the same other way has left behind.
+        if round % 2 == 1 {
+            order.reverse();
+        }
+        for way in order {
             way.turn(Duration::from_secs(size.seconds))?;
         }
     }
