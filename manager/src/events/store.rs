@@ -164,11 +164,21 @@ impl Store {
         self.bytes += bytes;
     }
 
+    fn is_too_large(&self) -> bool {
+        self.events > EVENTS_MAX || self.bytes > BYTES_MAX
+    }
+
     fn trim(&mut self) -> Result<(), StoreError> {
-        while self.events > EVENTS_MAX || self.bytes > BYTES_MAX {
-            let excess = self.events.saturating_sub(EVENTS_MAX).clamp(1, PAGE_MAX);
+        while self.is_too_large() {
+            // Each write is expensive, so one write drops as many events as are probably needed.
+            let average = (self.bytes / self.events.max(1)).max(1);
+            let by_size = self.bytes.saturating_sub(BYTES_MAX).div_ceil(average);
+            let excess = self.events.saturating_sub(EVENTS_MAX).max(by_size);
             let mut writes = Vec::new();
             for (key, value) in self.range(Position::default(), excess)? {
+                if !self.is_too_large() {
+                    break;
+                }
                 self.events = self.events.saturating_sub(1);
                 self.bytes = self.bytes.saturating_sub(value.len());
                 let at = Timestamp::from_millis(read(&value)?.at);

@@ -148,3 +148,15 @@ async fn nothing_is_missed_without_a_note() {
     history.note(begin(9));
     assert_eq!(all(&history).await.0, [1, 9], "a gap");
 }
+
+#[tokio::test]
+async fn events_that_are_written_together_come_once_and_keep_the_size_limit() {
+    let folder = tempfile::tempdir().unwrap();
+    let history = open(&folder);
+    for command in (1..=1_000).chain(990..=1_010) {
+        history.add(vec![told(command, 3_000)]);
+    }
+    let (commands, (floor, _)) = all(&history).await;
+    assert!((500..800).contains(&commands.len()), "{}", commands.len());
+    assert!(commands.into_iter().eq(floor.command + 1..=1_010));
+}

@@ -4,6 +4,8 @@
 use std::{
     path::{Path, PathBuf},
     sync::atomic::{AtomicUsize, Ordering},
+    thread,
+    time::{Duration, Instant},
 };
 
 use muster_proto::v1;
@@ -15,6 +17,12 @@ use super::{
     store::{Store, StoreError, survived},
 };
 use crate::storage::files::remove_folder;
+
+/// Minimum time between two writes of events, unless somebody reads them. A write costs far more than
+/// an event in it, and takes that time from the log.
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+/// Number of events from which a write does not wait for further ones.
+const GATHERED_MAX: usize = 1_000;
 
 pub(super) struct Writer {
     folder: PathBuf,
@@ -37,11 +45,18 @@ impl Writer {
 
     pub(super) fn run(mut self, mut orders: mpsc::Receiver<Order>, waiting: &AtomicUsize) {
         self.tell();
-        while let Some(order) = orders.blocking_recv() {
+        let (mut next, mut due) = (None, Instant::now());
+        while let Some(order) = next.take().or_else(|| orders.blocking_recv()) {
             match order {
-                Order::Add { told, is_late } => {
+                Order::Add { mut told, is_late } => {
+                    next = gather(&mut told, &mut orders);
+                    if next.is_none() && told.len() < GATHERED_MAX {
+                        thread::sleep(due.saturating_duration_since(Instant::now()));
+                        next = gather(&mut told, &mut orders);
+                    }
                     waiting.fetch_sub(told.len(), Ordering::Relaxed);
                     self.add(told, is_late);
+                    due = Instant::now() + WRITE_INTERVAL;
                 }
                 Order::Begin { command, at } => {
                     self.last = self.last.max(at);
@@ -55,6 +70,7 @@ impl Writer {
                 }
                 Order::Keep { command } => self.attempt(|store| store.keep(command)),
                 Order::Read { after, tell } => {
+                    due = Instant::now();
                     // An error means that the reader has gone.
                     let _ = tell.send(self.attempt(|store| store.page(after)));
                 }
@@ -112,6 +128,21 @@ impl Writer {
             T::default()
         })
     }
+}
+
+/// Appends the waiting events that follow without a gap. Returns the first other order.
+fn gather(told: &mut Vec<Told>, orders: &mut mpsc::Receiver<Order>) -> Option<Order> {
+    let command = |told: Option<&Told>| told.map(|told| told.position.command);
+    while told.len() < GATHERED_MAX {
+        match orders.try_recv().ok()? {
+            Order::Add {
+                told: more,
+                is_late: false,
+            } if command(more.first()) > command(told.last()) => told.extend(more),
+            other => return Some(other),
+        }
+    }
+    None
 }
 
 /// Returns an empty store in place of one that cannot be used.
