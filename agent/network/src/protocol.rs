@@ -88,6 +88,9 @@ pub(crate) struct Brief {
     pub(crate) number: u64,
 }
 
+/// Variable in the daemon's environment. The value `off` turns the bypass of large transfers off.
+pub(crate) const BYPASS_SWITCH: &str = "MUSTER_BYPASS";
+
 pub(crate) fn socket(folder: &Path) -> PathBuf {
     folder.join("network.sock")
 }
@@ -97,14 +100,16 @@ pub(crate) fn peers_socket(folder: &Path) -> PathBuf {
     folder.join("network-peers.sock")
 }
 
-/// Identifies the program file of this process, also after the file was replaced.
+/// Identifies the program file of this process, also after the file was replaced, and the setting that
+/// the process takes from its environment. The daemon replaces a process that differs in either.
 pub(crate) fn program() -> String {
     use std::os::unix::fs::MetadataExt;
+    let bypass = std::env::var(BYPASS_SWITCH).unwrap_or_default();
     std::fs::metadata("/proc/self/exe").map_or_else(
         |_| String::new(),
         |file| {
             format!(
-                "{}:{}:{}:{}",
+                "{}:{}:{}:{}:{bypass}",
                 file.dev(),
                 file.ino(),
                 file.size(),

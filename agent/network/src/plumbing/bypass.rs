@@ -21,9 +21,8 @@ use super::{
     links, nft,
     wanted::{Tunnel, Wanted},
 };
+use crate::protocol::BYPASS_SWITCH;
 
-/// Variable in the daemon's environment. The value `off` turns the bypass off.
-const SWITCH: &str = "MUSTER_BYPASS";
 /// Time until the next attempt after a failure, unless the interfaces change.
 const RETRY: Duration = Duration::from_secs(60);
 /// Time for which a bridge remembers the port of a silent container, in hundredths of a second: a
@@ -49,9 +48,11 @@ enum State {
 
 impl Bypass {
     pub(super) fn new(node: NodeId) -> Self {
-        let switch = env::var(SWITCH).unwrap_or_default().to_lowercase();
+        let switch = env::var(BYPASS_SWITCH).unwrap_or_default().to_lowercase();
         if !["", "on", "off"].contains(&switch.as_str()) {
-            tracing::warn!("{SWITCH} is {switch:?}, which counts as off; set it to on or off");
+            tracing::warn!(
+                "{BYPASS_SWITCH} is {switch:?}, which counts as off; set it to on or off"
+            );
         }
         Self {
             table: rules::table(node),

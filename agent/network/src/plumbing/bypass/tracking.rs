@@ -31,10 +31,10 @@ pub(super) fn accepts_gaps() -> bool {
 
 pub(super) async fn accept_gaps() -> io::Result<()> {
     for setting in SETTINGS.into_iter().filter(|setting| !is_on(setting)) {
-        set_kernel_parameter(&path(setting))?;
-        tracing::info!("{setting} is now 1, so that large transfers can bypass the packet rules");
         let note = format!("add table ip {CHANGED}\nadd chain ip {CHANGED} {setting}\n");
         nft::run(&note).await?;
+        set_kernel_parameter(&path(setting))?;
+        tracing::info!("{setting} is now 1, so that large transfers can bypass the packet rules");
     }
     Ok(())
 }

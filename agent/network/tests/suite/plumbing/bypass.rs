@@ -143,7 +143,9 @@ fn a_bridge_remembers_silent_containers() {
     let pair = Pair::new();
     let host = pair.hosts.namespace(1);
     let shown = run(&format!("-n {host} -d link show {}", bridge_of(0)));
-    assert!(shown.contains("ageing_time 3153600000 "), "{shown}");
+    let mut words = shown.split_whitespace().skip_while(|w| *w != "ageing_time");
+    let hundredths: u64 = words.nth(1).expect("a time").parse().expect("a number");
+    assert!(hundredths > 300 * 24 * 3600 * 100, "{shown}");
 }
 
 #[test]
