@@ -25,7 +25,7 @@ use muster_proto::v1;
 use muster_types::{event::Event, time::Timestamp};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use self::writer::Writer;
+use self::writer::{GATHERED_MAX, Writer};
 
 /// Name of the folder in that of the manager. Versions without events ignore it.
 pub(crate) const FOLDER: &str = "events";
@@ -135,6 +135,8 @@ struct Queue {
     newest: watch::Receiver<Position>,
     waiting: Arc<AtomicUsize>,
     has_lost: Arc<AtomicBool>,
+    /// Pauses between writes of events, and must be woken for anything more urgent.
+    writer: thread::Thread,
 }
 
 impl fmt::Debug for History {
@@ -153,7 +155,7 @@ impl History {
         let (tell, newest) = watch::channel(Position::default());
         let waiting = Arc::<AtomicUsize>::default();
         let counter = Arc::clone(&waiting);
-        thread::Builder::new()
+        let writer = thread::Builder::new()
             .name("events".to_owned())
             .spawn(move || Writer::open(folder, tell).run(queue, &counter))?;
         Ok(Self(Some(Queue {
@@ -161,6 +163,7 @@ impl History {
             newest,
             waiting,
             has_lost: Arc::default(),
+            writer: writer.thread().clone(),
         })))
     }
 
@@ -180,6 +183,9 @@ impl History {
         if !has_room || queue.orders.try_send(Order::Add { told, is_late }).is_err() {
             queue.waiting.fetch_sub(count, Ordering::Relaxed);
             queue.has_lost.store(true, Ordering::Relaxed);
+        }
+        if waiting + count >= GATHERED_MAX {
+            queue.writer.unpark();
         }
     }
 
@@ -221,11 +227,11 @@ impl History {
     }
 
     fn note(&self, order: Order) {
-        if let Some(queue) = &self.0
-            && queue.orders.try_send(order).is_err()
-        {
+        let Some(queue) = &self.0 else { return };
+        if queue.orders.try_send(order).is_err() {
             queue.has_lost.store(true, Ordering::Relaxed);
         }
+        queue.writer.unpark();
     }
 
     /// Returns some of the events after a position. None if there is no history.
@@ -233,6 +239,7 @@ impl History {
         let (tell, told) = oneshot::channel();
         let queue = self.0.as_ref()?;
         queue.orders.send(Order::Read { after, tell }).await.ok()?;
+        queue.writer.unpark();
         told.await.ok()
     }
 
@@ -259,6 +266,7 @@ impl History {
         if let Some(queue) = &self.0
             && queue.orders.send(Order::Close { tell }).await.is_ok()
         {
+            queue.writer.unpark();
             // An error means that the thread has ended already.
             let _ = told.await;
         }

@@ -22,7 +22,7 @@ use crate::storage::files::remove_folder;
 /// an event in it, and takes that time from the log.
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of events from which a write does not wait for further ones.
-const GATHERED_MAX: usize = 1_000;
+pub(super) const GATHERED_MAX: usize = 1_000;
 
 pub(super) struct Writer {
     folder: PathBuf,
@@ -50,8 +50,8 @@ impl Writer {
             match order {
                 Order::Add { mut told, is_late } => {
                     next = gather(&mut told, &mut orders);
-                    if next.is_none() && told.len() < GATHERED_MAX {
-                        thread::sleep(due.saturating_duration_since(Instant::now()));
+                    while next.is_none() && told.len() < GATHERED_MAX && Instant::now() < due {
+                        thread::park_timeout(due.saturating_duration_since(Instant::now()));
                         next = gather(&mut told, &mut orders);
                     }
                     waiting.fetch_sub(told.len(), Ordering::Relaxed);
