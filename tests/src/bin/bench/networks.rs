@@ -6,6 +6,7 @@ mod ends;
 mod swarm;
 
 use std::{
+    fs,
     io::ErrorKind,
     net::{IpAddr, SocketAddr, TcpStream},
     time::Duration,
@@ -30,6 +31,7 @@ const PUBLISHED: u16 = 8080;
 const PLAIN: &str = "plain";
 const ENCRYPTED: &str = "encrypted";
 const CONNECT_MAX: Duration = Duration::from_secs(1);
+const CONGESTION_CONTROL: &str = "/proc/sys/net/ipv4/tcp_congestion_control";
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Size {
@@ -39,7 +41,7 @@ pub(crate) struct Size {
     /// Number of turns of each way
     #[arg(long, default_value_t = 30, value_parser = bounded(1, 200))]
     rounds: u64,
-    /// Number of further services in the network for the second part
+    /// Number of further services in the network for the second part; 0 leaves that part out
     #[arg(long, default_value_t = 1_000, value_parser = bounded(0, 3_000))]
     services: u64,
     /// Measure only ways whose name contains this text; can be given several times
@@ -152,9 +154,12 @@ pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
     let encrypted = Addresses::of(manager, ENCRYPTED, "server")?;
     let address = IpAddr::from(hosts.address(1));
     let inside = |name, to| Way::new(name, client.clone(), (to, ends::PORT));
+    let congestion = client.within(|| fs::read_to_string(CONGESTION_CONTROL))?;
     println!(
-        "one TCP stream at a time between two hosts, {} turns of {} s each",
-        size.rounds, size.seconds
+        "one TCP stream at a time between two hosts, {} turns of {} s each, congestion control {}",
+        size.rounds,
+        size.seconds,
+        congestion.trim()
     );
     turns(
         &size,
@@ -175,6 +180,9 @@ pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
             ),
         ],
     )?;
+    if size.services == 0 {
+        return Ok(());
+    }
     println!("with {} more services in the network", size.services);
     add_services(manager, &images.name("1.0.0"), &client, size.services)?;
     turns(
@@ -217,14 +225,20 @@ fn show(ways: &[Way]) {
     for (index, (what, unit)) in what.into_iter().enumerate() {
         println!("{what}");
         let first = &ways[0].seen[index];
-        for way in ways {
+        println!("  {:<28} {}", ways[0].name, spread(first, unit));
+        for way in &ways[1..] {
             let figures = &way.seen[index];
             let ratios = figures.iter().zip(first).map(|(own, first)| own / first);
+            let ratios: Vec<f64> = ratios.collect();
+            let interval = match interval_of_median(&ratios) {
+                Some((low, high)) => format!("95 % interval {low:.3} to {high:.3}"),
+                None => "too few rounds for an interval".to_owned(),
+            };
             println!(
-                "  {:<28} {}  ({:.2} times the first)",
+                "  {:<28} {}  ({:.3} times the first, {interval})",
                 way.name,
                 spread(figures, unit),
-                median(&ratios.collect::<Vec<_>>())
+                median(&ratios)
             );
         }
     }
@@ -234,6 +248,17 @@ fn median(figures: &[f64]) -> f64 {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);
     sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
+}
+
+/// Returns the 95 % confidence interval of the median. The number of figures below the true median has
+/// a binomial distribution, whatever their own distribution is.
+fn interval_of_median(figures: &[f64]) -> Option<(f64, f64)> {
+    let mut sorted = figures.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let count = sorted.len() as f64;
+    let rank = (count / 2.0 - 0.98 * count.sqrt()) as usize;
+    let outside = rank.checked_sub(1)?;
+    Some((sorted[outside], sorted[sorted.len() - 1 - outside]))
 }
 
 /// Creates services without tasks, and waits until the client's host refuses connections to the
@@ -250,9 +275,6 @@ fn add_services(
         let create = ["service", "create", "--quiet", "--detach", "--name", &last];
         let rest = ["--replicas", "0", "--network", PLAIN, image];
         manager.ok(&[&create[..], &rest].concat());
-    }
-    if services == 0 {
-        return Ok(());
     }
     let address = virtual_address(&inspect(manager, PLAIN)?, &last)?;
     let to = SocketAddr::from((address, ends::PORT));
