@@ -85,7 +85,7 @@ impl<'a> Allocator<'a> {
         let known = known.filter(|_| !self.vacated.contains(&(network.id, node)));
         let known = known.or_else(|| self.gateways.get(&(network.id, node)).copied());
         let mut found = pair(network, held, known, task.id);
-        if found.is_none() && may_make_room(self.state) {
+        if found.is_none() && self.state.log_format() >= APPLICATIONS {
             let idle = self
                 .idle
                 .entry(network.id)
@@ -125,18 +125,12 @@ impl<'a> Allocator<'a> {
     }
 }
 
-/// Returns whether plans may take addresses from idle nodes. No user asks for it, so it waits until
-/// the log has an entry of the format that it needs.
-fn may_make_room(state: &State) -> bool {
-    state.log_format() >= APPLICATIONS && state.uses_applications()
-}
-
 #[cfg(test)]
 mod tests {
     use muster_types::{
         id::TaskId,
         network::{Network, NetworkAttachment, NetworkSpec},
-        version::Version,
+        version::{RaftId, Version},
     };
 
     use super::*;
@@ -147,8 +141,10 @@ mod tests {
 
     /// Returns whether each of two tasks gets addresses on the second node. The network has two, and the
     /// first node has one of them.
-    fn granted(newest_entry: u16) -> [bool; 2] {
-        let nodes = [fixture::node(1), fixture::node(2)];
+    fn granted(log_format: u16) -> [bool; 2] {
+        let mut nodes = [fixture::node(1), fixture::node(2)];
+        nodes[0].raft_id = Some(RaftId(1));
+        nodes[0].log_format = log_format;
         let mut task = fixture::task(1, &fixture::service(1), 1, &nodes[1]);
         let mut template = fixture::template();
         template.spec.networks = vec![NetworkAttachment {
@@ -157,7 +153,6 @@ mod tests {
         }];
         task.template = template.into();
         let (mut state, _) = fixture::cluster(nodes, []);
-        state.newest_entry = newest_entry;
         state.put_network(Network {
             id: NetworkId::from_bits(1),
             version: Version(1),
@@ -176,9 +171,8 @@ mod tests {
         })
     }
 
-    /// An entry of a new format that nobody has asked for would end the way back to the previous version.
     #[test]
-    fn idle_nodes_make_room_once_somebody_has_used_the_format_for_it() {
+    fn idle_nodes_make_room_if_all_managers_read_the_format_for_it() {
         assert_eq!(granted(FILES), [false, false]);
         assert_eq!(granted(APPLICATIONS), [true, false]);
     }
