@@ -4,14 +4,16 @@ use muster_core::command::FIRST_RELEASE;
 use muster_proto::v1;
 use muster_types::{
     cluster::ClusterSpec,
+    endpoint::PublishMode,
     id::NodeId,
-    network::{AddressPool, NetworkSpec, Networking},
+    network::{AddressPool, NetworkAttachment, NetworkSpec, Networking},
+    service::ServiceSpec,
 };
 use tonic::{Code, Request, Status};
 
 use crate::{
     agent::{Agent, description, hello},
-    bench::{Bench, NODE, soon},
+    bench::{Bench, NODE, publish, replicated, soon},
     membership::{Newcomer, asked_by, read, refusal, renew},
 };
 
@@ -76,6 +78,21 @@ async fn the_first_network_avoids_the_hosts_routes() {
     bench.stop().await;
 }
 
+async fn set_pool(bench: &mut Bench, range: &str) -> Result<(), Status> {
+    let cluster = soon("get", bench.control.get_cluster(v1::GetClusterRequest {})).await;
+    let range = range.parse().expect("a subnet");
+    let spec = ClusterSpec {
+        address_pool: AddressPool { range, prefix: 24 },
+        ..ClusterSpec::default()
+    };
+    let request = v1::UpdateClusterRequest {
+        version: cluster.expect("read").into_inner().version,
+        spec: Some((&spec).into()),
+    };
+    let updated = soon("update", bench.control.update_cluster(request)).await;
+    updated.map(drop)
+}
+
 /// `docker swarm init` asks for another size, on whichever host.
 #[tokio::test]
 async fn only_a_new_range_of_the_pool_is_compared_with_the_hosts() {
@@ -83,22 +100,58 @@ async fn only_a_new_range_of_the_pool_is_compared_with_the_hosts() {
     let _agent = Agent::try_connect(&bench, on_subnet("10.0.0.0/8"))
         .await
         .expect("a session");
-    let mut update = async |range: &str| {
-        let cluster = soon("get", bench.control.get_cluster(v1::GetClusterRequest {})).await;
-        let range = range.parse().expect("a subnet");
-        let spec = ClusterSpec {
-            address_pool: AddressPool { range, prefix: 24 },
-            ..ClusterSpec::default()
-        };
-        let request = v1::UpdateClusterRequest {
-            version: cluster.expect("read").into_inner().version,
-            spec: Some((&spec).into()),
-        };
-        soon("update", bench.control.update_cluster(request)).await
-    };
-    update("10.64.0.0/10").await.expect("the same range");
-    let refused = update("10.128.0.0/10").await;
+    let same = set_pool(&mut bench, "10.64.0.0/10").await;
+    same.expect("the same range");
+    let refused = set_pool(&mut bench, "10.128.0.0/10").await;
     refusal(refused, Code::FailedPrecondition, "10.0.0.0/8");
+    bench.stop().await;
+}
+
+#[tokio::test]
+async fn a_pool_leaves_out_the_nodes_and_says_when_it_is_used_up() {
+    let mut bench = Bench::start().await;
+    bench.join(NodeId::from_bits(9), "10.9.0.7:7377").await;
+    let refused = set_pool(&mut bench, "10.9.0.0/16").await;
+    refusal(refused, Code::FailedPrecondition, "contains 10.9.0.7");
+
+    set_pool(&mut bench, "10.8.0.0/24").await.expect("a pool");
+    let first = create(&mut bench, &NetworkSpec::new("first")).await;
+    first.expect("one subnet is free");
+    let refused = create(&mut bench, &NetworkSpec::new("second")).await;
+    let message = refused.expect_err("none is free").message().to_owned();
+    assert!(message.starts_with("no free subnet is left"), "{message}");
+    assert_eq!(read(&bench, |state| state.networks().count()), 1);
+    bench.stop().await;
+}
+
+fn in_network(name: &str, network: &str, aliases: &[&str]) -> ServiceSpec {
+    let mut spec = replicated(name, "app:1", 0);
+    spec.task.networks.push(NetworkAttachment {
+        network: network.to_owned(),
+        aliases: aliases.iter().map(ToString::to_string).collect(),
+    });
+    spec
+}
+
+#[tokio::test]
+async fn a_service_is_warned_of_a_name_that_it_takes_and_a_port_that_nobody_reaches() {
+    let mut bench = Bench::start().await;
+    let mut network = NetworkSpec::new("back");
+    network.internal = true;
+    create(&mut bench, &network).await.expect("created");
+    let mut warnings = async |spec| bench.create(&spec).await.expect("created").warnings;
+
+    let mut db = publish(in_network("shop_db", "back", &[]), 8_000);
+    let stack = ("com.docker.stack.namespace".into(), "shop".into());
+    db.labels.extend([stack]);
+    assert_eq!(warnings(db).await, Vec::<String>::new());
+
+    let mut other = publish(in_network("other", "back", &["DB"]), 8_001);
+    other.endpoint.ports[0].mode = PublishMode::Host;
+    expect_test::expect![[r"
+        the name DB in network back now stands for service other instead of shop_db; choose another name if clients of shop_db use it
+        port 8000 of service other cannot be reached in host mode, because all its networks are internal; publish it without mode=host, or add a network that is not internal"]]
+    .assert_eq(&warnings(other).await.join("\n"));
     bench.stop().await;
 }
 

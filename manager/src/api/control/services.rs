@@ -1,5 +1,7 @@
 //! Changes to services: admit, propose, answer.
 
+mod network_warnings;
+
 use muster_core::{
     apply,
     command::{Command, Steer},
@@ -53,8 +55,10 @@ impl Control {
             Repetition::New(networks) => {
                 spec.task.networks = networks;
                 let login = self.login_for(&spec.task.container.image)?;
-                let admitted =
+                let mut admitted =
                     admission::admit(self.host(&login), spec, None, Resolve::Always).await?;
+                let look = |state: &State| network_warnings::of(state, id, &admitted.spec);
+                admitted.warnings.extend(self.handle.replica.read(look));
                 let command = Command::CreateService {
                     id,
                     spec: Box::new(admitted.spec),
@@ -109,7 +113,10 @@ impl Control {
             Resolve::IfChanged
         };
         let login = self.login_for(&spec.task.container.image)?;
-        let admitted = admission::admit(self.host(&login), spec, Some(&current), resolve).await?;
+        let mut admitted =
+            admission::admit(self.host(&login), spec, Some(&current), resolve).await?;
+        let look = |state: &State| network_warnings::of(state, current.id, &admitted.spec);
+        admitted.warnings.extend(self.handle.replica.read(look));
         let spec = Box::new(admitted.spec);
         let command = Command::UpdateService {
             id: current.id,
