@@ -56,8 +56,8 @@ const CONNECTIONS_MAX: usize = 256;
 /// Pause between two attempts to open a port that another process holds.
 const BIND_RETRY: Duration = Duration::from_secs(1);
 
-/// Time that forwarded queries have to finish after a shutdown request. It covers the timeouts of
-/// two name servers.
+/// Time that forwarded queries have to finish after a shutdown request. Clients usually give up after
+/// this time.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// Ports of name servers. Only tests need others than 53.

@@ -92,11 +92,12 @@ pub(super) fn decide(
         return reply(ResponseCode::BADVERS);
     }
     let found = match look_up(index, &client, question, turn) {
-        Found::Elsewhere if index.is_internal(&client) => Found::NoName,
         Found::Elsewhere => {
-            let is_foreign = |server: &IpAddr| !index.is_own(*server);
-            let servers = client.name_servers.into_iter().filter(is_foreign);
-            return Decision::Forward(servers.collect());
+            let servers = index.name_servers(&client, turn);
+            if !servers.is_empty() || !index.is_internal(&client) {
+                return Decision::Forward(servers);
+            }
+            Found::NoName
         }
         found => found,
     };
@@ -458,6 +459,18 @@ mod tests {
         let own = ["10.2.0.1", "::ffff:10.1.0.1"].map(|own| own.parse().expect(own));
         view.tasks[1].name_servers = own.to_vec();
         assert_eq!(ask(&view), Decision::Forward(Vec::new()));
+    }
+
+    #[test]
+    fn a_service_can_be_the_name_server_of_a_task() {
+        let (mut view, from) = (node(), at(1, "10.1.0.10"));
+        view.services = vec![service(1, &["dns"], Some("10.1.0.53"), &["10.1.0.20"])];
+        view.tasks = vec![local(10, &[from], &["10.1.0.53", "192.0.2.53"])];
+        let ask = |view: &View| ask(view, from, &query("example", RecordType::A), Transport::Udp);
+        let [task, outside] = ["10.1.0.20", "192.0.2.53"].map(|at| at.parse().expect(at));
+        assert_eq!(ask(&view), Decision::Forward(vec![task, outside]));
+        view.networks[0].internal = true;
+        assert_eq!(ask(&view), Decision::Forward(vec![task]));
     }
 
     #[test]

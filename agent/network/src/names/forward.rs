@@ -17,8 +17,9 @@ use tokio::{
 
 use super::{MESSAGE_MAX, answer::Transport, frame};
 
-/// Number of name servers that are tried for one query. Clients usually give up after five seconds.
-const SERVERS_MAX: usize = 2;
+/// Number of name servers that are tried for one query, as in the C library. The last one is asked
+/// before the five seconds after which clients usually give up.
+const SERVERS_MAX: usize = 3;
 
 /// Time in which a name server has to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

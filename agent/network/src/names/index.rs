@@ -37,6 +37,8 @@ pub(super) struct Zone {
     names: HashMap<Name, Addresses>,
     /// The service that has the address, or whose task has it.
     owners: HashMap<Ipv4Addr, (Arc<str>, Option<TaskId>)>,
+    /// The ready tasks behind each virtual address that has some.
+    behind: HashMap<Ipv4Addr, Vec<Ipv4Addr>>,
 }
 
 /// Addresses of all services that share a name. Each list is in order and has no duplicates.
@@ -54,7 +56,7 @@ pub(super) struct Client {
     /// The network through which the container asks comes first.
     networks: Vec<NetworkId>,
     /// Name servers that the container's service asks for, instead of those of this host.
-    pub(super) name_servers: Vec<IpAddr>,
+    name_servers: Vec<IpAddr>,
     /// The container was started without Muster. It keeps its own way to the outside, also from an
     /// internal network, and all its queries are redirected to this process.
     is_foreign: bool,
@@ -122,6 +124,25 @@ impl Index {
             .filter_map(|id| self.networks.get(id))
     }
 
+    /// Returns the client's own name servers that it may reach. `turn` is a random number.
+    ///
+    /// A ready task takes the place of a virtual address, which the host translates for containers only.
+    pub(super) fn name_servers(&self, client: &Client, turn: usize) -> Vec<IpAddr> {
+        let asked = |server: &IpAddr| {
+            let inside = match server.to_canonical() {
+                IpAddr::V4(address) => self
+                    .zones_of(client)
+                    .find_map(|zone| zone.reached_at(address, turn)),
+                IpAddr::V6(_) => None,
+            };
+            let outside = || (!self.is_internal(client)).then_some(*server);
+            inside.map(IpAddr::V4).or_else(outside)
+        };
+        let servers = client.name_servers.iter();
+        let others = servers.filter(|server| !self.is_own(**server));
+        others.filter_map(asked).collect()
+    }
+
     /// Returns whether the client reaches nothing outside of its networks.
     pub(super) fn is_internal(&self, client: &Client) -> bool {
         !client.is_foreign && self.zones_of(client).all(|zone| zone.internal)
@@ -139,6 +160,7 @@ impl Zone {
             gateways: peers.chain([network.gateway]).collect(),
             names: HashMap::new(),
             owners: HashMap::new(),
+            behind: HashMap::new(),
         }
     }
 
@@ -159,6 +181,16 @@ impl Zone {
             }
             addresses.tasks.extend(&ready);
         }
+        // As in the packet rules, a leaving task is better than none.
+        let any = service.tasks.iter().find(|task| task.is_ready);
+        if let Some((address, any)) = service.virtual_address.zip(any) {
+            let tasks = if ready.is_empty() {
+                vec![any.address]
+            } else {
+                ready
+            };
+            self.behind.insert(address, tasks);
+        }
         let Some(first) = service.names.first() else {
             return;
         };
@@ -177,6 +209,14 @@ impl Zone {
                 list.sort_unstable();
                 list.dedup();
             }
+        }
+    }
+
+    /// Returns the container that packets to an address of the subnet reach.
+    fn reached_at(&self, address: Ipv4Addr, turn: usize) -> Option<Ipv4Addr> {
+        match self.behind.get(&address) {
+            Some(tasks) => tasks.get(turn % tasks.len()).copied(),
+            None => self.subnet.contains(address).then_some(address),
         }
     }
 
