@@ -44,7 +44,9 @@ pub(super) async fn restore() -> io::Result<()> {
     let Some(changed) = nft::list(&["table", "ip", CHANGED]).await? else {
         return Ok(());
     };
-    for setting in SETTINGS.iter().filter(|name| changed.contains(*name)) {
+    // A setting is noted before it is written, and the write can fail.
+    let is_changed = |name: &&str| changed.contains(name) && is_on(name);
+    for setting in SETTINGS.into_iter().filter(is_changed) {
         fs::write(path(setting), "0")?;
     }
     nft::run(&super::rules::removal("ip", CHANGED)).await
