@@ -88,8 +88,21 @@ pub struct Plumbing {
 #[derive(Debug)]
 struct Installed {
     rules: Rules,
-    /// Listing of the table, unless the last call changed a part of it.
+    /// The latest listing of the table.
     listing: Option<String>,
+    /// Sets or chains of services were changed after that listing.
+    is_changed: bool,
+}
+
+impl Installed {
+    /// Compares a new listing with the parts of the latest one that this process has not changed since.
+    fn is_intact(&self, listing: Option<&str>) -> bool {
+        match (self.listing.as_deref(), listing) {
+            (Some(old), Some(new)) if self.is_changed => rules::base_in(old) == rules::base_in(new),
+            (Some(old), Some(new)) => old == new,
+            (None, _) | (_, None) => false,
+        }
+    }
 }
 
 /// Result of [`Plumbing::apply`].
@@ -295,20 +308,27 @@ impl Plumbing {
         places: &PeerLocations,
     ) -> Result<Option<String>, PlumbingError> {
         let rules = Rules::new(view, places, &self.gateways);
+        // With other base chains, the whole table is replaced anyway.
         let old = self.installed.take();
-        if let Some(old) = &old {
+        let old = old.filter(|old| rules.has_base_of(&old.rules));
+        let was_installed = old.is_some();
+        if let Some(old) = old {
             let change = rules.change_from(&old.rules);
-            let (is_right, listing) = if change.is_empty() {
-                let listing = self.listing().await?;
-                let is_same = old.listing.is_none() || listing == old.listing;
-                (listing.is_some() && is_same, listing)
-            } else {
+            let is_changed = !change.is_empty();
+            let (is_right, listing) = if is_changed {
                 // The change fails if the table is gone. It is not worth a listing, which takes
                 // longer than the change itself. The next call without a change makes it.
-                (nft::run(&change).await.is_ok(), None)
+                (nft::run(&change).await.is_ok(), old.listing)
+            } else {
+                let listing = self.listing().await?;
+                (old.is_intact(listing.as_deref()), listing)
             };
             if is_right {
-                self.installed = Some(Installed { rules, listing });
+                self.installed = Some(Installed {
+                    rules,
+                    listing,
+                    is_changed,
+                });
                 return Ok(None);
             }
         }
@@ -316,9 +336,13 @@ impl Plumbing {
             .await
             .map_err(PlumbingError::Rules)?;
         let listing = self.listing().await?;
-        self.installed = Some(Installed { rules, listing });
+        self.installed = Some(Installed {
+            rules,
+            listing,
+            is_changed: false,
+        });
         let table = rules::table(self.node);
-        Ok(old.map(|_| {
+        Ok(was_installed.then(|| {
             format!(
                 "the packet rules of the table {table} were missing or changed and have been \
                  restored"

@@ -175,13 +175,15 @@ impl Rules {
         text
     }
 
+    /// Returns whether the same chains are called by the kernel, in the same table.
+    pub(super) fn has_base_of(&self, other: &Self) -> bool {
+        self.table == other.table && self.base == other.base
+    }
+
     /// Returns the text that turns the table of `old` into these rules. It is empty if they are the
     /// same.
     pub(super) fn change_from(&self, old: &Self) -> String {
-        if self.table != old.table
-            || self.base != old.base
-            || !self.services.keys().eq(old.services.keys())
-        {
+        if !self.has_base_of(old) || !self.services.keys().eq(old.services.keys()) {
             return self.whole();
         }
         let table = &self.table;
@@ -242,6 +244,11 @@ fn balance(address: Ipv4Addr, tasks: &[&NetworkTask]) -> Vec<String> {
     rules
 }
 
+/// Returns the chains of [`base`] in a listing of the table. They come last.
+pub(super) fn base_in(listing: &str) -> Option<&str> {
+    Some(listing.split_once("chain refuse {")?.1)
+}
+
 /// Returns the chains that the kernel calls.
 fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     // The connection table can forget an idle connection and meet it again in its middle. That is no
@@ -283,7 +290,7 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     text.push_str(&input(networks));
     // Containers of networks that are not internal reach each other's published ports, whose connections
     // have another destination than at their beginning. So have late ones, which must stay in their
-    // network.
+    // network. The last rule keeps out other containers and hosts, also while Docker's rules are gone.
     text.push_str(
         r#"  chain forward {
     type filter hook forward priority filter - 10;
@@ -293,6 +300,7 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     ct status dnat ct original ip daddr != @stopping accept
     iifname @bridges oifname "mu-*" drop
     iifname "mu-*" oifname @bridges drop
+    oifname @bridges ct state & (established | related) == 0 drop
   }
   chain vxlan {
     type filter hook input priority raw;

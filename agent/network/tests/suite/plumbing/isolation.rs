@@ -6,7 +6,7 @@ use muster_chaos::hosts::Hosts;
 
 use super::{
     cluster::{Cluster, at, gateway},
-    container::{Container, ask_udp, serve},
+    container::{Container, Port, ask_udp, run, serve},
     node::Node,
     present,
 };
@@ -82,4 +82,39 @@ fn networks_are_isolated_and_internal_ones_have_no_way_out() {
     serve(hosts.namespace(0), hosts.address(0));
     tasks[0].ask(gateway(0, 0)).expect("the host's port");
     assert!(tasks[2].is_dropped(gateway(2, 0)));
+}
+
+/// Docker's own rules forbid this too, but they stay away after a flush of the ruleset.
+#[test]
+fn other_containers_and_hosts_do_not_reach_tasks() {
+    let Some(()) = present("other containers and hosts") else {
+        return;
+    };
+    let hosts = Hosts::make(2);
+    let (host, address) = (hosts.namespace(0), at(0, 0, 2));
+    let mut cluster = Cluster::new([hosts.address(0).to_string()]);
+    cluster.network();
+    cluster.service(0, &[(0, address)]);
+    let node = Node::start(&hosts, 0, 0);
+    node.follow(cluster.view(0));
+    let task = Container::start(&hosts, 0, 0, 0, address);
+
+    run(&format!("-n {host} link add docker0 up type bridge"));
+    run(&format!("-n {host} addr add 172.17.0.1/16 dev docker0"));
+    let port = Port {
+        bridge: "docker0",
+        address: [172, 17, 0, 2].into(),
+        prefix: 16,
+        gateway: [172, 17, 0, 1].into(),
+        mtu: 1500,
+    };
+    let other = Container::attach(host, "other", port);
+    let (neighbour, via) = (Container::host(&hosts, 1), hosts.address(0));
+    let namespace = &neighbour.namespace;
+    run(&format!("-n {namespace} route add {address} via {via}"));
+    serve(namespace, neighbour.address);
+
+    task.ask(neighbour.address).expect("answers get in");
+    assert!(other.is_dropped(address));
+    assert!(neighbour.is_dropped(address));
 }

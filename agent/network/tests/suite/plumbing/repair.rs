@@ -98,6 +98,61 @@ fn damage_is_repaired_and_reported() {
 }
 
 #[test]
+fn rules_that_were_flushed_right_after_a_change_are_restored() {
+    let Some(()) = present("a flush after a change") else {
+        return;
+    };
+    let hosts = Hosts::make(2);
+    let (mut cluster, node) = (cluster(&hosts), Node::start(&hosts, 0, 0));
+    node.follow(cluster.view(0));
+    cluster.services[0].tasks[1].is_ready = false;
+    node.follow(cluster.view(0));
+    on(&hosts, "nft", "flush table ip muster-00000001");
+    let applied = node.apply(cluster.view(0));
+    assert_eq!(applied.repaired.len(), 1, "{applied:?}");
+    assert!(on(&hosts, "nft", "list ruleset").contains("vmap @services"));
+}
+
+#[test]
+fn own_changes_of_the_rules_are_no_damage() {
+    let Some(()) = present("own changes") else {
+        return;
+    };
+    let hosts = Hosts::make(2);
+    let (mut cluster, node) = (cluster(&hosts), Node::start(&hosts, 0, 0));
+    let changes: [fn(&mut Cluster); 4] = [
+        |cluster| cluster.services[0].tasks[1].is_ready = false,
+        |cluster| _ = cluster.service(0, &[(1, at(0, 1, 3))]),
+        |cluster| cluster.network().internal = true,
+        |cluster| cluster.services.clear(),
+    ];
+    node.follow(cluster.view(0));
+    for change in changes {
+        change(&mut cluster);
+        node.follow(cluster.view(0));
+        node.follow(cluster.view(0));
+    }
+}
+
+#[test]
+fn rules_of_other_programs_are_left_alone() {
+    let Some(()) = present("rules of other programs") else {
+        return;
+    };
+    let hosts = Hosts::make(2);
+    on(&hosts, "nft", "add table ip filter");
+    let hook = "{ type filter hook forward priority 0; }";
+    on(&hosts, "nft", &format!("add chain ip filter own {hook}"));
+    on(&hosts, "nft", "add rule ip filter own udp dport 4789 drop");
+    let before = on(&hosts, "nft", "-a list ruleset");
+    let node = Node::start(&hosts, 0, 0);
+    node.follow(cluster(&hosts).view(0));
+    assert_eq!(on(&hosts, "nft", "-a list table ip filter"), before);
+    node.remove_all().expect("no container is attached");
+    assert_eq!(on(&hosts, "nft", "-a list ruleset"), before);
+}
+
+#[test]
 fn one_broken_network_does_not_stop_the_others() {
     let Some(()) = present("a broken network") else {
         return;
