@@ -206,11 +206,9 @@ impl Agent {
         let known_managers = KnownManagers::new(known);
         let (trouble, trouble_seen) = watch::channel(None);
         let mut network_support = networks::Support::begin(config.network.is_none()).await;
-        let (networks, network_process) = Networks::open(
-            config.identity.node_id,
-            kept_networks.get(),
-            (config.network, &config.data_dir),
-        );
+        let process = (config.network, config.data_dir.as_path());
+        let (networks, network_process) =
+            Networks::open(config.identity.node_id, kept_networks.get(), process);
         network_support.follow(networks.wanted());
         let describer = Describer::begin(
             config.executor.clone(),
@@ -219,6 +217,7 @@ impl Agent {
             ingress.handle().closed_ports(),
             store_problem_seen,
             network_support.watch(),
+            networks.status(),
         )
         .await;
         let isolation = Isolation::new(clock.clone(), until);

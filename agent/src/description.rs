@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use muster_network::Status;
 use muster_types::{
     endpoint::ClosedPort,
     network::Networking,
@@ -27,6 +28,8 @@ const LOOK_PAUSE: Duration = Duration::from_secs(5);
 /// Time between two checks of an unavailable engine. It is short, so that the engine is soon used
 /// again.
 const LOOK_PAUSE_UNWELL: Duration = Duration::from_secs(1);
+/// Maximum number of problems of networks in a description. One cause often concerns all networks.
+const NETWORK_PROBLEMS_MAX: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Describer {
@@ -37,6 +40,8 @@ pub(crate) struct Describer {
     /// Reason why assignments cannot be written to the disk.
     store_problem: watch::Receiver<Option<String>>,
     networking: watch::Receiver<Networking>,
+    /// State of the network process. `None` if this node's containers are simulated.
+    networks: Option<watch::Receiver<Option<Status>>>,
     engine_problems: Vec<String>,
     described: watch::Sender<NodeDescription>,
 }
@@ -50,6 +55,7 @@ impl Describer {
         closed_ports: watch::Receiver<Vec<ClosedPort>>,
         store_problem: watch::Receiver<Option<String>>,
         networking: watch::Receiver<Networking>,
+        networks: Option<watch::Receiver<Option<Status>>>,
     ) -> Self {
         let engine = executor.describe().await;
         let engine_problems = engine.problems.clone();
@@ -65,6 +71,7 @@ impl Describer {
             closed_ports,
             store_problem,
             networking,
+            networks,
             engine_problems,
             described,
         }
@@ -104,6 +111,7 @@ impl Describer {
                 .cloned()
                 .chain(ingress)
                 .chain(store)
+                .chain(self.network_problems())
                 .collect();
             let networking = self.networking.borrow_and_update().clone();
             self.publish(|description| {
@@ -111,6 +119,14 @@ impl Describer {
                 description.networking = networking;
             });
         }
+    }
+
+    /// Changes of these problems are seen at the next check of the engine.
+    fn network_problems(&self) -> Vec<String> {
+        let status = self.networks.as_ref().map(watch::Receiver::borrow);
+        let status = status.as_deref().and_then(Option::as_ref);
+        let problems = status.into_iter().flat_map(|status| &status.host_problems);
+        problems.take(NETWORK_PROBLEMS_MAX).cloned().collect()
     }
 
     fn pause(&self) -> Duration {

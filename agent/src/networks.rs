@@ -156,6 +156,10 @@ impl Networks {
         self.wanted.subscribe()
     }
 
+    pub(crate) fn status(&self) -> Option<watch::Receiver<Option<Status>>> {
+        self.status.clone()
+    }
+
     /// Changes the table and publishes the new view.
     fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);

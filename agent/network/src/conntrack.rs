@@ -74,6 +74,28 @@ pub async fn forget_udp(address: Ipv4Addr) -> io::Result<usize> {
     forget(address, |flow| flow.protocol == PROTOCOL_UDP).await
 }
 
+/// The choice of a task for the flows to a virtual address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Translation {
+    pub(crate) virtual_address: Ipv4Addr,
+    pub(crate) task: Ipv4Addr,
+}
+
+/// Forgets UDP flows with one of these translations. Returns their number.
+pub(crate) async fn forget_translated_udp(outdated: &BTreeSet<Translation>) -> io::Result<usize> {
+    let mut socket = Netfilter::open()?;
+    let mut flows = socket.udp_flows().await?;
+    flows.retain(|flow| {
+        flow.destination.zip(flow.server).is_some_and(|(to, at)| {
+            outdated.contains(&Translation {
+                virtual_address: *to.ip(),
+                task: *at.ip(),
+            })
+        })
+    });
+    socket.forget(&flows).await
+}
+
 /// Forgets TCP connections that the address has not answered yet. The client sends its first packet
 /// again, and another task gets it. Returns their number.
 pub async fn forget_unanswered(address: Ipv4Addr) -> io::Result<usize> {

@@ -8,6 +8,7 @@
 
 mod client;
 pub mod conntrack;
+mod flows;
 mod names;
 mod passed;
 pub mod plumbing;
@@ -18,6 +19,7 @@ mod tunnels;
 mod view;
 
 pub use client::{Client, Command, Wanted, pass};
+pub use flows::Flows;
 pub use names::{Names, Ports};
 pub use process::{Secure, Settings, remove_networks, run};
 pub use protocol::Status;

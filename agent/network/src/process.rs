@@ -8,9 +8,10 @@
 mod folder;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    fs, io,
-    net::Ipv4Addr,
+    collections::{BTreeMap, VecDeque},
+    fs,
+    future::pending,
+    io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
@@ -30,6 +31,7 @@ use tracing::{debug, warn};
 use self::folder::Folder;
 use crate::{
     conntrack,
+    flows::Flows,
     names::Names,
     passed,
     plumbing::{Changes, Plumbing, PlumbingError},
@@ -156,7 +158,14 @@ impl DaemonSocket {
 /// does this too, but it may not run.
 pub async fn remove_networks(node: NodeId) -> Result<(), PlumbingError> {
     tunnels::remove_devices(node);
-    Plumbing::open(node).await?.remove_all().await
+    match Plumbing::open(node).await {
+        Ok(mut plumbing) => plumbing.remove_all().await,
+        // The host lacks `nft` or the process lacks the rights, so there have never been networks.
+        Err(error) => {
+            debug!(%error, "no networks were removed");
+            Ok(())
+        }
+    }
 }
 
 /// Removes the node's networks as soon as its containers are gone.
@@ -243,7 +252,7 @@ async fn follow(shared: &Shared, node: NodeId, names: &Names, tunnels: &Tunnels)
     let mut orders = shared.orders.subscribe();
     let mut devices = tunnels.devices();
     let (mut name_problems, mut tunnel_problems) = (names.problems(), tunnels.problems());
-    let mut before = Arc::new(View::empty(node));
+    let mut flows = Flows::default();
     let mut changes = Changes::listen();
     let mut repairs = Repairs::default();
     loop {
@@ -254,20 +263,21 @@ async fn follow(shared: &Shared, node: NodeId, names: &Names, tunnels: &Tunnels)
             tunnels.set(view.clone());
             let applied = plumbing.apply(&view).await;
             repairs.note(applied.repaired);
-            forget_lost(&before, &view).await;
-            before = view.clone();
+            flows.follow(&view).await;
             let problems: BTreeMap<_, _> = applied.problems.into_iter().collect();
             let all = view.networks.iter().map(|network| network.id);
             let ready = all.filter(|id| !problems.contains_key(id)).collect();
-            let mut others = name_problems.borrow_and_update().clone();
+            let mut host_problems = name_problems.borrow_and_update().clone();
+            host_problems.extend(applied.warnings);
+            let mut others = host_problems.clone();
             others.extend(tunnel_problems.borrow_and_update().iter().cloned());
-            others.extend(applied.warnings);
             shared.status.send_if_modified(|status| {
                 let next = Status {
                     number,
                     ready,
                     problems,
                     other_problems: others,
+                    host_problems,
                     repairs: repairs.clone(),
                     ..status.clone()
                 };
@@ -284,33 +294,18 @@ async fn follow(shared: &Shared, node: NodeId, names: &Names, tunnels: &Tunnels)
                 continue;
             }
         }
+        let move_datagrams = async {
+            flows.move_datagrams().await;
+            pending().await
+        };
         tokio::select! {
+            () = move_datagrams => {}
             () = changes.next() => {}
             changed = orders.changed() => changed.map_err(io::Error::other)?,
             changed = devices.changed() => changed.map_err(io::Error::other)?,
             changed = name_problems.changed() => changed.map_err(io::Error::other)?,
             changed = tunnel_problems.changed() => changed.map_err(io::Error::other)?,
             () = sleep(LOOK) => {}
-        }
-    }
-}
-
-/// Makes clients of tasks that take no connections any more go on with other tasks, if they have no
-/// connection yet. Must follow the change of the rules.
-async fn forget_lost(before: &View, now: &View) {
-    let addresses = |view: &View, ready_only: bool| -> BTreeSet<Ipv4Addr> {
-        let tasks = view.services.iter().flat_map(|service| &service.tasks);
-        let tasks = tasks.filter(|task| task.is_ready || !ready_only);
-        tasks.map(|task| task.address).collect()
-    };
-    for lost in addresses(before, true).difference(&addresses(now, true)) {
-        if let Err(error) = conntrack::forget_unanswered(*lost).await {
-            debug!(%error, address = %lost, "cannot forget connections to a task that is not ready");
-        }
-    }
-    for gone in addresses(before, false).difference(&addresses(now, false)) {
-        if let Err(error) = conntrack::forget_udp(*gone).await {
-            debug!(%error, address = %gone, "cannot forget the datagram flows of a task that is gone");
         }
     }
 }

@@ -43,8 +43,10 @@ pub struct Status {
     pub ready: BTreeSet<NetworkId>,
     /// Reasons why networks do not work completely, each with the next step.
     pub problems: BTreeMap<NetworkId, String>,
-    /// Reasons why names or encrypted traffic fail, each with the next step.
+    /// Reasons why names or traffic between hosts fail, each with the next step.
     pub other_problems: Vec<String>,
+    /// Those of the other problems that are caused by this host's settings.
+    pub host_problems: Vec<String>,
     /// Number of open connections of each leaving task.
     pub connections: BTreeMap<TaskId, usize>,
     pub(crate) repairs: Repairs,

@@ -6,7 +6,6 @@ use std::{collections::BTreeSet, sync::Arc};
 use anyhow::{anyhow, bail};
 use muster_agent::executor::Executor;
 use muster_manager::ca::Keeper;
-use muster_network::plumbing::PlumbingError;
 use muster_proto::v1;
 use muster_types::{id::NodeId, node::Role, show::counted, task_state::DesiredState};
 use tracing::{debug, warn};
@@ -225,26 +224,19 @@ pub(super) async fn remove_traces(executor: &dyn Executor, node: NodeId) -> Opti
 const REMOVALS_MAX: usize = 25;
 const REMOVAL_PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
 
-/// Returns the reason why a bridge of the node's networks stays.
+/// Returns the reason why a bridge or packet rules of the node's networks stay.
 async fn remove_networks(node: NodeId) -> Option<String> {
     let mut removed = muster_network::remove_networks(node).await;
     // The kernel removes the interfaces of containers a moment after their end, and the network process may be
     // removing the same things.
     for _ in 0..REMOVALS_MAX {
-        let Err(PlumbingError::InUse(_) | PlumbingError::Bridge { .. }) = removed else {
+        if removed.is_ok() {
             break;
-        };
+        }
         tokio::time::sleep(REMOVAL_PAUSE).await;
         removed = muster_network::remove_networks(node).await;
     }
-    match removed.err()? {
-        error @ (PlumbingError::InUse(_) | PlumbingError::Bridge { .. }) => Some(error.to_string()),
-        // Usually, the host lacks `nft` or the daemon lacks the rights, so there have never been networks.
-        error @ (PlumbingError::Interfaces(_) | PlumbingError::Rules(_)) => {
-            debug!(%error, "no networks were removed");
-            None
-        }
-    }
+    removed.err().map(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -77,7 +77,7 @@ pub struct NodeDescription {
     pub engine_version: String,
     pub engine_labels: BTreeMap<String, String>,
     pub engine_health: EngineHealth,
-    /// Problems with the node's engine that do not stop it from taking work, one sentence each. An
+    /// Problems of the node that do not stop it from taking work, one sentence each. An
     /// example is an engine that runs rootless.
     pub problems: Vec<String>,
     pub muster_version: String,

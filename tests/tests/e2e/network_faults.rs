@@ -51,6 +51,29 @@ fn services_find_each_other_again_after_a_partition() {
     }
     wait_answers(&site, 3);
     flush_rules(&mut site);
+    shrink_interface(&site);
+}
+
+/// Makes the interface of a host too small for the packets of the network that is not encrypted.
+fn shrink_interface(site: &Site) {
+    for (mtu, is_expected) in [("1480", true), ("1500", false)] {
+        let mut set = site.hosts.command(CUT, "ip");
+        let set = set.args(["link", "set", "eth0", "mtu", mtu]).status();
+        assert!(set.expect("ip runs").success());
+        wait_problem(site, CUT, "again with --opt mtu=1430", is_expected);
+    }
+}
+
+/// Waits until the node of this host has, or no longer has, a problem with this text.
+fn wait_problem(site: &Site, host: usize, text: &str, is_expected: bool) {
+    let node = site.cluster[host].node_id();
+    wait::until("the node to describe its problems", || {
+        let shown = site.cluster[0].ok(&["node", "inspect", "--pretty", &node]);
+        match shown.contains(text) == is_expected {
+            true => Ok(()),
+            false => Err(shown),
+        }
+    });
 }
 
 /// Removes all packet rules of a host. Muster makes its own again, and says that those of Docker Engine
@@ -62,18 +85,8 @@ fn flush_rules(site: &mut Site) {
     if site.engines.is_empty() {
         return wait_answers(site, 3);
     }
-    let node = site.cluster[WEB].node_id();
-    let wait_said = |site: &Site, is_expected: bool| {
-        wait::until("the node to describe the engine's rules", || {
-            let shown = site.cluster[0].ok(&["node", "inspect", "--pretty", &node]);
-            match shown.contains("packet rules are gone") == is_expected {
-                true => Ok(()),
-                false => Err(shown),
-            }
-        });
-    };
-    wait_said(site, true);
+    wait_problem(site, WEB, "packet rules are gone", true);
     wait_answers(site, 3);
     site.engines[WEB].restart(&site.hosts, WEB);
-    wait_said(site, false);
+    wait_problem(site, WEB, "packet rules are gone", false);
 }

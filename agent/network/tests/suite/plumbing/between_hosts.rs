@@ -6,7 +6,7 @@ use muster_chaos::hosts::Hosts;
 use muster_network::tap;
 
 use super::{
-    cluster::{Cluster, at, gateway, network_id, node_id},
+    cluster::{Cluster, at, gateway, network_id, node_id, virtual_address},
     container::{Container, ask_udp, run},
     node::Node,
     present,
@@ -180,6 +180,37 @@ fn a_connection_without_an_answer_goes_on_to_another_task() {
         let answer = asked.join().expect("the client ends");
         assert_eq!(answer.expect("it is answered").server, server.address);
     });
+}
+
+/// A task on a host without power keeps its address, and each datagram keeps the flow alive.
+#[test]
+fn datagrams_from_one_port_leave_a_task_that_is_not_ready() {
+    let Some(()) = present("datagrams to a task that is not ready") else {
+        return;
+    };
+    let (first, second) = (task(1, 2), task(0, 2));
+    let mut two = Two::new(|cluster| {
+        cluster.network();
+        cluster.service(0, &[(1, first), (0, second)]);
+        cluster.services[0].tasks[1].is_ready = false;
+    });
+    let client = two.task(0, CLIENT);
+    let _tasks = [two.task(0, 2), two.task(1, 2)];
+    let socket = client.udp(virtual_address(0, 1));
+    assert_eq!(ask_udp(&socket).expect("it answers").server, first);
+    let mut views = vec![two.cluster.view(0)];
+    let mut server_with = |ready: [bool; 2]| {
+        for (task, is_ready) in two.cluster.services[0].tasks.iter_mut().zip(ready) {
+            task.is_ready = is_ready;
+        }
+        two.apply();
+        views.push(two.cluster.view(0));
+        two.nodes[0].move_flows(views.clone());
+        ask_udp(&socket).expect("it answers").server
+    };
+    assert_eq!(server_with([true, true]), first);
+    assert_eq!(server_with([false, false]), first, "no task is better");
+    assert_eq!(server_with([false, true]), second);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::{fs::File, net::Ipv4Addr, path::Path, sync::mpsc, thread, time::Duratio
 use futures_util::{FutureExt, future::LocalBoxFuture};
 use muster_chaos::hosts::Hosts;
 use muster_network::{
-    View, conntrack,
+    Flows, View, conntrack,
     plumbing::{Applied, Plumbing},
 };
 use nix::sched::{CloneFlags, setns};
@@ -115,6 +115,18 @@ impl Node {
     pub(crate) fn forget_unanswered(&self, address: Ipv4Addr) -> usize {
         self.ask(move |_| conntrack::forget_unanswered(address).boxed_local())
             .expect("the kernel answers")
+    }
+
+    /// Moves flows as the network process does after these views.
+    pub(crate) fn move_flows(&self, views: Vec<View>) {
+        let work = async move {
+            let mut flows = Flows::default();
+            for view in &views {
+                flows.follow(view).await;
+            }
+            flows.move_datagrams().await;
+        };
+        self.ask(|_| work.boxed_local());
     }
 
     pub(crate) fn forget_udp(&self, address: Ipv4Addr) -> usize {
