@@ -41,6 +41,7 @@ const FILTER: u16 = 25;
 const FILTER_ORIGINAL: u16 = 1;
 const FILTER_REPLY: u16 = 2;
 const FILTER_SOURCE: u32 = 1;
+const FILTER_DESTINATION: u32 = 1 << 1;
 const FILTER_PROTOCOL: u32 = 1 << 3;
 const TUPLE_IP: u16 = 1;
 const TUPLE_PROTOCOL: u16 = 2;
@@ -54,6 +55,8 @@ const TCP_STATE: u16 = 1;
 const TCP_SYN_SENT: u8 = 1;
 const TCP_SYN_RECEIVED: u8 = 2;
 const TCP_ESTABLISHED: u8 = 3;
+const TCP_TIME_WAIT: u8 = 7;
+const TCP_CLOSED: u8 = 8;
 
 const PROTOCOL_TCP: u8 = 6;
 const PROTOCOL_UDP: u8 = 17;
@@ -66,6 +69,28 @@ pub async fn connections_to(address: Ipv4Addr) -> io::Result<usize> {
     let mut socket = Netfilter::open()?;
     let flows = socket.flows_to(address).await?;
     Ok(flows.iter().filter(|flow| flow.is_open()).count())
+}
+
+/// Numbers of TCP connections that came for an address and went on to another one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SentOn {
+    /// Includes closed connections, which the kernel remembers for two minutes.
+    pub(crate) all: usize,
+    pub(crate) open: usize,
+}
+
+pub(crate) async fn sent_on_from(address: Ipv4Addr) -> io::Result<SentOn> {
+    let filter = destination_filter(address);
+    let messages = Netfilter::open()?.request(GET, DUMP, &filter).await?;
+    let mut flows: Vec<Flow> = messages.iter().map(|m| Flow::parse(m)).collect();
+    flows.retain(|flow| {
+        let is_for_it = flow.destination.is_some_and(|to| *to.ip() == address);
+        flow.protocol == PROTOCOL_TCP && is_for_it && flow.destination != flow.server
+    });
+    Ok(SentOn {
+        all: flows.len(),
+        open: flows.iter().filter(|flow| flow.is_open()).count(),
+    })
 }
 
 /// Forgets UDP flows to a task that is gone, so that the next datagram goes to another task. Returns
@@ -104,6 +129,18 @@ pub async fn forget_unanswered(address: Ipv4Addr) -> io::Result<usize> {
     forget(address, is_unanswered).await
 }
 
+/// Forgets closed TCP connections that this host has translated to the address. Returns their number.
+///
+/// Docker Engine would do this after the container's end, and names each connection by its client and
+/// virtual address. It would hit the new connection of a client that has just used its port again.
+pub async fn forget_closed(address: Ipv4Addr) -> io::Result<usize> {
+    let is_closed = |flow: &Flow| {
+        let has_ended = flow.is_reset || matches!(flow.tcp_state, TCP_TIME_WAIT | TCP_CLOSED);
+        flow.protocol == PROTOCOL_TCP && has_ended && flow.destination != flow.server
+    };
+    forget(address, is_closed).await
+}
+
 /// Forgets UDP flows to published ports of this host that reach none of the port's containers. The
 /// kernel applies new packet rules to new flows only, and a client that keeps sending keeps its flow.
 pub(crate) async fn forget_misled_udp(
@@ -137,7 +174,8 @@ struct Flow {
     tcp_state: u8,
     /// The connection has ended with a reset, whatever its state says.
     is_reset: bool,
-    /// Attributes that name the flow in a request.
+    /// Attributes that name the flow in a request. They have the direction of the replies, because a new
+    /// flow to another task can have the same client, destination and id.
     key: Vec<u8>,
 }
 
@@ -151,12 +189,10 @@ impl Flow {
         let mut flow = Self::default();
         for (kind, value) in attributes(message) {
             match kind & TYPE {
-                ORIGINAL => {
-                    put(&mut flow.key, kind, value);
-                    flow.destination = end(value, IP_DESTINATION, DESTINATION_PORT);
-                }
+                ORIGINAL => flow.destination = end(value, IP_DESTINATION, DESTINATION_PORT),
                 ID | ZONE => put(&mut flow.key, kind, value),
                 REPLY => {
+                    put(&mut flow.key, kind, value);
                     flow.server = end(value, IP_SOURCE, SOURCE_PORT);
                     flow.protocol = first(inner(value, &[TUPLE_PROTOCOL, PROTOCOL_NUMBER]));
                 }
@@ -241,6 +277,14 @@ impl Netfilter {
             }
         }
     }
+}
+
+/// Asks only for flows that had this destination before translation.
+fn destination_filter(address: Ipv4Addr) -> Vec<u8> {
+    let destination = attribute(IP_DESTINATION, &address.octets());
+    let tuple = nest(ORIGINAL, &nest(TUPLE_IP, &destination));
+    let fields = attribute(FILTER_ORIGINAL, &FILTER_DESTINATION.to_ne_bytes());
+    [tuple, nest(FILTER, &fields)].concat()
 }
 
 /// Asks only for flows whose replies come from the address.
@@ -331,6 +375,19 @@ fn put(out: &mut Vec<u8>, kind: u16, value: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn flows_of_one_client_port_to_different_tasks_have_different_keys() {
+        let key = |task: u8| {
+            let tuple = |kind, at: [u8; 4]| nest(kind, &nest(TUPLE_IP, &attribute(IP_SOURCE, &at)));
+            let (original, reply) = (
+                tuple(ORIGINAL, [10, 0, 0, 9]),
+                tuple(REPLY, [10, 0, 0, task]),
+            );
+            Flow::parse(&[original, reply, attribute(ID, &[0; 4])].concat()).key
+        };
+        assert_ne!(key(1), key(2));
+    }
 
     #[test]
     fn a_connection_that_the_task_has_answered_is_open() {

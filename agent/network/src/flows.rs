@@ -20,6 +20,9 @@ use crate::{
 /// Time in which a task that is not ready can still answer datagrams. After the move of a flow, its
 /// answers would reach the client from an address that the client does not know.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
+/// Time in which such a task can still accept the connections that were on their way. The kernel lists
+/// and forgets connections in two steps. One that opens in between would lose its translation, and hang.
+const ACCEPT_TIME: Duration = Duration::from_millis(250);
 /// Pause after an attempt that the kernel has refused.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -28,52 +31,74 @@ pub struct Flows {
     /// Addresses of all tasks, and of the ready ones, in the last view.
     tasks: BTreeSet<Ipv4Addr>,
     ready: BTreeSet<Ipv4Addr>,
-    /// Translations that new flows do not get, with the time at which old flows lose them. `None`
+    /// Tasks that were ready, with the time at which their connections without an answer are moved.
+    lost: BTreeMap<Ipv4Addr, Instant>,
+    /// Translations that new flows do not get, with the time at which old UDP flows lose them. `None`
     /// once that has happened.
     outdated: BTreeMap<Translation, Option<Instant>>,
 }
 
 impl Flows {
-    /// Moves connections without an answer, and flows to tasks that are gone. Must follow the change of
-    /// the packet rules.
+    /// Moves UDP flows to tasks that are gone, and notes what [`Flows::move_in_time`] has to do. Must
+    /// follow the change of the packet rules.
     pub async fn follow(&mut self, view: &View) {
         let all = view.services.iter().flat_map(|service| &service.tasks);
         let tasks: BTreeSet<_> = all.clone().map(|task| task.address).collect();
         let ready = all.filter(|task| task.is_ready).map(|task| task.address);
         let ready: BTreeSet<_> = ready.collect();
-        for lost in self.ready.difference(&ready) {
-            if let Err(error) = conntrack::forget_unanswered(*lost).await {
-                debug!(%error, address = %lost, "cannot forget connections to a task that is not ready");
-            }
-        }
         for gone in self.tasks.difference(&tasks) {
             if let Err(error) = conntrack::forget_udp(*gone).await {
                 debug!(%error, address = %gone, "cannot forget the datagram flows of a task that is gone");
             }
         }
-        let due = Some(Instant::now() + ANSWER_TIME);
-        let timed = |one| (one, self.outdated.get(&one).copied().unwrap_or(due));
-        let outdated = outdated(view).map(timed).collect();
-        *self = Self {
-            tasks,
-            ready,
-            outdated,
-        };
+        let outdated: BTreeSet<Translation> = outdated(view).collect();
+        self.lost.retain(|address, _| !ready.contains(address));
+        self.outdated.retain(|one, _| outdated.contains(one));
         // Views may come without a pause.
         self.move_due().await;
+
+        let now = Instant::now();
+        for lost in self.ready.difference(&ready) {
+            self.lost.insert(*lost, now + ACCEPT_TIME);
+        }
+        for one in outdated {
+            self.outdated.entry(one).or_insert(Some(now + ANSWER_TIME));
+        }
+        (self.tasks, self.ready) = (tasks, ready);
     }
 
-    /// Moves the UDP flows of tasks that are not ready, each at its time. The next call continues the
-    /// work of a dropped future.
-    pub async fn move_datagrams(&mut self) {
-        while let Some(next) = self.outdated.values().flatten().min().copied() {
+    /// Moves the clients of tasks that are not ready, each at its time. The next call continues the work
+    /// of a dropped future.
+    pub async fn move_in_time(&mut self) {
+        while let Some(next) = self.next_time() {
             sleep_until(next).await;
             self.move_due().await;
         }
     }
 
+    fn next_time(&self) -> Option<Instant> {
+        let datagrams = self.outdated.values().flatten();
+        datagrams.chain(self.lost.values()).min().copied()
+    }
+
     async fn move_due(&mut self) {
         let now = Instant::now();
+        self.move_connections(now).await;
+        self.move_datagrams(now).await;
+    }
+
+    async fn move_connections(&mut self, now: Instant) {
+        let due = self.lost.iter().filter(|(_, at)| **at <= now);
+        let due: Vec<Ipv4Addr> = due.map(|(address, _)| *address).collect();
+        for address in due {
+            if let Err(error) = conntrack::forget_unanswered(address).await {
+                debug!(%error, %address, "cannot forget connections to a task that is not ready");
+            }
+            self.lost.remove(&address);
+        }
+    }
+
+    async fn move_datagrams(&mut self, now: Instant) {
         let is_due = |at: &Option<Instant>| at.is_some_and(|at| at <= now);
         let due = self.outdated.iter().filter(|(_, at)| is_due(at));
         let due: BTreeSet<Translation> = due.map(|(one, _)| *one).collect();

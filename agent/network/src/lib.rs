@@ -8,6 +8,7 @@
 
 mod client;
 pub mod conntrack;
+mod drain;
 mod flows;
 mod names;
 mod passed;
@@ -19,6 +20,7 @@ mod tunnels;
 mod view;
 
 pub use client::{Client, Command, Wanted, pass};
+pub use drain::Drain;
 pub use flows::Flows;
 pub use names::{Names, Ports};
 pub use process::{Secure, Settings, remove_networks, run};

@@ -30,7 +30,7 @@ use tracing::{debug, warn};
 
 use self::folder::Folder;
 use crate::{
-    conntrack,
+    drain::Drain,
     flows::Flows,
     names::Names,
     passed,
@@ -294,12 +294,12 @@ async fn follow(shared: &Shared, node: NodeId, names: &Names, tunnels: &Tunnels)
                 continue;
             }
         }
-        let move_datagrams = async {
-            flows.move_datagrams().await;
+        let move_flows = async {
+            flows.move_in_time().await;
             pending().await
         };
         tokio::select! {
-            () = move_datagrams => {}
+            () = move_flows => {}
             () = changes.next() => {}
             changed = orders.changed() => changed.map_err(io::Error::other)?,
             changed = devices.changed() => changed.map_err(io::Error::other)?,
@@ -314,7 +314,7 @@ async fn follow(shared: &Shared, node: NodeId, names: &Names, tunnels: &Tunnels)
 async fn count_connections(shared: &Shared) {
     let mut orders = shared.orders.subscribe();
     let mut applied = shared.status.subscribe();
-    let mut connections: BTreeMap<TaskId, usize> = BTreeMap::new();
+    let mut drains: BTreeMap<TaskId, Drain> = BTreeMap::new();
     loop {
         let view = orders.borrow_and_update().clone();
         let number = view.as_ref().map_or(0, |(number, _)| *number);
@@ -325,19 +325,12 @@ async fn count_connections(shared: &Shared) {
         }
         let leaving = view.iter().flat_map(|(_, view)| &view.tasks);
         let leaving: Vec<_> = leaving.filter(|task| task.is_leaving).collect();
-        let before = std::mem::take(&mut connections);
+        let (mut before, mut connections) = (std::mem::take(&mut drains), BTreeMap::new());
         for task in leaving {
-            let mut open = 0;
-            // It may stop now. Each look costs time, and ended tasks can stay in the view for long.
-            if before.get(&task.task_id) == Some(&0) {
-                connections.insert(task.task_id, 0);
-                continue;
-            }
-            for at in &task.addresses {
-                // An unknown number must not hold up the task.
-                open += conntrack::connections_to(at.address).await.unwrap_or(0);
-            }
-            connections.insert(task.task_id, open);
+            let mut drain = before.remove(&task.task_id).unwrap_or_default();
+            let addresses: Vec<_> = task.addresses.iter().map(|at| at.address).collect();
+            connections.insert(task.task_id, drain.look(&addresses).await);
+            drains.insert(task.task_id, drain);
         }
         let next = Instant::now() + COUNT;
         let is_over = connections.values().all(|open| *open == 0);

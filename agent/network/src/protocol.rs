@@ -47,7 +47,7 @@ pub struct Status {
     pub other_problems: Vec<String>,
     /// Those of the other problems that are caused by this host's settings.
     pub host_problems: Vec<String>,
-    /// Number of open connections of each leaving task.
+    /// Number of connections that hold up each leaving task.
     pub connections: BTreeMap<TaskId, usize>,
     pub(crate) repairs: Repairs,
 }

@@ -13,16 +13,16 @@ use super::{
 };
 
 /// Last byte of the client's address on the first host.
-const CLIENT: u8 = 9;
+pub(super) const CLIENT: u8 = 9;
 
-struct Two {
+pub(super) struct Two {
     hosts: Hosts,
-    cluster: Cluster,
-    nodes: [Node; 2],
+    pub(super) cluster: Cluster,
+    pub(super) nodes: [Node; 2],
 }
 
 impl Two {
-    fn new(change: impl FnOnce(&mut Cluster)) -> Self {
+    pub(super) fn new(change: impl FnOnce(&mut Cluster)) -> Self {
         let hosts = Hosts::make(2);
         let addresses = [0, 1].map(|host| hosts.address(host).to_string());
         Self::at(hosts, addresses, change)
@@ -43,13 +43,13 @@ impl Two {
         two
     }
 
-    fn apply(&self) {
+    pub(super) fn apply(&self) {
         for (number, node) in self.nodes.iter().enumerate() {
             node.follow(self.cluster.view(number));
         }
     }
 
-    fn task(&self, node: usize, d: u8) -> Container {
+    pub(super) fn task(&self, node: usize, d: u8) -> Container {
         let address = task(node, d);
         let container = Container::start(&self.hosts, node, 0, node, address);
         self.apply();
@@ -57,7 +57,7 @@ impl Two {
     }
 }
 
-fn task(node: usize, d: u8) -> std::net::Ipv4Addr {
+pub(super) fn task(node: usize, d: u8) -> std::net::Ipv4Addr {
     at(0, u8::try_from(node).expect("few nodes"), d)
 }
 
@@ -180,6 +180,30 @@ fn a_connection_without_an_answer_goes_on_to_another_task() {
         let answer = asked.join().expect("the client ends");
         assert_eq!(answer.expect("it is answered").server, server.address);
     });
+}
+
+/// A connection that is forgotten while it opens loses its translation, and hangs.
+#[test]
+fn a_task_that_is_not_ready_gets_time_to_accept_connections() {
+    let Some(()) = present("time to accept connections") else {
+        return;
+    };
+    let silent = task(1, 3);
+    let mut two = Two::new(|cluster| {
+        cluster.network();
+        cluster.service(0, &[(1, silent)]);
+    });
+    let (client, before) = (two.task(0, CLIENT), two.cluster.view(0));
+    two.cluster.services[0].tasks[0].is_ready = false;
+    let (node, views) = (&two.nodes[0], vec![before, two.cluster.view(0)]);
+
+    assert!(client.is_dropped(virtual_address(0, 1)));
+    node.follow_flows(views.clone());
+    assert_eq!(node.forget_unanswered(silent), 1, "it was still known");
+
+    assert!(client.is_dropped(virtual_address(0, 1)));
+    node.move_flows(views);
+    assert_eq!(node.forget_unanswered(silent), 0);
 }
 
 /// A task on a host without power keeps its address, and each datagram keeps the flow alive.

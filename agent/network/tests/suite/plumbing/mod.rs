@@ -6,6 +6,7 @@ mod bypass;
 mod clients;
 mod cluster;
 mod container;
+mod draining;
 mod host_bridge;
 mod isolation;
 mod node;

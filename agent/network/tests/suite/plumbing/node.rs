@@ -5,7 +5,7 @@ use std::{fs::File, net::Ipv4Addr, path::Path, sync::mpsc, thread, time::Duratio
 use futures_util::{FutureExt, future::LocalBoxFuture};
 use muster_chaos::hosts::Hosts;
 use muster_network::{
-    Flows, View, conntrack,
+    Drain, Flows, View, conntrack,
     plumbing::{Applied, Plumbing},
 };
 use nix::sched::{CloneFlags, setns};
@@ -112,21 +112,41 @@ impl Node {
             .expect("the connections end");
     }
 
+    /// Looks at the connections of a leaving task. Returns the number of those that hold it up.
+    pub(crate) fn look(&self, drain: &mut Drain, address: Ipv4Addr) -> usize {
+        let mut taken = std::mem::take(drain);
+        let look = async move { (taken.look(&[address]).await, taken) };
+        let (open, taken) = self.ask(|_| look.boxed_local());
+        *drain = taken;
+        open
+    }
+
+    pub(crate) fn forget_closed(&self, address: Ipv4Addr) -> usize {
+        self.ask(move |_| conntrack::forget_closed(address).boxed_local())
+            .expect("the kernel answers")
+    }
+
     pub(crate) fn forget_unanswered(&self, address: Ipv4Addr) -> usize {
         self.ask(move |_| conntrack::forget_unanswered(address).boxed_local())
             .expect("the kernel answers")
     }
 
-    /// Moves flows as the network process does after these views.
-    pub(crate) fn move_flows(&self, views: Vec<View>) {
+    /// Does what the network process does with flows at once after these views.
+    pub(crate) fn follow_flows(&self, views: Vec<View>) -> Flows {
         let work = async move {
             let mut flows = Flows::default();
             for view in &views {
                 flows.follow(view).await;
             }
-            flows.move_datagrams().await;
+            flows
         };
-        self.ask(|_| work.boxed_local());
+        self.ask(|_| work.boxed_local())
+    }
+
+    /// Also does what the process does later.
+    pub(crate) fn move_flows(&self, views: Vec<View>) {
+        let mut flows = self.follow_flows(views);
+        self.ask(|_| async move { flows.move_in_time().await }.boxed_local());
     }
 
     pub(crate) fn forget_udp(&self, address: Ipv4Addr) -> usize {

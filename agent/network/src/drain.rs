@@ -1,0 +1,51 @@
+//! Finds out when a leaving task may stop.
+//!
+//! Clients of other hosts still connect to the task until their host has heard of the stop. This host
+//! sends such late connections on to another task. They end with the address of the leaving task, so
+//! they hold it up like its own.
+
+use std::net::Ipv4Addr;
+
+use tracing::debug;
+
+use crate::conntrack;
+
+/// The drain of one task.
+#[derive(Debug, Default)]
+pub struct Drain {
+    /// Number of late connections at the last look, including closed ones.
+    late: Option<usize>,
+    is_over: bool,
+}
+
+impl Drain {
+    /// Returns the number of connections that hold the task up. It is at least one until no late
+    /// connection has come between two looks. An unknown number counts as none.
+    pub async fn look(&mut self, addresses: &[Ipv4Addr]) -> usize {
+        // Each look costs time, and ended tasks can stay in the view for long.
+        if self.is_over {
+            return 0;
+        }
+        let (mut open, mut late) = (0, 0);
+        for &address in addresses {
+            let sent_on = conntrack::sent_on_from(address).await.unwrap_or_default();
+            late += sent_on.all;
+            open += sent_on.open + conntrack::connections_to(address).await.unwrap_or(0);
+        }
+        let may_come = self.late.replace(late) != Some(late);
+        // Connections can open while the closed ones are forgotten, so another look follows.
+        self.is_over = open == 0 && !may_come && forget_closed(addresses).await == 0;
+        open.max((!self.is_over).into())
+    }
+}
+
+async fn forget_closed(addresses: &[Ipv4Addr]) -> usize {
+    let mut forgotten = 0;
+    for address in addresses {
+        match conntrack::forget_closed(*address).await {
+            Ok(count) => forgotten += count,
+            Err(error) => debug!(%error, %address, "cannot forget closed connections"),
+        }
+    }
+    forgotten
+}
