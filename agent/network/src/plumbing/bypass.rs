@@ -69,7 +69,12 @@ impl Bypass {
     ) -> io::Result<()> {
         let is_plain = |want: &&Wanted| matches!(want.tunnel, Tunnel::Vxlan { .. });
         let plain: Vec<&Wanted> = networks.filter(is_plain).collect();
-        if plain.is_empty() || !self.is_wanted {
+        if plain.is_empty() {
+            return self.remove_tables().await;
+        }
+        if !self.is_wanted {
+            // The previous process repairs its tables until it has ended.
+            self.state = State::Unknown;
             return self.remove_tables().await;
         }
         let snapshot = kernel.snapshot().await?;
