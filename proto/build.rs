@@ -5,6 +5,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "types",
         "control",
         "local",
+        "doctor",
         "dispatcher",
         "membership",
         "raft",
@@ -13,6 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "events",
         "images",
         "host_engine",
+        "volumes",
     ]
     .map(|name| format!("muster/v1/{name}.proto"));
     let descriptors = protox::compile(&files, ["proto"])?;

@@ -32,6 +32,7 @@ mod resources;
 mod rollout;
 mod service;
 mod task;
+mod volume;
 
 #[cfg(test)]
 pub(crate) mod any;

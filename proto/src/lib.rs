@@ -10,10 +10,12 @@ mod base36;
 pub mod convert;
 pub mod digest;
 pub mod join_token;
+pub mod log_cursor;
 pub mod metadata;
 pub mod refusal;
 pub mod unlock_key;
 
+#[expect(clippy::too_many_lines, reason = "generated")]
 pub mod v1 {
     //! The generated wire types of `proto/muster/v1/*.proto`.
     #![allow(missing_debug_implementations, unreachable_pub, clippy::all)]

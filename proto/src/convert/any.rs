@@ -181,6 +181,7 @@ fn container() -> impl Strategy<Value = ContainerSpec> {
                     dns,
                     files,
                     options,
+                    no_new_privileges: read_only.then_some(init),
                 }
             },
         )
@@ -253,6 +254,7 @@ fn placement() -> impl Strategy<Value = Placement> {
             constraints,
             preferences,
             max_replicas_per_node,
+            platforms: Vec::new(),
         },
     )
 }
@@ -395,6 +397,7 @@ pub(crate) fn service_spec() -> impl Strategy<Value = ServiceSpec> {
                 rollback,
                 endpoint,
                 as_written: AsWritten(written),
+                credentials: None,
             },
         )
 }

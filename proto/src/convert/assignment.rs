@@ -27,6 +27,9 @@ impl From<&Assignment> for v1::Assignment {
             host_ports: domain.template.host_ports.iter().map(Into::into).collect(),
             limits: Some((&domain.limits).into()),
             networks: domain.networks.iter().map(Into::into).collect(),
+            allows_new_privileges: !domain.no_new_privileges,
+            volumes: domain.volumes.iter().map(Into::into).collect(),
+            awaits_volumes: domain.awaits_volumes,
         }
     }
 }
@@ -48,6 +51,9 @@ impl TryFrom<v1::Assignment> for Assignment {
             template: Arc::new(template),
             limits: field::required("limits", wire.limits)?,
             networks: field::list("networks", wire.networks)?,
+            no_new_privileges: !wire.allows_new_privileges,
+            volumes: field::list("volumes", wire.volumes)?,
+            awaits_volumes: wire.awaits_volumes,
         })
     }
 }

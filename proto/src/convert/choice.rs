@@ -58,8 +58,7 @@ same_variants! {
     node::Availability => Availability { Active, Pause, Drain }
     node::NodeState => NodeState { Unknown, Ready, Down }
     waiting::WaitingReason => WaitingReason {
-        NoSuitableNode, NoNodes, RestartDelay, Predecessor, RestartsUsedUp, Isolation, Turn, Outage,
-        NoAddress,
+        NoSuitableNode, NoNodes, RestartDelay, Predecessor, RestartsUsedUp, Isolation, Turn, Outage, NoAddress, Volume,
     }
     progress::ProgressState => ProgressState { Underway, Waiting, Converged, Stuck }
     progress::SlotPhase => SlotPhase { Missing, Underway, Restarting, Blocked, Running, Complete, GivenUp }

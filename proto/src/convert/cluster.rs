@@ -27,6 +27,7 @@ impl From<&ClusterSpec> for v1::ClusterSpec {
                     .collect(),
             }),
             as_written: Some(domain.as_written.0.clone()),
+            no_new_privileges: Some(domain.no_new_privileges),
         }
     }
 }
@@ -54,6 +55,7 @@ impl TryFrom<v1::ClusterSpec> for ClusterSpec {
                 .map(|practice| field::choice::<v1::Practice, _>("required", practice))
                 .collect::<Result<_>>()?,
             as_written: field::as_written(wire.as_written.unwrap_or_default())?,
+            no_new_privileges: wire.no_new_privileges.unwrap_or(true),
         })
     }
 }

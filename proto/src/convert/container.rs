@@ -37,6 +37,7 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
             dns: (!domain.dns.is_empty()).then(|| (&domain.dns).into()),
             files: domain.files.iter().map(Into::into).collect(),
             options: (!domain.options.is_default()).then(|| (&domain.options).into()),
+            no_new_privileges: domain.no_new_privileges,
         }
     }
 }
@@ -69,6 +70,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             dns: field::optional("dns", wire.dns)?.unwrap_or_default(),
             files: field::list("files", wire.files)?,
             options: wire.options.map(Into::into).unwrap_or_default(),
+            no_new_privileges: wire.no_new_privileges,
         })
     }
 }

@@ -22,9 +22,14 @@ impl From<&Mount> for v1::Mount {
                     .map(|it| v1::Propagation::from(it).into()),
                 create_source: options.create_source,
             }),
-            MountSource::Tmpfs { size_bytes, mode } => wire::Source::Tmpfs(wire::Tmpfs {
+            MountSource::Tmpfs {
+                size_bytes,
+                mode,
+                options,
+            } => wire::Source::Tmpfs(wire::Tmpfs {
                 size_bytes: *size_bytes,
                 mode: *mode,
+                options: options.clone(),
             }),
         };
         Self {
@@ -63,6 +68,7 @@ impl TryFrom<v1::Mount> for Mount {
             wire::Source::Tmpfs(tmpfs) => MountSource::Tmpfs {
                 size_bytes: tmpfs.size_bytes,
                 mode: tmpfs.mode,
+                options: tmpfs.options,
             },
         };
         Ok(Self {

@@ -6,7 +6,7 @@ use muster_types::{
     network::{
         AssignedNetwork, AttachedContainer, ForeignContainer, Network, NetworkAddress,
         NetworkAttachment, NetworkPeer, NetworkService, NetworkSpec, NetworkTask, Networking,
-        NodeNetwork,
+        NodeNetwork, Presence,
     },
     time::Timestamp,
     version::Version,
@@ -285,6 +285,7 @@ impl From<&NetworkService> for v1::NetworkService {
             network_id: domain.network_id.to_string(),
             service_id: domain.service_id.to_string(),
             names: domain.names.clone(),
+            stack: domain.stack.clone(),
             virtual_address: domain.virtual_address.map(|address| address.to_string()),
             tasks: domain.tasks.iter().map(Into::into).collect(),
         }
@@ -301,6 +302,7 @@ impl TryFrom<v1::NetworkService> for NetworkService {
             network_id: field::id("network_id", &wire.network_id)?,
             service_id: field::id("service_id", &wire.service_id)?,
             names: wire.names,
+            stack: wire.stack,
             virtual_address: virtual_address.transpose()?,
             tasks: field::list("tasks", wire.tasks)?,
         })
@@ -314,6 +316,10 @@ impl From<&NetworkTask> for v1::NetworkTask {
             node_id: domain.node_id.to_string(),
             address: domain.address.to_string(),
             is_ready: domain.is_ready,
+            names: domain.names.clone(),
+            is_stopping: domain.presence == Presence::Stopping,
+            is_member: domain.is_member,
+            is_node_down: domain.presence == Presence::NodeDown,
         }
     }
 }
@@ -326,6 +332,13 @@ impl TryFrom<v1::NetworkTask> for NetworkTask {
             node_id: field::id("node_id", &wire.node_id)?,
             address: field::address("address", &wire.address)?,
             is_ready: wire.is_ready,
+            presence: match (wire.is_node_down, wire.is_stopping) {
+                (true, _) => Presence::NodeDown,
+                (false, true) => Presence::Stopping,
+                (false, false) => Presence::Active,
+            },
+            names: wire.names,
+            is_member: wire.is_member,
         })
     }
 }

@@ -58,6 +58,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
                 },
             },
             as_written: field::as_written(wire.as_written.unwrap_or_default())?,
+            credentials: None,
         })
     }
 }

@@ -202,6 +202,7 @@ fn waiting_text(waiting: &WaitingOn) -> String {
         | WaitingReason::RestartsUsedUp
         | WaitingReason::Isolation
         | WaitingReason::Outage
+        | WaitingReason::Volume
         | WaitingReason::NoAddress => waiting.to_string(),
     }
 }

@@ -1,6 +1,7 @@
 //! Messages between managers and agents. Both directions are level-triggered: the complete set
 //! comes first, then the differences.
 
+use crate::volume::Claim;
 use std::{net::IpAddr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,15 @@ pub struct Assignment {
     pub limits: Limits,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<AssignedNetwork>,
+    /// The template's choice, or else the cluster's default.
+    #[serde(default = "crate::cluster::on")]
+    pub no_new_privileges: bool,
+    /// The pinned volumes that the task must find on this node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<Claim>,
+    /// The task must not start yet, because a node may have a newer generation of its volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_volumes: bool,
 }
 
 /// A ready task that an ingress port may send connections to.

@@ -40,6 +40,13 @@ pub struct ClusterSpec {
     pub required: BTreeSet<Practice>,
     #[serde(default, skip_serializing_if = "AsWritten::is_empty")]
     pub as_written: AsWritten,
+    /// Default of services that do not choose. It is on in clusters from before this setting.
+    #[serde(default = "on", skip_serializing_if = "Clone::clone")]
+    pub no_new_privileges: bool,
+}
+
+pub(crate) fn on() -> bool {
+    true
 }
 
 impl ClusterSpec {
@@ -69,6 +76,7 @@ impl Default for ClusterSpec {
             address_pool: AddressPool::default(),
             required: BTreeSet::new(),
             as_written: AsWritten::default(),
+            no_new_privileges: false,
         }
     }
 }

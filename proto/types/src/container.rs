@@ -8,6 +8,7 @@ use crate::{
     engine_options::EngineOptions,
     file::FileMount,
     health::{HealthPolicy, HealthTiming},
+    id::TaskId,
     mount::Mount,
     pin::ImagePin,
 };
@@ -56,7 +57,8 @@ pub struct ContainerSpec {
     pub pin: Option<ImagePin>,
     /// Labels of the container, not of the service.
     pub labels: BTreeMap<String, String>,
-    /// Replaces the image's ENTRYPOINT (the API's `Command`). Empty keeps the image's own.
+    /// Replaces the image's ENTRYPOINT (the API's `Command`). An empty list keeps the image's own, and
+    /// one empty string removes it.
     pub entrypoint: Vec<String>,
     /// Replaces the image's CMD. Empty keeps the image's own.
     pub args: Vec<String>,
@@ -74,8 +76,7 @@ pub struct ContainerSpec {
     pub ulimits: Vec<Ulimit>,
     /// `None` uses the image's stop signal, or SIGTERM if the image has none.
     pub stop_signal: Option<String>,
-    /// Maximum time to stop the task. First its connections drain, then its process gets the stop
-    /// signal. SIGKILL follows when the time is over.
+    /// Time from the stop signal to SIGKILL.
     pub stop_grace_period: Duration,
     pub health: HealthPolicy,
     /// Replaces parts of the timing of the image's own check. Empty unless `health` is
@@ -92,6 +93,10 @@ pub struct ContainerSpec {
     pub files: Vec<FileMount>,
     #[serde(default, skip_serializing_if = "EngineOptions::is_default")]
     pub options: EngineOptions,
+    /// Keeps setuid programs and file capabilities from gaining privileges. `None` uses the cluster's
+    /// default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_new_privileges: Option<bool>,
 }
 
 impl ContainerSpec {
@@ -127,6 +132,21 @@ impl ContainerSpec {
             dns: DnsConfig::default(),
             files: Vec::new(),
             options: EngineOptions::default(),
+            no_new_privileges: None,
         }
+    }
+
+    /// Returns whether the container runs without the image's ENTRYPOINT, and has none of its own.
+    #[must_use]
+    pub fn clears_entrypoint(&self) -> bool {
+        self.entrypoint == [""]
+    }
+
+    /// Returns the host name that the embedded engine gives the container of a task by default.
+    #[must_use]
+    pub fn default_hostname(task: TaskId) -> String {
+        const CHARS: usize = 11;
+        let id = task.to_string();
+        id[id.len().saturating_sub(CHARS)..].to_lowercase()
     }
 }

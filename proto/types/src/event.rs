@@ -3,6 +3,7 @@
 //! The managers derive them from the commands in the log. An event describes the past, so nothing is ever
 //! decided by one.
 
+use crate::id::VolumeId;
 use std::{collections::BTreeMap, fmt};
 
 use crate::id::{ClusterId, FileId, NetworkId, NodeId, ServiceId, TaskId};
@@ -19,12 +20,13 @@ pub enum Subject {
     Network(NetworkId),
     Secret(FileId),
     Config(FileId),
+    Volume(VolumeId),
 }
 
 impl Subject {
     /// Types as users write them in `--filter type=…`.
-    pub const TYPES: [&'static str; 8] = [
-        "cluster", "service", "rollout", "task", "node", "network", "secret", "config",
+    pub const TYPES: [&'static str; 9] = [
+        "cluster", "service", "rollout", "task", "node", "network", "secret", "config", "volume",
     ];
 
     #[must_use]
@@ -38,6 +40,7 @@ impl Subject {
             Subject::Network(_) => "network",
             Subject::Secret(_) => "secret",
             Subject::Config(_) => "config",
+            Subject::Volume(_) => "volume",
         }
     }
 
@@ -49,6 +52,7 @@ impl Subject {
             Subject::Task(id) => id.to_string(),
             Subject::Node(id) => id.to_string(),
             Subject::Network(id) => id.to_string(),
+            Subject::Volume(id) => id.to_string(),
             Subject::Secret(id) | Subject::Config(id) => id.to_string(),
         }
     }

@@ -195,6 +195,8 @@ pub struct FileMount {
 }
 
 impl FileMount {
+    /// The bits of a mode that a mounted file can have.
+    pub const PERMISSIONS: u32 = 0o777;
     /// Docker's default: everybody in the container may read the file.
     pub const MODE: u32 = 0o444;
 

@@ -123,6 +123,10 @@ object_id! {
     NetworkId,
     /// Id of a stored file, which is a secret or a config.
     FileId,
+    /// Id of a pinned volume.
+    VolumeId,
+    /// Id of an archive that a node has unpacked for a volume.
+    UploadId,
     /// Task id. A task is one attempt to fill one slot on one node.
     TaskId,
 }

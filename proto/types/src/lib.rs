@@ -39,4 +39,5 @@ pub mod timings;
 pub mod trust;
 pub mod validate;
 pub mod version;
+pub mod volume;
 pub mod waiting;

@@ -1,6 +1,6 @@
 //! Mounts of a container.
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, path::Path};
 
 use serde::{Deserialize, Serialize};
 
@@ -20,10 +20,44 @@ pub enum MountSource {
         options: BindOptions,
     },
     /// A file system in memory. A `size_bytes` of zero means the engine's default.
-    Tmpfs { size_bytes: u64, mode: Option<u32> },
+    Tmpfs {
+        size_bytes: u64,
+        mode: Option<u32>,
+        /// Further mount options, such as `exec` and `uid=1000`.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        options: Vec<String>,
+    },
+}
+
+/// A socket for Docker's API, which a node mounts in place of a well-known path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ApiSocket {
+    Full,
+    ReadOnly,
+}
+
+impl ApiSocket {
+    /// Paths that stand for [`ApiSocket::Full`].
+    const FULL: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
+    /// Path that stands for [`ApiSocket::ReadOnly`].
+    pub const READ_ONLY: &str = "/run/muster/read-only/docker.sock";
 }
 
 impl MountSource {
+    /// Returns the socket that the source stands for.
+    #[must_use]
+    pub fn api_socket(&self) -> Option<ApiSocket> {
+        let MountSource::Bind { path, .. } = self else {
+            return None;
+        };
+        // Paths compare by their components, so repeated slashes make no difference.
+        let is = |known: &str| Path::new(path) == Path::new(known);
+        if ApiSocket::FULL.into_iter().any(is) {
+            return Some(ApiSocket::Full);
+        }
+        is(ApiSocket::READ_ONLY).then_some(ApiSocket::ReadOnly)
+    }
+
     /// Returns a volume without options.
     #[must_use]
     pub fn volume(name: impl Into<String>) -> Self {
@@ -149,6 +183,21 @@ impl Mount {
         }
     }
 
+    /// Returns whether the task may write data to the mount that outlives it. A socket holds none.
+    #[must_use]
+    pub fn keeps_data(&self) -> bool {
+        match &self.source {
+            MountSource::Bind { path, .. } => {
+                !self.read_only && path.rsplit('.').next() != Some("sock")
+            }
+            MountSource::Volume { .. } | MountSource::Tmpfs { .. } => self.is_exclusive(),
+        }
+    }
+
+    pub(crate) fn has_tmpfs_options(&self) -> bool {
+        matches!(&self.source, MountSource::Tmpfs { options, .. } if !options.is_empty())
+    }
+
     /// Returns whether agents and managers without [`crate::task::Settings::Applications`] would
     /// misread the mount.
     #[must_use]
@@ -158,6 +207,27 @@ impl Mount {
             MountSource::Bind { options, .. } => !options.is_default(),
             MountSource::Tmpfs { .. } => false,
         }
+    }
+}
+
+/// Describes the values that [`is_tmpfs_option`] accepts.
+pub const TMPFS_OPTIONS: &str =
+    "exec, noexec, suid, nosuid, dev, nodev, noatime, relatime, uid=N, gid=N and nr_inodes=N";
+
+/// Returns whether a tmpfs can have this mount option, beside its size and mode.
+#[must_use]
+pub fn is_tmpfs_option(option: &str) -> bool {
+    match option.split_once('=') {
+        Some(("uid" | "gid", id)) => !id.starts_with('+') && id.parse::<u32>().is_ok(),
+        Some(("nr_inodes", count)) => {
+            let digits = count.strip_suffix(['k', 'm', 'g']).unwrap_or(count);
+            !digits.starts_with('+') && digits.parse::<u32>().is_ok()
+        }
+        Some(_) => false,
+        None => matches!(
+            option.strip_prefix("no").unwrap_or(option),
+            "exec" | "suid" | "dev" | "atime" | "diratime" | "relatime"
+        ),
     }
 }
 

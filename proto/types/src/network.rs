@@ -91,6 +91,22 @@ impl Subnet {
         self.covers(other) || other.covers(self)
     }
 
+    /// Describes this subnet of a host as an obstacle to a network, with the next step. A single address
+    /// is one that the host needs without a route of its own, such as that of a DNS server.
+    #[must_use]
+    pub fn describe_conflict(self) -> String {
+        if self.prefix == 32 {
+            let address = self.first();
+            format!(
+                "contains {address}, which the host has to reach; create the network with another --subnet"
+            )
+        } else {
+            format!(
+                "overlaps with the host's route to {self}; remove the route, or create the network with another --subnet"
+            )
+        }
+    }
+
     /// Returns the addresses that hosts can have, in order.
     pub fn hosts(self) -> impl Iterator<Item = Ipv4Addr> {
         let (first, last) = (u32::from(self.first()), u32::from(self.last()));
@@ -353,6 +369,9 @@ pub struct NetworkService {
     pub names: Vec<String>,
     /// `None` for services whose names lead to the addresses of their tasks.
     pub virtual_address: Option<Ipv4Addr>,
+    /// The service's stack in lower case, or an empty string. Tasks prefer the short names of their own.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub stack: String,
     /// All tasks that have an address in the network, in order of id.
     pub tasks: Vec<NetworkTask>,
 }
@@ -364,6 +383,29 @@ pub struct NetworkTask {
     pub address: Ipv4Addr,
     /// The task takes connections.
     pub is_ready: bool,
+    #[serde(default)]
+    pub presence: Presence,
+    /// The task has a host name and data of its own, like a member of a database cluster. Only a task with the
+    /// same host name can take its connections.
+    #[serde(default)]
+    pub is_member: bool,
+    /// The name of the task's container, then its host names, in lower case.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<String>,
+}
+
+/// Tells whether a task will keep answering at its address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Presence {
+    /// The task starts or runs.
+    #[default]
+    Active,
+    /// The task was told to stop.
+    Stopping,
+    /// The lease of the task's node has expired. Its host may still run it.
+    NodeDown,
+    /// The task has ended, or its host does not answer. Each node finds this out for itself.
+    Gone,
 }
 
 /// Returns the Ethernet address that belongs to an address of a network. It is the one that older

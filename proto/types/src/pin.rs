@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::{container::ContainerSpec, parse, placement::Platform, registry::Registry};
+
 /// The image that every replica on every node runs, even if the tag changes later.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ImagePin {
@@ -13,6 +15,26 @@ pub enum ImagePin {
     /// image can run it. The id is the digest of the image's configuration, or of the manifest if
     /// the engine uses containerd's image store.
     LocalId(String),
+}
+
+/// A resolved tag.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Resolution {
+    pub pin: ImagePin,
+    /// Platforms that the registry lists for the image. Empty if they are unknown.
+    pub platforms: Vec<Platform>,
+    /// Set if the registry gave no digest. The pin is then the one that the host last knew.
+    pub stale: Option<Unresolved>,
+}
+
+impl From<ImagePin> for Resolution {
+    fn from(pin: ImagePin) -> Self {
+        Self {
+            pin,
+            platforms: Vec::new(),
+            stale: None,
+        }
+    }
 }
 
 /// Reason why a tag cannot be resolved, in the words of the engine or registry that was asked. The
@@ -35,5 +57,42 @@ impl fmt::Display for ImagePin {
         match self {
             ImagePin::Digest(digest) | ImagePin::LocalId(digest) => out.write_str(digest),
         }
+    }
+}
+
+/// Returns the digest or the local id that the spec's image is pinned to.
+#[must_use]
+pub fn digest_of(spec: &ContainerSpec) -> Option<String> {
+    let written = || Some(spec.image.split_once('@')?.1.to_owned());
+    spec.pin.as_ref().map(ToString::to_string).or_else(written)
+}
+
+/// Returns `REGISTRY/PATH:TAG`, which is equal for all spellings of an image's tag.
+#[must_use]
+pub fn full_tag(image: &str) -> String {
+    let name = image.split_once('@').map_or(image, |(name, _)| name);
+    let registry = Registry::of_image(name);
+    let mut path = match name.split_once('/') {
+        Some((host, path)) if parse::image::is_meant_as_domain(host) => path,
+        Some(_) | None => name,
+    };
+    if registry == Registry::docker_hub() {
+        path = path.strip_prefix("library/").unwrap_or(path);
+    }
+    let tag = if path.contains(':') { "" } else { ":latest" };
+    format!("{registry}/{path}{tag}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_spellings_have_one_full_tag() {
+        for image in ["web", "library/web:latest", "index.docker.io/web@sha256:aa"] {
+            assert_eq!(full_tag(image), "docker.io/web:latest");
+        }
+        assert_eq!(full_tag("h:5000/library/web"), "h:5000/library/web:latest");
+        assert_eq!(full_tag("anna/web:1@sha256:aa"), "docker.io/anna/web:1");
     }
 }

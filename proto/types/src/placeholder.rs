@@ -5,15 +5,17 @@
 //! a node, so that placeholders work on nodes of every version. [`crate::validate`] checks a spec
 //! with example values.
 //!
-//! Swarm reads these texts as Go templates. Muster supports only the placeholders in Swarm's
-//! documentation. Other braces are part of the user's text, for programs with templates of their
-//! own.
+//! Swarm reads these texts as Go templates. In a text with plain placeholders only, other braces are
+//! part of the user's text, for programs with templates of their own. A text that uses a placeholder in
+//! a condition or a function is a [`template`] as a whole.
 
 pub mod content;
 mod literal;
+mod template;
 
 use std::{borrow::Cow, collections::BTreeMap};
 
+use self::template::{Dialect, Scope, SyntaxError, Template};
 use crate::{
     container::ContainerSpec,
     id::{NodeId, ServiceId, TaskId},
@@ -25,7 +27,11 @@ use crate::{
 /// Advice for users whose placeholder does not exist.
 pub const ACCEPTED: &str = "use {{.Service.ID}}, {{.Service.Name}}, {{.Service.Labels}}, {{index .Service.Labels \"KEY\"}}, \
                             {{.Node.ID}}, {{.Node.Hostname}}, {{.Node.Platform.OS}}, {{.Node.Platform.Architecture}}, \
-                            {{.Task.ID}}, {{.Task.Name}} or {{.Task.Slot}}, and {{\"{{\"}} for literal braces";
+                            {{.Task.ID}}, {{.Task.Name}} or {{.Task.Slot}}, also with if … else … end, eq, ne, and, or, not, \
+                            printf and join; write {{\"{{\"}} for literal braces";
+
+/// Maximum size of a filled template. The kernel takes no longer environment variable.
+const FILLED_BYTES_MAX: usize = 128 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Field {
@@ -107,6 +113,16 @@ impl<'a> Values<'a> {
     pub fn fill<'t>(&self, text: &'t str) -> Cow<'t, str> {
         if !text.contains("{{") {
             return Cow::Borrowed(text);
+        }
+        if let Some(Ok(template)) = template(text) {
+            let scope = Scope {
+                values: self,
+                lookup: None,
+                bytes_max: FILLED_BYTES_MAX,
+            };
+            return template
+                .evaluate(scope)
+                .map_or(Cow::Borrowed(text), Cow::Owned);
         }
         let filled = pieces(text).into_iter().map(|piece| match piece {
             Piece::Text(text) | Piece::Misspelt(text) => Cow::Borrowed(text),
@@ -237,6 +253,40 @@ fn names(spec: &ContainerSpec) -> impl Iterator<Item = &str> {
 /// Returns the first part of the text that looks like a placeholder but is none.
 #[must_use]
 pub fn misspelt(text: &str) -> Option<&str> {
+    match template(text)?.err()? {
+        SyntaxError::Unbalanced(action) | SyntaxError::TooDeep(action) => Some(action),
+        SyntaxError::Unknown(action) if is_meant(action[2..action.len() - 2].trim()) => {
+            Some(action)
+        }
+        SyntaxError::Unknown(_) | SyntaxError::Unclosed(_) | SyntaxError::Escape(_) => {
+            first_unknown(text)
+        }
+    }
+}
+
+/// Returns whether the text has conditions or functions, which earlier versions refuse.
+#[must_use]
+pub fn has_logic(text: &str) -> bool {
+    matches!(template(text), Some(Ok(_)))
+}
+
+/// Returns whether any text of the spec [`has_logic`].
+#[must_use]
+pub fn has_any_logic(spec: &ContainerSpec) -> bool {
+    let values = spec
+        .env
+        .iter()
+        .filter_map(|entry| Some(entry.split_once('=')?.1));
+    values.chain(names(spec)).any(has_logic)
+}
+
+/// Parses the text as a template. Returns `None` if it has nothing but plain placeholders.
+fn template(text: &str) -> Option<Result<Template<'_>, SyntaxError<'_>>> {
+    first_unknown(text).map(|_| Template::parse(text, Dialect::Spec))
+}
+
+/// Returns the first action that names a value of Muster's, but is no plain placeholder.
+fn first_unknown(text: &str) -> Option<&str> {
     pieces(text).into_iter().find_map(|piece| match piece {
         Piece::Misspelt(text) => Some(text),
         Piece::Text(_) | Piece::Named(_) | Piece::ServiceLabel(_) | Piece::Literal(_) => None,
@@ -314,11 +364,6 @@ fn piece<'a>(whole: &'a str, inside: &str) -> Piece<'a> {
     } else {
         Piece::Text(whole)
     }
-}
-
-/// Returns whether the text between two pairs of braces is a placeholder.
-fn is_known(inside: &str) -> bool {
-    NAMES.iter().any(|(known, _)| *known == inside) || service_label(inside).is_some()
 }
 
 /// `index .Service.Labels "key"`
@@ -457,15 +502,11 @@ mod tests {
             ("{{.Task.Foo}}", "{{.Task.Foo}}"),
             ("{{.task.slot}}", "{{.task.slot}}"),
             ("{{Task.Slot}}", "{{Task.Slot}}"),
-            ("{{.Service.Labels.tier}}", "{{.Service.Labels.tier}}"),
             (
                 "{{index .Service.Labels tier}}",
                 "{{index .Service.Labels tier}}",
             ),
-            (
-                r#"{{if eq .Task.Slot "1"}}a{{end}}"#,
-                r#"{{if eq .Task.Slot "1"}}"#,
-            ),
+            ("{{range .Task.Slot}}a{{end}}", "{{range .Task.Slot}}"),
             (r#"{{"{{\d"}}"#, r#"{{"{{\d"}}"#),
             ("{{.Task.Slot", "{{.Task.Slot"),
             ("{{.Task.Slot}", "{{.Task.Slot}"),
@@ -566,6 +607,55 @@ mod tests {
             let labels = labels();
             let filled = values(&labels).fill(&text).into_owned();
             prop_assert_eq!(filled, text);
+        }
+    }
+
+    #[test]
+    fn conditions_and_functions_are_evaluated() {
+        let slot = values(&labels()).fill("{{.Task.Slot}}").into_owned();
+        for (template, expected) in [
+            (
+                format!(
+                    r#"{{{{if eq .Task.Slot "{slot}"}}}}primary{{{{else}}}}replica{{{{end}}}}"#
+                ),
+                "primary",
+            ),
+            (
+                r#"{{if eq .Task.Slot "0"}}a{{else if ne .Task.Slot "0"}}b{{end}}"#.to_owned(),
+                "b",
+            ),
+            (
+                r#"{{if and (not (eq .Task.Slot "0")) (or "" "x")}}yes{{end}}"#.to_owned(),
+                "yes",
+            ),
+            (
+                r#"{{or (index .Service.Labels "missing") "default"}}"#.to_owned(),
+                "default",
+            ),
+            (
+                r#"{{if .Task.ID}}{{printf "%s-%02d" "db" 7}}{{end}} {{join "." "a" "b"}}"#
+                    .to_owned(),
+                "db-07 a.b",
+            ),
+            (
+                r#"a {{- and .Task.ID "b" | printf "%q" -}} c"#.to_owned(),
+                "a\"b\"c",
+            ),
+        ] {
+            assert_eq!(misspelt(&template), None, "{template}");
+            assert_eq!(values(&labels()).fill(&template), expected, "{template}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_template_panics_or_grows_without_bound(parts in proptest::collection::vec(proptest::sample::select(&[
+            "{{", "}}", "if ", "else", "end", "(", ")", " | ", "printf ", "join ", "eq ", "not ", "index ", "\"%999999999d\"", "\"é\"", "\"",
+            " 1", "-", " ", ".Task.Slot ", ".Service.Labels ", "`",
+        ][..]), 0..24)) {
+            let (template, labels) = (parts.concat(), labels());
+            let _ = misspelt(&template);
+            proptest::prop_assert!(values(&labels).fill(&template).len() < 1 << 20);
         }
     }
 }

@@ -44,6 +44,48 @@ pub struct Placement {
     pub preferences: Vec<SpreadOver>,
     /// `None` means no limit.
     pub max_replicas_per_node: Option<u32>,
+    /// Platforms of the image, one of which a node must have. Empty allows all. Managers fill them in
+    /// unless the client does.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub platforms: Vec<Platform>,
+}
+
+/// Go's names of an operating system and an architecture. An empty name matches all.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Platform {
+    pub os: String,
+    pub architecture: String,
+}
+
+impl Platform {
+    /// Returns whether a node with these names of Go or of the kernel runs images of the platform.
+    #[must_use]
+    pub fn runs_on(&self, os: &str, architecture: &str) -> bool {
+        let (own, nodes) = (
+            go_architecture(&self.architecture),
+            go_architecture(architecture),
+        );
+        (self.os.is_empty() || self.os.eq_ignore_ascii_case(os))
+            && (own.is_empty()
+                || own == nodes
+                || matches!((own, nodes), ("386", "amd64") | ("arm", "arm64")))
+    }
+}
+
+fn go_architecture(name: &str) -> &str {
+    match name {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        "i386" | "i686" | "x86" => "386",
+        "armv6l" | "armv7l" | "armhf" => "arm",
+        other => other,
+    }
+}
+
+impl fmt::Display for Platform {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}/{}", self.os, self.architecture)
+    }
 }
 
 impl fmt::Display for NodeField {

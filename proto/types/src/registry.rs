@@ -1,7 +1,7 @@
 //! Registries of images, and the logins that the cluster keeps for them.
 //!
-//! A login belongs to a registry and not to a service. The cluster keeps its secret encrypted, and
-//! gives it to a node that pulls an image from the registry.
+//! Credentials belong to one service, or to a whole registry. The cluster keeps their secret encrypted,
+//! and gives it to a node that pulls an image with them.
 
 use std::fmt;
 
@@ -115,6 +115,14 @@ pub struct StoredLogin {
     pub version: Version,
     /// Time of the last login.
     pub created_at: Timestamp,
+    pub username: String,
+    pub secret: Sealed,
+}
+
+/// Credentials for the image of one service, in the replicated state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceCredentials {
+    pub registry: Registry,
     pub username: String,
     pub secret: Sealed,
 }

@@ -13,6 +13,7 @@ use crate::{
     endpoint::{EndpointSpec, PortConfig},
     id::ServiceId,
     network::NetworkAddress,
+    registry::ServiceCredentials,
     rollout::{Rollout, UpdateConfig},
     task::{Settings, Slot, Task, TaskSpec, Template},
     time::Timestamp,
@@ -22,6 +23,9 @@ use crate::{
 /// Maximum number of replicas. On the clusters that Muster is for, a higher number is a typing
 /// mistake. Every task is a row in each manager's memory.
 pub const REPLICAS_MAX: u32 = 10_000;
+
+/// Label by which Docker's stacks mark their objects.
+pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Mode {
@@ -71,6 +75,9 @@ pub struct ServiceSpec {
     pub endpoint: EndpointSpec,
     #[serde(default, skip_serializing_if = "AsWritten::is_empty")]
     pub as_written: AsWritten,
+    /// Registry credentials that came with a deployment. Only managers set them, and no client sees them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials: Option<Box<ServiceCredentials>>,
 }
 
 impl ServiceSpec {
@@ -86,17 +93,36 @@ impl ServiceSpec {
             rollback: UpdateConfig::default(),
             endpoint: EndpointSpec::default(),
             as_written: AsWritten::default(),
+            credentials: None,
         }
     }
 
     /// Returns the generation of the newest setting that managers have to know.
     #[must_use]
     pub fn settings(&self) -> Settings {
-        if self.mode.is_job() {
+        let of_mode = if self.mode.is_job() {
             Settings::Applications
         } else {
-            self.task.settings()
-        }
+            Settings::First
+        };
+        of_mode.max(self.task.settings())
+    }
+
+    /// Returns the stack of the service, and the service's name without the stack's: `shop` and `web` for
+    /// `shop_web`.
+    #[must_use]
+    pub fn name_in_stack(&self) -> Option<(&str, &str)> {
+        let stack = self.labels.get(STACK_LABEL)?;
+        let short = self.name.strip_prefix(stack.as_str())?.strip_prefix('_')?;
+        Some((stack, short))
+    }
+
+    /// Returns whether the alias only repeats the name that the service has in its stack. Clients send
+    /// it for every service of a stack, so it does not reserve the name.
+    #[must_use]
+    pub fn is_short_name(&self, alias: &str) -> bool {
+        self.name_in_stack()
+            .is_some_and(|(_, short)| short.eq_ignore_ascii_case(alias))
     }
 
     /// Returns the part of the spec that tasks are created from. A change to it creates new tasks.

@@ -12,6 +12,7 @@ use crate::{
     isolation::OnIsolation,
     mount::Mount,
     network::{NetworkAddress, NetworkAttachment},
+    placeholder,
     placement::Placement,
     resources::ResourceRequirements,
     restart::{RestartPolicy, RestartRecord},
@@ -31,10 +32,13 @@ pub enum Settings {
     First,
     /// Settings that applications from Compose files need.
     Applications,
+    /// The choice of no-new-privileges, an empty entrypoint, options of a tmpfs, and conditions in
+    /// placeholders.
+    Compatibility,
 }
 
 impl Settings {
-    pub const NEWEST: Settings = Settings::Applications;
+    pub const NEWEST: Settings = Settings::Compatibility;
 
     /// Returns the number of the generation on the wire.
     #[must_use]
@@ -42,16 +46,17 @@ impl Settings {
         match self {
             Settings::First => 0,
             Settings::Applications => 1,
+            Settings::Compatibility => 2,
         }
     }
 
     /// Returns the newest generation that this version and the sender of `number` know.
     #[must_use]
     pub fn known(number: u32) -> Self {
-        if number == 0 {
-            Settings::First
-        } else {
-            Settings::Applications
+        match number {
+            0 => Settings::First,
+            1 => Settings::Applications,
+            _ => Settings::Compatibility,
         }
     }
 
@@ -98,6 +103,13 @@ impl TaskSpec {
     #[must_use]
     pub fn settings(&self) -> Settings {
         let container = &self.container;
+        if container.no_new_privileges.is_some()
+            || container.clears_entrypoint()
+            || container.mounts.iter().any(Mount::has_tmpfs_options)
+            || placeholder::has_any_logic(container)
+        {
+            return Settings::Compatibility;
+        }
         if !container.options.is_default()
             || container.mounts.iter().any(Mount::is_newer)
             || container.files.iter().any(|file| file.has_placeholders)
@@ -158,6 +170,21 @@ impl Template {
                     ..other.spec.container.clone()
                 }
     }
+
+    /// Like [`Template::has_container_of`], but the image may have another name if its pin is the same.
+    ///
+    /// The planner decides by this. `apply` must not, because it has to reach the same state as the
+    /// version that wrote an entry.
+    #[must_use]
+    pub fn can_keep_container_of(&self, other: &Template) -> bool {
+        let (own, others) = (&self.spec.container, &other.spec.container);
+        if own.image == others.image || own.pin.is_none() {
+            return self.has_container_of(other);
+        }
+        let mut renamed = self.clone();
+        renamed.spec.container.image.clone_from(&others.image);
+        renamed.has_container_of(other)
+    }
 }
 
 /// Identity of one place that a service fills with a task.
@@ -215,6 +242,9 @@ pub struct TaskStatus {
 
 impl TaskStatus {
     pub const MESSAGE_BYTES_MAX: usize = 1024;
+    /// Prefix of the message of a running task that users should read. The message carries it because older
+    /// managers store it unchanged.
+    pub const WARNING: &str = "warning: ";
 
     #[must_use]
     pub fn new(state: TaskState, at: Timestamp, message: impl Into<String>) -> Self {

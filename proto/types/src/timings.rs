@@ -25,7 +25,7 @@ pub struct Timings {
 }
 
 /// The numbers of [`Timings`] at one moment.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct TimingCounts {
     /// Number of durations in each class of [`CLASSES`], and in the last one.
     pub classes: [u64; CLASSES.len() + 1],

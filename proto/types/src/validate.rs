@@ -125,6 +125,7 @@ fn size(bytes: usize) -> Result {
 pub use cluster::cluster_spec;
 pub use files::{file_content, file_spec};
 pub use login::login;
+pub use mounts::named_volume;
 pub use networks::{foreign_container, network_spec};
 
 /// Returns the first rule that an operator's change to a node breaks.

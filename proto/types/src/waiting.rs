@@ -1,11 +1,19 @@
 //! Reasons for waiting. The planner creates these values, stores them with the object and passes
 //! them to the user unchanged. No other code guesses the reason.
 
+mod volume;
+
+pub use self::volume::VolumeObstacle;
 use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{network::Subnet, placement::Constraint, show, time::Timestamp};
+use crate::{
+    network::Subnet,
+    placement::{Constraint, Platform},
+    show,
+    time::Timestamp,
+};
 
 /// Reason why a filter refused some of the nodes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -33,6 +41,8 @@ pub enum Refusal {
     NetworksUnavailable(String),
     /// The node's version knows neither UDP ports nor host addresses of published ports.
     TooOld,
+    /// The node has none of these platforms of the image.
+    Platform(Vec<Platform>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +73,11 @@ pub enum WaitingOn {
     Outage { until: Option<Timestamp> },
     /// The network has no free address for the task.
     NoAddress { network: String, subnet: Subnet },
+    /// The task cannot get to the data of a pinned volume.
+    Volume {
+        name: String,
+        obstacle: Box<VolumeObstacle>,
+    },
 }
 
 /// A [`WaitingOn`] without its details, for code that decides by the reason.
@@ -77,6 +92,7 @@ pub enum WaitingReason {
     Turn,
     Outage,
     NoAddress,
+    Volume,
 }
 
 impl WaitingOn {
@@ -92,6 +108,19 @@ impl WaitingOn {
             WaitingOn::Turn => WaitingReason::Turn,
             WaitingOn::Outage { .. } => WaitingReason::Outage,
             WaitingOn::NoAddress { .. } => WaitingReason::NoAddress,
+            WaitingOn::Volume { .. } => WaitingReason::Volume,
+        }
+    }
+
+    /// Returns whether a task without a node gets one although nobody does anything.
+    #[must_use]
+    pub fn ends_by_itself(&self) -> bool {
+        match self {
+            WaitingOn::Volume { obstacle, .. } => matches!(
+                **obstacle,
+                VolumeObstacle::Writer { .. } | VolumeObstacle::Unconfirmed
+            ),
+            other => *other == WaitingOn::Predecessor,
         }
     }
 
@@ -106,6 +135,7 @@ impl WaitingOn {
             | WaitingOn::Predecessor
             | WaitingOn::RestartsUsedUp { .. }
             | WaitingOn::Turn
+            | WaitingOn::Volume { .. }
             | WaitingOn::NoAddress { .. } => None,
         }
     }
@@ -134,6 +164,7 @@ impl WaitingReason {
             | WaitingReason::Predecessor
             | WaitingReason::RestartsUsedUp
             | WaitingReason::Turn
+            | WaitingReason::Volume
             | WaitingReason::NoAddress => None,
         }
     }
@@ -185,8 +216,15 @@ impl Refusal {
             }
             Refusal::NetworksUnavailable(why) => format!("cannot have the task's networks ({why})"),
             Refusal::TooOld => format!(
-                "{has} a muster that does not take tasks with secrets, configs, networks, UDP ports, host addresses, --add-host or --dns yet; update muster there if this lasts"
+                "{has} a muster that does not know all settings of the task yet; update muster there if this lasts"
             ),
+            Refusal::Platform(platforms) => {
+                let platforms: Vec<String> = platforms.iter().map(ToString::to_string).collect();
+                format!(
+                    "{has} an unsupported platform (the image is for {})",
+                    platforms.join(", ")
+                )
+            }
         }
     }
 }
@@ -212,7 +250,8 @@ impl fmt::Display for WaitingOn {
                 }
                 Ok(())
             }
-            WaitingOn::NoNodes => out.write_str("no node has joined with a working agent"),
+            WaitingOn::Volume { name, obstacle } => out.write_str(&obstacle.describe(name)),
+WaitingOn::NoNodes => out.write_str("no node has joined with a working agent"),
             WaitingOn::RestartDelay { until } => write!(out, "restart delayed until {until}"),
             WaitingOn::Predecessor => out.write_str("the slot's previous task has not stopped"),
             WaitingOn::RestartsUsedUp { max_attempts } => {

@@ -72,8 +72,11 @@ pub(super) fn mount() -> impl Strategy<Value = Mount> {
         (text(), volume_options())
             .prop_map(|(name, options)| MountSource::Volume { name, options }),
         (text(), bind_options()).prop_map(|(path, options)| MountSource::Bind { path, options }),
-        any::<(u64, Option<u32>)>()
-            .prop_map(|(size_bytes, mode)| MountSource::Tmpfs { size_bytes, mode }),
+        any::<(u64, Option<u32>)>().prop_map(|(size_bytes, mode)| MountSource::Tmpfs {
+            size_bytes,
+            mode,
+            options: mode.iter().map(|id| format!("uid={id}")).collect(),
+        }),
     ];
     (source, text(), any::<bool>()).prop_map(|(source, target, read_only)| Mount {
         source,

@@ -8,7 +8,7 @@ use muster_types::{
     network::{
         AssignedNetwork, AttachedContainer, EndpointMode, ForeignContainer, Network,
         NetworkAttachment, NetworkPeer, NetworkService, NetworkSpec, NetworkTask, NodeNetwork,
-        Subnet,
+        Presence, Subnet,
     },
     version::Version,
 };
@@ -166,13 +166,30 @@ pub(crate) fn node_network() -> impl Strategy<Value = NodeNetwork> {
 }
 
 pub(crate) fn network_service() -> impl Strategy<Value = NetworkService> {
-    let task = (task_id(), node_id(), any::<(Ipv4Addr, bool)>());
-    let task = task.prop_map(|(task_id, node_id, (address, is_ready))| NetworkTask {
-        task_id,
-        node_id,
-        address,
-        is_ready,
-    });
+    let presence = prop_oneof![
+        Just(Presence::default()),
+        Just(Presence::Stopping),
+        Just(Presence::NodeDown)
+    ];
+    let task = (
+        task_id(),
+        node_id(),
+        any::<(Ipv4Addr, bool)>(),
+        texts(),
+        presence,
+    );
+    let task =
+        task.prop_map(
+            |(task_id, node_id, (address, is_ready), names, presence)| NetworkTask {
+                task_id,
+                node_id,
+                address,
+                is_ready,
+                names,
+                presence,
+                is_member: false,
+            },
+        );
     let virtual_address = any::<Option<Ipv4Addr>>();
     (
         network_id(),
@@ -188,6 +205,7 @@ pub(crate) fn network_service() -> impl Strategy<Value = NetworkService> {
                 names,
                 virtual_address,
                 tasks,
+                stack: "shop".to_owned(),
             },
         )
 }

@@ -51,6 +51,9 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
                 template: Arc::new(Template { spec, host_ports }),
                 limits,
                 networks,
+                no_new_privileges: false,
+                volumes: Vec::new(),
+                awaits_volumes: false,
             }
         })
 }

@@ -1,7 +1,7 @@
 //! Mounts, in the form of `docker service create --mount`.
 
 use super::{ParseError, bind_propagation, memory, options::Options};
-use crate::mount::{BindOptions, Mount, MountSource, VolumeOptions, plain_path};
+use crate::mount::{BindOptions, Mount, MountSource, VolumeOptions, is_tmpfs_option, plain_path};
 
 const ACCEPTED: &str = "write it like type=volume,source=data,target=/data, type=bind,source=/srv,target=/srv,readonly \
                         or type=tmpfs,target=/tmp,tmpfs-size=64m,tmpfs-mode=1777";
@@ -50,12 +50,16 @@ pub fn mount(text: &str) -> Result<Mount, ParseError> {
 }
 
 fn volume(options: &mut Options<'_>) -> Result<VolumeOptions, ParseError> {
-    let read = VolumeOptions {
+    let mut read = VolumeOptions {
         driver: options.take(&["volume-driver"])?.unwrap_or_default(),
         driver_options: options.take_pairs("volume-opt")?,
         labels: options.take_pairs("volume-label")?,
         no_copy: options.take_flag(&["volume-nocopy"])?,
     };
+    if let Some(scope) = options.take(&["volume-scope"])? {
+        read.labels
+            .insert(crate::volume::SCOPE_LABEL.to_owned(), scope);
+    }
     match options.take(&["volume-subpath"])? {
         None => Ok(read),
         Some(_) => {
@@ -101,7 +105,24 @@ fn tmpfs(options: &mut Options<'_>) -> Result<MountSource, ParseError> {
         }
         None => None,
     };
-    Ok(MountSource::Tmpfs { size_bytes, mode })
+    let mut others = Vec::new();
+    if options.take_flag(&["tmpfs-exec"])? {
+        others.push("exec".to_owned());
+    }
+    for id in ["uid", "gid"] {
+        if let Some(value) = options.take(&[&format!("tmpfs-{id}")])? {
+            let option = format!("{id}={value}");
+            if !is_tmpfs_option(&option) {
+                return Err(options.refuse(format!("tmpfs-{id} is not a number")));
+            }
+            others.push(option);
+        }
+    }
+    Ok(MountSource::Tmpfs {
+        size_bytes,
+        mode,
+        options: others,
+    })
 }
 
 #[cfg(test)]
@@ -149,6 +170,7 @@ mod tests {
         let memory = MountSource::Tmpfs {
             size_bytes: 64 << 20,
             mode: Some(0o1777),
+            options: Vec::new(),
         };
         let tmpfs = Mount {
             source: memory,

@@ -1,12 +1,15 @@
 //! Placeholders in the content of configs and secrets, which Swarm calls a template driver. Each task
 //! gets the content with its own values.
 //!
-//! Swarm reads such content as a Go template. Muster knows the expressions that stand for a value: the
-//! placeholders of specs, and `env`, `secret` and `config`. It refuses content with any other
-//! expression, such as `{{if …}}`, because a program would read a wrong file.
+//! Swarm reads such content as a Go template. Muster evaluates the subset that specs have, and `env`,
+//! `secret` and `config`. It refuses content with any other expression, such as `{{range …}}`, because
+//! a program would read a wrong file.
 
-use super::{Values, is_known, literal};
-use crate::{parse::Quoted, show};
+use super::{
+    Values,
+    template::{Dialect, Scope, SyntaxError, Template},
+};
+use crate::parse::Quoted;
 
 /// Maximum size of the content of one task. The content can name a large secret many times.
 pub const BYTES_MAX: usize = 1000 << 10;
@@ -28,17 +31,6 @@ pub trait Lookup {
     fn config(&self, target: &str) -> Result<String, ContentError>;
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Segment<'a> {
-    Text(&'a str),
-    /// A placeholder without its braces.
-    Placeholder(&'a str),
-    Literal(String),
-    Env(String),
-    Secret(String),
-    Config(String),
-}
-
 impl ContentError {
     #[must_use]
     pub fn new(happened: impl AsRef<str>, to_do: impl AsRef<str>) -> Self {
@@ -48,7 +40,13 @@ impl ContentError {
 
 /// Checks that Muster knows every expression of the content.
 pub fn check(content: &[u8]) -> Result<(), ContentError> {
-    parts(text(content)?).map(drop)
+    parse(content).map(drop)
+}
+
+/// Returns whether the content has conditions or functions, which earlier versions refuse.
+#[must_use]
+pub fn has_logic(content: &[u8]) -> bool {
+    parse(content).is_ok_and(|template| template.has_logic)
 }
 
 /// Returns the content with all values.
@@ -57,27 +55,12 @@ pub fn fill(
     values: &Values<'_>,
     lookup: &dyn Lookup,
 ) -> Result<Vec<u8>, ContentError> {
-    let mut filled = String::new();
-    for part in parts(text(content)?)? {
-        match part {
-            Segment::Text(text) => filled.push_str(text),
-            Segment::Placeholder(inside) => {
-                filled.push_str(&values.fill(&format!("{{{{{inside}}}}}")));
-            }
-            Segment::Literal(text) => filled.push_str(&text),
-            Segment::Env(name) => filled.push_str(&lookup.env(&name)),
-            Segment::Secret(target) => filled.push_str(&lookup.secret(&target)?),
-            Segment::Config(target) => filled.push_str(&lookup.config(&target)?),
-        }
-        if filled.len() > BYTES_MAX {
-            let limit = show::bytes(BYTES_MAX as u64);
-            return Err(ContentError::new(
-                format!("with the values of its placeholders, the content is larger than {limit}"),
-                "mount the secrets and configs that it names as files of their own",
-            ));
-        }
-    }
-    Ok(filled.into_bytes())
+    let scope = Scope {
+        values,
+        lookup: Some(lookup),
+        bytes_max: BYTES_MAX,
+    };
+    parse(content)?.evaluate(scope).map(String::into_bytes)
 }
 
 fn text(content: &[u8]) -> Result<&str, ContentError> {
@@ -89,101 +72,32 @@ fn text(content: &[u8]) -> Result<&str, ContentError> {
     })
 }
 
-fn parts(text: &str) -> Result<Vec<Segment<'_>>, ContentError> {
-    let mut parts = Vec::new();
-    let mut rest = text;
-    while let Some(start) = rest.find("{{") {
-        let (before, action) = rest.split_at(start);
-        let Some(length) = length(&action[2..]) else {
-            return Err(ContentError::new(
-                format!(
-                    "the braces of {} are not closed",
-                    Quoted(first_line(action))
-                ),
-                ACCEPTED,
-            ));
-        };
-        let inside = &action[2..length + 2];
-        rest = &action[length + 4..];
-        // `{{- x -}}` removes the spaces around it.
-        let (inside, before) = match inside.strip_prefix('-') {
-            Some(inside) if inside.starts_with(char::is_whitespace) => (inside, before.trim_end()),
-            Some(_) | None => (inside, before),
-        };
-        let inside = match inside.strip_suffix('-') {
-            Some(inside) if inside.ends_with(char::is_whitespace) => {
-                rest = rest.trim_start();
-                inside
-            }
-            Some(_) | None => inside,
-        };
-        parts.push(Segment::Text(before));
-        parts.extend(part(inside.trim())?);
-    }
-    parts.push(Segment::Text(rest));
-    Ok(parts)
-}
-
-/// Returns the length of the text before the closing braces, which quotes can contain.
-fn length(inside: &str) -> Option<usize> {
-    let comment = inside.strip_prefix('-').unwrap_or(inside).trim_start();
-    if comment.starts_with("/*") {
-        let end = inside.find("*/")?;
-        return Some(end + inside[end..].find("}}")?);
-    }
-    let mut rest = inside;
-    loop {
-        let next = rest.find(['"', '`', '}'])?;
-        let at = inside.len() - rest.len() + next;
-        rest = &rest[next..];
-        if rest.starts_with("}}") {
-            return Some(at);
+fn parse(content: &[u8]) -> Result<Template<'_>, ContentError> {
+    Template::parse(text(content)?, Dialect::Content).map_err(|error| match error {
+        SyntaxError::Unclosed(action) => {
+            let line = Quoted(action.lines().next().unwrap_or_default());
+            ContentError::new(format!("the braces of {line} are not closed"), ACCEPTED)
         }
-        rest = match rest.starts_with('}') {
-            true => &rest[1..],
-            false => literal::split(rest)?.1,
-        };
-    }
-}
-
-/// Returns `None` for a comment.
-fn part(inside: &str) -> Result<Option<Segment<'_>>, ContentError> {
-    if inside.starts_with("/*") {
-        return Ok(None);
-    }
-    if is_known(inside) {
-        return Ok(Some(Segment::Placeholder(inside)));
-    }
-    let (word, argument) = match inside.split_once(char::is_whitespace) {
-        Some((word, argument)) => (word, argument.trim()),
-        None => ("", inside),
-    };
-    let text = match literal::split(argument) {
-        Some((literal, "")) => Some(literal.text().ok_or_else(|| {
-            ContentError::new(
-                format!("{} has an escape that does not exist", Quoted(argument)),
-                r#"write a backslash as \\, or put the text between ` instead of ""#,
-            )
-        })?),
-        Some(_) | None => None,
-    };
-    match (word, text) {
-        ("", Some(text)) => Ok(Some(Segment::Literal(text))),
-        ("env", Some(name)) => Ok(Some(Segment::Env(name))),
-        ("secret", Some(target)) => Ok(Some(Segment::Secret(target))),
-        ("config", Some(target)) => Ok(Some(Segment::Config(target))),
-        (_, _) => Err(ContentError::new(
+        SyntaxError::Unknown(action) => ContentError::new(
             format!(
                 "muster does not know the placeholder {} of the content",
-                Quoted(&format!("{{{{{inside}}}}}"))
+                Quoted(action)
             ),
             ACCEPTED,
-        )),
-    }
-}
-
-fn first_line(text: &str) -> &str {
-    text.lines().next().unwrap_or_default()
+        ),
+        SyntaxError::Escape(literal) => ContentError::new(
+            format!("{} has an escape that does not exist", Quoted(literal)),
+            r#"write a backslash as \\, or put the text between ` instead of ""#,
+        ),
+        SyntaxError::Unbalanced(action) => ContentError::new(
+            format!("{} of the content has no counterpart", Quoted(action)),
+            "give each {{if …}} one {{end}}, and at most one {{else}}",
+        ),
+        SyntaxError::TooDeep(action) => ContentError::new(
+            format!("{} of the content is nested too deeply", Quoted(action)),
+            "use fewer conditions and calls inside of each other",
+        ),
+    })
 }
 
 #[cfg(test)]
@@ -248,7 +162,7 @@ mod tests {
     #[test]
     fn unknown_expressions_are_refused() {
         for template in [
-            "{{if true}}x{{end}}",
+            "{{range .Items}}x{{end}}",
             "{{ $labels.instance }}",
             "{{.Node.Hostnam}}",
             "{{env}}",

@@ -100,12 +100,12 @@ fn command(container: &ContainerSpec) -> Result {
         "argument",
         container.args.iter().map(String::as_str),
     )?;
-    match container.entrypoint.first() {
-        Some(program) if program.is_empty() => Err(Invalid::new(
+    match container.entrypoint.as_slice() {
+        [program, _, ..] if program.is_empty() => Err(Invalid::new(
             "task.container.entrypoint",
-            "the entrypoint is empty",
-            "name a program, or leave it out",
+            "the entrypoint has arguments but no program",
+            "name a program, or leave the arguments out",
         )),
-        Some(_) | None => Ok(()),
+        _ => Ok(()),
     }
 }

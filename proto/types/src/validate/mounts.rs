@@ -1,10 +1,11 @@
 //! Mounts of a container.
 
+use crate::volume::{SCOPE_CLUSTER, SCOPE_LABEL, SCOPE_NODE};
 use std::collections::BTreeSet;
 
 use super::{Invalid, LIST_MAX, Result, count, labels, no_zero_byte, placeholders};
 use crate::{
-    mount::{Mount, MountSource, VolumeOptions, plain_path},
+    mount::{Mount, MountSource, TMPFS_OPTIONS, VolumeOptions, is_tmpfs_option, plain_path},
     parse::Quoted,
     placeholder::Values,
 };
@@ -79,6 +80,19 @@ fn volume(name: &str, filled: &str) -> Result {
     ))
 }
 
+/// Checks a volume that a user creates or replaces by its name.
+pub fn named_volume(name: &str, labels: &std::collections::BTreeMap<String, String>) -> Result {
+    if !is_volume_name(name) {
+        let to_do = "use 2 to 255 letters, digits, _, . and -, starting with a letter or digit";
+        return Err(Invalid::new(
+            "name",
+            format!("a volume cannot be called {}", Quoted(name)),
+            to_do,
+        ));
+    }
+    labels::check("labels", "volume", labels)
+}
+
 fn volume_options(options: &VolumeOptions) -> Result {
     if options
         .driver
@@ -91,6 +105,22 @@ fn volume_options(options: &VolumeOptions) -> Result {
         ));
     }
     labels::check(FIELD, "volume", &options.labels)?;
+    if let Some(scope) = options.labels.get(SCOPE_LABEL) {
+        if ![SCOPE_CLUSTER, SCOPE_NODE].contains(&scope.as_str()) {
+            return Err(Invalid::new(
+                FIELD,
+                format!("{} is not a scope of a volume", Quoted(scope)),
+                "use cluster or node",
+            ));
+        }
+        if scope == SCOPE_CLUSTER && !options.is_local() {
+            return Err(Invalid::new(
+                FIELD,
+                "a volume with a driver or with driver options cannot be pinned",
+                "remove its scope",
+            ));
+        }
+    }
     count(
         FIELD,
         "options of a volume driver",
@@ -142,7 +172,18 @@ fn tmpfs(source: &MountSource) -> Result {
                 "make it smaller",
             ))
         }
-        MountSource::Volume { .. } | MountSource::Bind { .. } | MountSource::Tmpfs { .. } => Ok(()),
+        MountSource::Tmpfs { options, .. } => {
+            count(FIELD, "options of a tmpfs", options.len(), LIST_MAX)?;
+            let unknown = options.iter().find(|option| !is_tmpfs_option(option));
+            unknown.map_or(Ok(()), |option| {
+                Err(Invalid::new(
+                    FIELD,
+                    format!("{} is not an option of a tmpfs", Quoted(option)),
+                    format!("choose from {TMPFS_OPTIONS}"),
+                ))
+            })
+        }
+        MountSource::Volume { .. } | MountSource::Bind { .. } => Ok(()),
     }
 }
 

@@ -9,7 +9,7 @@ pub(super) fn check(field: &str, text: &str) -> Result {
         None => Ok(()),
         Some(wrong) => Err(Invalid::new(
             field,
-            format!("there is no placeholder {}", Quoted(wrong)),
+            format!("muster cannot fill in the placeholder {}", Quoted(wrong)),
             placeholder::ACCEPTED,
         )),
     }

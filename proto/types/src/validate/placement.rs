@@ -6,6 +6,7 @@ use crate::{parse, placement::Placement, service::Mode};
 /// Every constraint is checked for every node and every task.
 const CONSTRAINTS_MAX: usize = 64;
 const PREFERENCES_MAX: usize = 8;
+const PLATFORMS_MAX: usize = 64;
 
 pub(super) fn check(placement: &Placement, mode: Mode) -> Result {
     let refused = |field: &str, error: parse::ParseError| Invalid {
@@ -31,6 +32,22 @@ pub(super) fn check(placement: &Placement, mode: Mode) -> Result {
     )?;
     for preference in &placement.preferences {
         parse::preference(&preference.to_string()).map_err(|error| refused(field, error))?;
+    }
+    let field = "task.placement.platforms";
+    count(field, "platforms", placement.platforms.len(), PLATFORMS_MAX)?;
+    let is_name = |name: &str| {
+        name.len() <= 32 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
+    };
+    if let Some(wrong) = placement
+        .platforms
+        .iter()
+        .find(|one| !is_name(&one.os) || !is_name(&one.architecture))
+    {
+        return Err(Invalid::new(
+            field,
+            format!("{} is not a platform", parse::Quoted(&wrong.to_string())),
+            "write it like linux/amd64",
+        ));
     }
     let field = "task.placement.max_replicas_per_node";
     match (placement.max_replicas_per_node, mode) {

@@ -41,7 +41,7 @@ const BROKEN: &[Change] = &[
     // command and environment
     |s| s.task.container.labels = [("a\nb".to_owned(), String::new())].into(),
     |s| s.task.container.labels = [("muster.task".to_owned(), String::new())].into(),
-    |s| s.task.container.entrypoint = vec![String::new()],
+    |s| s.task.container.entrypoint = vec![String::new(), "a".to_owned()],
     |s| s.task.container.entrypoint = vec!["a\0".to_owned()],
     |s| s.task.container.args = vec!["a\0b".to_owned()],
     |s| s.task.container.args = vec![String::new(); 1025],
@@ -55,10 +55,10 @@ const BROKEN: &[Change] = &[
     |s| s.task.container.user = Some(String::new()),
     |s| s.task.container.user = Some("“app”".to_owned()),
     |s| s.task.container.workdir = Some("app".to_owned()),
-    |s| s.task.container.hostname = Some("web_1".to_owned()),
+    |s| s.task.container.hostname = Some("web 1".to_owned()),
     |s| s.task.container.hostname = Some("a".repeat(64)),
     |s| hostname(s, "{{.Node.Hostnam}}"),
-    |s| hostname(s, "{{.Service.Name}}_{{.Task.Slot}}"),
+    |s| hostname(s, "{{.Service.Name}}+{{.Task.Slot}}"),
     |s| hostname(s, "{{.Task.Name}}.{{.Node.ID}}.{{.Service.ID}}"),
     // mounts
     |s| mount(s, volume("data-{{.Task.Foo}}"), "/data"),
@@ -78,6 +78,7 @@ const BROKEN: &[Change] = &[
             MountSource::Tmpfs {
                 size_bytes: 0,
                 mode: Some(0o10_000),
+                options: Vec::new(),
             },
             "/tmp",
         )
@@ -88,6 +89,7 @@ const BROKEN: &[Change] = &[
             MountSource::Tmpfs {
                 size_bytes: u64::MAX,
                 mode: None,
+                options: Vec::new(),
             },
             "/tmp",
         )
@@ -388,6 +390,7 @@ const SOUND: &[Change] = &[
     |s| s.task.container.workdir = Some("/".to_owned()),
     |s| hostname(s, "web-1.example"),
     |s| hostname(s, "{{.Service.Name}}-{{.Task.Slot}}.{{.Node.Hostname}}"),
+    |s| hostname(s, "{{.Node.Hostname}}-shop_{{.Service.Name}}"),
     |s| hostname(s, "{{.Task.Name}}"),
     |s| mount(s, volume("data-{{.Task.Slot}}"), "/data/{{.Task.Slot}}"),
     |s| mount(s, MountSource::bind("/srv/{{.Node.Hostname}}"), "/data"),
@@ -399,6 +402,7 @@ const SOUND: &[Change] = &[
             MountSource::Tmpfs {
                 size_bytes: 0,
                 mode: Some(0o1777),
+                options: Vec::new(),
             },
             "/..data",
         )

@@ -41,13 +41,14 @@ fn hostname(name: &str, example: &Values<'_>) -> Result {
     let field = "task.container.hostname";
     placeholders::check(field, name)?;
     let filled = example.fill(name);
-    if filled.len() <= HOSTNAME_BYTES_MAX && is_dns_name(&filled) {
+    // The names of a stack's services have an underscore, and resolvers accept it.
+    if filled.len() <= HOSTNAME_BYTES_MAX && is_dns_name(&filled.replace('_', "0")) {
         return Ok(());
     }
     Err(Invalid::new(
         field,
         format!("{} is not a host name", placeholders::shown(name, &filled)),
-        "use up to 63 letters, digits, hyphens and dots, with a letter or digit at each end",
+        "use up to 63 letters, digits, hyphens, underscores and dots, with a letter or digit at each end",
     ))
 }
 

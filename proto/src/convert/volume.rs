@@ -1,0 +1,79 @@
+//! Pinned volumes between managers and agents.
+
+use muster_types::volume::{Claim, Content, Marker, VolumeCopy};
+
+use super::{ConvertError, Result, field};
+use crate::v1::{self, volume_claim};
+
+impl From<Marker> for v1::VolumeMarker {
+    fn from(domain: Marker) -> Self {
+        Self {
+            id: domain.id.to_string(),
+            generation: domain.generation,
+        }
+    }
+}
+
+impl TryFrom<v1::VolumeMarker> for Marker {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::VolumeMarker) -> Result<Self> {
+        Ok(Self {
+            id: field::id("id", &wire.id)?,
+            generation: wire.generation,
+        })
+    }
+}
+
+impl From<&Claim> for v1::VolumeClaim {
+    fn from(domain: &Claim) -> Self {
+        let (content, upload) = match domain.content {
+            Content::New => (volume_claim::Content::New, None),
+            Content::Reset => (volume_claim::Content::Reset, None),
+            Content::Existing => (volume_claim::Content::Existing, None),
+            Content::Imported(upload) => (volume_claim::Content::Imported, Some(upload)),
+            Content::Marked => (volume_claim::Content::Marked, None),
+        };
+        Self {
+            name: domain.name.clone(),
+            marker: Some(domain.marker.into()),
+            content: content.into(),
+            upload_id: upload.map(|id| id.to_string()).unwrap_or_default(),
+        }
+    }
+}
+
+impl TryFrom<v1::VolumeClaim> for Claim {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::VolumeClaim) -> Result<Self> {
+        let content = match wire.content() {
+            volume_claim::Content::New => Content::New,
+            volume_claim::Content::Reset => Content::Reset,
+            volume_claim::Content::Existing => Content::Existing,
+            volume_claim::Content::Imported => {
+                Content::Imported(field::id("upload_id", &wire.upload_id)?)
+            }
+            // The strictest reading is safe for content of later versions.
+            volume_claim::Content::Marked | volume_claim::Content::Unspecified => Content::Marked,
+        };
+        Ok(Self {
+            marker: field::required("marker", wire.marker)?,
+            name: wire.name,
+            content,
+        })
+    }
+}
+
+impl TryFrom<&v1::NodeVolume> for VolumeCopy {
+    type Error = ConvertError;
+
+    fn try_from(wire: &v1::NodeVolume) -> Result<Self> {
+        Ok(match field::optional("marker", wire.marker.clone())? {
+            Some(marker) => Self::Marked(marker),
+            None if wire.is_remote => Self::Remote,
+            None if wire.is_unreadable => Self::Unreadable,
+            None => Self::Unmarked,
+        })
+    }
+}

@@ -1,0 +1,203 @@
+//! Volumes of the cluster. A pinned volume has its data on one node, and its tasks run there.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    id::{NodeId, UploadId, VolumeId},
+    mount::{Mount, MountSource, VolumeOptions},
+    service::Mode,
+    time::Timestamp,
+    version::Version,
+};
+
+/// Label of a mount's volume that chooses its scope. As a label, it passes through Docker's API and through
+/// clients of any version.
+pub const SCOPE_LABEL: &str = "muster.scope";
+
+/// Values of [`SCOPE_LABEL`]: one volume in the cluster, or one on each node.
+pub const SCOPE_CLUSTER: &str = "cluster";
+pub const SCOPE_NODE: &str = "node";
+
+/// Whether a mount keeps its task on the node of its volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pinning {
+    /// The first task pins the volume.
+    Always,
+    /// Several replicas use one name. They follow a volume that something else has pinned.
+    IfPinned,
+    /// Each node has a volume of its own.
+    Never,
+}
+
+impl Pinning {
+    /// Returns `None` unless the mount is a named volume on the node's own disk.
+    #[must_use]
+    pub fn of(mount: &Mount, mode: Mode) -> Option<Self> {
+        let MountSource::Volume { name, options } = &mount.source else {
+            return None;
+        };
+        if name.is_empty() || !options.is_local() {
+            return None;
+        }
+        let uses = |field: &str| name.contains("{{") && name.contains(field);
+        let replicas = match mode {
+            Mode::Replicated { replicas } => replicas,
+            Mode::ReplicatedJob { completions, .. } => completions,
+            Mode::Global | Mode::GlobalJob => return Some(Self::Never),
+        };
+        let scope = options.labels.get(SCOPE_LABEL).map(String::as_str);
+        Some(
+            if scope == Some(SCOPE_NODE)
+                || [".Node.", ".Task.ID", ".Task.Name"].into_iter().any(uses)
+            {
+                Self::Never
+            } else if scope == Some(SCOPE_CLUSTER) || replicas <= 1 || uses(".Task.Slot") {
+                Self::Always
+            } else {
+                Self::IfPinned
+            },
+        )
+    }
+}
+
+impl VolumeOptions {
+    /// Returns whether the volume is a plain directory of its node.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        matches!(self.driver.as_str(), "" | Self::LOCAL) && self.driver_options.is_empty()
+    }
+}
+
+/// A pinned volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Volume {
+    pub id: VolumeId,
+    pub name: String,
+    pub created_at: Timestamp,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Grows whenever other data takes the place of the volume's data.
+    pub generation: u64,
+    /// The next generation is at least this. A restored cluster does not know the latest ones.
+    pub next_generation: u64,
+    /// The command with which the generation got its node.
+    pub since: Version,
+    /// `None` until the first task is placed.
+    pub node: Option<NodeId>,
+    /// Set when the node has left the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_hostname: Option<String>,
+    pub content: Content,
+    /// The service at whose node the volume was bound, although other nodes may have data under its name.
+    /// `volume adopt` clears it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub provisional_for: Option<String>,
+}
+
+impl Volume {
+    #[must_use]
+    pub fn marker(&self) -> Marker {
+        Marker {
+            id: self.id,
+            generation: self.generation,
+        }
+    }
+
+    #[must_use]
+    pub fn claim(&self) -> Claim {
+        Claim {
+            name: self.name.clone(),
+            marker: self.marker(),
+            content: self.content,
+        }
+    }
+}
+
+/// What the node of a volume must find for its present generation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Content {
+    /// No task has started yet. The node creates the volume.
+    New,
+    /// Like `New`, and the node sets data of earlier generations aside.
+    Reset,
+    /// The node has data under the name, and writes the marker beside it.
+    Existing,
+    /// The node has unpacked an archive, which takes the place of earlier data.
+    Imported(UploadId),
+    /// The node has data with the marker.
+    Marked,
+}
+
+impl Content {
+    /// Returns whether the loss of the node would be a loss of data.
+    #[must_use]
+    pub fn has_data(self) -> bool {
+        match self {
+            Self::New | Self::Reset => false,
+            Self::Existing | Self::Imported(_) | Self::Marked => true,
+        }
+    }
+}
+
+/// Identifies the data of a volume. Its node keeps it beside the data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Marker {
+    pub id: VolumeId,
+    pub generation: u64,
+}
+
+/// What a node has under the name of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeCopy {
+    Unmarked,
+    Marked(Marker),
+    /// The daemon has no access to the engine's directory.
+    Unreadable,
+    /// A volume with a driver or with options, such as an NFS export. It is never pinned.
+    Remote,
+}
+
+/// A pinned volume as it is sent to its node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    pub name: String,
+    pub marker: Marker,
+    pub content: Content,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_the_mode_and_the_scope_decide_what_is_pinned() {
+        let pinning = |mount: &str, mode| {
+            let mount = crate::parse::mount(&format!("{mount},target=/data")).expect("valid");
+            Pinning::of(&mount, mode)
+        };
+        let [one, three] = [1, 3].map(|replicas| Mode::Replicated { replicas });
+        for (mount, mode, expected) in [
+            ("source=db", one, Some(Pinning::Always)),
+            ("source=db,volume-driver=local", one, Some(Pinning::Always)),
+            ("source=db-{{.Task.Slot}}", three, Some(Pinning::Always)),
+            (
+                "source=db,volume-scope=cluster",
+                three,
+                Some(Pinning::Always),
+            ),
+            ("source=db", three, Some(Pinning::IfPinned)),
+            ("source=db", Mode::Global, Some(Pinning::Never)),
+            ("source=db,volume-scope=node", one, Some(Pinning::Never)),
+            ("source=db-{{.Node.Hostname}}", one, Some(Pinning::Never)),
+            ("source=db-{{.Task.ID}}", one, Some(Pinning::Never)),
+            ("source=db,volume-driver=rclone", one, None),
+            ("source=db,volume-opt=type=nfs", one, None),
+            ("type=volume", one, None),
+            ("type=bind,source=/srv", one, None),
+        ] {
+            assert_eq!(pinning(mount, mode), expected, "{mount}");
+        }
+    }
+}
