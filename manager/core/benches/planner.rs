@@ -3,10 +3,12 @@
 //!
 //!     cargo bench -p muster-core --bench planner                            # every size
 //!     cargo bench -p muster-core --bench planner -- 10000 1000 100          # nodes, services, replicas
+//!     cargo bench -p muster-core --bench planner -- volumes                 # with and without 10,000 volumes
 //!
 //! The loop follows the manager's leader loop: hints say where to look, a plan is committed in
 //! entries of limited size, and agents answer each entry with reports in commands of 500.
 
+use muster_types::mount::{Mount, MountSource};
 use std::{collections::BTreeMap, time::Duration};
 
 use muster_core::{
@@ -156,12 +158,20 @@ impl World {
         self.dirty.add(touched.dirty);
     }
 
-    fn create_services(&mut self, services: usize, replicas: usize) {
+    fn create_services(&mut self, services: usize, replicas: usize, has_volumes: bool) {
         for number in 0..services {
             let mut spec = ServiceSpec::new(format!("service-{number}"), "registry.local/app:1");
             spec.mode = Mode::Replicated {
                 replicas: u32::try_from(replicas).expect("a number of replicas"),
             };
+            spec.task
+                .container
+                .mounts
+                .extend(has_volumes.then(|| Mount {
+                    source: MountSource::volume(format!("data-{number}")),
+                    target: "/data".to_owned(),
+                    read_only: false,
+                }));
             let (id, spec) = (service_id(number), Box::new(spec));
             self.commit(Command::CreateService { id, spec });
         }
@@ -302,7 +312,7 @@ fn measure(nodes: usize, services: usize, replicas: usize) -> Duration {
     let tasks = services * replicas;
     let mut world = World::new(nodes);
     let begun = cpu();
-    world.create_services(services, replicas);
+    world.create_services(services, replicas, false);
     world.settle();
     let took = cpu() - begun;
     assert_eq!(world.running(), tasks, "every task runs");
@@ -341,7 +351,69 @@ fn measure(nodes: usize, services: usize, replicas: usize) -> Duration {
     took / u32::try_from(tasks).expect("a number of tasks")
 }
 
+/// Compares the planning of 10,000 services of one replica with and without a volume each, on 100 nodes.
+fn compare_volumes() {
+    const STEPS: [&str; 5] = [
+        "first placement",
+        "a look at everything",
+        "update of every service",
+        "plan after the loss of a node",
+        "a new service of 1,000 replicas",
+    ];
+    let measure = |has_volumes| {
+        let mut world = World::new(100);
+        world.create_services(10_000, 1, has_volumes);
+        world.now = world.now + Duration::from_millis(10);
+        let first = typical(&mut world, |_| Dirty::Everything);
+        world.settle();
+        assert_eq!(
+            (world.running(), world.state.volumes().pinned().count()),
+            (10_000, usize::from(has_volumes) * 10_000)
+        );
+        let everything = typical(&mut world, |_| Dirty::Everything);
+        let (settled, at) = (world.state.clone(), world.at);
+        for service in settled.services() {
+            let mut spec = Box::new(service.spec.clone());
+            spec.task.force_update += 1;
+            world.commit(Command::UpdateService {
+                id: service.id,
+                version: service.version,
+                spec,
+            });
+        }
+        let update = typical(&mut world, |_| Dirty::Everything);
+        (world.state, world.at) = (settled, at);
+        let mut spec = Box::new(ServiceSpec::new("web", "registry.local/app:1"));
+        spec.mode = Mode::Replicated { replicas: 1_000 };
+        world.commit(Command::CreateService {
+            id: service_id(10_000),
+            spec,
+        });
+        let other = typical(&mut world, |_| [service_id(10_000)].into_iter().collect());
+        world.liveness.down(node_id(50), world.now);
+        let loss = typical(&mut world, |world| {
+            slots_of_nodes(&world.state, &[node_id(50)].into())
+        });
+        [first, everything, update, loss, other]
+    };
+    let rounds: Vec<_> = (0..9).map(|_| [measure(false), measure(true)]).collect();
+    for (step, name) in STEPS.iter().enumerate() {
+        let [without, with] = [0, 1].map(|side| {
+            let mut times: Vec<Duration> = rounds.iter().map(|round| round[side][step]).collect();
+            times.sort();
+            millis(times[times.len() / 2])
+        });
+        println!(
+            "{name}: {with:.2} ms with volumes, {without:.2} ms without, ratio {:.2}",
+            with / without
+        );
+    }
+}
+
 fn main() {
+    if std::env::args().any(|arg| arg == "volumes") {
+        return compare_volumes();
+    }
     // Cargo adds `--bench`.
     let sizes: Vec<usize> = std::env::args()
         .filter_map(|arg| arg.parse().ok())

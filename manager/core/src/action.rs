@@ -2,7 +2,9 @@
 //! choice. Each action names the version of the object that it was made for. If the object has
 //! changed since, the action is skipped and the rest of the plan is applied.
 
-use std::net::Ipv4Addr;
+use crate::command::VOLUMES;
+use muster_types::id::VolumeId;
+use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use muster_types::{
     id::{NetworkId, NodeId, ServiceId, TaskId},
@@ -42,6 +44,23 @@ impl Grant {
     }
 }
 
+/// A pinned volume of a task that gets a node. The action is stale if the volume is on another node. A volume
+/// without a node is bound to the task's.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Binding {
+    pub name: String,
+    /// For a volume that does not exist yet, like `labels`.
+    pub id: VolumeId,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// The node has data under the name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_existing: bool,
+    /// Other nodes may have some too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_provisional: bool,
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Action {
     /// Creates a new task for a slot. Stale if the service is gone or no longer knows the template.
@@ -62,6 +81,8 @@ pub enum Action {
         /// One for each network of the template. Empty without a node.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         grants: Vec<Grant>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        volumes: Vec<Binding>,
     },
     /// Assigns the task to a node. The fence is the log index of this command.
     AssignTask {
@@ -71,6 +92,8 @@ pub enum Action {
         /// As in [`Action::CreateTask`].
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         grants: Vec<Grant>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        volumes: Vec<Binding>,
     },
     SetDesired {
         id: TaskId,
@@ -96,6 +119,12 @@ pub enum Action {
     /// Deletes the task's row. The agent has confirmed the removal, the task never had a node, or
     /// its node is gone.
     ForgetTask { id: TaskId, version: Version },
+    /// Pins the volumes of a running task at its node. It was placed before they were pinned.
+    BindVolumes {
+        id: TaskId,
+        version: Version,
+        volumes: Vec<Binding>,
+    },
     /// Stores the progress of the rollout.
     SetRollout {
         service_id: ServiceId,
@@ -115,6 +144,12 @@ impl Action {
     /// formats would derive a different state from it.
     pub(crate) fn format(&self) -> u16 {
         match self {
+            Action::BindVolumes { .. } => VOLUMES,
+            Action::CreateTask { volumes, .. } | Action::AssignTask { volumes, .. }
+                if !volumes.is_empty() =>
+            {
+                VOLUMES
+            }
             Action::ChangeTemplate { .. } => KEPT_CONTAINERS,
             Action::SetRollout { rollout, .. } | Action::StartRollback { rollout, .. }
                 if !rollout.unfit.is_empty() =>
@@ -155,6 +190,7 @@ impl Action {
 /// Returns the lowest log format that knows the reason.
 fn format_of_reason(waiting: &WaitingOn) -> u16 {
     let is_newer = match waiting {
+        WaitingOn::Volume { .. } => return VOLUMES,
         WaitingOn::NoAddress { .. } => true,
         WaitingOn::NoSuitableNode { refusals, .. } => refusals.iter().any(|(_, refusal)| {
             matches!(refusal, Refusal::NetworksUnavailable(_) | Refusal::TooOld)

@@ -20,6 +20,7 @@ mod steer;
 mod tests;
 mod touched;
 mod trust;
+mod volume;
 
 use muster_types::{event::Event, id::NodeId, time::Timestamp, version::Version};
 
@@ -122,6 +123,7 @@ pub(crate) fn forget_node(state: &mut State, at: Timestamp, node: NodeId) {
     job::forget_node(state, node, &mut touched);
 }
 
+#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 fn dispatch(
     state: &mut State,
     stamp: Stamp,
@@ -241,6 +243,8 @@ fn dispatch(
             address,
         } => node::describe(state, stamp, *id, description, address, touched)?,
         Command::NoteLastSeen { nodes } => node::note_last_seen(state, stamp, nodes),
+        Command::AdoptFormat(_) => stamp.version(),
+        Command::Volumes(command) => volume::apply(state, stamp, command, touched)?,
         Command::NoteExec { task, program } => {
             touched.events.push(events::exec(state, *task, program)?);
             stamp.version()

@@ -6,6 +6,8 @@
 
 pub mod networks;
 
+use crate::volumes;
+use muster_types::volume::Pinning;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
@@ -17,7 +19,8 @@ use muster_types::{
     cluster::ClusterSpec,
     endpoint::PublishMode,
     id::{NodeId, TaskId},
-    node::{Node, NodeOrders, Role},
+    node::{Node, NodeDescription, NodeOrders, Role},
+    placeholder::Values,
     resources::{Limits, ResourceRequirements},
     service::Service,
     task::Task,
@@ -49,19 +52,21 @@ pub fn assignments(state: &State, node: NodeId) -> BTreeMap<TaskId, Assignment> 
 pub fn ingress(state: &State, down: &BTreeSet<NodeId>) -> Vec<IngressService> {
     let services = state.services().filter(|service| has_ingress(service));
     services
-        .map(|service| reachable(ingress_of(state, service), down))
+        .map(|service| avoiding(ingress_of(state, service), down))
         .collect()
 }
 
-fn reachable(mut service: IngressService, down: &BTreeSet<NodeId>) -> IngressService {
+/// Leaves out the tasks on these nodes, unless the service has no others.
+#[must_use]
+pub fn avoiding(mut service: IngressService, nodes: &BTreeSet<NodeId>) -> IngressService {
     if service
         .backends
         .iter()
-        .any(|backend| !down.contains(&backend.node_id))
+        .any(|backend| !nodes.contains(&backend.node_id))
     {
         service
             .backends
-            .retain(|backend| !down.contains(&backend.node_id));
+            .retain(|backend| !nodes.contains(&backend.node_id));
     }
     service
 }
@@ -176,7 +181,33 @@ fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignment {
         template: Arc::clone(&task.template),
         limits: limits(cluster, &task.template.spec.resources),
         networks: networks::assigned(state, task),
+        volumes: volumes::pinned_at(state, task)
+            .filter(|(_, pinning)| *pinning != Pinning::Never)
+            .map(|(volume, _)| volume.claim())
+            .collect(),
+        awaits_volumes: state.volumes().is_unconfirmed() && volumes::is_pinned(state, task),
+        no_new_privileges: (task.template.spec.container.no_new_privileges)
+            .unwrap_or(cluster.no_new_privileges),
     }
+}
+
+/// Calls `fill` with the present values of the task's placeholders.
+pub fn with_values<T>(state: &State, task: &Task, fill: impl FnOnce(Values<'_>) -> T) -> T {
+    let node = task.node_id.and_then(|node| state.node(node));
+    let description = node.and_then(|node| node.description.as_ref());
+    let described = |field: fn(&NodeDescription) -> &String| description.map_or("", |it| field(it));
+    let (service, no_labels) = (state.service(task.service_id), BTreeMap::new());
+    fill(Values {
+        service_id: task.service_id,
+        service_name: &task.service_name,
+        service_labels: service.map_or(&no_labels, |service| &service.spec.labels),
+        node_id: task.node_id.unwrap_or(NodeId::from_bits(0)),
+        node_hostname: described(|description| &description.hostname),
+        node_os: described(|description| &description.os),
+        node_architecture: described(|description| &description.arch),
+        task_id: task.id,
+        slot: task.slot,
+    })
 }
 
 /// Returns the effective limits of a task. Requested limits take precedence over the cluster's
@@ -263,7 +294,7 @@ mod tests {
                 ports: Vec::new(),
                 backends,
             };
-            reachable(service, &down)
+            avoiding(service, &down)
                 .backends
                 .iter()
                 .map(|backend| backend.node_id)

@@ -1,10 +1,13 @@
 //! Contents of the Raft log. A command is self-contained: the leader has stamped its time and ids.
 
 mod applications;
+mod compatibility;
 mod docker_api;
 mod formats;
 mod services;
+mod volumes;
 
+pub use self::{formats::VOLUMES, volumes::VolumeCommand};
 use std::collections::BTreeMap;
 
 use muster_types::{
@@ -23,8 +26,8 @@ use muster_types::{
 use serde::{Deserialize, Serialize};
 
 pub use self::formats::{
-    APPLICATIONS, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE, HEALTH_TIMING, KEPT_CONTAINERS,
-    LAST_SEEN, LOG_FORMAT, NETWORKS, SWARMS_MEANINGS,
+    APPLICATIONS, COMPATIBILITY, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE, HEALTH_TIMING,
+    KEPT_CONTAINERS, LAST_SEEN, LOG_FORMAT, NETWORKS, SWARMS_MEANINGS,
 };
 use crate::{action::Action, rejection::Rejection};
 
@@ -235,6 +238,9 @@ pub enum Command {
         task: TaskId,
         program: String,
     },
+    /// Begins the use of this log format, for a feature that no other command shows. Changes no object.
+    AdoptFormat(u16),
+    Volumes(VolumeCommand),
     /// Stores the reports of agents about their tasks. A report under a superseded fence is skipped
     /// without affecting the others.
     ReportTasks {
@@ -301,6 +307,9 @@ impl Command {
     #[must_use]
     pub fn format(&self) -> u16 {
         match self {
+            Command::AdoptFormat(format) => COMPATIBILITY.max(*format),
+            Command::Volumes(_) => VOLUMES,
+            command if compatibility::are_in(command) => COMPATIBILITY,
             command if docker_api::are_in(command) => DOCKER_API,
             Command::NoteExec { .. } | Command::SetUnlockKey(_) => DOCKER_API,
             command if applications::are_in(command) => APPLICATIONS,

@@ -10,9 +10,10 @@ use muster_types::{
     id::{NodeId, ServiceId, TaskId},
     isolation::OnIsolation,
     network::NetworkAddress,
+    parse,
     restart::RestartRecord,
     rollout::{Rollout, RolloutState, Trust},
-    service::{PreviousSpec, Service},
+    service::{PreviousSpec, Service, ServiceSpec},
     task::{Slot, Task, TaskStatus, Template},
     task_state::{DesiredState, TaskState},
     time::Timestamp,
@@ -174,8 +175,18 @@ pub(crate) fn restore(
     previous: &PreviousSpec,
     allocation: Allocation,
 ) -> Service {
+    let mut spec = previous.spec.clone();
+    // The credentials of an earlier deployment have often expired.
+    let repository = |spec: &ServiceSpec| {
+        parse::image(&spec.task.container.image)
+            .ok()
+            .map(|image| image.name)
+    };
+    if service.spec.credentials.is_some() && repository(&service.spec) == repository(&spec) {
+        spec.credentials.clone_from(&service.spec.credentials);
+    }
     Service {
-        spec: previous.spec.clone(),
+        spec,
         template: Arc::clone(&previous.template),
         template_version: previous.template_version,
         previous: None,

@@ -8,7 +8,9 @@
 
 mod small;
 mod task;
+mod volume;
 
+pub(crate) use self::volume::of_volume;
 use std::collections::BTreeSet;
 
 use muster_types::{
@@ -20,8 +22,10 @@ use muster_types::{
     version::Term,
 };
 
-pub(crate) use self::small::{Before, exec};
-pub(crate) use self::task::of_task;
+pub(crate) use self::{
+    small::{Before, exec},
+    task::of_task,
+};
 use crate::{recovery::RAFT_ID_BITS, state::State};
 
 /// Returns the event of a new leader, whose term has begun with this command.
@@ -56,6 +60,15 @@ pub fn between(before: &State, after: &State) -> Vec<Event> {
         .collect();
     for id in services {
         of_service(before.service(id), after.service(id), &mut events);
+    }
+    let volumes = before.volumes().pinned().chain(after.volumes().pinned());
+    for name in volumes.map(|volume| &volume.name).collect::<BTreeSet<_>>() {
+        of_volume(
+            after,
+            before.volumes().get(name),
+            after.volumes().get(name),
+            &mut events,
+        );
     }
     let tasks: BTreeSet<TaskId> = before
         .tasks()

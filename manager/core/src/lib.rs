@@ -14,6 +14,7 @@
 pub mod action;
 pub mod apply;
 pub mod assign;
+pub mod cleanup;
 pub mod command;
 mod effect;
 pub mod events;
@@ -24,3 +25,4 @@ pub mod progress;
 pub mod recovery;
 pub mod rejection;
 pub mod state;
+pub mod volumes;

@@ -1,12 +1,17 @@
 //! Liveness of the nodes. The leader keeps it in memory and hands it to the planner as a value.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use muster_types::{id::NodeId, node::NodeState, time::Timestamp};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Liveness {
     nodes: BTreeMap<NodeId, Known>,
+    /// Nodes whose hosts are shutting down, until their leases expire.
+    shutting_down: BTreeSet<NodeId>,
     /// Since this time, the leader has been awake whenever its clock advanced.
     lived_since: Timestamp,
 }
@@ -48,10 +53,26 @@ impl Liveness {
             None => Loss::Inherited,
         };
         self.nodes.insert(node, Known::Down { since, loss });
+        self.shutting_down.remove(&node);
     }
 
     pub fn forget(&mut self, node: NodeId) {
         self.nodes.remove(&node);
+        self.shutting_down.remove(&node);
+    }
+
+    /// Records whether the node's host is shutting down. Returns true if that has changed.
+    pub fn set_shutting_down(&mut self, node: NodeId, is_shutting_down: bool) -> bool {
+        if is_shutting_down {
+            self.shutting_down.insert(node)
+        } else {
+            self.shutting_down.remove(&node)
+        }
+    }
+
+    #[must_use]
+    pub fn shutting_down(&self) -> &BTreeSet<NodeId> {
+        &self.shutting_down
     }
 
     /// Starts a leader's term at `now`. The leader knows of no time before.

@@ -33,6 +33,7 @@ mod orchestrate;
 pub mod outage;
 mod output;
 mod pass;
+pub mod pins;
 mod placement;
 mod predecessor;
 mod reap;
@@ -42,6 +43,7 @@ mod rollout;
 mod rollout_condition;
 mod room;
 pub mod schedule;
+pub mod shutdown;
 mod slot;
 mod slot_state;
 mod unplaceable;
@@ -49,11 +51,12 @@ mod update;
 mod view;
 mod words;
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use muster_types::id::ServiceId;
 
 pub use self::{
+    addresses::needs_shared_names,
     dirty::{Dirty, Scope},
     input::{IdSource, Input},
     output::{ACTIONS_MAX, ENTRY_ACTIONS_MAX, Plan, Step},
@@ -100,8 +103,9 @@ fn by_urgency<'p>(
 
 fn plan_service(pass: &mut Pass<'_, '_>, id: ServiceId, part: &Scope) {
     let state = pass.draft.state();
-    let service = pass.draft.service(id).cloned();
-    let is_joint = service.as_ref().is_some_and(|service| {
+    // A pass plans each service once, so the draft has not changed it yet.
+    let service = state.service(id);
+    let is_joint = service.is_some_and(|service| {
         !dirty::has_independent_slots(state, service) || pass.migrating.contains(&id)
     });
     let part = if is_joint { &Scope::Whole } else { part };
@@ -114,9 +118,17 @@ fn plan_service(pass: &mut Pass<'_, '_>, id: ServiceId, part: &Scope) {
         if is_joint && service.rollout.is_some() {
             pass.rollouts.insert(id);
         }
-        moves::review(pass, &service);
-        let (service, wanted) = update::advance(pass, service, &rows, part);
+        moves::review(pass, service);
+        let (service, wanted) = update::advance(pass, Cow::Borrowed(service), &rows, part);
         orchestrate::dismiss(pass, &service, &wanted);
+        let current = wanted.slots.values().flat_map(view::SlotView::current);
+        for task in current.filter(|task| pins::may_lack_bindings(state, &service, task)) {
+            if pass.draft.is_full() {
+                pass.again.insert(id);
+                return;
+            }
+            pass.draft.bind_volumes(&service, &task);
+        }
         if keep::follow_run(pass, &service) || keep::keep_containers(pass, &service) {
             return;
         }

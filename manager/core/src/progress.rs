@@ -19,6 +19,7 @@ pub use drain::DrainJudge;
 pub use job::{JobCounts, job_counts};
 pub use moves::MovesJudge;
 pub use service::{ServiceJudge, ServiceView};
+pub use slots::global_slots;
 
 /// Nodes whose lease has expired. It is unknown whether their tasks still run.
 pub type Down = BTreeSet<NodeId>;

@@ -72,6 +72,12 @@ pub fn recovered(
     state.applied = LogPosition { term, index };
     let version = Version(index);
     state.files.skip_revisions(REVISIONS_SKIPPED);
+    if state.uses_volumes() {
+        let are_needed = crate::volumes::are_needed(&state);
+        let volumes = state.volumes_mut();
+        volumes.skip_generations();
+        volumes.is_unconfirmed = are_needed || volumes.pinned().next().is_some();
+    }
     let cluster = state.cluster.as_mut().ok_or(Rejection::NoCluster)?;
     let raft_id = next_raft_id(cluster, at);
     cluster.next_raft_id = RaftId(raft_id.0.saturating_add(1));
@@ -136,6 +142,8 @@ fn displace(state: &mut State, id: NodeId, at: Timestamp, version: Version) {
     if let Some(node) = state.nodes.remove(&id) {
         let until = apply::void_until(state, &node);
         state.removed_nodes.insert(id, until);
+        let hostname = node.description.as_ref().map(|said| said.hostname.as_str());
+        state.volumes_mut().forget_node(id, hostname);
     }
     apply::forget_node(state, at, id);
 }

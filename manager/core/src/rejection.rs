@@ -305,4 +305,12 @@ pub enum Rejection {
         "the cluster has logins for {max} registries already; remove one with `muster registry logout SERVER`"
     )]
     TooManyLogins { max: usize },
+    #[error(
+        "a volume named {0} exists already; choose another name, or see it with `muster volume inspect --pretty {0}`"
+    )]
+    VolumeExists(String),
+    #[error("volume {name} is used by service {service}; remove the service or its mount first")]
+    VolumeInUse { name: String, service: String },
+    #[error("a volume of the task is on another node by now")]
+    VolumeMoved,
 }

@@ -11,7 +11,10 @@ mod requests;
 pub mod snapshot;
 mod tables;
 mod task_table;
+mod volumes;
 
+pub use self::volumes::Volumes;
+use crate::command::VOLUMES;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
@@ -32,12 +35,16 @@ use muster_types::{
     version::{RaftId, Version},
 };
 
-use self::addresses::{Addresses, Holder};
-use self::counts::{NodeUse, OfNode, OfService};
-use self::files::Files;
 pub(crate) use self::requests::Requests;
-use self::task_table::TaskTable;
-use crate::command::{APPLICATIONS, FILES, LAST_SEEN, LOG_FORMAT, LogPosition, NETWORKS, Outcome};
+use self::{
+    addresses::{Addresses, Holder},
+    counts::{NodeUse, OfNode, OfService},
+    files::Files,
+    task_table::TaskTable,
+};
+use crate::command::{
+    APPLICATIONS, COMPATIBILITY, FILES, LAST_SEEN, LOG_FORMAT, LogPosition, NETWORKS, Outcome,
+};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
@@ -53,6 +60,7 @@ pub struct State {
     /// Secrets and configs, with an index of their uses.
     pub(crate) files: Files,
     pub(crate) logins: BTreeMap<Registry, StoredLogin>,
+    pub(crate) volumes: Arc<Volumes>,
     pub(crate) authority: Option<CertificateAuthority>,
     pub(crate) tokens: Tokens,
     /// Removed nodes. Each is remembered until its last certificate has lost its use.
@@ -168,6 +176,27 @@ impl State {
     #[must_use]
     pub fn uses_applications(&self) -> bool {
         self.newest_entry >= APPLICATIONS
+    }
+
+    /// Returns whether somebody has used a feature that came with [`COMPATIBILITY`].
+    #[must_use]
+    pub fn uses_compatibility(&self) -> bool {
+        self.newest_entry >= COMPATIBILITY
+    }
+
+    /// Returns whether the cluster pins volumes.
+    #[must_use]
+    pub fn uses_volumes(&self) -> bool {
+        self.newest_entry >= VOLUMES
+    }
+
+    #[must_use]
+    pub fn volumes(&self) -> &Volumes {
+        &self.volumes
+    }
+
+    pub(crate) fn volumes_mut(&mut self) -> &mut Volumes {
+        Arc::make_mut(&mut self.volumes)
     }
 
     /// Returns the manager that limits the cluster to [`State::log_format`].

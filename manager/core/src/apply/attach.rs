@@ -103,7 +103,8 @@ fn check_names(
             continue;
         };
         let is_taken = |alias: &&String| {
-            let mut names = attachment.aliases.iter().chain([&service.spec.name]);
+            let mut names =
+                addresses::reserved_names(&service.spec, attachment, state.uses_compatibility());
             names.any(|known| known.eq_ignore_ascii_case(alias))
         };
         if let Some(alias) = container.aliases.iter().find(is_taken) {

@@ -1,6 +1,8 @@
 //! Executes a plan. Each action names the version that it was made for. A stale action is skipped
 //! without affecting the others. This module looks up and chooses nothing.
 
+use super::volume;
+use crate::action::Binding;
 use std::sync::Arc;
 
 use muster_types::{
@@ -63,6 +65,7 @@ fn apply_one(
             restarts,
             placement,
             grants,
+            volumes,
         } => {
             let new = NewTask {
                 id: *id,
@@ -73,7 +76,7 @@ fn apply_one(
                 start_after: *start_after,
                 restarts: restarts.clone(),
             };
-            let place = (placement, grants.as_slice());
+            let place = (placement, grants.as_slice(), volumes.as_slice());
             create(state, stamp, &new, *slot_version, place, touched)
         }
         Action::AssignTask {
@@ -81,7 +84,19 @@ fn apply_one(
             version,
             node_id,
             grants,
-        } => assign(state, stamp, (*id, *version), (*node_id, grants), touched),
+            volumes,
+        } => assign(
+            state,
+            stamp,
+            (*id, *version),
+            (*node_id, grants, volumes),
+            touched,
+        ),
+        Action::BindVolumes {
+            id,
+            version,
+            volumes,
+        } => bind_volumes(state, stamp, (*id, *version), volumes, touched),
         Action::SetDesired {
             id,
             version,
@@ -218,7 +233,7 @@ fn create(
     stamp: Stamp,
     new: &NewTask,
     slot_version: Version,
-    (placement, grants): (&Result<NodeId, WaitingOn>, &[Grant]),
+    (placement, grants, volumes): (&Result<NodeId, WaitingOn>, &[Grant], &[Binding]),
     touched: &mut Touched,
 ) -> Result<(), Rejection> {
     let service = state
@@ -241,7 +256,9 @@ fn create(
         Ok(node) if state.node(*node).is_none() => return Err(Rejection::NoSuchNode(*node)),
         Ok(node) => {
             let fence = Fence(stamp.position.index);
+            volume::check_bindings(state, *node, volumes)?;
             let addresses = network::take(state, stamp, *node, grants, touched)?;
+            volume::bind(state, stamp, (&task.service_name, *node), volumes, touched);
             effect::assign(&mut task, *node, addresses, fence, stamp.at);
         }
         Err(waiting) => task.waiting = Some(waiting.clone()),
@@ -257,7 +274,7 @@ fn assign(
     state: &mut State,
     stamp: Stamp,
     (id, made_for): (TaskId, Version),
-    (node, grants): (NodeId, &[Grant]),
+    (node, grants, volumes): (NodeId, &[Grant], &[Binding]),
     touched: &mut Touched,
 ) -> Result<(), Rejection> {
     let task = row(state, stamp, id, made_for)?;
@@ -271,10 +288,30 @@ fn assign(
         return Err(Rejection::NoSuchNode(node));
     }
     let fence = Fence(stamp.position.index);
+    let service = task.service_name.clone();
+    volume::check_bindings(state, node, volumes)?;
     let addresses = network::take(state, stamp, node, grants, touched)?;
+    volume::bind(state, stamp, (&service, node), volumes, touched);
     edit(state, stamp, id, touched, |task| {
         effect::assign(task, node, addresses, fence, stamp.at)
     })
+}
+
+fn bind_volumes(
+    state: &mut State,
+    stamp: Stamp,
+    (id, made_for): (TaskId, Version),
+    volumes: &[Binding],
+    touched: &mut Touched,
+) -> Result<(), Rejection> {
+    let task = row(state, stamp, id, made_for)?;
+    let (service, node) = (
+        task.service_name.clone(),
+        task.node_id.ok_or(Rejection::NotForward)?,
+    );
+    volume::check_bindings(state, node, volumes)?;
+    volume::bind(state, stamp, (&service, node), volumes, touched);
+    Ok(())
 }
 
 fn explain(

@@ -321,6 +321,7 @@ pub(super) fn remove(
         };
         touched.task(state, Some(&before), Some(&after));
     }
+    state.volumes_mut().forget_node(id, hostname.as_deref());
     network::forget_node(state, stamp, id, touched);
     job::forget_node(state, id, touched);
     touched.nodes.insert(id);

@@ -55,6 +55,7 @@ fn apply_one(
     if let Some((before, after)) = edited {
         touched.task(state, Some(&before), Some(&after));
         job::count(state, &after, touched);
+        super::volume::note_use(state, &after, touched);
     }
     Ok(())
 }

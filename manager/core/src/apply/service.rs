@@ -254,7 +254,7 @@ fn rollout_after(
     }
 }
 
-/// Returns whether the specs differ in nothing but a client's wording.
+/// Returns whether the specs differ in nothing but a client's wording and credentials.
 fn does_the_same(before: &ServiceSpec, after: &ServiceSpec) -> bool {
     // Destructured, so that this code does not compile if it misses a field that is added later.
     let ServiceSpec {
@@ -266,6 +266,7 @@ fn does_the_same(before: &ServiceSpec, after: &ServiceSpec) -> bool {
         rollback,
         endpoint,
         as_written: _,
+        credentials: _,
     } = before;
     (name, labels, task, mode) == (&after.name, &after.labels, &after.task, &after.mode)
         && (update, rollback, endpoint) == (&after.update, &after.rollback, &after.endpoint)

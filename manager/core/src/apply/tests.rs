@@ -157,6 +157,7 @@ fn creation(slot_version: u64, template_version: u64) -> Action {
         restarts: RestartRecord::default(),
         placement: Ok(NODE),
         grants: Vec::new(),
+        volumes: Vec::new(),
     }
 }
 

@@ -7,23 +7,25 @@ use std::{
 };
 
 use muster_types::{
+    container::ContainerSpec,
     id::{NetworkId, NodeId, ServiceId},
     network::{
         AssignedNetwork, AttachedContainer, MTU, Network, NetworkAddress, NetworkAttachment,
-        NetworkPeer, NetworkService, NetworkTask, NodeNetwork,
+        NetworkPeer, NetworkService, NetworkTask, NodeNetwork, Presence,
     },
-    service::Service,
+    service::{STACK_LABEL, Service},
     task::Task,
 };
 
 use super::serving;
 use crate::{
-    plan::addresses::attachment_of,
+    plan::addresses::{attachment_of, reserved_names},
     state::{State, addresses::Holder},
 };
 
-/// Label by which Docker's stacks mark their services.
-const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// Length of the ids of Docker Engine's containers, and of the part that is their default host name.
+const DOCKER_ID_CHARS: usize = 64;
+const DOCKER_HOSTNAME_CHARS: usize = 12;
 
 /// Returns the networks that the node has tasks or other containers in, in order of id.
 #[must_use]
@@ -97,6 +99,9 @@ pub fn services(state: &State, network: NetworkId, down: &BTreeSet<NodeId>) -> V
                 service_id: id,
                 names: (known.zip(name))
                     .map_or(Vec::new(), |(service, name)| names(service, name, &full)),
+                stack: known
+                    .and_then(|service| service.spec.name_in_stack())
+                    .map_or_else(String::new, |(stack, _)| stack.to_ascii_lowercase()),
                 virtual_address: None,
                 tasks: Vec::new(),
             }
@@ -105,7 +110,7 @@ pub fn services(state: &State, network: NetworkId, down: &BTreeSet<NodeId>) -> V
             Holder::Task(_, task) => {
                 let told = state
                     .task(task)
-                    .and_then(|task| as_told_task(task, address));
+                    .and_then(|task| as_told_task(state, task, address, down));
                 service.tasks.extend(told);
             }
             Holder::Service(_) => service.virtual_address = Some(address),
@@ -114,16 +119,21 @@ pub fn services(state: &State, network: NetworkId, down: &BTreeSet<NodeId>) -> V
     }
     for service in services.values_mut() {
         service.tasks.sort_by_key(|task| task.task_id);
-        let is_up = |task: &NetworkTask| task.is_ready && !down.contains(&task.node_id);
-        if service.tasks.iter().any(is_up) {
-            let lost = service
-                .tasks
-                .iter_mut()
-                .filter(|task| down.contains(&task.node_id));
-            lost.for_each(|task| task.is_ready = false);
-        }
     }
-    services.into_values().collect()
+    let services = services.into_values();
+    services.map(|service| avoiding(service, down)).collect()
+}
+
+/// Sends no new connections to the tasks on these nodes, unless the service has no other ready task.
+#[must_use]
+pub fn avoiding(mut service: NetworkService, nodes: &BTreeSet<NodeId>) -> NetworkService {
+    let is_avoided = |task: &NetworkTask| nodes.contains(&task.node_id);
+    let mut ready = service.tasks.iter().filter(|task| task.is_ready);
+    if !ready.all(is_avoided) {
+        let avoided = service.tasks.iter_mut().filter(|task| is_avoided(task));
+        avoided.for_each(|task| task.is_ready = false);
+    }
+    service
 }
 
 /// Returns a service that consists of the container alone.
@@ -150,22 +160,74 @@ fn as_told_container(
         service_id: ServiceId::from_bits(task_id.bits()),
         names: names.into_iter().collect(),
         virtual_address: None,
+        stack: String::new(),
         tasks: vec![NetworkTask {
             task_id: *task_id,
             node_id: *node_id,
             address: *address,
             is_ready: true,
+            presence: Presence::Active,
+            names: Vec::new(),
+            is_member: false,
         }],
     }
 }
 
-fn as_told_task(task: &Task, address: Ipv4Addr) -> Option<NetworkTask> {
+fn as_told_task(
+    state: &State,
+    task: &Task,
+    address: Ipv4Addr,
+    down: &BTreeSet<NodeId>,
+) -> Option<NetworkTask> {
+    let node_id = task.node_id?;
+    let presence = if down.contains(&node_id) {
+        Presence::NodeDown
+    } else if task.is_active() {
+        Presence::Active
+    } else {
+        Presence::Stopping
+    };
     Some(NetworkTask {
         task_id: task.id,
-        node_id: task.node_id?,
+        node_id,
         address,
         is_ready: serving(task).is_some(),
+        presence,
+        names: task_names(state, task),
+        is_member: is_member(&task.template.spec.container),
     })
+}
+
+fn is_member(container: &ContainerSpec) -> bool {
+    let has_own_name = container
+        .hostname
+        .as_ref()
+        .is_some_and(|name| name.contains("{{"));
+    has_own_name && container.mounts.iter().any(|mount| mount.is_exclusive())
+}
+
+/// Returns the name of the task's container and its host name, in lower case.
+fn task_names(state: &State, task: &Task) -> Vec<String> {
+    let hostname = match (
+        &task.template.spec.container.hostname,
+        docker_hostname(task),
+    ) {
+        (Some(own), _) => super::with_values(state, task, |values| values.fill(own).into_owned()),
+        (None, Some(of_docker)) => of_docker.to_owned(),
+        (None, None) => ContainerSpec::default_hostname(task.id),
+    };
+    let mut names = vec![format!("{}.{}", task.name(), task.id), hostname];
+    names
+        .iter_mut()
+        .for_each(|name| name.make_ascii_lowercase());
+    names
+}
+
+/// Returns the default host name of a container of Docker Engine.
+fn docker_hostname(task: &Task) -> Option<&str> {
+    let id = task.status.container_id.as_deref();
+    id.filter(|id| id.len() == DOCKER_ID_CHARS)?
+        .get(..DOCKER_HOSTNAME_CHARS)
 }
 
 /// Returns the names that stand for the service in the network, in lower case. A service of a stack
@@ -175,13 +237,9 @@ fn names(service: &Service, network: &str, full: &BTreeSet<String>) -> Vec<Strin
     let spec = &service.spec;
     let mut names = vec![spec.name.clone()];
     let aliases = attachment_of(service, network).map(|attachment| &attachment.aliases);
-    names.extend(aliases.into_iter().flatten().cloned());
-    if let Some(stack) = spec.labels.get(STACK_LABEL)
-        && let Some(short) = spec
-            .name
-            .strip_prefix(stack.as_str())
-            .and_then(|rest| rest.strip_prefix('_'))
-    {
+    let aliases = aliases.into_iter().flatten();
+    names.extend(aliases.filter(|alias| !spec.is_short_name(alias)).cloned());
+    if let Some((stack, short)) = spec.name_in_stack() {
         let others = [short.to_owned(), format!("{short}.{stack}")].into_iter();
         names.extend(others.filter(|name| !full.contains(&name.to_ascii_lowercase())));
     }
@@ -197,13 +255,13 @@ fn names(service: &Service, network: &str, full: &BTreeSet<String>) -> Vec<Strin
 fn full_names(state: &State, network: &str) -> BTreeSet<String> {
     let in_network = state
         .services()
-        .filter_map(|service| Some((&service.spec.name, attachment_of(service, network)?)));
+        .filter_map(|service| Some((&service.spec, attachment_of(service, network)?)));
     let containers = state.network_named(network).into_iter();
     let aliases = containers
         .flat_map(|network| &network.containers)
         .flat_map(|other| &other.container.aliases);
     in_network
-        .flat_map(|(name, attachment)| attachment.aliases.iter().chain([name]))
+        .flat_map(|(spec, attachment)| reserved_names(spec, attachment, true))
         .chain(aliases)
         .map(|name| name.to_ascii_lowercase())
         .collect()
@@ -244,7 +302,14 @@ pub(crate) fn told_of_service(
 }
 
 /// Returns the part of a task that the nodes of its networks are told.
-pub(crate) fn told_of_task(task: &Task) -> Option<(&[NetworkAddress], bool)> {
+pub(crate) fn told_of_task(task: &Task) -> Option<impl PartialEq> {
     let is_told = !task.addresses.is_empty() && task.holds_resources();
-    is_told.then(|| (&*task.addresses, serving(task).is_some()))
+    is_told.then(|| {
+        (
+            &*task.addresses,
+            serving(task).is_some(),
+            task.is_active(),
+            docker_hostname(task),
+        )
+    })
 }

@@ -3,7 +3,7 @@
 /// Newest log format that this version reads. It is raised when managers that read only the formats
 /// before it could misread an entry, whether or not their version was released. An entry of a newer
 /// format stops a manager with a clear message. It is never skipped. ADR 7 lists the formats.
-pub const LOG_FORMAT: u16 = 8;
+pub const LOG_FORMAT: u16 = 10;
 
 /// Newest format that the first release reads. Its own entries have formats 1 to 3.
 pub const FIRST_RELEASE: u16 = 3;
@@ -31,3 +31,11 @@ pub const APPLICATIONS: u16 = 7;
 /// Specs with what a client of Docker's API wrote. Programs that users start in containers. The key that
 /// unlocks managers.
 pub const DOCKER_API: u16 = 8;
+
+/// Settings of tasks of [`muster_types::task::Settings::Compatibility`], and nodes that know them. Registry
+/// credentials and platforms of services. Clusters that allow new privileges. From the first such entry on,
+/// the short names of stacks' services reserve nothing in a network.
+pub const COMPATIBILITY: u16 = 9;
+
+/// Pinned volumes, and the volumes that nodes have. From the first such entry on, placements bind volumes.
+pub const VOLUMES: u16 = 10;

@@ -51,7 +51,9 @@ impl Before {
                 let rows = nodes.iter().filter_map(|(id, _)| state.node(*id));
                 Before::Nodes(rows.cloned().collect())
             }
-            Command::CreateService { .. }
+            Command::AdoptFormat(_)
+            | Command::Volumes(_)
+            | Command::CreateService { .. }
             | Command::UpdateService { .. }
             | Command::RollbackService { .. }
             | Command::RemoveService { .. }

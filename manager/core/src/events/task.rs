@@ -37,7 +37,7 @@ pub(crate) fn of_task(
     }
     let (waited, waits) = (before.and_then(blocked), blocked(task));
     if let Some(waiting) = waits
-        && waited.map(WaitingOn::reason) != Some(waiting.reason())
+        && !waited.is_some_and(|waited| is_same_wait(waited, waiting))
     {
         let mut waits = event(state, task, Action::Wait);
         waits.details = waiting.to_string();
@@ -55,6 +55,11 @@ pub(crate) fn of_task(
     }
 }
 
+fn is_same_wait(before: &WaitingOn, after: &WaitingOn) -> bool {
+    before.reason() == after.reason()
+        && (after.reason() != WaitingReason::Volume || before == after)
+}
+
 /// Returns the reason why the task cannot run before somebody does something. Other waits are a part of
 /// normal operation.
 fn blocked(task: &Task) -> Option<&WaitingOn> {
@@ -63,6 +68,7 @@ fn blocked(task: &Task) -> Option<&WaitingOn> {
         WaitingReason::NoSuitableNode
         | WaitingReason::NoNodes
         | WaitingReason::NoAddress
+        | WaitingReason::Volume
         | WaitingReason::RestartsUsedUp
         | WaitingReason::Outage => Some(waiting),
         WaitingReason::RestartDelay

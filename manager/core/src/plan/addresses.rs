@@ -103,7 +103,7 @@ pub(crate) fn virtual_addresses(
             .network_named(name)
             .ok_or_else(|| Rejection::NoNetworkNamed(name.clone()))?;
         check_size(network, spec)?;
-        check_names(state, id, spec, attachment)?;
+        check_names(state, id, spec, attachment, state.uses_compatibility())?;
         let has = state.service(id).into_iter();
         let kept = has
             .flat_map(|service| &service.virtual_addresses)
@@ -155,6 +155,30 @@ fn check_size(network: &Network, spec: &ServiceSpec) -> Result<(), Rejection> {
     })
 }
 
+/// Returns the names that no other service or container of the network may have. With
+/// `shares_short_names`, an alias that repeats the service's name in its stack is not among them.
+pub(crate) fn reserved_names<'a>(
+    spec: &'a ServiceSpec,
+    attachment: &'a NetworkAttachment,
+    shares_short_names: bool,
+) -> impl Iterator<Item = &'a String> + Clone {
+    let aliases = attachment.aliases.iter();
+    let chosen = aliases.filter(move |alias| !(shares_short_names && spec.is_short_name(alias)));
+    chosen.chain([&spec.name])
+}
+
+/// Returns whether the service is refused only because the cluster does not use the log format in which
+/// stacks share their short names.
+#[must_use]
+pub fn needs_shared_names(state: &State, id: ServiceId, spec: &ServiceSpec) -> bool {
+    let passes = |shares_short_names| {
+        let mut attachments = spec.task.networks.iter();
+        attachments
+            .all(|attachment| check_names(state, id, spec, attachment, shares_short_names).is_ok())
+    };
+    !state.uses_compatibility() && !passes(false) && passes(true)
+}
+
 /// Refuses a name that already stands for another service in the network, or is the alias of a
 /// container there.
 fn check_names(
@@ -162,12 +186,12 @@ fn check_names(
     id: ServiceId,
     spec: &ServiceSpec,
     attachment: &NetworkAttachment,
+    shares_short_names: bool,
 ) -> Result<(), Rejection> {
+    let names = reserved_names(spec, attachment, shares_short_names);
     let network = &attachment.network;
     if let Some(known) = state.network_named(network) {
-        let containers = known.containers.iter();
-        let names = attachment.aliases.iter().chain([&spec.name]);
-        check_containers(known, containers, names)?;
+        check_containers(known, known.containers.iter(), names.clone())?;
     }
     let others = state.services().filter(|other| other.id != id);
     for other in others {
@@ -175,11 +199,10 @@ fn check_names(
             continue;
         };
         let has = |name: &str| {
-            let mut names = held.aliases.iter().chain([&other.spec.name]);
+            let mut names = reserved_names(&other.spec, held, shares_short_names);
             names.any(|known| known.eq_ignore_ascii_case(name))
         };
-        let mut names = attachment.aliases.iter().chain([&spec.name]);
-        if let Some(name) = names.find(|name| has(name)) {
+        if let Some(name) = names.clone().find(|name| has(name)) {
             return Err(Rejection::AliasTaken {
                 name: name.clone(),
                 network: network.clone(),

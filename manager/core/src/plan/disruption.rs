@@ -14,7 +14,7 @@ pub(super) enum Disruption {
     NodeDown,
     /// Its node went down with many others. The task stays as it is until more is known.
     Outage,
-    /// Its node is drained, or a rebalance moves the task. It runs and has to leave its node.
+    /// Its node is drained or shutting down, or a rebalance moves the task. It runs and has to leave its node.
     Migration,
 }
 
@@ -39,5 +39,6 @@ pub(super) fn disruption(
     }
     let node = task.node_id.and_then(|node| pass.draft.node(node));
     let is_drained = node.is_some_and(|node| node.spec.availability == Availability::Drain);
-    (is_drained || pass.destination(task).is_some()).then_some(Disruption::Migration)
+    let must_leave = is_drained || pass.is_shutting_down(task.node_id);
+    (must_leave || pass.destination(task).is_some()).then_some(Disruption::Migration)
 }

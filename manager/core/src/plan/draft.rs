@@ -2,6 +2,8 @@
 //! Each write adds an [`Action`] and takes effect in the overlay at once, so that later stages
 //! build on earlier decisions.
 
+use super::pins::Pins;
+use crate::action::Binding;
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
@@ -49,6 +51,7 @@ pub struct Draft<'a> {
     /// on from its last position.
     written: Vec<TaskId>,
     allocator: Allocator<'a>,
+    pins: Pins<'a>,
 }
 
 impl<'a> Draft<'a> {
@@ -66,6 +69,7 @@ impl<'a> Draft<'a> {
             placed_by_node: BTreeMap::new(),
             written: Vec::new(),
             allocator: Allocator::new(state),
+            pins: Pins::new(state),
         }
     }
 
@@ -73,6 +77,11 @@ impl<'a> Draft<'a> {
     #[must_use]
     pub fn state(&self) -> &'a State {
         self.state
+    }
+
+    #[must_use]
+    pub fn pins(&self) -> &Pins<'a> {
+        &self.pins
     }
 
     #[must_use]
@@ -222,6 +231,7 @@ impl<'a> Draft<'a> {
             restarts: new.restarts.clone(),
             placement: Err(WaitingOn::NoNodes),
             grants: Vec::new(),
+            volumes: Vec::new(),
         };
         self.act(new.service_id, Some(new.slot), action);
         self.tasks.insert(new.id, Some(Box::new(task)));
@@ -239,11 +249,16 @@ impl<'a> Draft<'a> {
             let grants = task.map_or(Ok(Vec::new()), |task| self.allocator.grant(task, node))?;
             Ok((node, grants))
         });
+        let volumes = placement
+            .as_ref()
+            .map(|(node, _)| self.take_volumes(id, *node))
+            .unwrap_or_default();
         match (self.created.get(&id), &placement) {
             (Some(at), _) => {
                 if let Some(Action::CreateTask {
                     placement: answer,
                     grants: given,
+                    volumes: bound,
                     ..
                 }) = self.actions.get_mut(*at)
                 {
@@ -251,6 +266,7 @@ impl<'a> Draft<'a> {
                         Ok((node, grants)) => {
                             *answer = Ok(*node);
                             given.clone_from(grants);
+                            *bound = volumes;
                         }
                         Err(waiting) => *answer = Err(waiting.clone()),
                     }
@@ -264,6 +280,7 @@ impl<'a> Draft<'a> {
                     version,
                     node_id,
                     grants,
+                    volumes,
                 };
                 self.edit(id, assign, |_| {});
             }
@@ -277,6 +294,40 @@ impl<'a> Draft<'a> {
                 self.placed_by_node.entry(node).or_default().insert(id);
             }
             Err(waiting) => task.waiting = Some(waiting),
+        }
+    }
+
+    fn take_volumes(&mut self, id: TaskId, node: NodeId) -> Vec<Binding> {
+        // The fields are read directly, because `pins` is borrowed to change.
+        let task = match self.tasks.get(&id) {
+            Some(row) => row.as_deref(),
+            None => self.state.task(id),
+        };
+        let Some(task) = task.filter(|task| !task.template.spec.container.mounts.is_empty()) else {
+            return Vec::new();
+        };
+        let service = self
+            .services
+            .get(&task.service_id)
+            .or_else(|| self.state.service(task.service_id));
+        service
+            .map(|service| self.pins.bind(service, task, node))
+            .unwrap_or_default()
+    }
+
+    /// Pins the volumes of a running task that are not pinned yet.
+    pub(crate) fn bind_volumes(&mut self, service: &Service, task: &Task) {
+        let volumes = self.pins.bind_late(service, task);
+        if !volumes.is_empty() {
+            self.act(
+                service.id,
+                Some(task.slot),
+                Action::BindVolumes {
+                    id: task.id,
+                    version: task.version,
+                    volumes,
+                },
+            );
         }
     }
 

@@ -253,7 +253,9 @@ impl ClassifiedSlot<'_, '_> {
             }
             SlotState::Filled { since, .. } => {
                 rollout.is_some_and(|rollout| since >= rollout.started_at)
-                    && monitor::rests_until(service, self.state).is_some_and(|at| at > pass.now)
+                    && (monitor::watches_first_batch(service)
+                        || monitor::rests_until(service, self.state)
+                            .is_some_and(|at| at > pass.now))
             }
             // Once a node takes the slot's task, it starts beside the serving one. If the old task
             // made room for it, there is a gap until then. A slot that leaves a drained node lets

@@ -207,7 +207,7 @@ fn replicas_where(
 /// needs another container.
 fn demands_beyond(cluster: &ClusterSpec, old: &Template, new: &Template) -> Option<Template> {
     let limits = |template: &Template| assign::limits(cluster, &template.spec.resources);
-    if !new.has_container_of(old) || limits(old) != limits(new) {
+    if !new.can_keep_container_of(old) || limits(old) != limits(new) {
         return None;
     }
     let mut beyond = Template {

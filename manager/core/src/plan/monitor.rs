@@ -30,15 +30,21 @@ pub(super) fn window(config: &UpdateConfig, state: SlotState) -> Duration {
     }
 }
 
-/// Returns until when a slot keeps its turn after its task became ready. The first batch is
-/// monitored, so that a version that fails shortly after it became ready does not reach the other
-/// slots. A rollback returns to a version that is known to work.
+/// Returns whether the first batch of an update is monitored, so that a version that fails shortly after
+/// it became ready does not reach the other slots. All slots of the batch keep their turns until the
+/// window of the last one has ended. A rollback returns to a version that is known to work.
+pub(super) fn watches_first_batch(service: &Service) -> bool {
+    service.rollout.as_ref().is_some_and(|rollout| {
+        rollout.state == RolloutState::Updating
+            && rollout.trust == Trust::Unproven
+            && !config(service).monitor.is_zero()
+    })
+}
+
+/// Returns until when a slot keeps its turn at least, after its task became ready.
 pub(super) fn rests_until(service: &Service, state: SlotState) -> Option<Timestamp> {
     let config = config(service);
-    let unproven = service.rollout.as_ref().is_some_and(|rollout| {
-        rollout.state == RolloutState::Updating && rollout.trust == Trust::Unproven
-    });
-    let rest = if unproven {
+    let rest = if watches_first_batch(service) {
         config.delay.max(window(config, state))
     } else {
         config.delay

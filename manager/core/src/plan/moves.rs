@@ -63,10 +63,12 @@ fn is_possible(pass: &Pass<'_, '_>, service: &Service, task: &Task, to: NodeId) 
         .max_by_key(|other| (other.created_at, other.id));
     rebalance::stays(service, &task.template).is_none()
         && task.template_version == service.template_version
+        && !crate::volumes::is_pinned(pass.draft.state(), task)
         && task.node_id != Some(to)
         && is_there(task.node_id)
         && is_there(Some(to))
         && !task.node_id.is_some_and(is_drained)
+        && !pass.is_shutting_down(task.node_id)
         && successor.is_none_or(|next| disruption(pass, service, next).is_none())
 }
 

@@ -70,9 +70,7 @@ pub(super) fn orchestrate<'a>(
         return of_job(pass, service, run, slots, part);
     }
     match (service.spec.mode, part) {
-        (Mode::Replicated { replicas }, Scope::Whole) => {
-            replicated(pass, slots, replicas, canary::replicas_kept(service))
-        }
+        (Mode::Replicated { replicas }, Scope::Whole) => replicated(pass, service, slots, replicas),
         // The number of slots is right, and old rows beside them are history.
         (Mode::Replicated { .. }, Scope::Slots(_)) => Wanted {
             slots: slots
@@ -150,22 +148,31 @@ pub(super) fn dismiss(pass: &mut Pass<'_, '_>, service: &Service, wanted: &Wante
     }
 }
 
-/// Sorts the slots of a replicated service. `kept` is the number of existing slots that stay for
-/// now, if it is higher than `replicas`.
+/// Sorts the slots of a replicated service.
 fn replicated<'a>(
     pass: &Pass<'a, '_>,
+    service: &Service,
     mut slots: Slots<'a>,
     replicas: u32,
-    kept: u32,
 ) -> Wanted<'a> {
+    // During an update with canaries, more slots than `replicas` may stay.
+    let kept = canary::replicas_kept(service);
     let existing = slots.values().filter(|view| view.exists()).count();
     let count = |replicas: u32| usize::try_from(replicas).unwrap_or(usize::MAX);
     let wanted = count(replicas);
-    let too_many = surplus(
-        pass,
-        &slots,
-        existing.saturating_sub(wanted.max(count(kept))),
-    );
+    let excess = existing.saturating_sub(wanted.max(count(kept)));
+    // A new deployment begins with the lowest slots, which must have the volumes that are in use now.
+    let too_many = if excess > 0 && crate::volumes::has_slot_volumes(service) {
+        slots
+            .values()
+            .rev()
+            .filter(|view| view.exists())
+            .map(|view| view.slot)
+            .take(excess)
+            .collect()
+    } else {
+        surplus(pass, &slots, excess)
+    };
     let gone = too_many
         .iter()
         .filter_map(|slot| slots.remove(slot))
@@ -209,6 +216,7 @@ fn surplus(pass: &Pass<'_, '_>, slots: &Slots<'_>, count: usize) -> Vec<Slot> {
     if count == 0 {
         return Vec::new();
     }
+
     let mut idle: Vec<Slot> = Vec::new();
     let mut by_node: BTreeMap<NodeId, BTreeSet<Slot>> = BTreeMap::new();
     for view in slots.values().filter(|view| view.exists()) {
@@ -267,7 +275,7 @@ fn global<'a>(
 /// Returns whether the node is no longer meant to run the service.
 fn is_for_good(refusal: &Refusal) -> bool {
     match refusal {
-        Refusal::NodeDrained | Refusal::Constraint(_) => true,
+        Refusal::NodeDrained | Refusal::Constraint(_) | Refusal::Platform(_) => true,
         Refusal::NodeDown
         | Refusal::NodeUnknown
         | Refusal::NodePaused

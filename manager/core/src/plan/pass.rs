@@ -7,7 +7,7 @@ use std::{
 
 use muster_types::{
     id::{NodeId, ServiceId, TaskId},
-    node::NodeState,
+    node::{EngineHealth, NodeState},
     restart::RestartRecord,
     service::Service,
     task::{Slot, Task},
@@ -115,6 +115,14 @@ impl<'a, 'i> Pass<'a, 'i> {
 
     pub(super) fn is_down(&self, node: Option<NodeId>) -> bool {
         node.is_some_and(|node| self.liveness.of(node) == NodeState::Down)
+    }
+
+    /// Returns whether the node's host is shutting down. This counts once the state has the node's engine
+    /// as unavailable, because successors could be placed on the same node before.
+    pub(super) fn is_shutting_down(&self, node: Option<NodeId>) -> bool {
+        node.filter(|node| self.liveness.shutting_down().contains(node))
+            .and_then(|node| self.draft.node(node)?.description.as_ref())
+            .is_some_and(|description| description.engine_health != EngineHealth::Ok)
     }
 
     /// Returns where a serving task is to move, unless this pass has cancelled the move.

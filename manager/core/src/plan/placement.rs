@@ -98,6 +98,7 @@ fn lacks_address(pass: &Pass<'_, '_>, id: TaskId) -> Option<WaitingOn> {
         | WaitingOn::RestartsUsedUp { .. }
         | WaitingOn::Isolation { .. }
         | WaitingOn::Turn
+        | WaitingOn::Volume { .. }
         | WaitingOn::Outage { .. } => None,
     }
 }

@@ -1,7 +1,7 @@
 //! Determines which tasks must end before a slot's next task may start, and for how long their end
 //! is uncertain.
 //!
-//! A task on a node that is down is not waited for, with one exception. A task that is stopped in
+//! A task on a node that is down is not waited for, unless a volume keeps its successor there. A task that is stopped in
 //! isolation has certainly ended once its node's lease and then its stop grace period are over.
 //! Until then, no task that cannot run twice takes its place. This guarantees that it runs at most
 //! once.
@@ -9,6 +9,7 @@
 use muster_types::{
     id::NodeId,
     isolation::{ISOLATION_MARGIN, OnIsolation},
+    mount::Mount,
     rollout::UpdateOrder,
     service::Service,
     task::{Task, Template},
@@ -59,9 +60,16 @@ pub(super) fn may_run(pass: &Pass<'_, '_>, task: &Task) -> MayRun {
     };
     match pass.liveness.down_since(node) {
         None => MayRun::Yes,
+        Some(_) if is_followed_in_place(pass, task) => MayRun::Yes,
         Some(since) if stops && task.desired != DesiredState::Ready => until(since + grace),
         Some(_) => MayRun::No,
     }
+}
+
+/// The successor of a task with a pinned volume starts when the node is back, and the task may still run then.
+fn is_followed_in_place(pass: &Pass<'_, '_>, task: &Task) -> bool {
+    let service = pass.draft.service(task.service_id);
+    service.is_some_and(|service| pass.draft.pins().is_followed_in_place(service, task))
 }
 
 /// Returns what [`may_run`] will say once this plan has told the task to stop. A task that was only
@@ -128,7 +136,12 @@ pub(super) fn goes_first(
     match other.disruption {
         Some(Disruption::Ended) => false,
         Some(Disruption::NodeDown) => may_run(pass, other) != MayRun::No,
-        Some(Disruption::Migration) => exclusive,
+        // Nobody has chosen to move the tasks of a host that shuts down, so a bind mount gets no second writer.
+        Some(Disruption::Migration) => {
+            let mounts = &other.template.spec.container.mounts;
+            exclusive
+                || pass.is_shutting_down(other.node_id) && mounts.iter().any(Mount::keeps_data)
+        }
         None | Some(Disruption::Outage) => strictly_alone(service, next, &other.template),
     }
 }

@@ -81,6 +81,8 @@ pub enum Stays {
     CannotRunTwice,
     #[error("its update order is stop-first, so a move would interrupt its tasks")]
     StopFirst,
+    #[error("its tasks stay with a pinned volume")]
+    Volume,
     #[error("its rollout is under way or paused")]
     Rollout,
     #[error("some of its tasks are moving already")]
@@ -265,7 +267,12 @@ impl<'a> Candidate<'a> {
                 Some((_, Availability::Drain)) | None => {}
             }
         }
-        let bar = bar(service, current());
+        let is_pinned = current().any(|task| crate::volumes::is_pinned(state, task));
+        let bar = if is_pinned {
+            Some(Stays::Volume)
+        } else {
+            bar(service, current())
+        };
         let counts = tasks
             .iter()
             .map(|(node, tasks)| (*node, tasks.len()))

@@ -4,7 +4,7 @@ use muster_types::{
     id::TaskId,
     rollout::UpdateOrder,
     task::Task,
-    waiting::{Refusal, WaitingOn},
+    waiting::{Refusal, VolumeObstacle, WaitingOn},
 };
 
 use super::{disruption::disruption, pass::Pass, rollout, schedule::Placer};
@@ -31,11 +31,17 @@ pub(super) fn make_room(
     if !may_stop_first || pass.draft.is_full() {
         return;
     }
+    let pinned = pass
+        .draft
+        .pins()
+        .locate(&service, &task.template, task.slot);
+    let only = pinned.ok().flatten().map(|(_, node)| node);
     let slot = pass.draft.state().tasks_of_slot(task.service_id, task.slot);
     let in_the_way: Vec<TaskId> = slot
         .filter_map(|row| pass.draft.task(row.id))
         .filter(|row| row.id != id && row.is_active() && disruption(pass, &service, row).is_none())
         .filter(|row| frees_address(pass, row, waiting))
+        .filter(|row| only.is_none() || row.node_id == only)
         .filter(|row| placer.would_do_without(&pass.draft, &service, &task.template, row))
         .map(|row| row.id)
         .collect();
@@ -59,6 +65,9 @@ fn lacks_room(waiting: &WaitingOn) -> bool {
             refusals.iter().any(|(_, refusal)| is_about_room(refusal))
         }
         WaitingOn::NoAddress { .. } => true,
+        WaitingOn::Volume { obstacle, .. } => {
+            matches!(&**obstacle, VolumeObstacle::Node { refusal, .. } if is_about_room(refusal))
+        }
         WaitingOn::NoNodes
         | WaitingOn::RestartDelay { .. }
         | WaitingOn::Predecessor
@@ -81,6 +90,7 @@ fn is_about_room(refusal: &Refusal) -> bool {
         | Refusal::NodeDrained
         | Refusal::EngineUnavailable(_)
         | Refusal::Constraint(_)
+        | Refusal::Platform(_)
         | Refusal::NetworksUnavailable(_)
         | Refusal::TooOld => false,
     }

@@ -35,6 +35,8 @@ mod properties;
 #[cfg(test)]
 mod tests;
 
+use super::pins;
+use muster_types::waiting::VolumeObstacle;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -115,6 +117,11 @@ pub fn accepts(
     filter::check(&want, &seat.offer(replicas))
 }
 
+/// Checks that the node meets the constraints of the template.
+pub fn meets_constraints(state: &State, template: &Template, node: &Node) -> Result<(), Refusal> {
+    filter::constraints(&Want { template, state }, node)
+}
+
 /// Maximum number of services whose rankings are kept. One ranking takes about a megabyte per
 /// 10,000 nodes. Tests keep two, so that they see a ranking dropped and made again.
 const FOCUSES_MAX: usize = if cfg!(test) { 2 } else { 32 };
@@ -175,7 +182,21 @@ impl<'a> Placer<'a> {
         start: Start,
     ) -> Result<NodeId, WaitingOn> {
         self.read_on(draft);
-        self.decide(service, template, slot, start)
+        let Some((volume, node)) = draft.pins().locate(service, template, slot)? else {
+            return self.decide(service, template, slot, start);
+        };
+        let placed = self.decide_among(service, template, (slot, Some(node)), start);
+        if let Err(WaitingOn::NoSuitableNode { refusals, .. }) = &placed
+            && let Some((_, refusal)) = refusals.first()
+        {
+            let (node, refusal) = (crate::volumes::node_name(self.state, node), refusal.clone());
+            return Err(pins::waiting(
+                &volume,
+                VolumeObstacle::Node { node, refusal },
+            ));
+        }
+        draft.pins().check_writers(service, template, slot, node)?;
+        placed
     }
 
     /// Returns whether the node of `present` would fit another task of its slot, made from
@@ -323,6 +344,21 @@ impl<'a> Placer<'a> {
         slot: Slot,
         start: Start,
     ) -> Result<NodeId, WaitingOn> {
+        let only = match slot {
+            Slot::Number(_) => None,
+            Slot::Node(node) => Some(node),
+        };
+        self.decide_among(service, template, (slot, only), start)
+    }
+
+    /// `only` is the node that the task must run on, if there is one.
+    fn decide_among(
+        &mut self,
+        service: &Service,
+        template: &Arc<Template>,
+        (slot, only): (Slot, Option<NodeId>),
+        start: Start,
+    ) -> Result<NodeId, WaitingOn> {
         let own = self.footprints_of(service.id, slot);
         let (seats, focus, common) = self.focus_on(service.id);
         focus.in_use.set_aside(own, seats);
@@ -330,8 +366,8 @@ impl<'a> Placer<'a> {
             Start::AtOnce => {}
             Start::AfterPredecessor | Start::At(_) => focus.in_use.set_ports_aside(seats),
         }
-        let placed = match slot {
-            Slot::Number(_) => match focus.best_unused(common, template, seats) {
+        let placed = match only {
+            None => match focus.best_unused(common, template, seats) {
                 Some(node) => Ok(node),
                 None => {
                     let at = focus.ranking(template, seats);
@@ -339,7 +375,7 @@ impl<'a> Placer<'a> {
                     best.ok_or_else(|| explain::every_seat(seats, focus, template, at))
                 }
             },
-            Slot::Node(node) => explain::one_seat(seats, focus, template, node),
+            Some(node) => explain::one_seat(seats, focus, template, node),
         };
         focus.in_use.take_back(seats);
         placed

@@ -107,7 +107,7 @@ fn start_attempt(
         start,
         restarts,
     };
-    if is_leaving(view) && !budget.has_turn_for(view.slot) {
+    if needs_turn(pass, view) && !budget.has_turn_for(view.slot) {
         return wait_for_turn(pass, view);
     }
     let last = view
@@ -177,18 +177,23 @@ fn after_end(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<'_>, last: 
             record: RestartRecord::default(),
         };
     }
-    if is_leaving(view) {
+    if view.current().any(|task| is_leaving(&task)) {
         restart::again(last, pass.now)
     } else {
         answer
     }
 }
 
-/// Returns whether a serving task has to leave. Its successor needs the slot's turn, whatever its
-/// version.
-fn is_leaving(view: &SlotView<'_>) -> bool {
+/// Returns whether a serving task has to leave.
+fn is_leaving(task: &ClassifiedTask<'_>) -> bool {
+    may_serve(task) && task.disruption == Some(Disruption::Migration)
+}
+
+/// Returns whether the slot's next task needs a turn, whatever its version. A host that shuts down does
+/// not wait for turns.
+fn needs_turn(pass: &Pass<'_, '_>, view: &SlotView<'_>) -> bool {
     view.current()
-        .any(|task| may_serve(&task) && task.disruption == Some(Disruption::Migration))
+        .any(|task| is_leaving(&task) && !pass.is_shutting_down(task.node_id))
 }
 
 /// Creates the slot's next task and stops the tasks that it makes unnecessary. A serving task
@@ -202,8 +207,8 @@ fn attempt(
     mut next: NextTask,
     budget: &mut Budget,
 ) {
-    let is_leaving = is_leaving(view);
-    if is_leaving {
+    let needs_turn = needs_turn(pass, view);
+    if needs_turn {
         budget.take(view.slot);
     }
     let template = effect::template_of(service, next.template).cloned();
@@ -239,7 +244,7 @@ fn attempt(
         next.start = Start::AfterPredecessor;
     }
     let id = create(pass, service, view, next, held);
-    if is_leaving {
+    if needs_turn {
         pass.leaving.push((service.id, id));
     }
     retire(pass, view.current().filter(|task| !may_serve(task)));

@@ -204,6 +204,7 @@ fn takes_nothing_new(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<'_>
             | Refusal::NodeUnknown
             | Refusal::NodeDrained
             | Refusal::Constraint(_)
+            | Refusal::Platform(_)
             | Refusal::Cpu { .. }
             | Refusal::Memory { .. }
             | Refusal::HostPort(_)

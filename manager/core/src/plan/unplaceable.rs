@@ -10,7 +10,7 @@ use muster_types::{
     node::Availability,
     service::Service,
     task::{Task, Template},
-    waiting::{Refusal, WaitingOn},
+    waiting::{Refusal, VolumeObstacle, WaitingOn},
 };
 
 use super::{
@@ -69,6 +69,23 @@ fn is_no_fault(service: &Service, waiting: &WaitingOn) -> bool {
         .map(|previous| &*previous.template);
     match waiting {
         WaitingOn::NoNodes => true,
+        WaitingOn::Volume { obstacle, .. } => {
+            let has_same_mounts = before.is_none_or(|old| {
+                old.spec.container.mounts == service.template.spec.container.mounts
+            });
+            has_same_mounts
+                && match &**obstacle {
+                    VolumeObstacle::Node { refusal, .. } => {
+                        would_refuse(refusal, before, &service.template)
+                    }
+                    VolumeObstacle::NodeRemoved { .. }
+                    | VolumeObstacle::Missing { .. }
+                    | VolumeObstacle::Copies { .. }
+                    | VolumeObstacle::Split { .. } => true,
+                    // These end by themselves.
+                    VolumeObstacle::Writer { .. } | VolumeObstacle::Unconfirmed => false,
+                }
+        }
         WaitingOn::NoSuitableNode { refusals, .. } => refusals
             .iter()
             .all(|(_, refusal)| would_refuse(refusal, before, &service.template)),
@@ -104,6 +121,9 @@ fn would_refuse(refusal: &Refusal, before: Option<&Template>, now: &Template) ->
         }
         Refusal::Constraint(constraint) => {
             refuses(&|old| old.spec.placement.constraints.contains(constraint))
+        }
+        Refusal::Platform(_) => {
+            refuses(&|old| old.spec.placement.platforms == now.spec.placement.platforms)
         }
         Refusal::HostPort(port) => {
             refuses(&|old| old.host_ports.iter().any(|held| held.published == *port))

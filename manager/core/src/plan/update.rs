@@ -1,10 +1,14 @@
 //! Advances a rollout: updates its records, and ends it when it is complete, has failed or waits for a
 //! promotion.
 
+use std::{borrow::Cow, collections::BTreeMap};
+
 use muster_types::{
+    restart::RestartCondition,
     rollout::{FailureAction, Hold, Rollout, RolloutFailure, RolloutState, Trust},
     service::{PreviousSpec, Service},
     task::{Slot, Task},
+    task_state::TaskState,
     time::Timestamp,
     version::TemplateVersion,
 };
@@ -28,16 +32,24 @@ use crate::effect;
 /// spec.
 pub(super) fn advance<'a>(
     pass: &mut Pass<'a, '_>,
-    service: Service,
+    service: Cow<'a, Service>,
     rows: &[&'a Task],
     part: &Scope,
-) -> (Service, Wanted<'a>) {
+) -> (Cow<'a, Service>, Wanted<'a>) {
     let wanted = orchestrate(pass, &service, rows, part);
-    match advance_once(pass, service, &wanted.slots) {
-        Advanced::Kept(service) => (service, wanted),
+    // Most services have no rollout, and are not copied.
+    if !service
+        .rollout
+        .as_ref()
+        .is_some_and(|rollout| rollout.state.is_moving())
+    {
+        return (service, wanted);
+    }
+    match advance_once(pass, service.into_owned(), &wanted.slots) {
+        Advanced::Kept(service) => (Cow::Owned(service), wanted),
         // The rollback has its own records, and slots that never left the previous version finish
         // at once. A rollback never fails into another one, so the recursion ends.
-        Advanced::RolledBack(restored) => advance(pass, restored, rows, part),
+        Advanced::RolledBack(restored) => advance(pass, Cow::Owned(restored), rows, part),
     }
 }
 
@@ -50,11 +62,7 @@ enum Advanced {
 }
 
 fn advance_once(pass: &mut Pass<'_, '_>, service: Service, slots: &Slots<'_>) -> Advanced {
-    let Some(stored) = service
-        .rollout
-        .as_deref()
-        .filter(|rollout| rollout.state.is_moving())
-    else {
+    let Some(stored) = service.rollout.as_deref() else {
         return Advanced::Kept(service);
     };
     // A new leader is about to learn which nodes are there. A judgement before that would be a guess.
@@ -283,9 +291,37 @@ fn way_back(pass: &Pass<'_, '_>, service: &Service) -> Result<(PreviousSpec, All
     if previous.template_version == service.template_version {
         return Err("the previous spec runs the same version".to_owned());
     }
+    if has_run_once(pass, service, previous) {
+        return Err("that would repeat tasks that were to run once".to_owned());
+    }
     let allocation = allocate::service(pass.draft.state(), service.id, &previous.spec)
         .map_err(|rejection| rejection.to_string())?;
     Ok((previous.clone(), allocation))
+}
+
+/// Returns whether all tasks of the previous spec had ended for good before the update, as those of a
+/// periodic task do. A rollback would then restore no running task, and only run the command again.
+fn has_run_once(pass: &Pass<'_, '_>, service: &Service, previous: &PreviousSpec) -> bool {
+    let condition = previous.spec.task.restart.condition;
+    let mut latest: BTreeMap<Slot, &Task> = BTreeMap::new();
+    let tasks = pass.draft.state().tasks_of_service(service.id);
+    for task in tasks.filter(|task| task.template_version == previous.template_version) {
+        let known = latest.entry(task.slot).or_insert(task);
+        if task.created_at > known.created_at {
+            *known = task;
+        }
+    }
+    let has_ended = |task: &&Task| task.status.state == TaskState::Complete;
+    match condition {
+        RestartCondition::Any => false,
+        RestartCondition::OnFailure => !latest.is_empty() && latest.values().all(has_ended),
+        RestartCondition::None => {
+            let mut forced = previous.spec.template();
+            forced.spec.force_update = service.spec.task.force_update;
+            let is_over = |task: &&Task| has_ended(task) || task.status.state == TaskState::Failed;
+            forced == *service.template || !latest.is_empty() && latest.values().all(is_over)
+        }
+    }
 }
 
 /// Starts a rollback. The first failures that led to it stay in its record, with room left for its

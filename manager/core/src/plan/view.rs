@@ -138,7 +138,8 @@ pub(super) fn waited_for_the_planner(task: &Task) -> bool {
             | WaitingOn::Predecessor
             | WaitingOn::RestartsUsedUp { .. }
             | WaitingOn::Isolation { .. }
-            | WaitingOn::NoAddress { .. },
+            | WaitingOn::NoAddress { .. }
+            | WaitingOn::Volume { .. },
         ) => false,
     }
 }

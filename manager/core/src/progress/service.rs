@@ -15,12 +15,13 @@ use muster_types::{
     rollout::{Hold, Rollout, RolloutState},
     service::Service,
     task::Task,
+    task_state::{DesiredState, TaskState},
 };
 
 use super::{
     BLOCKED_MAX, Down, FAILURES_MAX, held,
     slots::{self, SlotTasks, Versions},
-    task::{failures_in_a_row, is_serving, waits_to_restart},
+    task::{failures_in_a_row, is_lost, is_serving, waits_to_restart},
 };
 
 /// Maximum delay of the next attempt after a failure. Users at a terminal do not wait longer.
@@ -111,6 +112,16 @@ fn is_rolled_out(service: &Service) -> bool {
             RolloutState::Completed | RolloutState::RollbackCompleted
         );
         is_over && rollout.target == service.template_version
+    })
+}
+
+/// Returns whether a replaced task still runs. Its open connections get responses of the old version.
+fn is_stopping_old_task(view: &ServiceView<'_>) -> bool {
+    view.tasks.iter().any(|task| {
+        task.desired > DesiredState::Running
+            && task.status.state == TaskState::Running
+            && task.template_version != view.service.template_version
+            && !is_lost(task, view.down)
     })
 }
 
@@ -249,7 +260,8 @@ impl ServiceJudge {
             return (empty >= GLOBAL_EMPTY_MAX).then_some(ServiceOutcome::NoNode);
         }
         let full = held(&mut self.full_since, true, elapsed)?;
-        (full >= settle && self.has_heard_of_ports(view, elapsed)).then_some(ServiceOutcome::Served)
+        (full >= settle && !is_stopping_old_task(view) && self.has_heard_of_ports(view, elapsed))
+            .then_some(ServiceOutcome::Served)
     }
 
     /// Returns false while a node may still have to report that it cannot open a new port.

@@ -14,6 +14,7 @@ use super::{
     Down,
     task::{is_blocked, is_followed, is_lost, is_serving, waits_to_restart},
 };
+use crate::state::State;
 
 /// One slot and the tasks that determine its phase.
 #[derive(Clone, Debug)]
@@ -23,6 +24,16 @@ pub(super) struct SlotTasks<'a> {
     pub(super) task: Option<&'a Task>,
     pub(super) last_failure: Option<&'a Task>,
     pub(super) serves_otherwise: bool,
+}
+
+/// Returns the slots of a global service, one for each node that fits. A slot whose task has failed counts.
+#[must_use]
+pub fn global_slots(state: &State, service: &Service) -> BTreeSet<Slot> {
+    let tasks = state.tasks_of_service(service.id);
+    let wanted = tasks.filter(|task| {
+        task.is_active() || task.desired <= DesiredState::Running && task.status.state.is_failure()
+    });
+    wanted.map(|task| task.slot).collect()
 }
 
 impl SlotTasks<'_> {

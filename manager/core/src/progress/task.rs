@@ -27,9 +27,10 @@ pub(super) fn is_blocked(task: &Task, down: &Down) -> bool {
     if !task.is_active() {
         return false;
     }
-    let waits = task.waiting.as_ref().is_some_and(|waiting| {
-        task.start_after.is_none() && waiting.reason() != WaitingReason::Predecessor
-    });
+    let waits = task
+        .waiting
+        .as_ref()
+        .is_some_and(|waiting| task.start_after.is_none() && !waiting.ends_by_itself());
     is_lost(task, down) || (task.node_id.is_none() && waits)
 }
 

@@ -10,6 +10,7 @@
 mod error;
 mod rows;
 
+use super::Volumes;
 use std::{collections::BTreeMap, sync::Arc};
 
 use muster_types::{
@@ -40,7 +41,7 @@ use crate::command::{APPLICATIONS, DOCKER_API, FILES, LogPosition, NETWORKS};
 /// Newest snapshot format. It is raised when managers of the previous release could not read a
 /// snapshot, and only together with the log format: a leader sends its snapshots to such managers
 /// too.
-pub const SNAPSHOT_FORMAT: u16 = 7;
+pub const SNAPSHOT_FORMAT: u16 = 9;
 
 /// Format that the first release reads and writes.
 const FIRST_RELEASE: u16 = 2;
@@ -52,12 +53,21 @@ const BEFORE_FILES: u16 = 4;
 const BEFORE_APPLICATIONS: u16 = 5;
 /// Format of the versions without Docker's API.
 const BEFORE_DOCKER_API: u16 = 6;
+/// Format of the versions in which every container has no-new-privileges.
+const BEFORE_COMPATIBILITY: u16 = 7;
+
+/// Format of the versions that pin no volumes.
+const BEFORE_VOLUMES: u16 = 8;
 
 /// Returns the lowest format that can represent the state. Going back to the previous release thus
 /// works until a new feature is used.
 fn format(state: &State) -> u16 {
-    if state.newest_entry >= DOCKER_API {
+    if state.uses_volumes() {
         SNAPSHOT_FORMAT
+    } else if state.uses_compatibility() {
+        BEFORE_VOLUMES
+    } else if state.newest_entry >= DOCKER_API {
+        BEFORE_COMPATIBILITY
     } else if state.newest_entry >= APPLICATIONS {
         BEFORE_DOCKER_API
     } else if state.newest_entry >= FILES {
@@ -93,6 +103,8 @@ pub struct Snapshot {
     files: Vec<StoredFile>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     logins: Vec<StoredLogin>,
+    #[serde(default, skip_serializing_if = "Volumes::is_empty")]
+    volumes: Arc<Volumes>,
 }
 
 fn is_zero(format: &u16) -> bool {
@@ -175,6 +187,7 @@ impl Snapshot {
             networks: state.networks().cloned().collect(),
             files: state.files.rows().cloned().collect(),
             logins: state.logins().cloned().collect(),
+            volumes: Arc::clone(&state.volumes),
         }
     }
 
@@ -197,6 +210,7 @@ impl Snapshot {
             removed_nodes: self.removed_nodes,
             requests: self.requests.into(),
             newest_entry: self.newest_entry,
+            volumes: self.volumes,
             ..State::default()
         };
         for node in self.nodes {
@@ -479,6 +493,10 @@ mod tests {
         state.newest_entry = APPLICATIONS;
         assert_eq!(Snapshot::of(&state).format, BEFORE_DOCKER_API);
         state.newest_entry = DOCKER_API;
+        assert_eq!(Snapshot::of(&state).format, 7);
+        state.newest_entry = crate::state::COMPATIBILITY;
+        assert_eq!(Snapshot::of(&state).format, 8);
+        state.newest_entry = crate::state::VOLUMES;
         assert_eq!(Snapshot::of(&state).format, SNAPSHOT_FORMAT);
     }
 

@@ -24,8 +24,12 @@ pub(crate) struct Image {
     pub(crate) stop: Duration,
     /// The image cannot be prepared at all.
     pub(crate) refused: bool,
+    /// The node that cannot get the image.
+    pub(crate) missing_on: Option<NodeId>,
     /// Delay between a failure and the node's report of it.
     pub(crate) late: Duration,
+    /// The container of slot N starts N times this much later. Real ones are never ready at the same instant.
+    pub(crate) jitter: Duration,
 }
 
 impl Default for Image {
@@ -37,7 +41,9 @@ impl Default for Image {
             exit: None,
             stop: millis(500),
             refused: false,
+            missing_on: None,
             late: Duration::ZERO,
+            jitter: Duration::ZERO,
         }
     }
 }
@@ -91,7 +97,8 @@ impl Agents {
         let mut held = self.containers.remove(&node).unwrap_or_default();
         held.retain(|task, _| assignments.contains_key(task));
         for (id, assignment) in &assignments {
-            let image = self.image(&assignment.template.spec.container.image);
+            let mut image = self.image(&assignment.template.spec.container.image);
+            image.refused |= image.missing_on == Some(node);
             let row = state.task(*id).expect("an assigned task has a row");
             let container = held.entry(*id).or_insert_with(|| Container {
                 service: row.service_id,
@@ -326,7 +333,14 @@ impl Container {
                 Some((now, TaskState::Starting))
             }
             TaskState::Starting => match (image.start, image.exit) {
-                (Some(start), _) => Some((now + start, TaskState::Running)),
+                (Some(start), _) => {
+                    let number = if let Slot::Number(number) = self.slot {
+                        number
+                    } else {
+                        0
+                    };
+                    Some((now + start + image.jitter * number, TaskState::Running))
+                }
                 (None, Some((after, code))) => Some((now + after, ended(code))),
                 (None, None) => None,
             },

@@ -35,6 +35,12 @@ fn objects(state: &State) -> BTreeSet<Subject> {
     services
         .chain(state.nodes().map(|node| Subject::Node(node.id)))
         .chain(state.networks().map(|network| Subject::Network(network.id)))
+        .chain(
+            state
+                .volumes()
+                .pinned()
+                .map(|volume| Subject::Volume(volume.id)),
+        )
         .chain(files(FileKind::Secret, Subject::Secret))
         .chain(files(FileKind::Config, Subject::Config))
         .chain(tasks.map(|task| Subject::Task(task.id)))
@@ -74,10 +80,10 @@ pub(crate) fn check(before: &State, now: &State, told: &[Event]) {
     );
 }
 
-/// Nonsense gives out the ids of ended tasks again, and those of removed secrets to configs.
+/// Nonsense gives out the ids of ended tasks and of volumes again, and those of removed secrets to configs.
 fn lasting(objects: BTreeSet<Subject>) -> BTreeSet<Subject> {
     let objects = objects.into_iter().filter_map(|subject| match subject {
-        Subject::Task(_) => None,
+        Subject::Task(_) | Subject::Volume(_) => None,
         Subject::Config(id) => Some(Subject::Secret(id)),
         other => Some(other),
     });

@@ -11,4 +11,5 @@ mod rebalancing;
 mod scenario;
 mod spec;
 mod trace;
+mod volumes;
 mod world;

@@ -2,6 +2,8 @@
 //! exist. Applying them must neither panic nor leave a state that cannot be stored, and planning
 //! must cope with every resulting state.
 
+mod volumes;
+
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use muster_core::{
@@ -119,6 +121,7 @@ fn service_spec() -> impl Strategy<Value = ServiceSpec> {
         "port=80:80",
         "host-port=443",
         "volume=x",
+        "pinned=x",
         "label=x",
         "network=app",
         "network=other:a",
@@ -275,7 +278,7 @@ fn creation() -> impl Strategy<Value = Action> {
         desired(),
         prop::option::of(at()),
         restarts(),
-        (placement(), grants()),
+        (placement(), grants(), volumes::bindings()),
     )
         .prop_map(
             |(
@@ -284,7 +287,7 @@ fn creation() -> impl Strategy<Value = Action> {
                 desired,
                 start_after,
                 restarts,
-                (placement, grants),
+                (placement, grants, volumes),
             )| Action::CreateTask {
                 id: TaskId::from_bits(id),
                 service_id: ServiceId::from_bits(service),
@@ -296,6 +299,7 @@ fn creation() -> impl Strategy<Value = Action> {
                 restarts,
                 placement,
                 grants,
+                volumes,
             },
         )
 }
@@ -310,9 +314,8 @@ fn action() -> impl Strategy<Value = Action> {
     };
     prop_oneof![
         6 => creation(),
-        1 => (task(), id(), grants()).prop_map(|((id, version), node, grants)| Action::AssignTask {
-            id, version, node_id: NodeId::from_bits(node), grants
-        }),
+        1 => (task(), id(), grants(), volumes::bindings()).prop_map(|((id, version), node, grants, volumes)| Action::AssignTask { id, version, node_id: NodeId::from_bits(node), grants, volumes }),
+        1 => (task(), volumes::bindings()).prop_map(|((id, version), volumes)| Action::BindVolumes { id, version, volumes }),
         2 => (task(), desired()).prop_map(|((id, version), desired)| Action::SetDesired { id, version, desired }),
         1 => task().prop_map(|(id, version)| Action::SetWaiting { id, version, waiting: None }),
         1 => task().prop_map(|(id, version)| Action::KeepTask { id, version }),
@@ -524,6 +527,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         4 => membership(),
         3 => file(),
         1 => login(),
+        3 => volumes::command().prop_map(Command::Volumes),
         1 => id().prop_map(|task| Command::NoteExec { task: TaskId::from_bits(task), program: "sh".to_owned() }),
         4 => prop::collection::vec(report(), 0..6).prop_map(|reports| Command::ReportTasks { reports }),
         2 => prop::collection::vec((id(), index(), id()), 0..4).prop_map(|moves| Command::MoveTasks {
@@ -589,6 +593,7 @@ pub(crate) fn informed(state: &State, mut command: Command) -> Command {
                     Action::AssignTask { id, version, .. }
                     | Action::SetDesired { id, version, .. }
                     | Action::SetWaiting { id, version, .. }
+                    | Action::BindVolumes { id, version, .. }
                     | Action::KeepTask { id, version }
                     | Action::ChangeTemplate { id, version, .. }
                     | Action::OrphanTask { id, version }
@@ -633,6 +638,8 @@ pub(crate) fn informed(state: &State, mut command: Command) -> Command {
         | Command::SetUnlockKey(_)
         | Command::NoteLastSeen { .. }
         | Command::NoteExec { .. }
+        | Command::AdoptFormat(_)
+        | Command::Volumes(_)
         | Command::DescribeNode { .. } => {}
         Command::UpdateCluster { version, .. } => {
             *version = state.cluster().map_or(*version, |cluster| cluster.version);

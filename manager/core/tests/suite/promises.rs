@@ -223,6 +223,8 @@ impl Promises {
     /// that keeps its turn beside the rollout's. The second one is caught by the scenario
     /// `drain_meets_rollout`, but not by 1,000 `crowded_op` histories.
     fn no_more_run_than_the_surge_allows(&self, world: &World) {
+        // Its tasks take no turns.
+        let is_shutting_down = |node| world.liveness().shutting_down().contains(&node);
         for service in world.state.services() {
             let Some(replicas) = replicas_max(service) else {
                 continue;
@@ -231,6 +233,7 @@ impl Promises {
                 task.service_id == service.id
                     && task.desired == DesiredState::Running
                     && !self.lost.contains(&task.id)
+                    && !task.node_id.is_some_and(is_shutting_down)
             };
             let at_work = world
                 .agents
@@ -350,8 +353,13 @@ fn only_what_must_goes_first(world: &World, service: ServiceId, slot: Slot) {
         // A user who explicitly asks for start-first accepts the risk, except on a drained node.
         UpdateOrder::StartFirst => rows().any(is_exclusive),
     };
+    let writes_on_stopping_host = |task: &Task| {
+        let mut mounts = task.template.spec.container.mounts.iter();
+        let is_shutting_down = |node| world.liveness().shutting_down().contains(&node);
+        task.node_id.is_some_and(is_shutting_down) && mounts.any(|mount| mount.keeps_data())
+    };
     assert!(
-        !is_wanted || must,
+        !is_wanted || must || rows().any(writes_on_stopping_host),
         "slot {slot} of {} was given up\n{}",
         service.spec.name,
         world.told()

@@ -136,6 +136,8 @@ fn word() -> impl Strategy<Value = &'static str> {
         Just("isolation=stop"),
         Just("deadline=8s"),
         Just("volume=data"),
+        Just("pinned=shared"),
+        Just("pinned=own-#"),
         Just("host-port=443"),
         Just("port=80:80"),
         Just("port=0:80"),
@@ -682,6 +684,35 @@ proptest! {
                 op => perform(&mut world, &op),
             }
             exclusive_slots_never_overlap(&world);
+        }
+    }
+
+    /// Checks the containers on the hosts, whatever happens to nodes and leaders.
+    #[test]
+    fn a_pinned_volume_has_one_node_and_one_writer(ops in prop::collection::vec(op(), 1..30)) {
+        let mut world = world(SIZES[0]);
+        let mut spec = spec::base("db");
+        spec::set(&mut spec, "pinned=rows");
+        let id = world.next_service_id();
+        world.commit(Command::CreateService { id, spec: Box::new(spec) });
+        let mut home = None;
+        for (number, op) in ops.iter().enumerate() {
+            // The other operations may change anything else about services.
+            if matches!(op, Op::Update(..)) && let Some(service) = world.state.service(id) {
+                let mut spec = Box::new(service.spec.clone());
+                spec::set(&mut spec, "force");
+                world.commit(Command::UpdateService { id, version: service.version, spec });
+            } else {
+                perform(&mut world, op);
+            }
+            for _ in 0..5 {
+                perform(&mut world, &Op::Run(100));
+                let writers: Vec<_> = world.agents.at_work().filter(|work| work.service == id && work.slot == Slot::Number(1)).collect();
+                prop_assert!(writers.len() <= 1, "two writers after operation {number}");
+                for node in writers.iter().filter_map(|work| world.state.task(work.task)?.node_id) {
+                    prop_assert_eq!(*home.get_or_insert(node), node);
+                }
+            }
         }
     }
 

@@ -3,17 +3,22 @@
 //! commit it.
 //!
 //!     cluster [nodes=3] [history=5] [auto-rebalance] [log-format=3]
-//!     image NAME [exit=CODE after=1s] [never] [refused]
-//!         [prepare=1s] [start=1s] [stop=1s] [late=1s]
+//!     image NAME [exit=CODE after=1s] [never] [refused] [missing=NODE]
+//!         [prepare=1s] [start=1s] [stop=1s] [late=1s] [jitter=1ms]
 //!     service create|update NAME key=…
 //!     service scale NAME N
 //!     network create NAME [SUBNET]
 //!     network rm NAME
 //!     network connect|disconnect NAME CONTAINER NODE [ALIAS...]
 //!     secret create|update|again|rm NAME
+//!     volume begin|confirm|show         (as the leader does after an upgrade)
+//!     volume on|adopt NAME NODE         (`on`: the node reports data under the name)
+//!     volume reset NAME
 //!     service rollback|pause|resume|promote|rm NAME
 //!     node N down|up|cut|unknown|reboot|drain|active|pause|rm|leave|new
 //!     node N engine-off|engine-on|label=key:value
+//!     node N shutdown|started           (its host begins to shut down; its daemon has started again)
+//!     node N waits                      (shows whether the shutdown waits for successors)
 //!     run 10s
 //!     clock 20m                         (sets the clock forward, no time passes)
 //!     leader                            (elects another one)
@@ -135,6 +140,10 @@ fn command(world: &mut Option<World>, line: &str) -> Vec<String> {
         "service" => world_says(world, |world| service(world, rest)),
         "network" => world_says(world, |world| network(world, rest)),
         "secret" => world_says(world, |world| secret(world, rest)),
+        "volume" if rest == ["show"] => crate::volumes::show(&world.state),
+        "volume" => world_says(world, |world| {
+            refusal(world.commit(crate::volumes::command(rest)))
+        }),
         "node" => world_says(world, |world| node(world, rest)),
         "run" => {
             let end = world.now + spec::duration(rest.first().expect("how long"));
@@ -209,8 +218,10 @@ fn image(world: &mut World, words: &[&str]) -> Vec<String> {
             ("prepare", value) => image.prepare = spec::duration(value),
             ("stop", value) => image.stop = spec::duration(value),
             ("late", value) => image.late = spec::duration(value),
+            ("jitter", value) => image.jitter = spec::duration(value),
             ("never", _) => image.start = None,
             ("refused", _) => image.refused = true,
+            ("missing", node) => image.missing_on = Some(node_id(node.parse().expect("a node"))),
             (other, _) => panic!("an option of image: {other}"),
         }
     }
@@ -415,6 +426,12 @@ fn node(world: &mut World, words: &[&str]) -> Option<String> {
             id,
             EngineHealth::Unavailable("its engine does not answer".to_owned()),
         ),
+        "shutdown" => world.set_shutting_down(id, true),
+        "started" => world.set_shutting_down(id, false),
+        "waits" => {
+            let waits = muster_core::plan::shutdown::awaits_successors(&world.state, id);
+            return Some(if waits { "waits" } else { "may shut down" }.to_owned());
+        }
         "engine-on" => world.describe(id, EngineHealth::Ok),
         "active" => return update_node(world, id, |spec| spec.availability = Availability::Active),
         other => {

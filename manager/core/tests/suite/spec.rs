@@ -1,5 +1,9 @@
 //! Service specs from `key=value` words.
 
+use muster_types::{
+    mount::VolumeOptions,
+    volume::{SCOPE_LABEL, SCOPE_NODE},
+};
 use std::{collections::BTreeMap, time::Duration};
 
 use muster_types::{
@@ -11,7 +15,7 @@ use muster_types::{
     isolation::OnIsolation,
     mount::{Mount, MountSource},
     network::{EndpointMode, NetworkAttachment},
-    placement::{Comparison, Constraint, NodeField, Placement, SpreadOver},
+    placement::{Comparison, Constraint, NodeField, Placement, Platform, SpreadOver},
     resources::{NANO_CPUS_PER_CORE, ResourceRequirements},
     restart::{RestartCondition, RestartPolicy},
     rollout::{FailureAction, UpdateConfig, UpdateOrder},
@@ -38,6 +42,7 @@ pub(crate) fn base(name: &str) -> ServiceSpec {
         rollback: UpdateConfig::default(),
         endpoint: EndpointSpec::default(),
         as_written: AsWritten::default(),
+        credentials: None,
     }
 }
 
@@ -73,10 +78,17 @@ fn port(text: &str, mode: PublishMode) -> PortConfig {
 }
 
 /// Changes one part of the spec.
+#[expect(clippy::too_many_lines, reason = "one arm for each setting")]
 pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
     let (key, value) = word.split_once('=').unwrap_or((word, ""));
     match key {
         "image" => spec.task.container.image = value.to_owned(),
+        "platform" => {
+            spec.task.placement.platforms = vec![Platform {
+                os: "linux".to_owned(),
+                architecture: value.to_owned(),
+            }]
+        }
         "replicas" => {
             let count = number(value);
             match &mut spec.mode {
@@ -139,8 +151,24 @@ pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
         }
         "port" => spec.endpoint.ports.push(port(value, PublishMode::Ingress)),
         "host-port" => spec.endpoint.ports.push(port(value, PublishMode::Host)),
+        "bind" => spec.task.container.mounts.push(Mount {
+            source: MountSource::bind(value),
+            target: "/data".to_owned(),
+            read_only: false,
+        }),
+        "pinned" => spec.task.container.mounts.push(Mount {
+            source: MountSource::volume(value.replace('#', "{{.Task.Slot}}")),
+            target: format!("/{value}"),
+            read_only: false,
+        }),
         "volume" => spec.task.container.mounts.push(Mount {
-            source: MountSource::volume(value),
+            source: MountSource::Volume {
+                name: value.to_owned(),
+                options: VolumeOptions {
+                    labels: [(SCOPE_LABEL.to_owned(), SCOPE_NODE.to_owned())].into(),
+                    ..VolumeOptions::default()
+                },
+            },
             target: "/srv".to_owned(),
             read_only: false,
         }),

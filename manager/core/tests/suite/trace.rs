@@ -179,6 +179,7 @@ fn shown(world: &World, action: &Action) -> String {
             );
             format!("{} waits: {why}", named(*id))
         }
+        Action::BindVolumes { id, .. } => format!("pin the volumes of {}", named(*id)),
         Action::KeepTask { id, .. } => format!("keep {}", named(*id)),
         Action::ChangeTemplate { id, .. } => {
             format!("{} runs on with the new template", named(*id))

@@ -245,6 +245,17 @@ impl World {
         self.note_changed(node);
     }
 
+    /// Notifies the leader that the node's host shuts down, or that its daemon has started again.
+    pub(crate) fn set_shutting_down(&mut self, node: NodeId, is_shutting_down: bool) {
+        self.liveness.set_shutting_down(node, is_shutting_down);
+        self.note_changed(node);
+        let health = match is_shutting_down {
+            true => EngineHealth::Unavailable("the host is shutting down".to_owned()),
+            false => EngineHealth::Ok,
+        };
+        self.describe(node, health);
+    }
+
     fn note_changed(&mut self, node: NodeId) {
         self.changed_nodes.insert(node);
         self.nodes_changed = self.now;
@@ -615,10 +626,13 @@ impl World {
         self.outage = OutageWatch::default();
         self.look_everywhere = true;
         let nodes: Vec<NodeId> = self.state.nodes().map(|node| node.id).collect();
-        self.liveness = Liveness::default();
+        let former = std::mem::take(&mut self.liveness);
         self.liveness.begin(self.now);
         self.nodes_changed = self.now;
         self.settle();
+        for node in former.shutting_down() {
+            self.liveness.set_shutting_down(*node, true);
+        }
         let first_lease = lease_timing::longest_lease(&self.state, self.now);
         for node in nodes {
             if self.silent.contains(&node) {
@@ -792,12 +806,13 @@ mod check {
         }
 
         /// Checks that no slot has two wanted tasks of the same version on reachable nodes. The
-        /// exception is a task that is being drained or moved away.
+        /// exception is a task that is being drained or moved away, or whose host shuts down.
         fn no_more_than_one_sound_task_per_slot(&self) {
             let mut seen = BTreeSet::new();
             for task in self.state.tasks().filter(|task| task.is_active()) {
                 let away = task.node_id.is_some_and(|node| {
                     self.liveness.of(node) != NodeState::Ready
+                        || self.liveness.shutting_down().contains(&node)
                         || self.state.node(node).is_none_or(|node| {
                             node.spec.availability == muster_types::node::Availability::Drain
                         })

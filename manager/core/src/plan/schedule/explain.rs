@@ -20,7 +20,7 @@ use super::{
 /// and every engine may be unavailable for a reason of its own.
 const REFUSALS_MAX: usize = 8;
 
-/// Returns the only node for a global service's slot, or what the node lacks.
+/// Returns the only node for a global or pinned slot, or what the node lacks.
 pub(super) fn one_seat(
     seats: &Seats<'_>,
     focus: &Focus<'_>,
@@ -149,6 +149,7 @@ fn without_free(refusal: Refusal) -> (Refusal, u64) {
         | Refusal::NodeDrained
         | Refusal::EngineUnavailable(_)
         | Refusal::Constraint(_)
+        | Refusal::Platform(_)
         | Refusal::HostPort(_)
         | Refusal::MaxReplicas(_)
         | Refusal::NetworksUnavailable(_)
@@ -166,6 +167,7 @@ fn with_free(cause: Refusal, free_max: u64) -> Refusal {
         | Refusal::NodeDrained
         | Refusal::EngineUnavailable(_)
         | Refusal::Constraint(_)
+        | Refusal::Platform(_)
         | Refusal::HostPort(_)
         | Refusal::MaxReplicas(_)
         | Refusal::NetworksUnavailable(_)

@@ -9,10 +9,12 @@ mod constraint;
 mod host_port;
 mod max_replicas;
 mod networks;
+mod platform;
 mod ready;
 mod resources;
 mod version;
 
+pub(super) use self::constraint::check as constraints;
 use muster_types::{
     node::{Node, NodeState},
     waiting::Refusal,
@@ -25,8 +27,9 @@ type RoomFilter = fn(&Want<'_>, &Offer<'_>) -> Result<(), Refusal>;
 
 /// Filters that decide from the node's spec and description whether the task belongs there. The
 /// most permanent reasons come first.
-const FITNESS: [NodeFilter; 4] = [
+const FITNESS: [NodeFilter; 5] = [
     constraint::check,
+    platform::check,
     availability::check,
     networks::check,
     version::check,

@@ -114,6 +114,7 @@ pub(crate) fn service(number: u128) -> Service {
             rollback: UpdateConfig::default(),
             endpoint: EndpointSpec::default(),
             as_written: AsWritten::default(),
+            credentials: None,
         },
         template: Arc::new(template),
         template_version: TemplateVersion(1),

@@ -11,7 +11,10 @@ use super::{
     footprint::Footprint,
     offer::{Offer, Want},
 };
-use crate::{liveness::Liveness, state::State, state::counts::NodeUse};
+use crate::{
+    liveness::Liveness,
+    state::{State, counts::NodeUse},
+};
 
 /// Index of a node in [`Seats`]. It stays the same for the whole pass and follows the order of node
 /// ids.

@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use muster_types::{
     id::{NodeId, ServiceId},
     task::{Task, Template},
+    task_state::TaskState,
     time::Timestamp,
 };
 
@@ -26,7 +27,8 @@ pub(super) struct ServiceUse<'a> {
     stored: Option<&'a OfService>,
     /// Counts that the plan has changed.
     active: BTreeMap<NodeId, u32>,
-    failures: Vec<(SeatIndex, Arc<Template>)>,
+    /// Each failure with its [`weight`].
+    failures: Vec<(SeatIndex, Arc<Template>, u32)>,
     /// Tasks of the slot that is being placed. The active ones are not counted.
     aside: Vec<Footprint>,
     /// The host ports of these tasks are not counted either.
@@ -47,7 +49,10 @@ impl<'a> ServiceUse<'a> {
             .filter_map(|id| state.task(*id))
             .filter(|task| now.since(task.status.at) < FAILURES_WINDOW)
             .filter(|task| !was_lost(task, state.tasks_of_slot(service, task.slot)))
-            .filter_map(|task| Some((seats.index_of(task.node_id?)?, Arc::clone(&task.template))));
+            .filter_map(|task| {
+                let seat = seats.index_of(task.node_id?)?;
+                Some((seat, Arc::clone(&task.template), weight(task)))
+            });
         Self {
             stored,
             failures: failures.collect(),
@@ -69,12 +74,12 @@ impl<'a> ServiceUse<'a> {
     /// Returns how often this exact template failed on each seat recently.
     pub(super) fn failures_of(&self, template: &Template) -> BTreeMap<SeatIndex, u32> {
         let mut counts = BTreeMap::new();
-        for (seat, _) in self
+        for (seat, _, weight) in self
             .failures
             .iter()
-            .filter(|(_, failed)| **failed == *template)
+            .filter(|(_, failed, _)| **failed == *template)
         {
-            *counts.entry(*seat).or_default() += 1;
+            *counts.entry(*seat).or_default() += weight;
         }
         counts
     }
@@ -121,6 +126,15 @@ impl<'a> ServiceUse<'a> {
                 seats.count_in(own.node);
             }
         }
+    }
+}
+
+/// Returns the number of failures that an ended task counts as. A node rejects a task for what it lacks, such as
+/// the image or the source of a mount, and would reject the next one too.
+fn weight(task: &Task) -> u32 {
+    match task.status.state == TaskState::Rejected {
+        true => FAILURES_MANY,
+        false => 1,
     }
 }
 

@@ -12,7 +12,7 @@ use muster_types::{
 
 use crate::plan::schedule::{field, offer::Want};
 
-pub(super) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
+pub(in crate::plan::schedule) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
     let unmet = want
         .template
         .spec

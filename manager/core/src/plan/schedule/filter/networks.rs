@@ -19,8 +19,8 @@ pub(super) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
         let subnet = want.state.network_named(name)?.subnet;
         let route = host.subnets.iter().find(|route| route.overlaps(subnet))?;
         Some(format!(
-            "the subnet {subnet} of network {name} overlaps with the host's route to {route}; remove \
-             the route, or create the network with another --subnet"
+            "the subnet {subnet} of network {name} {}",
+            route.describe_conflict()
         ))
     };
     let why = host.unavailable.clone();

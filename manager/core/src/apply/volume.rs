@@ -1,0 +1,314 @@
+//! Commands about pinned volumes, and their bindings to nodes.
+
+use std::collections::BTreeMap;
+
+use muster_types::{
+    id::{NodeId, TaskId, VolumeId},
+    task::Task,
+    task_state::DesiredState,
+    version::Version,
+    volume::{Content, Marker, Pinning, Volume, VolumeCopy},
+};
+
+use super::{Stamp, Touched};
+use crate::{
+    action::Binding, command::VolumeCommand, effect, events, plan::pins, rejection::Rejection,
+    state::State, volumes,
+};
+
+pub(super) fn apply(
+    state: &mut State,
+    stamp: Stamp,
+    command: &VolumeCommand,
+    touched: &mut Touched,
+) -> Result<Version, Rejection> {
+    match command {
+        VolumeCommand::Begin | VolumeCommand::Confirm => {
+            let volumes = state.volumes_mut();
+            (volumes.is_unconfirmed, volumes.confirmed) =
+                (*command == VolumeCommand::Begin, stamp.version());
+            touched.every_service(state.services.keys().copied());
+            touched.nodes.extend(state.nodes.keys());
+        }
+        VolumeCommand::Report { node, changes } => {
+            check_node(state, Some(*node))?;
+            report(state, stamp, *node, changes, touched);
+        }
+        VolumeCommand::Create {
+            id,
+            name,
+            labels,
+            node,
+        } => {
+            check_node(state, *node)?;
+            if state.volumes().get(name).is_some() {
+                return Err(Rejection::VolumeExists(name.clone()));
+            }
+            put(
+                state,
+                Volume {
+                    labels: labels.clone(),
+                    node: *node,
+                    ..new(stamp, *id, name)
+                },
+                touched,
+            );
+        }
+        VolumeCommand::Remove { name } => {
+            let user = volumes::users(state)
+                .get(name.as_str())
+                .and_then(|users| users.services.first().map(ToString::to_string));
+            if let Some(service) = user {
+                return Err(Rejection::VolumeInUse {
+                    name: name.clone(),
+                    service,
+                });
+            }
+            let removed = state.volumes_mut().remove(name);
+            events::of_volume(state, removed.as_ref(), None, &mut touched.events);
+        }
+        VolumeCommand::Replace {
+            id,
+            name,
+            node,
+            content,
+        } => {
+            check_node(state, *node)?;
+            let volume = match state.volumes().get(name) {
+                Some(volume) => Volume {
+                    generation: next_generation(state, volume),
+                    ..volume.clone()
+                },
+                None => {
+                    // The data that other nodes have counts as the first generation.
+                    let has_others = state
+                        .volumes()
+                        .copies(name)
+                        .any(|(holder, _)| Some(holder) != *node);
+                    Volume {
+                        generation: 1 + u64::from(has_others),
+                        ..new(stamp, *id, name)
+                    }
+                }
+            };
+            replace(state, stamp, volume, (*node, *content), touched);
+        }
+    }
+    // Any task that waits for a volume may have found it.
+    for task in state.tasks_without_node().filter(|task| task.is_active()) {
+        touched.dirty.add_slot(task.service_id, task.slot);
+    }
+    Ok(stamp.version())
+}
+
+fn check_node(state: &State, node: Option<NodeId>) -> Result<(), Rejection> {
+    node.filter(|node| state.node(*node).is_none())
+        .map_or(Ok(()), |node| Err(Rejection::NoSuchNode(node)))
+}
+
+fn new(stamp: Stamp, id: VolumeId, name: &str) -> Volume {
+    Volume {
+        id,
+        name: name.to_owned(),
+        created_at: stamp.at,
+        labels: BTreeMap::new(),
+        generation: 1,
+        next_generation: 0,
+        since: stamp.version(),
+        node: None,
+        node_hostname: None,
+        content: Content::New,
+        provisional_for: None,
+    }
+}
+
+fn next_generation(state: &State, volume: &Volume) -> u64 {
+    let reported = state
+        .volumes()
+        .copies(&volume.name)
+        .filter_map(|(_, copy)| match copy {
+            VolumeCopy::Marked(marker) if marker.id == volume.id => Some(marker.generation),
+            VolumeCopy::Marked(_)
+            | VolumeCopy::Unmarked
+            | VolumeCopy::Unreadable
+            | VolumeCopy::Remote => None,
+        });
+    reported
+        .fold(volume.generation, u64::max)
+        .saturating_add(1)
+        .max(volume.next_generation)
+}
+
+fn put(state: &mut State, volume: Volume, touched: &mut Touched) {
+    let before = state.volumes().get(&volume.name);
+    events::of_volume(state, before, Some(&volume), &mut touched.events);
+    touched.nodes.extend(
+        volume
+            .node
+            .into_iter()
+            .chain(before.and_then(|before| before.node)),
+    );
+    state.volumes_mut().put(volume);
+}
+
+/// Gives the volume other data, and stops the tasks that have the former data.
+fn replace(
+    state: &mut State,
+    stamp: Stamp,
+    volume: Volume,
+    (node, content): (Option<NodeId>, Content),
+    touched: &mut Touched,
+) {
+    let keeps_files = matches!(content, Content::Existing | Content::Marked);
+    let has_former_data = |task: &&Task| {
+        let mut mounted =
+            volumes::of_task(state, task).filter(|mounted| mounted.name == volume.name);
+        match task.node_id {
+            None => false,
+            Some(own) if Some(own) == node && keeps_files => false,
+            Some(own) => {
+                mounted.any(|mounted| mounted.pinning != Pinning::Never || Some(own) == node)
+            }
+        }
+    };
+    let outdated: Vec<TaskId> = state
+        .tasks()
+        .filter(|task| task.is_active())
+        .filter(has_former_data)
+        .map(|task| task.id)
+        .collect();
+    let volume = Volume {
+        node,
+        content,
+        since: stamp.version(),
+        node_hostname: None,
+        provisional_for: None,
+        ..volume
+    };
+    put(state, volume, touched);
+    for id in outdated {
+        let edited = state.edit_task(id, |task| {
+            task.version = stamp.version();
+            effect::desire(task, DesiredState::Shutdown);
+        });
+        if let Some((before, after)) = edited {
+            touched.task(state, Some(&before), Some(&after));
+        }
+    }
+    touched.every_service(state.services.keys().copied());
+}
+
+fn report(
+    state: &mut State,
+    stamp: Stamp,
+    node: NodeId,
+    changes: &[(String, Option<VolumeCopy>)],
+    touched: &mut Touched,
+) {
+    state.volumes_mut().note(node, changes);
+    for (name, copy) in changes {
+        let (Some(volume), Some(VolumeCopy::Marked(Marker { id, generation }))) =
+            (state.volumes().get(name), *copy)
+        else {
+            continue;
+        };
+        if id != volume.id || generation < volume.generation {
+            continue;
+        }
+        let volume = volume.clone();
+        let is_homeless = volume.node.is_none_or(|own| state.node(own).is_none());
+        if generation > volume.generation || is_homeless {
+            // The state was restored and is older than the disks, or the host has joined again.
+            replace(
+                state,
+                stamp,
+                Volume {
+                    generation,
+                    ..volume
+                },
+                (Some(node), Content::Marked),
+                touched,
+            );
+        } else if volume.node == Some(node) {
+            put(
+                state,
+                Volume {
+                    content: Content::Marked,
+                    ..volume
+                },
+                touched,
+            );
+        }
+    }
+}
+
+/// Fails if one of the volumes has got another node since the plan was made.
+pub(super) fn check_bindings(
+    state: &State,
+    node: NodeId,
+    bindings: &[Binding],
+) -> Result<(), Rejection> {
+    let rows = bindings
+        .iter()
+        .filter_map(|binding| state.volumes().get(&binding.name));
+    let mut nodes = rows.filter_map(|volume| volumes::node_of(state, volume));
+    if nodes.all(|own| own == node) {
+        Ok(())
+    } else {
+        Err(Rejection::VolumeMoved)
+    }
+}
+
+/// Binds the volumes that have no node to that of a task of `service`.
+pub(super) fn bind(
+    state: &mut State,
+    stamp: Stamp,
+    (service, node): (&str, NodeId),
+    bindings: &[Binding],
+    touched: &mut Touched,
+) {
+    for binding in bindings {
+        let mut volume = match state.volumes().get(&binding.name) {
+            Some(volume) if volume.node == Some(node) => continue,
+            Some(volume) => volume.clone(),
+            None => Volume {
+                labels: binding.labels.clone(),
+                ..new(stamp, binding.id, &binding.name)
+            },
+        };
+        if binding.is_existing && volume.content == Content::New {
+            volume.content = Content::Existing;
+        }
+        volume.provisional_for = binding.is_provisional.then(|| service.to_owned());
+        put(
+            state,
+            Volume {
+                node: Some(node),
+                node_hostname: None,
+                since: stamp.version(),
+                ..volume
+            },
+            touched,
+        );
+    }
+}
+
+/// Records that the task's volumes have data, once its program may have run. No later task creates them.
+pub(super) fn note_use(state: &mut State, task: &Task, touched: &mut Touched) {
+    if !pins::has_started(task) {
+        return;
+    }
+    let pinned = volumes::pinned_at(state, task).map(|(volume, _)| volume);
+    let first_used =
+        pinned.filter(|volume| !volume.content.has_data() && task.fence.0 >= volume.since.0);
+    for volume in first_used.cloned().collect::<Vec<_>>() {
+        put(
+            state,
+            Volume {
+                content: Content::Existing,
+                ..volume
+            },
+            touched,
+        );
+    }
+}

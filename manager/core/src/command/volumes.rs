@@ -1,0 +1,38 @@
+//! Commands about pinned volumes.
+
+use std::collections::BTreeMap;
+
+use muster_types::{
+    id::{NodeId, VolumeId},
+    volume::{Content, VolumeCopy},
+};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum VolumeCommand {
+    /// Begins to pin volumes in a cluster that an earlier version has created. Their tasks wait for `Confirm`.
+    Begin,
+    /// The nodes have reported their volumes since `Begin` or since a recovery.
+    Confirm,
+    /// Changes of the volumes that a node has. `None` stands for a volume that is gone.
+    Report {
+        node: NodeId,
+        changes: Vec<(String, Option<VolumeCopy>)>,
+    },
+    Create {
+        id: VolumeId,
+        name: String,
+        labels: BTreeMap<String, String>,
+        node: Option<NodeId>,
+    },
+    /// Forgets a volume. Refused while a service mounts it.
+    Remove { name: String },
+    /// Begins the next generation, and stops the tasks that use other data. `id` is for a name that is not
+    /// pinned yet.
+    Replace {
+        id: VolumeId,
+        name: String,
+        node: Option<NodeId>,
+        content: Content,
+    },
+}

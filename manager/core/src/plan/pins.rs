@@ -1,0 +1,441 @@
+//! Finds the node at which the pinned volumes of a slot keep its next task, and the volumes that its placement
+//! binds.
+//!
+//! A name without a pinned volume may still have data on the nodes. The first binding follows that data. If
+//! several nodes have some, it follows the slot's last task, or waits for `volume adopt`.
+
+use super::schedule;
+use std::{borrow::Cow, cell::OnceCell, collections::BTreeMap};
+
+use muster_types::{
+    id::{NodeId, TaskId, VolumeId},
+    mount::MountSource,
+    service::{STACK_LABEL, Service},
+    task::{Slot, Task, Template},
+    task_state::TaskState,
+    volume::{Content, Pinning, Volume, VolumeCopy},
+    waiting::{VolumeObstacle, WaitingOn},
+};
+
+use crate::{
+    action::Binding,
+    state::State,
+    volumes::{self, Mounted, node_name},
+};
+
+/// Maximum number of nodes that a reason names. It is stored with each task that waits for it.
+const NAMED_MAX: usize = 8;
+
+/// The volumes as a plan sees them, with those that it has bound so far.
+#[derive(Debug)]
+pub struct Pins<'a> {
+    state: &'a State,
+    bound: BTreeMap<String, NodeId>,
+    /// Tasks of removed services that may still write, by volume and node.
+    leaving: OnceCell<BTreeMap<(String, NodeId), &'a Task>>,
+    has_silent_node: OnceCell<bool>,
+}
+
+/// What one volume means for the node of a task.
+#[derive(Clone, Copy, Debug)]
+enum Site {
+    /// The task uses whatever its node has under the name.
+    Free,
+    /// As `Free`, but the task keeps to the copy that its slot has used.
+    OwnCopy(NodeId),
+    Bound(NodeId),
+    /// The task binds the volume: at the node that has its data, or else anywhere.
+    Unbound {
+        data: Option<NodeId>,
+        is_provisional: bool,
+    },
+}
+
+impl<'a> Pins<'a> {
+    #[must_use]
+    pub fn new(state: &'a State) -> Self {
+        Self {
+            state,
+            bound: BTreeMap::new(),
+            leaving: OnceCell::new(),
+            has_silent_node: OnceCell::new(),
+        }
+    }
+
+    /// Returns the only node for the slot's next task, with a volume that is there. `None` if any node will do.
+    pub fn locate<'s>(
+        &self,
+        service: &'s Service,
+        template: &'s Template,
+        slot: Slot,
+    ) -> Result<Option<(Cow<'s, str>, NodeId)>, WaitingOn> {
+        let mut found: Option<(Cow<'s, str>, NodeId)> = None;
+        for mounted in self.mounted(service, template, slot) {
+            let site = self
+                .site(service, slot, &mounted)
+                .map_err(|obstacle| waiting(&mounted.name, obstacle))?;
+            let node = match site {
+                Site::Free | Site::Unbound { data: None, .. } => continue,
+                Site::OwnCopy(node)
+                | Site::Bound(node)
+                | Site::Unbound {
+                    data: Some(node), ..
+                } => node,
+            };
+            match &found {
+                None => found = Some((mounted.name, node)),
+                Some((_, same)) if *same == node => {}
+                Some((first, there)) => {
+                    let (node, other_node) =
+                        (node_name(self.state, *there), node_name(self.state, node));
+                    let other = mounted.name.into_owned();
+                    return Err(waiting(
+                        first,
+                        VolumeObstacle::Split {
+                            node,
+                            other,
+                            other_node,
+                        },
+                    ));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Fails while a task of a removed service may write to one of the volumes. A stack that is deployed again
+    /// must not start its database beside the one that still shuts down.
+    pub(super) fn check_writers(
+        &self,
+        service: &Service,
+        template: &Template,
+        slot: Slot,
+        node: NodeId,
+    ) -> Result<(), WaitingOn> {
+        let leaving = self.leaving.get_or_init(|| leaving_writers(self.state));
+        if leaving.is_empty() {
+            return Ok(());
+        }
+        for mounted in self
+            .mounted(service, template, slot)
+            .filter(|mounted| mounted.mount.is_exclusive())
+        {
+            if let Some(task) = leaving.get(&(mounted.name.to_string(), node)) {
+                let obstacle = VolumeObstacle::Writer {
+                    node: node_name(self.state, node),
+                    task: task.name(),
+                };
+                return Err(waiting(&mounted.name, obstacle));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the bindings for the placement of `task` on `node`, which [`Pins::locate`] has allowed.
+    pub(super) fn bind(&mut self, service: &Service, task: &Task, node: NodeId) -> Vec<Binding> {
+        let mut bindings = Vec::new();
+        for (index, mounted) in self.mounted(service, &task.template, task.slot).enumerate() {
+            match self.site(service, task.slot, &mounted) {
+                Ok(Site::Free | Site::OwnCopy(_)) | Err(_) => {}
+                Ok(Site::Bound(_)) => {
+                    bindings.push(binding(task.id, index, &mounted, BTreeMap::new()))
+                }
+                Ok(Site::Unbound {
+                    data,
+                    is_provisional,
+                }) => {
+                    self.bound.insert(mounted.name.to_string(), node);
+                    let first = binding(task.id, index, &mounted, labels(service, &mounted));
+                    bindings.push(Binding {
+                        is_existing: data == Some(node),
+                        is_provisional,
+                        ..first
+                    });
+                }
+            }
+        }
+        bindings
+    }
+
+    /// Returns the bindings for the volumes that a running task uses although they are not pinned yet.
+    pub(super) fn bind_late(&mut self, service: &Service, task: &Task) -> Vec<Binding> {
+        let known = self.state.volumes();
+        let Some(node) = task
+            .node_id
+            .filter(|_| task.status.state == TaskState::Running && !known.is_unconfirmed())
+        else {
+            return Vec::new();
+        };
+        let mounted = self.mounted(service, &task.template, task.slot).enumerate();
+        let unpinned = mounted.filter(|(_, Mounted { name, pinning, .. })| {
+            *pinning == Pinning::Always
+                && known.get(name).is_none()
+                && !self.bound.contains_key(&**name)
+                && !self.is_remote(name)
+        });
+        let late = |(index, mounted): (usize, Mounted<'_>)| Binding {
+            is_existing: true,
+            is_provisional: self.may_be_elsewhere(&mounted.name, node),
+            ..binding(task.id, index, &mounted, labels(service, &mounted))
+        };
+        let bindings: Vec<Binding> = unpinned.map(late).collect();
+        self.bound
+            .extend(bindings.iter().map(|binding| (binding.name.clone(), node)));
+        bindings
+    }
+
+    /// Returns whether the task writes to a volume that keeps the slot's next task on the same node.
+    pub(super) fn is_followed_in_place(&self, service: &Service, task: &Task) -> bool {
+        let is_written = |name: &str| {
+            self.mounted(service, &task.template, task.slot)
+                .any(|old| old.name == name && old.mount.is_exclusive())
+        };
+        let is_here = |next: &Mounted<'_>| {
+            let node = self
+                .bound
+                .get(&*next.name)
+                .copied()
+                .or_else(|| self.state.volumes().get(&next.name)?.node);
+            node.is_some() && node == task.node_id
+        };
+        self.mounted(service, &service.template, task.slot)
+            .any(|next| is_here(&next) && is_written(&next.name))
+    }
+
+    fn mounted<'s>(
+        &self,
+        service: &'s Service,
+        template: &'s Template,
+        slot: Slot,
+    ) -> impl Iterator<Item = Mounted<'s>> + use<'s> {
+        let is_used = self.state.uses_volumes();
+        volumes::of_slot(service, template, slot)
+            .filter(move |mounted| is_used && mounted.pinning != Pinning::Never)
+    }
+
+    fn site(
+        &self,
+        service: &Service,
+        slot: Slot,
+        mounted: &Mounted<'_>,
+    ) -> Result<Site, VolumeObstacle> {
+        let (known, name) = (self.state.volumes(), &*mounted.name);
+        let row = known.get(name);
+        if known.is_unconfirmed() && (row.is_some() || mounted.pinning == Pinning::Always) {
+            return Err(VolumeObstacle::Unconfirmed);
+        }
+        if let Some((volume, node)) =
+            row.and_then(|volume| Some((volume, volumes::node_of(self.state, volume)?)))
+        {
+            return self.bound_site(service, slot, mounted, volume, node);
+        }
+        if let Some(node) = self.bound.get(name) {
+            return Ok(Site::Bound(*node));
+        }
+        match row {
+            Some(volume) if volume.content == Content::Reset => Ok(Site::Unbound {
+                data: None,
+                is_provisional: false,
+            }),
+            None if mounted.pinning == Pinning::IfPinned || self.is_remote(name) => Ok(Site::Free),
+            Some(_) | None => self.first_site(service, slot, name),
+        }
+    }
+
+    fn bound_site(
+        &self,
+        service: &Service,
+        slot: Slot,
+        mounted: &Mounted<'_>,
+        volume: &Volume,
+        node: NodeId,
+    ) -> Result<Site, VolumeObstacle> {
+        let known = self.state.volumes();
+        // Other services may have used the name for data of their own. They go on as before until somebody chooses.
+        if volume
+            .provisional_for
+            .as_ref()
+            .is_some_and(|name| *name != service.spec.name)
+            && known.is_contested(volume)
+        {
+            if mounted.pinning == Pinning::IfPinned {
+                return Ok(Site::Free);
+            }
+            if let Some(own) = self
+                .last_used(service, slot, &volume.name)
+                .filter(|own| *own != node)
+            {
+                return Ok(Site::OwnCopy(own));
+            }
+        }
+        if self.state.node(node).is_none() {
+            let node = volume
+                .node_hostname
+                .clone()
+                .unwrap_or_else(|| node.to_string());
+            return Err(VolumeObstacle::NodeRemoved { node });
+        }
+        if known.is_missing(volume) {
+            return Err(VolumeObstacle::Missing {
+                node: node_name(self.state, node),
+            });
+        }
+        Ok(Site::Bound(node))
+    }
+
+    fn first_site(
+        &self,
+        service: &Service,
+        slot: Slot,
+        name: &str,
+    ) -> Result<Site, VolumeObstacle> {
+        let at = |node| Site::Unbound {
+            data: Some(node),
+            is_provisional: self.may_be_elsewhere(name, node),
+        };
+        if let Some(node) = self.last_used(service, slot, name) {
+            return Ok(at(node));
+        }
+        let holders: Vec<NodeId> = self
+            .state
+            .volumes()
+            .copies(name)
+            .map(|(node, _)| node)
+            .collect();
+        let suits = |node| {
+            self.state.node(node).is_some_and(|node| {
+                schedule::meets_constraints(self.state, &service.template, node).is_ok()
+            })
+        };
+        match holders.as_slice() {
+            [] => Ok(Site::Unbound {
+                data: None,
+                is_provisional: self.has_silent_node(),
+            }),
+            [only] if suits(*only) => Ok(at(*only)),
+            // A global service, for example, makes copies everywhere.
+            _ if self.is_used_per_node(name) => Ok(Site::Unbound {
+                data: None,
+                is_provisional: true,
+            }),
+            [only] => Ok(at(*only)),
+            several => {
+                let mut nodes: Vec<String> = several
+                    .iter()
+                    .take(NAMED_MAX)
+                    .map(|node| node_name(self.state, *node))
+                    .collect();
+                nodes.sort();
+                Err(VolumeObstacle::Copies { nodes })
+            }
+        }
+    }
+
+    /// Returns the node on which the slot last ran with this volume, if it may still have it.
+    fn last_used(&self, service: &Service, slot: Slot, name: &str) -> Option<NodeId> {
+        let (state, known) = (self.state, self.state.volumes());
+        let ran = state.tasks_of_slot(service.id, slot).filter(|task| {
+            has_started(task) && volumes::of_task(state, task).any(|mounted| mounted.name == name)
+        });
+        let node = ran.max_by_key(|task| (task.created_at, task.id))?.node_id?;
+        (state.node(node).is_some()
+            && (!known.is_surveyed(node) || known.copy(name, node).is_some()))
+        .then_some(node)
+    }
+
+    fn may_be_elsewhere(&self, name: &str, node: NodeId) -> bool {
+        let known = self.state.volumes();
+        known.copies(name).any(|(other, _)| other != node) || self.has_silent_node()
+    }
+
+    fn has_silent_node(&self) -> bool {
+        *self
+            .has_silent_node
+            .get_or_init(|| volumes::silent_nodes(self.state).next().is_some())
+    }
+
+    fn is_remote(&self, name: &str) -> bool {
+        self.state
+            .volumes()
+            .copies(name)
+            .any(|(_, copy)| copy == VolumeCopy::Remote)
+    }
+
+    fn is_used_per_node(&self, name: &str) -> bool {
+        let mut mounted = self
+            .state
+            .services()
+            .flat_map(|service| volumes::of_slot(service, &service.template, Slot::Number(1)));
+        mounted.any(|mounted| mounted.pinning != Pinning::Always && mounted.name == name)
+    }
+}
+
+/// Returns whether the task may have got its node before its volumes counted as pinned. It is cheap, and false for
+/// most tasks.
+pub(super) fn may_lack_bindings(state: &State, service: &Service, task: &Task) -> bool {
+    (task.created_at <= service.updated_at || task.fence.0 < state.volumes().confirmed.0)
+        && volumes::pins(&task.template, service.spec.mode)
+}
+
+/// Returns whether the task's program may have run.
+pub(crate) fn has_started(task: &Task) -> bool {
+    task.status.running_at.is_some()
+        || task.status.exit_code.is_some()
+        || task.status.state == TaskState::Starting
+}
+
+pub(super) fn waiting(name: &str, obstacle: VolumeObstacle) -> WaitingOn {
+    WaitingOn::Volume {
+        name: name.to_owned(),
+        obstacle: Box::new(obstacle),
+    }
+}
+
+fn labels(service: &Service, mounted: &Mounted<'_>) -> BTreeMap<String, String> {
+    let mut labels = match &mounted.mount.source {
+        MountSource::Volume { options, .. } => options.labels.clone(),
+        MountSource::Bind { .. } | MountSource::Tmpfs { .. } => BTreeMap::new(),
+    };
+    labels.extend(
+        service
+            .spec
+            .labels
+            .get_key_value(STACK_LABEL)
+            .map(|(key, stack)| (key.clone(), stack.clone())),
+    );
+    labels
+}
+
+/// `index` distinguishes the volumes of one task.
+fn binding(
+    task: TaskId,
+    index: usize,
+    mounted: &Mounted<'_>,
+    labels: BTreeMap<String, String>,
+) -> Binding {
+    Binding {
+        name: mounted.name.to_string(),
+        id: VolumeId::from_bits(task.bits().reverse_bits() ^ index as u128),
+        labels,
+        is_existing: false,
+        is_provisional: false,
+    }
+}
+
+fn leaving_writers(state: &State) -> BTreeMap<(String, NodeId), &Task> {
+    let removed = state
+        .tasks_by_service
+        .keys()
+        .filter(|id| state.service(**id).is_none());
+    let mut writers = BTreeMap::new();
+    for task in removed
+        .flat_map(|id| state.tasks_of_service(*id))
+        .filter(|task| task.holds_resources())
+    {
+        let written = volumes::of_task(state, task).filter(|mounted| mounted.mount.is_exclusive());
+        writers.extend(
+            written.filter_map(|mounted| Some(((mounted.name.into_owned(), task.node_id?), task))),
+        );
+    }
+    writers
+}

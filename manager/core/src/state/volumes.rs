@@ -1,0 +1,169 @@
+//! Pinned volumes, and the named volumes that the nodes have reported.
+
+use muster_types::version::Version;
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_types::{
+    id::NodeId,
+    volume::{Content, Volume, VolumeCopy},
+};
+use serde::{Deserialize, Serialize};
+
+/// Number of generations that a recovered cluster skips. Nodes may have those that were issued after its copy of
+/// the state.
+const GENERATIONS_SKIPPED: u64 = 1_000;
+
+type Copies = BTreeMap<NodeId, VolumeCopy>;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Volumes {
+    rows: BTreeMap<String, Volume>,
+    copies: BTreeMap<String, Copies>,
+    /// Nodes that have reported. Agents of earlier versions never do.
+    surveyed: BTreeSet<NodeId>,
+    /// A node may have a newer generation than `rows` knows, or data that no row has.
+    pub(crate) is_unconfirmed: bool,
+    /// The latest confirmation. Tasks that got their node before it may have bound no volumes.
+    pub(crate) confirmed: Version,
+    /// Index of the volumes whose node has data, but has not reported the marker yet.
+    unmarked: BTreeSet<(NodeId, String)>,
+}
+
+impl Volumes {
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&Volume> {
+        self.rows.get(name)
+    }
+
+    /// Returns the pinned volumes in order of name.
+    pub fn pinned(&self) -> impl Iterator<Item = &Volume> {
+        self.rows.values()
+    }
+
+    /// Returns the names under which any node has a volume, in order.
+    pub fn reported_names(&self) -> impl Iterator<Item = &str> {
+        self.copies.keys().map(String::as_str)
+    }
+
+    pub fn copies(&self, name: &str) -> impl Iterator<Item = (NodeId, VolumeCopy)> + use<'_> {
+        self.copies
+            .get(name)
+            .into_iter()
+            .flatten()
+            .map(|(node, copy)| (*node, *copy))
+    }
+
+    #[must_use]
+    pub fn copy(&self, name: &str, node: NodeId) -> Option<VolumeCopy> {
+        self.copies.get(name)?.get(&node).copied()
+    }
+
+    /// Returns the names of the volumes that a node has.
+    pub fn names_on(&self, node: NodeId) -> impl Iterator<Item = &str> {
+        let there = self
+            .copies
+            .iter()
+            .filter(move |(_, copies)| copies.contains_key(&node));
+        there.map(|(name, _)| name.as_str())
+    }
+
+    #[must_use]
+    pub fn is_surveyed(&self, node: NodeId) -> bool {
+        self.surveyed.contains(&node)
+    }
+
+    #[must_use]
+    pub fn is_unconfirmed(&self) -> bool {
+        self.is_unconfirmed
+    }
+
+    /// Returns the volumes for which the node has to write a marker.
+    pub fn unmarked_on(&self, node: NodeId) -> impl Iterator<Item = &Volume> {
+        let there = self
+            .unmarked
+            .range((node, String::new())..)
+            .take_while(move |(own, _)| *own == node);
+        there.filter_map(|(_, name)| self.get(name))
+    }
+
+    /// Returns whether the volume's node has reported that its data is gone.
+    #[must_use]
+    pub fn is_missing(&self, volume: &Volume) -> bool {
+        let Some(node) = volume.node.filter(|_| volume.content == Content::Marked) else {
+            return false;
+        };
+        match self.copy(&volume.name, node) {
+            Some(VolumeCopy::Marked(marker)) => marker != volume.marker(),
+            Some(VolumeCopy::Unreadable) => false,
+            Some(VolumeCopy::Unmarked | VolumeCopy::Remote) | None => true,
+        }
+    }
+
+    /// Returns whether other nodes have data under the volume's name, and nobody has chosen yet.
+    #[must_use]
+    pub fn is_contested(&self, volume: &Volume) -> bool {
+        let is_other =
+            |(node, copy)| Some(node) != volume.node && copy != VolumeCopy::Marked(volume.marker());
+        volume.provisional_for.is_some() && self.copies(&volume.name).any(is_other)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn put(&mut self, volume: Volume) {
+        self.remove(&volume.name);
+        if matches!(volume.content, Content::Existing | Content::Imported(_)) {
+            self.unmarked
+                .extend(volume.node.map(|node| (node, volume.name.clone())));
+        }
+        self.rows.insert(volume.name.clone(), volume);
+    }
+
+    pub(crate) fn remove(&mut self, name: &str) -> Option<Volume> {
+        let volume = self.rows.remove(name)?;
+        if let Some(node) = volume.node {
+            self.unmarked.remove(&(node, volume.name.clone()));
+        }
+        Some(volume)
+    }
+
+    pub(crate) fn note(&mut self, node: NodeId, changes: &[(String, Option<VolumeCopy>)]) {
+        self.surveyed.insert(node);
+        for (name, copy) in changes {
+            let copies = self.copies.entry(name.clone()).or_default();
+            match copy {
+                Some(copy) => copies.insert(node, *copy),
+                None => copies.remove(&node),
+            };
+            if copies.is_empty() {
+                self.copies.remove(name);
+            }
+        }
+    }
+
+    /// Its volumes stay bound to the node.
+    pub(crate) fn forget_node(&mut self, node: NodeId, hostname: Option<&str>) {
+        self.surveyed.remove(&node);
+        self.copies.retain(|_, copies| {
+            copies.remove(&node);
+            !copies.is_empty()
+        });
+        for volume in self
+            .rows
+            .values_mut()
+            .filter(|volume| volume.node == Some(node))
+        {
+            volume.node_hostname = hostname.map(str::to_owned);
+        }
+    }
+
+    pub(crate) fn skip_generations(&mut self) {
+        for volume in self.rows.values_mut() {
+            volume.next_generation = volume
+                .next_generation
+                .max(volume.generation)
+                .saturating_add(GENERATIONS_SKIPPED);
+        }
+    }
+}

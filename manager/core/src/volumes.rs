@@ -1,0 +1,269 @@
+//! The volumes that services and tasks mount. The state keeps no list of a volume's users: it is derived here.
+
+use muster_types::{service::REPLICAS_MAX, volume::VolumeCopy};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use muster_types::{
+    id::{NodeId, TaskId},
+    mount::{Mount, MountSource},
+    placeholder::Values,
+    service::{Mode, Service},
+    task::{Slot, Task, Template},
+    task_state::DesiredState,
+    volume::{Pinning, Volume},
+};
+
+use crate::{assign, state::State};
+
+/// A named volume on the node's own disk, as one task mounts it.
+#[derive(Clone, Debug)]
+pub struct Mounted<'a> {
+    /// With the values of its placeholders.
+    pub name: Cow<'a, str>,
+    pub pinning: Pinning,
+    pub mount: &'a Mount,
+}
+
+/// Returns the volumes of a slot's next task. Names that depend on its node or id are not final, and never pinned.
+pub fn of_slot<'a>(
+    service: &'a Service,
+    template: &'a Template,
+    slot: Slot,
+) -> impl Iterator<Item = Mounted<'a>> {
+    let values = Values {
+        service_id: service.id,
+        service_name: &service.spec.name,
+        service_labels: &service.spec.labels,
+        node_id: NodeId::from_bits(0),
+        node_hostname: "",
+        node_os: "",
+        node_architecture: "",
+        task_id: TaskId::from_bits(0),
+        slot,
+    };
+    mounted(template, service.spec.mode, move |name| values.fill(name))
+}
+
+/// Returns the volumes of a task, also after its service was removed.
+pub fn of_task<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = Mounted<'a>> {
+    let has_volumes = task
+        .template
+        .spec
+        .container
+        .mounts
+        .iter()
+        .any(|mount| matches!(mount.source, MountSource::Volume { .. }));
+    let service = has_volumes
+        .then(|| state.service(task.service_id))
+        .flatten();
+    let mode = match (service, task.slot) {
+        (Some(service), _) => service.spec.mode,
+        (None, Slot::Number(_)) => Mode::Replicated { replicas: 1 },
+        (None, Slot::Node(_)) => Mode::Global,
+    };
+    mounted(&task.template, mode, move |name| {
+        if name.contains("{{") {
+            assign::with_values(state, task, |values| values.fill(name))
+        } else {
+            Cow::Borrowed(name)
+        }
+    })
+}
+
+fn mounted<'a>(
+    template: &'a Template,
+    mode: Mode,
+    fill: impl Fn(&'a str) -> Cow<'a, str>,
+) -> impl Iterator<Item = Mounted<'a>> {
+    template
+        .spec
+        .container
+        .mounts
+        .iter()
+        .filter_map(move |mount| {
+            let MountSource::Volume { name, .. } = &mount.source else {
+                return None;
+            };
+            Some(Mounted {
+                pinning: Pinning::of(mount, mode)?,
+                name: fill(name),
+                mount,
+            })
+        })
+}
+
+/// Returns the slots of the service that can differ in their volumes. A service without replicas has its first.
+pub fn distinct_slots(service: &Service) -> impl Iterator<Item = Slot> + use<> {
+    let mut mounts = service.spec.task.container.mounts.iter();
+    let has_placeholders = mounts.any(
+        |mount| matches!(&mount.source, MountSource::Volume { name, .. } if name.contains("{{")),
+    );
+    let count = match service.spec.mode {
+        Mode::Replicated { replicas: count }
+        | Mode::ReplicatedJob {
+            completions: count, ..
+        } if has_placeholders => count,
+        Mode::Replicated { .. } | Mode::ReplicatedJob { .. } | Mode::Global | Mode::GlobalJob => 1,
+    };
+    (1..=count.clamp(1, REPLICAS_MAX)).map(Slot::Number)
+}
+
+/// Returns the pinned volumes that are on the task's node, among those that it mounts.
+pub fn pinned_at<'a>(
+    state: &'a State,
+    task: &'a Task,
+) -> impl Iterator<Item = (&'a Volume, Pinning)> {
+    of_task(state, task).filter_map(move |mounted| {
+        let volume = state.volumes().get(&mounted.name)?;
+        (volume.node.is_some() && volume.node == task.node_id).then_some((volume, mounted.pinning))
+    })
+}
+
+/// Returns whether a volume keeps the task on its node.
+#[must_use]
+pub fn is_pinned(state: &State, task: &Task) -> bool {
+    pinned_at(state, task).any(|(_, pinning)| pinning != Pinning::Never)
+}
+
+/// Returns whether the template has a volume that its first task would pin.
+#[must_use]
+pub fn pins(template: &Template, mode: Mode) -> bool {
+    template
+        .spec
+        .container
+        .mounts
+        .iter()
+        .any(|mount| Pinning::of(mount, mode) == Some(Pinning::Always))
+}
+
+/// Returns whether any service has a volume to pin.
+#[must_use]
+pub fn are_needed(state: &State) -> bool {
+    state
+        .services()
+        .any(|service| pins(&service.template, service.spec.mode))
+}
+
+/// The users of one name.
+#[derive(Clone, Debug, Default)]
+pub struct Users<'a> {
+    /// Services that mount it now, or with their next task.
+    pub services: BTreeSet<&'a str>,
+    /// Tasks that have a container with it, or will have one. Ended tasks keep theirs for their logs.
+    pub tasks: Vec<&'a Task>,
+}
+
+/// Returns the users of all names.
+#[must_use]
+pub fn users(state: &State) -> BTreeMap<Cow<'_, str>, Users<'_>> {
+    let mut users: BTreeMap<_, Users<'_>> = BTreeMap::new();
+    for service in state.services() {
+        for mounted in
+            distinct_slots(service).flat_map(|slot| of_slot(service, &service.template, slot))
+        {
+            users
+                .entry(mounted.name)
+                .or_default()
+                .services
+                .insert(&service.spec.name);
+        }
+    }
+    for task in state.tasks().filter(|task| !task.status.removed) {
+        for mounted in of_task(state, task) {
+            let users = users.entry(mounted.name).or_default();
+            users.tasks.push(task);
+            if task.desired <= DesiredState::Running {
+                users.services.insert(&task.service_name);
+            }
+        }
+    }
+    users
+}
+
+/// Returns the node of a volume. A volume without data is free again once its node has left the cluster.
+#[must_use]
+pub fn node_of(state: &State, volume: &Volume) -> Option<NodeId> {
+    volume
+        .node
+        .filter(|node| volume.content.has_data() || state.node(*node).is_some())
+}
+
+/// Returns the names of the volumes whose data would be lost with the node.
+#[must_use]
+pub fn with_data_on(state: &State, node: NodeId) -> Vec<Cow<'_, str>> {
+    let known = state.volumes();
+    let there = known
+        .pinned()
+        .filter(|volume| volume.node == Some(node) && volume.content.has_data());
+    let pinned = there
+        .filter(|volume| !known.is_missing(volume))
+        .map(|volume| Cow::from(&volume.name));
+    // No task has run with these since the upgrade.
+    let mounted = state.services().flat_map(|service| {
+        distinct_slots(service).flat_map(|slot| of_slot(service, &service.template, slot))
+    });
+    let unbound = mounted.filter(|Mounted { name, pinning, .. }| {
+        *pinning == Pinning::Always
+            && known.get(name).is_none()
+            && known
+                .copy(name, node)
+                .is_some_and(|copy| copy != VolumeCopy::Remote)
+    });
+    pinned
+        .chain(unbound.map(|mounted| mounted.name))
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect()
+}
+
+/// Returns the nodes whose volumes are unknown: they run an earlier version, or have been down since the upgrade.
+pub fn silent_nodes(state: &State) -> impl Iterator<Item = NodeId> {
+    state
+        .nodes()
+        .map(|node| node.id)
+        .filter(|node| !state.volumes().is_surveyed(*node))
+}
+
+/// Returns whether each slot of the service has a pinned volume of its own.
+#[must_use]
+pub fn has_slot_volumes(service: &Service) -> bool {
+    let names = |slot| {
+        of_slot(service, &service.template, Slot::Number(slot))
+            .filter(|one| one.pinning == Pinning::Always)
+            .map(|one| one.name)
+    };
+    !names(1).eq(names(2))
+}
+
+/// Returns whether some slot of the service would mount the volume, whatever its present scale.
+#[must_use]
+pub fn is_of_a_slot(service: &Service, name: &str) -> bool {
+    let digits = name.split(|letter: char| !letter.is_ascii_digit());
+    // The slot may follow other digits.
+    let mut slots =
+        digits.flat_map(|digits| (0..digits.len()).filter_map(|from| digits[from..].parse().ok()));
+    slots.any(|slot| {
+        of_slot(service, &service.template, Slot::Number(slot)).any(|mounted| mounted.name == name)
+    })
+}
+
+/// Returns the hostname of a node, or its id if the hostname does not identify it.
+#[must_use]
+pub fn node_name(state: &State, id: NodeId) -> String {
+    let hostnames = || {
+        state
+            .nodes()
+            .filter_map(|node| Some((node.id, node.description.as_ref()?.hostname.as_str())))
+    };
+    let own = state
+        .node(id)
+        .and_then(|node| node.description.as_ref())
+        .map(|said| said.hostname.as_str());
+    let own = own.filter(|own| {
+        !own.is_empty() && !hostnames().any(|(other, name)| other != id && name == *own)
+    });
+    own.map_or_else(|| id.to_string(), str::to_owned)
+}
