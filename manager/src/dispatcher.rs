@@ -6,6 +6,7 @@
 //! the report batcher. Only the leader accepts sessions. This module decides neither what a node
 //! should know ([`muster_core::assign`]) nor what follows from its reports.
 
+mod cleanup;
 mod diff;
 mod files;
 mod filled;
@@ -17,6 +18,7 @@ mod placeholders;
 pub mod reports;
 mod session;
 pub(crate) mod sessions;
+pub(crate) mod volume_requests;
 
 use std::{pin::Pin, time::Duration};
 
@@ -110,6 +112,15 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let node = ca::peer(&request)?.node_id;
         logins::fetch(&self.handle, node, request.get_ref()).map(Response::new)
     }
+
+    async fn fetch_cleanup(
+        &self,
+        request: Request<v1::FetchCleanupRequest>,
+    ) -> Result<Response<v1::FetchCleanupResponse>, Status> {
+        let node = ca::peer(&request)?.node_id;
+        let fetched = cleanup::fetch(&self.handle, node, request.into_inner());
+        fetched.await.map(Response::new)
+    }
 }
 
 async fn first_message(
@@ -123,7 +134,8 @@ async fn first_message(
         Some(
             agent_message::Message::Heartbeat(_)
             | agent_message::Message::Reports(_)
-            | agent_message::Message::Log(_),
+            | agent_message::Message::Log(_)
+            | agent_message::Message::Volumes(_),
         )
         | None => Err(Status::invalid_argument("a session begins with Hello")),
     }

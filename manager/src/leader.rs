@@ -14,6 +14,7 @@ pub mod leases;
 pub(crate) mod managers;
 mod planning;
 pub(crate) mod root_rotation;
+pub(crate) mod volumes;
 
 use std::{collections::BTreeSet, future::Future, pin::Pin, sync::Arc, time::Duration};
 

@@ -22,6 +22,7 @@ pub mod raft;
 pub mod replica;
 pub mod storage;
 
+pub use api::control::volumes::stranded_volumes;
 pub use ca::bootstrap::Bootstrap;
 pub use manager::{Config, Handle, Manager, OpenError, RunError, Start};
 pub use platform::Platform;

@@ -285,7 +285,7 @@ impl Handle {
         let registry = Registry::of_image(image);
         let stored = self
             .replica
-            .read(|state: &State| state.login(&registry).cloned());
+            .read(|state: &State| logins::candidates(state, &registry, []).pop());
         stored
             .map(|stored| logins::open(&self.config.cluster_key, &stored))
             .transpose()

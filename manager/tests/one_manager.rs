@@ -22,7 +22,7 @@ use muster_types::{
     id::{ClusterId, NodeId, ServiceId},
     isolation::OnIsolation,
     node::{EngineHealth, NodeDescription, NodeSpec, NodeState},
-    pin::{ImagePin, Unresolved},
+    pin::{Resolution, Unresolved},
     placement::Placement,
     registry::{Login, Unconfirmed},
     resources::{ResourceRequirements, Resources},
@@ -53,7 +53,7 @@ impl Preflight for NoHost {
         &self,
         image: &str,
         _login: Option<&Login>,
-    ) -> Result<ImagePin, Unresolved> {
+    ) -> Result<Resolution, Unresolved> {
         Err(Unresolved::Unknown(format!("nobody here knows {image}")))
     }
 
@@ -190,6 +190,7 @@ fn service(id: ServiceId, name: &str, replicas: u32) -> Command {
         rollback: UpdateConfig::default(),
         endpoint: EndpointSpec::default(),
         as_written: AsWritten::default(),
+        credentials: None,
     };
     Command::CreateService {
         id,

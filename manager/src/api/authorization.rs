@@ -47,6 +47,8 @@ enum Audience {
 
 const CONTROL: &str = "muster.v1.Control";
 const DISPATCHER: &str = "muster.v1.Dispatcher";
+const DOCTOR: &str = "muster.v1.Doctor";
+const NODE_DOCTOR: &str = "muster.v1.NodeDoctor";
 const HOST_ENGINE: &str = "muster.v1.HostEngine";
 const IMAGES: &str = "muster.v1.Images";
 const LOCAL: &str = "muster.v1.Local";
@@ -56,12 +58,16 @@ const WHEREABOUTS: &str = "muster.v1.Whereabouts";
 const CONTAINERS: &str = "muster.v1.Containers";
 const EVENTS: &str = "muster.v1.Events";
 const NODE_CONTAINERS: &str = "muster.v1.NodeContainers";
+const VOLUMES: &str = "muster.v1.Volumes";
+const VOLUME_DATA: &str = "muster.v1.VolumeData";
+const NODE_VOLUME_DATA: &str = "muster.v1.NodeVolumeData";
 
 /// Service, method, audience. A test compares the table with the .proto files.
 const TABLE: &[(&str, &str, Audience)] = &[
     (DISPATCHER, "Session", Audience::Nodes),
     (DISPATCHER, "FetchFile", Audience::Nodes),
     (DISPATCHER, "FetchLogin", Audience::Nodes),
+    (DISPATCHER, "FetchCleanup", Audience::Nodes),
     (MEMBERSHIP, "Join", Audience::Newcomers),
     (MEMBERSHIP, "Renew", Audience::Renewers),
     (MEMBERSHIP, "Depart", Audience::Nodes),
@@ -74,10 +80,20 @@ const TABLE: &[(&str, &str, Audience)] = &[
     (WHEREABOUTS, "Tell", Audience::Managers),
     (NODE_CONTAINERS, "Exec", Audience::Managers),
     (NODE_CONTAINERS, "Stats", Audience::Managers),
+    (NODE_CONTAINERS, "CleanUp", Audience::Managers),
     (EVENTS, "NoteExec", Audience::Nodes),
     (EVENTS, "Watch", Audience::Users),
     (CONTAINERS, "Exec", Audience::Users),
     (CONTAINERS, "Stats", Audience::Users),
+    (CONTAINERS, "CleanUp", Audience::Users),
+    (NODE_VOLUME_DATA, "Export", Audience::Managers),
+    (NODE_VOLUME_DATA, "Upload", Audience::Managers),
+    (VOLUME_DATA, "Export", Audience::Users),
+    (VOLUME_DATA, "Upload", Audience::Users),
+    (VOLUMES, "ListVolumes", Audience::Users),
+    (VOLUMES, "CreateVolume", Audience::Users),
+    (VOLUMES, "DeleteVolume", Audience::Users),
+    (VOLUMES, "ReplaceVolume", Audience::Users),
     (CONTROL, "CreateService", Audience::Users),
     (CONTROL, "UpdateService", Audience::Users),
     (CONTROL, "RollbackService", Audience::Users),
@@ -115,6 +131,8 @@ const TABLE: &[(&str, &str, Audience)] = &[
     (CONTROL, "RotateCa", Audience::Users),
     (CONTROL, "GetUnlockKey", Audience::Users),
     (CONTROL, "Backup", Audience::Users),
+    (DOCTOR, "Examine", Audience::Host),
+    (NODE_DOCTOR, "Probe", Audience::Nodes),
     (LOCAL, "Init", Audience::Host),
     (LOCAL, "Join", Audience::Host),
     (LOCAL, "Leave", Audience::Host),
@@ -124,6 +142,7 @@ const TABLE: &[(&str, &str, Audience)] = &[
     (LOCAL, "Unlock", Audience::Host),
     (LOCAL, "ConnectContainer", Audience::Host),
     (LOCAL, "DisconnectContainer", Audience::Host),
+    (LOCAL, "PrepareShutdown", Audience::Host),
     (IMAGES, "List", Audience::Host),
     (IMAGES, "Load", Audience::Host),
     (IMAGES, "Pull", Audience::Host),
@@ -137,6 +156,11 @@ const TABLE: &[(&str, &str, Audience)] = &[
     (HOST_ENGINE, "Logs", Audience::Host),
     (HOST_ENGINE, "Wait", Audience::Host),
     (HOST_ENGINE, "Signal", Audience::Host),
+    (HOST_ENGINE, "Remove", Audience::Host),
+    (HOST_ENGINE, "Events", Audience::Host),
+    (HOST_ENGINE, "CreateVolume", Audience::Host),
+    (HOST_ENGINE, "RemoveVolume", Audience::Host),
+    (HOST_ENGINE, "RemoveImages", Audience::Host),
     (HOST_ENGINE, "Write", Audience::Host),
     (HOST_ENGINE, "ListVolumes", Audience::Host),
     (HOST_ENGINE, "InspectImage", Audience::Host),

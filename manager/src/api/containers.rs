@@ -1,8 +1,11 @@
-//! Commands in the containers of tasks, and the resources that tasks use.
+//! Commands in the containers of tasks, the resources that tasks use, the data of volumes, and clean-ups.
 //!
 //! Every manager serves these calls itself and passes them on to the nodes of the tasks, so that a
 //! change of the leader does not end anybody's shell. This module does not look into commands or
 //! their output.
+
+mod cleanup;
+mod volume_data;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -51,6 +54,7 @@ impl Handle {
 #[tonic::async_trait]
 impl Containers for Relay {
     type ExecStream = BoxStream<'static, Result<v1::ExecOutput, Status>>;
+    type CleanUpStream = BoxStream<'static, Result<v1::NodeCleanup, Status>>;
 
     async fn exec(
         &self,
@@ -107,6 +111,21 @@ impl Containers for Relay {
             answer.problems.extend(told.problems);
         }
         Ok(Response::new(answer))
+    }
+
+    async fn clean_up(
+        &self,
+        request: Request<v1::CleanUpRequest>,
+    ) -> Result<Response<Self::CleanUpStream>, Status> {
+        let place = self.handle.streams.admit()?;
+        let reports = self
+            .clean_up_nodes(request.into_inner())
+            .map(move |report| {
+                let _place = &place;
+                Ok(report)
+            });
+        let reports = self.handle.streams.until_stopped(reports);
+        Ok(Response::new(reports.boxed()))
     }
 }
 

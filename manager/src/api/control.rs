@@ -28,6 +28,7 @@ mod server;
 mod services;
 mod steering;
 mod trust;
+pub(crate) mod volumes;
 mod watch;
 
 use std::pin::Pin;

@@ -27,12 +27,8 @@ use self::merge::{Merge, MergeMode, Silence};
 use crate::{
     api::{control::LogScope, streams::stopping},
     changes::debounce::Debounce,
-    dispatcher::{
-        log_streams::{CREDIT_MAX, Options},
-        sessions::Sessions,
-    },
+    dispatcher::log_streams::{CREDIT_MAX, Options},
     manager::Handle,
-    replica::Replica,
 };
 
 /// Maximum delay until a new task's log is opened.
@@ -47,8 +43,7 @@ pub(crate) struct Relay {
     scope: LogScope,
     options: Options,
     timestamps: Timestamps,
-    replica: Replica,
-    sessions: Sessions,
+    handle: Handle,
     debounce: Debounce,
     stop: CancellationToken,
     opened: BTreeSet<TaskId>,
@@ -138,8 +133,7 @@ impl Relay {
             } else {
                 Timestamps::Hidden
             },
-            replica: handle.replica.clone(),
-            sessions: handle.sessions.clone(),
+            handle: handle.clone(),
             debounce: Debounce::new(handle.replica.watch(), INTERVAL, move |touched| {
                 touched.services.contains(&service)
             }),
@@ -186,6 +180,7 @@ impl Relay {
 
     fn look(&mut self) {
         let look = self
+            .handle
             .replica
             .read(|state| look(state, &self.scope, &self.opened));
         let room = TASKS_MAX.saturating_sub(self.opened.len());
@@ -204,8 +199,7 @@ impl Relay {
         let credit = credit(self.opened.len() + new.len());
         for subject in new {
             self.opened.insert(subject.task);
-            let batches =
-                source::open(&self.sessions, subject.clone(), self.options, credit).boxed();
+            let batches = source::open(&self.handle, subject.clone(), self.options, credit).boxed();
             self.lines.add(subject, batches, place);
         }
         if self.opened.is_empty() && !self.options.follow {

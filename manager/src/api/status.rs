@@ -35,7 +35,8 @@ pub(crate) fn rejected(rejection: &Rejection) -> Status {
         | Rejection::NodeExists(_)
         | Rejection::AddressTaken { .. }
         | Rejection::NetworkNameTaken { .. }
-        | Rejection::FileNameTaken { .. } => Code::AlreadyExists,
+        | Rejection::FileNameTaken { .. }
+        | Rejection::VolumeExists(_) => Code::AlreadyExists,
         Rejection::NoSuchService(_)
         | Rejection::NoSuchNode(_)
         | Rejection::NoSuchTask(_)
@@ -52,6 +53,7 @@ pub(crate) fn rejected(rejection: &Rejection) -> Status {
         | Rejection::StaleFence
         | Rejection::ClusterChanged { .. }
         | Rejection::AddressChanged
+        | Rejection::VolumeMoved
         | Rejection::FileChanged { .. }
         | Rejection::OtherRole(..)
         | Rejection::StaleTemplate => Code::Aborted,
@@ -78,6 +80,7 @@ pub(crate) fn rejected(rejection: &Rejection) -> Status {
         | Rejection::FileInUse { .. }
         | Rejection::FileHasTask { .. }
         | Rejection::RevisionGone { .. }
+        | Rejection::VolumeInUse { .. }
         | Rejection::AliasTaken { .. }
         | Rejection::AliasOfContainer { .. }
         | Rejection::NotAttachable(_)

@@ -1,10 +1,12 @@
 //! Encryption of logins with the cluster key. The registry and the user's name are authenticated, so
 //! that no secret is ever sent to another registry.
 
+use muster_core::state::State;
 use muster_proto::v1;
 use muster_types::{
     file::Sealed,
-    registry::{Login, LoginSecret, Registry, StoredLogin},
+    registry::{Login, LoginSecret, Registry, ServiceCredentials},
+    service::ServiceSpec,
 };
 use prost::Message as _;
 
@@ -16,7 +18,30 @@ pub(crate) fn seal(key: &ClusterKey, login: &Login) -> Result<Sealed, SealError>
     key.seal(&secret, &about).map(Sealed::new)
 }
 
-pub(crate) fn open(key: &ClusterKey, login: &StoredLogin) -> Result<Login, SealError> {
+/// Returns the credentials for an image of the registry, in the order in which to try them: those of
+/// the specs, then the cluster's.
+pub(crate) fn candidates<'a>(
+    state: &State,
+    registry: &Registry,
+    specs: impl IntoIterator<Item = &'a ServiceSpec>,
+) -> Vec<ServiceCredentials> {
+    let own = specs
+        .into_iter()
+        .filter_map(|spec| spec.credentials.as_deref());
+    let mut found: Vec<_> = own
+        .filter(|own| own.registry == *registry)
+        .cloned()
+        .collect();
+    found.dedup();
+    found.extend(state.login(registry).map(|login| ServiceCredentials {
+        registry: login.registry.clone(),
+        username: login.username.clone(),
+        secret: login.secret.clone(),
+    }));
+    found
+}
+
+pub(crate) fn open(key: &ClusterKey, login: &ServiceCredentials) -> Result<Login, SealError> {
     let about = about(&login.registry, &login.username);
     let bytes = key.open(login.secret.bytes(), &about)?;
     let secret = v1::LoginSecret::decode(bytes.as_slice())
@@ -36,7 +61,6 @@ fn about(registry: &Registry, username: &str) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use muster_types::{time::Timestamp, version::Version};
 
     use super::*;
 
@@ -48,19 +72,17 @@ mod tests {
             username: "anna".to_owned(),
             secret: LoginSecret::Password("hunter2".to_owned()),
         };
-        let stored = StoredLogin {
+        let stored = ServiceCredentials {
             registry: login.registry.clone(),
-            version: Version(1),
-            created_at: Timestamp::EPOCH,
             username: login.username.clone(),
             secret: seal(&key, &login).unwrap(),
         };
         assert_eq!(open(&key, &stored), Ok(login));
-        let other_user = StoredLogin {
+        let other_user = ServiceCredentials {
             username: "bert".to_owned(),
             ..stored.clone()
         };
-        let other_registry = StoredLogin {
+        let other_registry = ServiceCredentials {
             registry: Registry::of_image("ghcr.io/app"),
             ..stored
         };

@@ -34,12 +34,19 @@ pub(super) struct Delta {
 }
 
 impl View {
-    /// `down` holds the nodes whose lease has expired.
-    pub(super) fn of(state: &State, node: NodeId, down: &BTreeSet<NodeId>) -> Self {
+    /// `down` holds the nodes whose lease has expired. Their tasks are the last choice for new connections,
+    /// after those of the nodes that are `shutting_down`.
+    pub(super) fn of(
+        state: &State,
+        node: NodeId,
+        down: &BTreeSet<NodeId>,
+        shutting_down: &BTreeSet<NodeId>,
+    ) -> Self {
         let networks = assign::networks::of_node(state, node);
         let services = networks
             .iter()
-            .flat_map(|network| assign::networks::services(state, network.id, down));
+            .flat_map(|network| assign::networks::services(state, network.id, down))
+            .map(|service| assign::networks::avoiding(service, shutting_down));
         Self {
             network_services: services
                 .map(|service| ((service.network_id, service.service_id), service))
@@ -51,7 +58,7 @@ impl View {
             assignments: assign::assignments(state, node),
             ingress: assign::ingress(state, down)
                 .into_iter()
-                .map(|service| (service.service_id, service))
+                .map(|service| (service.service_id, assign::avoiding(service, shutting_down)))
                 .collect(),
         }
     }
@@ -144,6 +151,9 @@ mod tests {
             }),
             limits: Limits::default(),
             networks: Vec::new(),
+            no_new_privileges: false,
+            volumes: Vec::new(),
+            awaits_volumes: false,
         }
     }
 
@@ -185,6 +195,7 @@ mod tests {
             names: vec!["web".into(); names],
             virtual_address: None,
             tasks: Vec::new(),
+            stack: String::new(),
         }
     }
 

@@ -1,11 +1,11 @@
-//! Logins for nodes that pull images. A node gets only the login for the registry of a task's image,
+//! Logins for nodes that pull images. A node gets only the credentials for a task's image,
 //! and only while the task is its own.
 
 use muster_core::state::State;
 use muster_proto::v1;
 use muster_types::{
     id::{NodeId, TaskId},
-    registry::{Registry, StoredLogin},
+    registry::{Registry, ServiceCredentials},
 };
 use tonic::Status;
 
@@ -24,21 +24,30 @@ pub(super) fn fetch(
         .replica
         .read(|state| needed(state, node, task))
         .ok_or_else(|| Status::not_found("this node does not have the task any more"))?;
-    let login = stored.map(|stored| logins::open(&handle.config.cluster_key, &stored));
-    let login = login
-        .transpose()
+    let opened = stored
+        .iter()
+        .map(|stored| logins::open(&handle.config.cluster_key, stored));
+    let opened: Vec<_> = opened
+        .collect::<Result<_, _>>()
         .map_err(|error| Status::internal(error.to_string()))?;
+    let mut logins = opened.iter().map(Into::into);
     Ok(v1::FetchLoginResponse {
-        login: login.as_ref().map(Into::into),
+        login: logins.next(),
+        fallbacks: logins.collect(),
     })
 }
 
-/// Returns `None` if the node may not ask, and `Some(None)` if the cluster has no login.
-fn needed(state: &State, node: NodeId, task: TaskId) -> Option<Option<StoredLogin>> {
+/// Returns `None` if the node may not ask.
+fn needed(state: &State, node: NodeId, task: TaskId) -> Option<Vec<ServiceCredentials>> {
     let task = state.task(task)?;
     if task.node_id != Some(node) || !task.is_active() {
         return None;
     }
+    let service = state.service(task.service_id);
+    let previous = service.and_then(|service| service.previous.as_deref());
+    let previous = previous.filter(|previous| previous.template_version == task.template_version);
+    let specs = service.map(|service| &service.spec).into_iter();
+    let specs = specs.chain(previous.map(|previous| &previous.spec));
     let registry = Registry::of_image(&task.template.spec.container.image);
-    Some(state.login(&registry).cloned())
+    Some(logins::candidates(state, &registry, specs))
 }

@@ -11,13 +11,13 @@ use muster_types::node;
 
 use super::diff::Delta;
 
-/// Maximum requests about logs that wait to be sent.
+/// Maximum requests about logs and volumes that wait to be sent.
 const LOG_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     welcome: Option<Welcome>,
-    heartbeat_ack: Option<u64>,
+    heartbeat_ack: Option<HeartbeatAck>,
     /// Every sequence number is acknowledged. There are at most as many as the session accepts
     /// unsettled messages.
     reports_acks: VecDeque<u64>,
@@ -36,8 +36,11 @@ impl Outbox {
     }
 
     /// Only the latest acknowledgement matters.
-    pub(super) fn ack_heartbeat(&mut self, sequence: u64) {
-        self.heartbeat_ack = Some(sequence);
+    pub(super) fn ack_heartbeat(&mut self, sequence: u64, may_shut_down: bool) {
+        self.heartbeat_ack = Some(HeartbeatAck {
+            sequence,
+            may_shut_down,
+        });
     }
 
     pub(super) fn ack_reports(&mut self, sequence: u64) {
@@ -86,11 +89,7 @@ impl Outbox {
     /// requests, which may refer to them.
     pub(super) fn next(&mut self) -> Option<v1::ManagerMessage> {
         let message = (self.welcome.take().map(Message::Welcome))
-            .or_else(|| {
-                self.heartbeat_ack
-                    .take()
-                    .map(|sequence| Message::HeartbeatAck(HeartbeatAck { sequence }))
-            })
+            .or_else(|| self.heartbeat_ack.take().map(Message::HeartbeatAck))
             .or_else(|| {
                 self.reports_acks
                     .pop_front()
@@ -151,7 +150,7 @@ mod tests {
         let mut outbox = Outbox::new(Welcome::default());
         outbox.put_log(Message::CloseLog(CloseLog { stream: 1 }));
         outbox.put_delta(Delta::default());
-        outbox.ack_heartbeat(1);
+        outbox.ack_heartbeat(1, false);
         let sent = drain(&mut outbox);
         assert!(matches!(sent.first(), Some(Message::Welcome(_))));
         assert_eq!(
@@ -166,11 +165,15 @@ mod tests {
     fn a_slow_connection_gets_the_latest_heartbeat_and_every_report_acknowledged() {
         let mut outbox = Outbox::default();
         for sequence in 1..=3 {
-            outbox.ack_heartbeat(sequence);
+            outbox.ack_heartbeat(sequence, false);
             outbox.ack_reports(sequence);
         }
         let reports = (1..=3).map(|sequence| Message::ReportsAck(ReportsAck { sequence }));
-        let expected: Vec<_> = std::iter::once(Message::HeartbeatAck(HeartbeatAck { sequence: 3 }))
+        let latest = HeartbeatAck {
+            sequence: 3,
+            may_shut_down: false,
+        };
+        let expected: Vec<_> = std::iter::once(Message::HeartbeatAck(latest))
             .chain(reports)
             .collect();
         assert_eq!(drain(&mut outbox), expected);

@@ -8,7 +8,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use muster_core::{
-    assign, command::Outcome, lease_timing::LeaseTiming, rejection::Rejection, state::State,
+    assign, command::Outcome, lease_timing::LeaseTiming, plan::shutdown, rejection::Rejection,
+    state::State,
 };
 use muster_proto::{
     convert::ConvertError,
@@ -88,6 +89,7 @@ pub(super) struct Session {
     logs: LogStreams,
     debounce: Debounce,
     down: watch::Receiver<Arc<BTreeSet<NodeId>>>,
+    shutting_down: watch::Receiver<Arc<BTreeSet<NodeId>>>,
 }
 
 /// An agent's message that is committed to the log.
@@ -106,10 +108,11 @@ enum Event {
     /// A majority has confirmed that this manager led when the heartbeat with this number arrived.
     Backed(u64),
     Look,
-    /// The set of nodes that are down has changed.
+    /// The set of nodes that are down or shutting down has changed.
     Down,
     LogRequest(Request),
     LogAbandoned(v1::manager_message::Message),
+    VolumeRequest(v1::VolumeRequest),
     MaySend,
     ConnectionLost,
     Silent,
@@ -130,7 +133,7 @@ impl Session {
             leases: handle.leases.clone(),
             batcher: handle.reports.clone(),
             streams: handle.streams.clone(),
-            seated: handle.sessions.take_seat(node),
+            seated: handle.sessions.take_seat(node, hello.reports_volumes),
             described: replica.read(|state| {
                 let known = state.node(node).filter(|node| node.address == address);
                 known.and_then(|node| node.description.clone())
@@ -145,6 +148,7 @@ impl Session {
             beats: FuturesOrdered::new(),
             logs: LogStreams::default(),
             down: handle.leases.down(),
+            shutting_down: handle.leases.shutting_down(),
             debounce: Debounce::new(replica.watch(), LOOK_INTERVAL, move |touched| {
                 touched.ingress
                     || touched.networks
@@ -155,6 +159,7 @@ impl Session {
         };
         session.describe(hello.description)?;
         session.note_closed_ports(hello.closed_ports)?;
+        (session.leases).set_shutting_down(node, hello.is_shutting_down);
         session.leases.welcome(node, timing.lease);
         Ok(session)
     }
@@ -196,9 +201,13 @@ impl Session {
                 Some(settled) = self.unsettled.next() => Event::Settled(settled),
                 Some(sequence) = self.beats.next() => Event::Backed(sequence),
                 Ok(()) = self.down.changed() => Event::Down,
+                Ok(()) = self.shutting_down.changed() => Event::Down,
                 () = self.debounce.changed(), if self.outbox.may_take_delta() => Event::Look,
                 Some(request) = self.seated.log_requests.recv(), if self.outbox.may_take_log() => {
                     Event::LogRequest(request)
+                }
+                Some(request) = self.seated.volume_requests.next(), if self.outbox.may_take_log() => {
+                    Event::VolumeRequest(request)
                 }
                 message = self.logs.abandoned(), if self.outbox.may_take_log() => Event::LogAbandoned(message),
                 room = out.reserve(), if !self.outbox.is_empty() => match room {
@@ -226,7 +235,9 @@ impl Session {
                     ));
                 }
                 Event::Settled(settled) => self.settle(settled)?,
-                Event::Backed(sequence) => self.outbox.ack_heartbeat(sequence),
+                Event::Backed(sequence) => {
+                    self.outbox.ack_heartbeat(sequence, self.may_shut_down())
+                }
                 Event::Look => self.look()?,
                 Event::Down => self.debounce.wake(),
                 Event::LogRequest(request) => {
@@ -236,9 +247,18 @@ impl Session {
                         .for_each(|message| self.outbox.put_log(message));
                 }
                 Event::LogAbandoned(message) => self.outbox.put_log(message),
+                Event::VolumeRequest(request) => self
+                    .outbox
+                    .put_log(v1::manager_message::Message::Volumes(request)),
                 Event::MaySend => {}
             }
         }
+    }
+
+    fn may_shut_down(&self) -> bool {
+        let is_shutting_down = self.shutting_down.borrow().contains(&self.node);
+        let awaits_successors = |state: &State| shutdown::awaits_successors(state, self.node);
+        is_shutting_down && !self.replica.read(awaits_successors)
     }
 
     fn may_listen(&self) -> bool {
@@ -252,6 +272,8 @@ impl Session {
                 Err(Status::invalid_argument("a session has one Hello"))
             }
             Some(agent_message::Message::Heartbeat(heartbeat)) => {
+                self.leases
+                    .set_shutting_down(self.node, heartbeat.is_shutting_down);
                 self.leases.renew(self.node, self.timing.lease);
                 self.grant(heartbeat.sequence);
                 self.describe(heartbeat.description)?;
@@ -260,6 +282,10 @@ impl Session {
                     .map_or(Ok(()), |closed| self.note_closed_ports(closed.ports))
             }
             Some(agent_message::Message::Reports(reports)) => self.report(reports),
+            Some(agent_message::Message::Volumes(response)) => {
+                self.seated.volume_requests.responded(response);
+                Ok(())
+            }
             Some(agent_message::Message::Log(chunk)) => {
                 self.logs
                     .heard(chunk)
@@ -326,11 +352,13 @@ impl Session {
 
     fn look(&mut self) -> Result<(), Status> {
         let (node, down) = (self.node, self.down.borrow_and_update().clone());
+        let shutting_down = self.shutting_down.borrow_and_update().clone();
         let (next, orders, timing) = self
             .replica
             .read(|state| {
-                assign::orders(state, node)
-                    .map(|orders| (View::of(state, node, &down), orders, LeaseTiming::of(state)))
+                let orders = assign::orders(state, node)?;
+                let view = View::of(state, node, &down, &shutting_down);
+                Some((view, orders, LeaseTiming::of(state)))
             })
             .ok_or_else(|| hello::not_a_member(node))?;
         if timing != self.timing {
@@ -349,7 +377,7 @@ impl Session {
         self.told = Some(next);
         if let Some(delta) = &mut delta {
             self.replica
-                .read(|state| placeholders::fill_in(state, node, &mut delta.assign));
+                .read(|state| placeholders::fill_in(state, &mut delta.assign));
         }
         delta
             .into_iter()
@@ -377,6 +405,7 @@ fn welcome(state: &State, node: NodeId) -> Result<(Welcome, NodeOrders, LeaseTim
         lease_ms: millis(timing.lease),
         orders: Some((&orders).into()),
         incarnation: cluster.incarnation,
+        handles_shutdown: true,
     };
     Ok((welcome, orders, timing))
 }

@@ -1,6 +1,7 @@
 //! Table of the sessions on this manager: one for each node, the newest. The table also passes on
 //! log requests, and holds what nodes say about published ports and about their host's networks.
 
+use super::volume_requests::{self, Inbox, NodeVolumes};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -39,6 +40,8 @@ struct Seat {
     log_requests: mpsc::Sender<Request>,
     /// The node's ability to have networks, as it last described it.
     networking: Option<Networking>,
+    /// `None` for an agent of an earlier version.
+    volumes: Option<Arc<NodeVolumes>>,
 }
 
 /// A session's place in the table, which is given back when this value is dropped.
@@ -50,12 +53,14 @@ pub(super) struct Seated {
     /// Cancelled once the node has a newer session.
     pub(super) replaced: CancellationToken,
     pub(super) log_requests: mpsc::Receiver<Request>,
+    pub(super) volume_requests: Inbox,
 }
 
 impl Sessions {
     /// Registers the newest session of a node, and cancels an older one. The older one is a
     /// connection whose end was not noticed.
-    pub(super) fn take_seat(&self, node: NodeId) -> Seated {
+    pub(super) fn take_seat(&self, node: NodeId, reports_volumes: bool) -> Seated {
+        let (volumes, volume_requests) = volume_requests::channel(node);
         let (sender, log_requests) = mpsc::channel(LOG_REQUESTS_MAX);
         let replaced = CancellationToken::new();
         let mut table = self.table();
@@ -65,6 +70,7 @@ impl Sessions {
             replaced: replaced.clone(),
             log_requests: sender,
             networking: None,
+            volumes: reports_volumes.then_some(volumes),
         };
         if let Some(older) = table.seats.insert(node, seat) {
             older.replaced.cancel();
@@ -75,6 +81,7 @@ impl Sessions {
             number,
             replaced,
             log_requests,
+            volume_requests,
         }
     }
 
@@ -85,6 +92,15 @@ impl Sessions {
             .seats
             .get(&node)
             .map(|seat| seat.log_requests.clone())
+    }
+
+    /// Returns the nodes with a session. Agents of earlier versions take no requests about volumes.
+    pub(crate) fn volumes(&self) -> BTreeMap<NodeId, Option<Arc<NodeVolumes>>> {
+        self.table()
+            .seats
+            .iter()
+            .map(|(node, seat)| (*node, seat.volumes.clone()))
+            .collect()
     }
 
     /// Returns the latest descriptions of the hosts' networks. The state lacks them until the first
@@ -192,9 +208,9 @@ mod tests {
                 reason: ClosedReason::InUse,
             }]
         };
-        let older = sessions.take_seat(NODE);
+        let older = sessions.take_seat(NODE, true);
         older.set_closed_ports(closed(80));
-        let newer = sessions.take_seat(NODE);
+        let newer = sessions.take_seat(NODE, true);
         newer.set_closed_ports(closed(81));
         older.set_closed_ports(closed(82));
         drop(older);
@@ -206,8 +222,8 @@ mod tests {
     #[test]
     fn the_newest_session_has_the_seat_and_the_older_ones_end_does_not_take_it() {
         let sessions = Sessions::default();
-        let older = sessions.take_seat(NODE);
-        let newer = sessions.take_seat(NODE);
+        let older = sessions.take_seat(NODE, true);
+        let newer = sessions.take_seat(NODE, true);
         assert!(older.replaced.is_cancelled());
         assert!(!newer.replaced.is_cancelled());
         drop(older);

@@ -28,6 +28,8 @@ use crate::{
 /// Maximum wait for the changes that others have already seen. Without a leader, a reader gets what this
 /// manager knows.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+/// Maximum time for which the event of a new node waits for the node's host name.
+const FIRST_SESSION_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 pub struct Service {
@@ -190,6 +192,7 @@ impl Reader {
             let wanted = self.since.millis()..=until.millis();
             let fitting = page.events.into_iter();
             events.extend(fitting.filter(|event| wanted.contains(&event.at)));
+            self.name_nodes(&mut events).await;
             if !events.is_empty() || !self.has_begun {
                 self.has_begun = true;
                 return Ok(Some(v1::WatchEventsResponse {
@@ -204,6 +207,42 @@ impl Reader {
                 return Ok(None);
             }
             self.wait().await?;
+        }
+    }
+
+    /// Adds host names to the events from before a node's first session, which follows its join at once.
+    async fn name_nodes(&self, events: &mut [v1::Event]) {
+        let handle = &self.service.handle;
+        for event in events
+            .iter_mut()
+            .filter(|event| event.r#type == "node" && event.name.is_empty())
+        {
+            let Ok(id) = event.id.parse() else { continue };
+            let mut changes = handle.replica.changes();
+            let named = async {
+                loop {
+                    let node = handle.replica.read(|state| {
+                        Some(
+                            state
+                                .node(id)?
+                                .description
+                                .as_ref()
+                                .map(|it| it.hostname.clone()),
+                        )
+                    })?;
+                    if node.is_some() {
+                        return node;
+                    }
+                    changes.changed().await.ok()?;
+                }
+            };
+            let left = (Timestamp::from_millis(event.at) + FIRST_SESSION_MAX)
+                .since(handle.platform.clock.now());
+            event.name = timeout(left.min(FIRST_SESSION_MAX), named)
+                .await
+                .ok()
+                .flatten()
+                .unwrap_or_default();
         }
     }
 

@@ -41,6 +41,8 @@ struct Inner {
     changed: Notify,
     /// Nodes that are down, for readers that must not direct traffic there.
     down: watch::Sender<Arc<BTreeSet<NodeId>>>,
+    /// Nodes whose hosts are shutting down, for the same readers.
+    shutting_down: watch::Sender<Arc<BTreeSet<NodeId>>>,
 }
 
 impl Leases {
@@ -52,6 +54,7 @@ impl Leases {
             ledger: Mutex::new(Ledger::default()),
             changed: Notify::new(),
             down: watch::Sender::default(),
+            shutting_down: watch::Sender::default(),
         }))
     }
 
@@ -74,6 +77,20 @@ impl Leases {
             self.0.changed.notify_one();
             self.publish(&ledger);
         }
+    }
+
+    /// Records whether the node's host is shutting down. Must precede the renewal of its lease, or a plan
+    /// could cancel the successors that an earlier leader started.
+    pub(crate) fn set_shutting_down(&self, node: NodeId, is_shutting_down: bool) {
+        let mut ledger = self.ledger();
+        if ledger.set_shutting_down(node, is_shutting_down) {
+            self.0.changed.notify_one();
+            self.publish(&ledger);
+        }
+    }
+
+    pub(crate) fn shutting_down(&self) -> watch::Receiver<Arc<BTreeSet<NodeId>>> {
+        self.0.shutting_down.subscribe()
     }
 
     #[must_use]
@@ -161,8 +178,13 @@ impl Leases {
         self.0.down.borrow().clone()
     }
 
-    /// Wakes the watchers only if the set of nodes that are down has changed.
+    /// Wakes the watchers of a set of nodes only if it has changed.
     fn publish(&self, ledger: &Ledger) {
+        let shutting_down = ledger.liveness().shutting_down();
+        if **self.0.shutting_down.borrow() != *shutting_down {
+            let nodes = Arc::new(shutting_down.clone());
+            self.0.shutting_down.send_replace(nodes);
+        }
         self.0.down.send_if_modified(|told| {
             let same = ledger
                 .liveness()
@@ -193,6 +215,9 @@ impl Leases {
     fn tell(&self, node: NodeId) {
         match self.state(node) {
             NodeState::Down => tracing::warn!(%node, "the node is down: its lease is over"),
+            NodeState::Ready if self.0.shutting_down.borrow().contains(&node) => {
+                tracing::info!(%node, "the node's host is shutting down");
+            }
             NodeState::Ready => tracing::info!(%node, "the node is ready"),
             NodeState::Unknown => {}
         }

@@ -189,6 +189,7 @@ fn placed_on(action: &Action) -> Option<NodeId> {
         | Action::SetWaiting { .. }
         | Action::OrphanTask { .. }
         | Action::KeepTask { .. }
+        | Action::BindVolumes { .. }
         | Action::ChangeTemplate { .. }
         | Action::ForgetTask { .. }
         | Action::SetRollout { .. }

@@ -254,6 +254,10 @@ async fn replicate(
     })
 }
 
+#[expect(
+    clippy::too_many_lines,
+    reason = "puts the parts of the manager together"
+)]
 pub(super) async fn start(
     config: Config,
     platform: Platform,
@@ -343,6 +347,12 @@ pub(super) async fn start(
     tasks.spawn(platform.run(reading.run(stop.clone())));
     tasks.spawn(platform.run(batching.run(stop.clone())));
     tasks.spawn(platform.run(root_rotation::run(replica.clone(), stop.clone())));
+    let sessions = Sessions::default();
+    tasks.spawn(platform.run(leader::volumes::run(
+        replica.clone(),
+        sessions.clone(),
+        stop.clone(),
+    )));
     tasks.spawn(platform.run(leader.run(stop.clone())));
     tasks.spawn(platform.run(following.run(stop.clone())));
     tasks.spawn(platform.run(discovery.run(stop.clone())));
@@ -368,7 +378,7 @@ pub(super) async fn start(
         quorum_contact,
         leases,
         reports,
-        sessions: Sessions::default(),
+        sessions,
         attempts: Attempts::default(),
         last_look: LastLook::default(),
         history,

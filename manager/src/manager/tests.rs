@@ -17,7 +17,7 @@ use muster_types::{
     cluster::ClusterSpec,
     endpoint::Protocol,
     id::{ServiceId, TaskId},
-    pin::{ImagePin, Unresolved},
+    pin::{Resolution, Unresolved},
     registry::{Login, Unconfirmed},
     task::TaskStatus,
     task_state::TaskState,
@@ -53,7 +53,7 @@ impl Preflight for NoHost {
         &self,
         image: &str,
         _login: Option<&Login>,
-    ) -> Result<ImagePin, Unresolved> {
+    ) -> Result<Resolution, Unresolved> {
         Err(Unresolved::Unknown(format!("nobody here knows {image}")))
     }
 

@@ -30,6 +30,11 @@ impl Membership {
         let Some(node) = self.node(caller)? else {
             return Ok(v1::DepartResponse {});
         };
+        if !force {
+            self.handle
+                .replica
+                .read(|state| crate::api::control::volumes::check_departure(state, id))?;
+        }
         if node.raft_id.is_some() {
             self.demote(&node, force).await?;
         }

@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use muster_types::{
     endpoint::Protocol,
-    pin::{ImagePin, Unresolved},
+    pin::{Resolution, Unresolved},
     registry::{Login, Unconfirmed},
 };
 
@@ -16,7 +16,7 @@ pub trait Preflight: std::fmt::Debug + Send + Sync + 'static {
         &self,
         image: &str,
         login: Option<&Login>,
-    ) -> Result<ImagePin, Unresolved>;
+    ) -> Result<Resolution, Unresolved>;
 
     /// Asks the registry whether it accepts the login. Returns the token that some registries issue
     /// in place of the password.

@@ -109,6 +109,7 @@ impl Agent {
             .ok_or_else(|| Status::ok("the session ended"))?;
         match &message {
             Heard::Welcome(_) => panic!("a second welcome"),
+            Heard::Volumes(_) => panic!("a request about volumes for an agent that reports none"),
             Heard::HeartbeatAck(ack) => self.heartbeats_acked = ack.sequence,
             Heard::ReportsAck(ack) => {
                 assert!(ack.sequence > self.reports_acked, "acknowledged in order");
@@ -170,7 +171,7 @@ impl Agent {
         self.say(Said::Heartbeat(Heartbeat {
             sequence,
             description,
-            closed_ports: None,
+            ..Heartbeat::default()
         }))
         .await;
     }

@@ -30,7 +30,7 @@ use muster_types::{
     id::{ClusterId, NodeId},
     isolation::OnIsolation,
     node::{NodeSpec, Role},
-    pin::{ImagePin, Unresolved},
+    pin::{ImagePin, Resolution, Unresolved},
     placement::Placement,
     registry::{Login, LoginSecret, Unconfirmed},
     resources::ResourceRequirements,
@@ -98,7 +98,7 @@ impl Preflight for Host {
         &self,
         image: &str,
         login: Option<&Login>,
-    ) -> Result<ImagePin, Unresolved> {
+    ) -> Result<Resolution, Unresolved> {
         if image.starts_with("private.example/") && !login.is_some_and(is_right) {
             return Err(Unresolved::Denied("unauthorized".to_owned()));
         }
@@ -106,7 +106,7 @@ impl Preflight for Host {
         images
             .get(image)
             .cloned()
-            .map(ImagePin::Digest)
+            .map(|digest| ImagePin::Digest(digest).into())
             .ok_or_else(|| Unresolved::Missing("manifest unknown".to_owned()))
     }
 
@@ -181,7 +181,11 @@ impl Bench {
             ClusterKey::generate().expect("random"),
             NodeKey::generate().expect("random"),
         );
-        let (spec, now) = (ClusterSpec::default(), WallClock.now());
+        let spec = ClusterSpec {
+            no_new_privileges: true,
+            ..ClusterSpec::default()
+        };
+        let now = WallClock.now();
         let mut begun = bootstrap::begin(
             CLUSTER,
             NODE,
@@ -300,6 +304,7 @@ impl Bench {
     ) -> Result<v1::CreateServiceResponse, Status> {
         let request = v1::CreateServiceRequest {
             spec: Some(spec.into()),
+            login: None,
         };
         soon("create", self.control.create_service(request))
             .await
@@ -327,6 +332,7 @@ impl Bench {
             resolve_image,
             names_files: true,
             settings: 1,
+            login: None,
         };
         soon("update", self.control.update_service(request))
             .await
@@ -432,6 +438,7 @@ pub(crate) fn replicated(name: &str, image: &str, replicas: u32) -> ServiceSpec 
         rollback: UpdateConfig::default(),
         endpoint: EndpointSpec::default(),
         as_written: AsWritten::default(),
+        credentials: None,
     }
 }
 

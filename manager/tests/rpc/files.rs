@@ -179,6 +179,7 @@ async fn an_update_moves_services_and_a_rollback_restores_the_secret() {
         resolve_image: false,
         names_files: false,
         settings: 0,
+        login: None,
     };
     let updated = soon("update", bench.control.update_service(request)).await;
     updated.expect("updated");

@@ -119,3 +119,69 @@ async fn only_the_node_of_a_task_gets_the_login_for_its_image() {
     .await;
     bench.stop().await;
 }
+
+#[tokio::test]
+async fn services_of_one_registry_keep_their_own_credentials() {
+    let mut bench = Bench::start().await;
+    let mut agent = Agent::connect(&bench).await;
+    bench.host.push(IMAGE, ONE);
+    let of_user = |username: &str| {
+        let login = login(IMAGE, REGISTRYS_PASSWORD).login.expect("a login");
+        Some(v1::Login {
+            username: username.to_owned(),
+            ..login
+        })
+    };
+    for (user, warnings) in [("first", 0), ("fallback", 1)] {
+        let stored = soon(
+            "store",
+            bench.control.store_login(v1::StoreLoginRequest {
+                login: of_user(user),
+            }),
+        )
+        .await;
+        assert_eq!(
+            stored.expect("stored").into_inner().warnings.len(),
+            warnings,
+            "it replaces another user"
+        );
+    }
+    for name in ["shop", "blog"] {
+        let request = v1::CreateServiceRequest {
+            spec: Some((&replicated(name, IMAGE, 1)).into()),
+            login: of_user(name),
+        };
+        soon("create", bench.control.create_service(request))
+            .await
+            .expect("created");
+    }
+    // An update without credentials keeps them.
+    let mut labelled = replicated("shop", IMAGE, 1);
+    labelled.labels.insert("team".to_owned(), "a".to_owned());
+    bench.update(&labelled, false).await.expect("updated");
+    agent
+        .hear_until("both assignments", |agent| agent.assigned.len() == 2)
+        .await;
+    let mut users = Vec::new();
+    for task_id in agent.assigned.keys().cloned() {
+        let fetched = soon(
+            "fetch",
+            bench
+                .dispatcher()
+                .fetch_login(v1::FetchLoginRequest { task_id }),
+        )
+        .await;
+        let fetched = fetched.expect("credentials").into_inner();
+        users.push(
+            fetched
+                .login
+                .into_iter()
+                .chain(fetched.fallbacks)
+                .map(|login| login.username)
+                .collect::<Vec<_>>(),
+        );
+    }
+    users.sort();
+    assert_eq!(users, [["blog", "fallback"], ["shop", "fallback"]]);
+    bench.stop().await;
+}

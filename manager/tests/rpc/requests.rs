@@ -18,6 +18,7 @@ pub(crate) fn asked<T>(id: u128, message: T) -> Request<T> {
 fn creation(name: &str) -> v1::CreateServiceRequest {
     v1::CreateServiceRequest {
         spec: Some((&replicated(name, "app:1", 1)).into()),
+        login: None,
     }
 }
 
@@ -102,6 +103,7 @@ async fn changes_are_made_once_and_answered_alike() {
         resolve_image: false,
         names_files: true,
         settings: 1,
+        login: None,
     };
     let mut versions = Vec::new();
     for _ in 0..2 {

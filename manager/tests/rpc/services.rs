@@ -345,6 +345,7 @@ async fn refusals_say_what_happened_and_what_to_do() {
         resolve_image: false,
         names_files: true,
         settings: 1,
+        login: None,
     };
     let rename = v1::UpdateServiceRequest {
         version: web.version,
@@ -372,7 +373,10 @@ async fn refusals_say_what_happened_and_what_to_do() {
         bench.create(&bad).await.map(|_| ()),
         bench
             .control
-            .create_service(v1::CreateServiceRequest { spec: None })
+            .create_service(v1::CreateServiceRequest {
+                spec: None,
+                login: None,
+            })
             .await
             .map(|_| ()),
         bench.service("nope").await.map(|_| ()),

@@ -84,6 +84,7 @@ async fn an_older_command_line_does_not_remove_newer_settings() {
         resolve_image: false,
         names_files: true,
         settings: 0,
+        login: None,
     };
     for (settings, keeps) in [(0, true), (1, false)] {
         request.settings = settings;
@@ -114,7 +115,7 @@ async fn placeholders_in_content_get_the_values_of_the_task() {
             bytes: content.as_bytes().to_vec(),
         }),
     };
-    let unknown = creation(FileKind::Config, "site", "{{if true}}a{{end}}");
+    let unknown = creation(FileKind::Config, "site", "{{range .Items}}a{{end}}");
     let refused = soon("create", bench.control.create_file(unknown)).await;
     assert_eq!(refused.expect_err("no value").code(), Code::InvalidArgument);
     let site = r#"{{.Service.Name}}.{{.Task.Slot}} {{env "CITY"}} {{secret "db"}}"#;

@@ -41,7 +41,7 @@ use muster_types::{
     id::{ClusterId, NodeId, ServiceId},
     isolation::OnIsolation,
     node::{NodeSpec, Role},
-    pin::{ImagePin, Unresolved},
+    pin::{ImagePin, Resolution, Unresolved},
     placement::Placement,
     registry::{Login, Unconfirmed},
     resources::ResourceRequirements,
@@ -87,8 +87,8 @@ impl Preflight for NoHost {
         &self,
         _image: &str,
         _login: Option<&Login>,
-    ) -> Result<ImagePin, Unresolved> {
-        Ok(ImagePin::Digest(format!("sha256:{}", "1".repeat(64))))
+    ) -> Result<Resolution, Unresolved> {
+        Ok(ImagePin::Digest(format!("sha256:{}", "1".repeat(64))).into())
     }
 
     async fn check_login(&self, _login: &Login) -> Result<Option<String>, Unconfirmed> {
@@ -711,6 +711,7 @@ pub(crate) fn service_of(number: u64, bytes: usize) -> Command {
 pub(crate) fn create(number: u64) -> v1::CreateServiceRequest {
     v1::CreateServiceRequest {
         spec: Some((&spec(number, 0)).into()),
+        login: None,
     }
 }
 
@@ -733,5 +734,6 @@ fn spec(number: u64, bytes: usize) -> ServiceSpec {
         rollback: UpdateConfig::default(),
         endpoint: EndpointSpec::default(),
         as_written: AsWritten::default(),
+        credentials: None,
     }
 }

@@ -106,7 +106,10 @@ async fn a_manager_that_does_not_lead_knows_the_last_event() {
         let mut stream = answers.unwrap().into_inner();
         let first = soon("the history", stream.message()).await.unwrap();
         let events = first.expect("an answer").events;
-        let last = events.last().expect("an event");
+        let last = events
+            .iter()
+            .rfind(|event| event.r#type == "service")
+            .expect("an event");
         assert_eq!(last.name, format!("s{number}"), "{events:?}");
     }
 }

@@ -54,6 +54,7 @@ fn every_method_has_one_row_and_every_row_a_method() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn each_method_lists_its_allowed_callers() {
     let callers = [
         ("nobody", Caller::Nobody),
@@ -95,6 +96,7 @@ fn each_method_lists_its_allowed_callers() {
         .expect("a string");
     }
     expect![[r#"
+        Containers/CleanUp: manager, local
         Containers/Exec: manager, local
         Containers/Stats: manager, local
         Control/Backup: manager, local
@@ -134,16 +136,23 @@ fn each_method_lists_its_allowed_callers() {
         Control/WatchMoves: manager, local
         Control/WatchNode: manager, local
         Control/WatchService: manager, local
+        Dispatcher/FetchCleanup: new worker, new manager, worker, demoted, manager
         Dispatcher/FetchFile: new worker, new manager, worker, demoted, manager
         Dispatcher/FetchLogin: new worker, new manager, worker, demoted, manager
         Dispatcher/Session: new worker, new manager, worker, demoted, manager
+        Doctor/Examine: local
         Events/NoteExec: new worker, new manager, worker, demoted, manager
         Events/Watch: manager, local
+        HostEngine/CreateVolume: local
+        HostEngine/Events: local
         HostEngine/Exec: local
         HostEngine/InspectImage: local
         HostEngine/List: local
         HostEngine/ListVolumes: local
         HostEngine/Logs: local
+        HostEngine/Remove: local
+        HostEngine/RemoveImages: local
+        HostEngine/RemoveVolume: local
         HostEngine/Signal: local
         HostEngine/Stats: local
         HostEngine/Wait: local
@@ -161,6 +170,7 @@ fn each_method_lists_its_allowed_callers() {
         Local/Init: local
         Local/Join: local
         Local/Leave: local
+        Local/PrepareShutdown: local
         Local/Recover: local
         Local/Restore: local
         Local/Unlock: local
@@ -169,12 +179,22 @@ fn each_method_lists_its_allowed_callers() {
         Membership/DetachContainer: new worker, new manager, worker, demoted, manager
         Membership/Join: nobody, manager
         Membership/Renew: expired, new worker, new manager, worker, demoted, manager
+        NodeContainers/CleanUp: new manager, demoted, manager
         NodeContainers/Exec: new manager, demoted, manager
         NodeContainers/Stats: new manager, demoted, manager
+        NodeDoctor/Probe: new worker, new manager, worker, demoted, manager
+        NodeVolumeData/Export: new manager, demoted, manager
+        NodeVolumeData/Upload: new manager, demoted, manager
         Raft/Append: new manager, demoted, manager
         Raft/Elect: new manager, demoted, manager
         Raft/InstallSnapshot: new manager, demoted, manager
         Raft/Vote: new manager, demoted, manager
+        VolumeData/Export: manager, local
+        VolumeData/Upload: manager, local
+        Volumes/CreateVolume: manager, local
+        Volumes/DeleteVolume: manager, local
+        Volumes/ListVolumes: manager, local
+        Volumes/ReplaceVolume: manager, local
         Whereabouts/Tell: new manager, demoted, manager
         muster-relay: new worker, new manager, worker, demoted, manager
     "#]]

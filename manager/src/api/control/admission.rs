@@ -3,13 +3,15 @@
 
 use std::time::Duration;
 
+use muster_core::{command::COMPATIBILITY, state::State};
 use muster_proto::v1;
 use muster_types::{
     endpoint::{PortConfig, PublishMode},
     parse,
-    pin::{ImagePin, Unresolved},
+    pin::{ImagePin, Resolution, Unresolved},
     registry::{Login, Registry},
     service::{Service, ServiceSpec},
+    task::TaskSpec,
     validate,
 };
 use prost::Message as _;
@@ -29,11 +31,14 @@ pub(super) enum Resolve {
     Always,
 }
 
-/// This host, with the login for the registry of the image.
+/// This host, with what the cluster knows about the image.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Host<'a> {
     pub(super) preflight: &'a dyn Preflight,
-    pub(super) login: Option<&'a Login>,
+    /// In the order in which to try them.
+    pub(super) logins: &'a [Login],
+    /// The digest that another service has for the same tag.
+    pub(super) known: Option<&'a Resolution>,
 }
 
 #[derive(Debug)]
@@ -66,20 +71,61 @@ pub(super) async fn admit(
 ) -> Result<Admitted, Status> {
     check_ports(host.preflight, &spec, current).await?;
     let mut warnings = Vec::new();
-    let container = &mut spec.task.container;
-    let kept = current
-        .map(|service| &service.spec.task.container)
-        .filter(|kept| kept.image == container.image);
-    match (kept, resolve) {
-        (Some(kept), Resolve::IfChanged) => container.pin = kept.pin.clone(),
+    let image = &spec.task.container.image;
+    let before = current.map(|service| &service.spec.task);
+    let kept = before.filter(|before| before.container.image == *image);
+    let resolved = match (kept, resolve) {
+        (Some(kept), Resolve::IfChanged) => resolution_of(kept),
         (Some(kept), Resolve::Always) => {
-            container.pin = pin_anew(host, &container.image, kept.pin.clone(), &mut warnings).await;
+            pin_anew(host, image, resolution_of(kept), &mut warnings).await
         }
-        (None, Resolve::IfChanged | Resolve::Always) => {
-            container.pin = pin(host, &container.image, &mut warnings).await;
-        }
+        (None, Resolve::IfChanged | Resolve::Always) => pin(host, image, &mut warnings).await,
+    };
+    let (pin, of_image) = resolved.map(|found| (found.pin, found.platforms)).unzip();
+    spec.task.container.pin = pin;
+    // A client that sends the earlier platforms back has not chosen them.
+    let sent = &mut spec.task.placement.platforms;
+    if sent.is_empty() || before.is_some_and(|before| before.placement.platforms == *sent) {
+        let unchanged = kept.map(|kept| kept.placement.platforms.clone());
+        *sent = of_image.or(unchanged).unwrap_or_default();
     }
     Ok(Admitted { spec, warnings })
+}
+
+fn resolution_of(task: &TaskSpec) -> Option<Resolution> {
+    Some(Resolution {
+        platforms: task.placement.platforms.clone(),
+        ..task.container.pin.clone()?.into()
+    })
+}
+
+/// Returns the digest that the most recently changed service has for the tag.
+pub(super) fn known_image(state: &State, image: &str) -> Option<Resolution> {
+    let with_digest = state.services().filter(|service| {
+        let container = &service.spec.task.container;
+        container.image == image && matches!(container.pin, Some(ImagePin::Digest(_)))
+    });
+    resolution_of(
+        &with_digest
+            .max_by_key(|service| service.template_version)?
+            .spec
+            .task,
+    )
+}
+
+/// Drops the platforms if they would be the first use of their log format without excluding a node. Such
+/// an entry would block the way back to the previous version for nothing.
+pub(super) fn keep_useful_platforms(state: &State, spec: &mut ServiceSpec) {
+    let platforms = &mut spec.task.placement.platforms;
+    let mut nodes = state.nodes().filter_map(|node| node.description.as_ref());
+    let excludes_any = nodes.any(|node| {
+        !platforms
+            .iter()
+            .any(|one| one.runs_on(&node.os, &node.arch))
+    });
+    if !(state.uses_compatibility() || excludes_any && state.log_format() >= COMPATIBILITY) {
+        platforms.clear();
+    }
 }
 
 /// Skips ports that the service already holds, and ports that the allocator has yet to choose.
@@ -109,15 +155,30 @@ async fn check_ports(
     Ok(())
 }
 
-async fn pin(host: Host<'_>, image: &str, warnings: &mut Vec<String>) -> Option<ImagePin> {
+async fn pin(host: Host<'_>, image: &str, warnings: &mut Vec<String>) -> Option<Resolution> {
     warn_unpinned(image, warnings);
-    match resolve_in_time(host, image).await {
-        Ok(pin) => Some(pin),
-        Err(why) => {
-            warnings.push(unresolved(image, &why, host.login));
-            None
+    let (why, of_host) = match resolve_in_time(host, image).await {
+        Ok(mut found) => match found.stale.take() {
+            None => return Some(found),
+            Some(why) => (why, Some(found)),
+        },
+        Err(why) => (why, None),
+    };
+    // The digest of another service is of no use if the registry denies the image or has dropped it.
+    let is_away = matches!(why, Unresolved::Unreachable(_) | Unresolved::Unknown(_));
+    let known = host.known.filter(|_| is_away).cloned().or(of_host);
+    let login = host.logins.first();
+    warnings.push(match &known {
+        Some(known) => {
+            let (what, next) = obstacle(image, &why, login);
+            format!(
+                "image {image} is pinned to its last known digest {}: {what}; {next}",
+                known.pin
+            )
         }
-    }
+        None => unresolved(image, &why, login),
+    });
+    known
 }
 
 /// Resolves the tag again. If that fails, the service keeps its pin, so that its running tasks go
@@ -125,20 +186,34 @@ async fn pin(host: Host<'_>, image: &str, warnings: &mut Vec<String>) -> Option<
 async fn pin_anew(
     host: Host<'_>,
     image: &str,
-    kept: Option<ImagePin>,
+    kept: Option<Resolution>,
     warnings: &mut Vec<String>,
-) -> Option<ImagePin> {
+) -> Option<Resolution> {
     let Some(kept) = kept else {
         return pin(host, image, warnings).await;
     };
     warn_unpinned(image, warnings);
     match resolve_in_time(host, image).await {
-        Ok(pin) => Some(pin),
-        Err(why) => {
-            warnings.push(unresolved_anew(image, &kept, &why, host.login));
+        Ok(found) if found.stale.is_none() && found.pin != kept.pin => Some(found),
+        Ok(Resolution { stale: None, .. }) => Some(kept),
+        Ok(Resolution {
+            stale: Some(why), ..
+        })
+        | Err(why) => {
+            warnings.push(unresolved_anew(image, &kept.pin, &why, host.logins.first()));
             Some(kept)
         }
     }
+}
+
+fn unresolved_anew(
+    image: &str,
+    kept: &ImagePin,
+    why: &Unresolved,
+    login: Option<&Login>,
+) -> String {
+    let (what, next) = obstacle(image, why, login);
+    format!("image {image} stays pinned to {kept}: {what}; {next}")
 }
 
 /// Warns instead of refusing, because other nodes may have the image. A task that fails for the
@@ -165,13 +240,9 @@ fn unresolved(image: &str, why: &Unresolved, login: Option<&Login>) -> String {
     }
 }
 
-fn unresolved_anew(
-    image: &str,
-    kept: &ImagePin,
-    why: &Unresolved,
-    login: Option<&Login>,
-) -> String {
-    let (what, next) = match why {
+/// Describes why the registry gave no digest, and the next step.
+fn obstacle(image: &str, why: &Unresolved, login: Option<&Login>) -> (String, String) {
+    match why {
         Unresolved::Missing(_) => (
             "its registry no longer has it".to_owned(),
             "push it again, or choose another image with --image".to_owned(),
@@ -179,14 +250,13 @@ fn unresolved_anew(
         Unresolved::Denied(_) => denied(image, login),
         Unresolved::Unreachable(said) => (
             format!("its registry cannot be reached ({})", last_cause(said)),
-            "repeat the update once the registry answers".to_owned(),
+            "update the service once the registry answers".to_owned(),
         ),
         Unresolved::Unknown(said) => (
             format!("its digest is unknown ({said})"),
-            "fix that, then repeat the update".to_owned(),
+            "fix that, then update the service".to_owned(),
         ),
-    };
-    format!("image {image} stays pinned to {kept}: {what}; {next}")
+    }
 }
 
 /// Describes a registry that denies the image, and the next step. Registries also deny images that
@@ -222,8 +292,24 @@ fn warn_unpinned(image: &str, warnings: &mut Vec<String>) {
     }
 }
 
-async fn resolve_in_time(host: Host<'_>, image: &str) -> Result<ImagePin, Unresolved> {
-    let answer = timeout(RESOLVE_MAX, host.preflight.resolve_image(image, host.login)).await;
+/// Tries all credentials that the registry denies, and then none: a public image needs no valid token.
+async fn resolve(host: Host<'_>, image: &str) -> Result<Resolution, Unresolved> {
+    let mut denied = None;
+    for login in host.logins.iter().map(Some).chain([None]) {
+        let answer = host.preflight.resolve_image(image, login).await;
+        let why = answer
+            .as_ref()
+            .map_or_else(Some, |found| found.stale.as_ref());
+        if !matches!(why, Some(Unresolved::Denied(_))) {
+            return answer;
+        }
+        denied.get_or_insert(answer);
+    }
+    denied.expect("one attempt is without credentials")
+}
+
+async fn resolve_in_time(host: Host<'_>, image: &str) -> Result<Resolution, Unresolved> {
+    let answer = timeout(RESOLVE_MAX, resolve(host, image)).await;
     answer.unwrap_or_else(|_elapsed| {
         Err(Unresolved::Unknown(format!(
             "no answer in {} s",
@@ -244,7 +330,8 @@ mod tests {
 
     const NOWHERE: Host<'_> = Host {
         preflight: &Unreachable,
-        login: None,
+        logins: &[],
+        known: None,
     };
 
     #[async_trait]
@@ -253,7 +340,7 @@ mod tests {
             &self,
             _image: &str,
             _login: Option<&Login>,
-        ) -> Result<ImagePin, Unresolved> {
+        ) -> Result<Resolution, Unresolved> {
             std::future::pending().await
         }
 
@@ -283,7 +370,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_pin_outlives_a_registry_that_does_not_answer() {
         let mut warnings = Vec::new();
-        let kept = Some(ImagePin::LocalId("sha256:ab".to_owned()));
+        let kept = Some(ImagePin::LocalId("sha256:ab".to_owned()).into());
         assert_eq!(
             pin_anew(NOWHERE, "app:1", kept.clone(), &mut warnings).await,
             kept
@@ -328,8 +415,8 @@ mod tests {
             nodes may run different versions of image app:1, because its digest is unknown (engine unavailable: no socket); load the same one on every node
             image app:1 stays pinned to sha256:ab: its registry no longer has it; push it again, or choose another image with --image
             image app:1 stays pinned to sha256:ab: its registry wants a login; log in with `muster registry login docker.io`, and check the name
-            image app:1 stays pinned to sha256:ab: its registry cannot be reached (connection refused); repeat the update once the registry answers
-            image app:1 stays pinned to sha256:ab: its digest is unknown (engine unavailable: no socket); fix that, then repeat the update
+            image app:1 stays pinned to sha256:ab: its registry cannot be reached (connection refused); update the service once the registry answers
+            image app:1 stays pinned to sha256:ab: its digest is unknown (engine unavailable: no socket); fix that, then update the service
             image app:1 is not on this host, and its registry denies it to anna; check the name and the user's rights, or log in again with `muster registry login docker.io`"#]]
         .assert_eq(&said.join("\n"));
     }

@@ -5,7 +5,7 @@ use muster_proto::v1;
 use muster_types::{cluster::ClusterSpec, validate, version::Version};
 use tonic::Status;
 
-use super::{Control, networks, practices, request::Asked};
+use super::{Control, networks, request::Asked};
 use crate::api::{control::request::Repetition, status};
 
 impl Control {
@@ -21,6 +21,10 @@ impl Control {
             .as_ref()
             .and_then(|spec| spec.as_written.as_ref());
         let keeps_as_written = written.is_none();
+        let no_new_privileges = request
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.no_new_privileges);
         let wire = request.spec.ok_or_else(|| {
             Status::invalid_argument("the request has no settings; send them all")
         })?;
@@ -37,20 +41,21 @@ impl Control {
             if known != Some(pool.range) {
                 networks::check_pool(state, &hosts, pool)?;
             }
-            let as_written = state
+            Ok(state
                 .cluster()
-                .map(|cluster| cluster.spec.as_written.clone());
-            Ok((practices::required(state), as_written.unwrap_or_default()))
+                .map(|cluster| cluster.spec.clone())
+                .unwrap_or_default())
         };
         let version = match self.look(asked.first(), check)? {
             Repetition::Done(version) => version,
-            Repetition::New((required, as_written)) => {
+            Repetition::New(current) => {
                 if keeps_required {
-                    spec.required = required;
+                    spec.required = current.required;
                 }
                 if keeps_as_written {
-                    spec.as_written = as_written;
+                    spec.as_written = current.as_written;
                 }
+                spec.no_new_privileges = no_new_privileges.unwrap_or(current.no_new_privileges);
                 let version = Version(request.version);
                 self.propose(
                     asked.first(),

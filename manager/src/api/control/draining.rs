@@ -4,6 +4,7 @@ use muster_core::{
     plan::drain_check::{Meanwhile, UnplaceableTask},
     state::State,
 };
+use muster_types::waiting::WaitingReason;
 
 /// Maximum task names shown for one reason. Further names add no information.
 const NAMES_SHOWN_MAX: usize = 5;
@@ -58,10 +59,16 @@ pub(super) fn warning(
             stay + wait
         ),
     };
-    Some(format!(
-        "{what}: {}{others}; add a node or make room, and the drain continues",
-        shown.join(", ")
-    ))
+    // The reasons about volumes have their own next step.
+    let lacks_room = unplaceable
+        .iter()
+        .any(|task| task.why.reason() != WaitingReason::Volume);
+    let next = if lacks_room {
+        "; add a node or make room, and the drain continues"
+    } else {
+        ""
+    };
+    Some(format!("{what}: {}{others}{next}", shown.join(", ")))
 }
 
 fn listed(names: &[String]) -> String {

@@ -41,6 +41,21 @@ fn broken(error: &SealError) -> Status {
 }
 
 impl Control {
+    /// Makes sure that every manager can fill in the content. It is encrypted in the log, so its command
+    /// cannot name the format that it needs.
+    async fn prepare_for_logic(
+        &self,
+        spec: &FileSpec,
+        content: Option<&v1::FileContent>,
+    ) -> Result<(), Status> {
+        if spec.has_placeholders
+            && content.is_some_and(|content| content::has_logic(&content.bytes))
+        {
+            self.adopt_compatibility().await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn make_file(
         &self,
         request: Request<v1::CreateFileRequest>,
@@ -52,6 +67,7 @@ impl Control {
             .and_then(|spec| FileSpec::try_from(spec).map_err(|error| status::malformed(&error)))?;
         let content = content.unwrap_or_default();
         checked(&spec, Some(&content))?;
+        self.prepare_for_logic(&spec, Some(&content)).await?;
         let id = asked.file();
         let pin = FilePin {
             file_id: id,
@@ -88,6 +104,7 @@ impl Control {
                     ..file.spec.clone()
                 };
                 checked(&spec, content.as_ref())?;
+                self.prepare_for_logic(&spec, content.as_ref()).await?;
                 let command = Command::UpdateFile {
                     id: file.id,
                     version: read,

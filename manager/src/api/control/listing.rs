@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_core::{
     assign,
-    progress::{self, JobCounts},
+    progress::{self, JobCounts, global_slots},
     rejection::Rejection,
     state::State,
 };
@@ -66,19 +66,7 @@ fn summary(state: &State, down: &Down, service: &Service) -> v1::ServiceSummary 
     let open = || job_counts(state, down, service).open;
     let desired = match service.spec.mode {
         Mode::Replicated { replicas } => replicas,
-        // The service has one slot for each node that fits, so its desired number is the number of
-        // its slots.
-        Mode::Global => {
-            let active = state
-                .tasks_of_service(service.id)
-                .filter(|task| task.is_active());
-            count(
-                active
-                    .map(|task| task.slot)
-                    .collect::<BTreeSet<Slot>>()
-                    .iter(),
-            )
-        }
+        Mode::Global => count(global_slots(state, service).iter()),
         Mode::ReplicatedJob {
             completions,
             max_concurrent,
@@ -288,6 +276,7 @@ mod tests {
             restarts: RestartRecord::default(),
             placement: Ok(node(number.into())),
             grants: Vec::new(),
+            volumes: Vec::new(),
         };
         let running = |number: u128| {
             let status = TaskStatus::new(TaskState::Running, Timestamp::EPOCH, "running");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use muster_core::{command::Command, state::State};
 use muster_proto::{convert, v1};
 use muster_types::{
-    registry::{Login, LoginSecret, Registry, Unconfirmed},
+    registry::{Login, LoginSecret, Registry, Unconfirmed, shown_user},
     validate,
 };
 use tokio::time::timeout;
@@ -34,7 +34,8 @@ impl Control {
         let warnings = match self.look(asked.first(), |_| Ok(()))? {
             Repetition::Done(_) => Vec::new(),
             Repetition::New(()) => {
-                let warnings = self.confirm(&mut login).await?;
+                let mut warnings = self.confirm(&mut login).await?;
+                warnings.extend(self.replaced_user(&login));
                 let secret = logins::seal(&self.handle.config.cluster_key, &login)
                     .map_err(|error| Status::internal(error.to_string()))?;
                 let command = Command::StoreLogin {
@@ -52,7 +53,7 @@ impl Control {
     /// Asks the registry whether it accepts the login. A registry that cannot be asked costs only a
     /// warning, because other nodes may reach it. A token that the registry issues takes the place
     /// of the password.
-    async fn confirm(&self, login: &mut Login) -> Result<Vec<String>, Status> {
+    pub(super) async fn confirm(&self, login: &mut Login) -> Result<Vec<String>, Status> {
         let answer = timeout(CONFIRM_MAX, self.handle.config.preflight.check_login(login)).await;
         let registry = &login.registry;
         match answer {
@@ -93,11 +94,20 @@ impl Control {
         Ok(Response::new(v1::ListLoginsResponse { logins }))
     }
 
-    /// Returns the cluster's login for the registry of an image.
-    pub(super) fn login_for(&self, image: &str) -> Result<Option<Login>, Status> {
-        self.handle
-            .login_for(image)
-            .map_err(|error| Status::internal(error.to_string()))
+    /// Warns if the login replaces that of another user, whose images may then be denied.
+    fn replaced_user(&self, login: &Login) -> Option<String> {
+        let known = |state: &State| Some(state.login(&login.registry)?.username.clone());
+        let other = self
+            .handle
+            .replica
+            .read(known)
+            .filter(|other| *other != login.username)?;
+        Some(format!(
+            "this replaces the login of {} at {}, so services that need it cannot pull any more; deploy them with \
+         --with-registry-auth to give each its own credentials",
+            shown_user(&other),
+            login.registry
+        ))
     }
 }
 

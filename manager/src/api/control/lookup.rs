@@ -100,7 +100,7 @@ pub(super) fn service_or_remains(state: &State, wanted: &str) -> Result<ServiceI
 }
 
 /// Finds a node by hostname, by address with or without its port, or by a prefix of its id.
-pub(super) fn node<'a>(state: &'a State, wanted: &str) -> Result<&'a Node, Status> {
+pub(crate) fn node<'a>(state: &'a State, wanted: &str) -> Result<&'a Node, Status> {
     let nodes = || state.nodes().filter(|_| !wanted.is_empty());
     // Each candidate is shown with the detail that tells it apart from the others.
     let named = nodes().filter(|node| hostname(node) == wanted);
@@ -142,7 +142,7 @@ pub(super) fn member(state: &State, id: NodeId) -> Result<&Node, Status> {
 }
 
 /// Returns the name of a node for messages.
-pub(super) fn name(state: &State, node: &Node) -> String {
+pub(crate) fn name(state: &State, node: &Node) -> String {
     Names::new(state).of(node)
 }
 

@@ -232,6 +232,11 @@ impl Control {
                 Repetition::New(leaver) => leaver,
             };
         let (id, mut turn) = (node.id, None);
+        if !request.force {
+            self.handle
+                .replica
+                .read(|state| super::volumes::check_departure(state, id))?;
+        }
         match (node.raft_id, request.force) {
             (Some(_), false) => {
                 return Err(Status::failed_precondition(format!(

@@ -25,6 +25,10 @@ const OF_FIRST_SETTINGS: &[&str] = &[
     "mode",
     "networks",
 ];
+/// Fields that came with [`Settings::Compatibility`]. `options` is that of a tmpfs.
+const OF_COMPATIBILITY: [(&str, &str); 2] =
+    [("container", "no_new_privileges"), ("Tmpfs", "options")];
+
 /// Field with keys that users choose.
 const LABELS: &str = "labels";
 
@@ -32,6 +36,8 @@ const LABELS: &str = "labels";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Knows {
     Everything,
+    /// All but [`OF_COMPATIBILITY`].
+    Applications,
     These(&'static [&'static str]),
 }
 
@@ -41,15 +47,17 @@ impl Knows {
     /// has no effect.
     pub(super) fn of(settings: u32, names_files: bool) -> Self {
         match (Settings::known(settings), names_files) {
-            (Settings::Applications, _) => Knows::Everything,
+            (Settings::Compatibility, _) => Knows::Everything,
+            (Settings::Applications, _) => Knows::Applications,
             (Settings::First, true) => Knows::These(OF_FIRST_SETTINGS),
             (Settings::First, false) => Knows::These(&[]),
         }
     }
 
-    fn has(self, field: &str) -> bool {
+    fn has(self, parent: &str, field: &str) -> bool {
         match self {
             Knows::Everything => true,
+            Knows::Applications => !OF_COMPATIBILITY.contains(&(parent, field)),
             Knows::These(fields) => fields.contains(&field),
         }
     }
@@ -95,7 +103,9 @@ pub(super) fn complete(
     let mut value = serde_json::to_value(&spec)?;
     keep("", &mut value, &serde_json::to_value(current)?, knows);
     let mut spec: ServiceSpec = serde_json::from_value(value)?;
-    spec.mode = meant(spec.mode, current.mode);
+    if knows != Knows::Applications {
+        spec.mode = meant(spec.mode, current.mode);
+    }
     // The client may have replaced the check that the timing belonged to.
     if spec.task.container.health != HealthPolicy::FromImage {
         spec.task.container.health_timing = HealthTiming::default();
@@ -112,7 +122,7 @@ fn keep(name: &str, sent: &mut Value, current: &Value, knows: Knows) {
                     Some(_) if field == LABELS => {}
                     Some(known) => keep(field, known, value, knows),
                     // Variants of enums begin with a capital letter.
-                    None if field.starts_with(char::is_uppercase) || knows.has(field) => {}
+                    None if field.starts_with(char::is_uppercase) || knows.has(name, field) => {}
                     None => drop(sent.insert(field.clone(), value.clone())),
                 }
             }

@@ -8,7 +8,7 @@
 use muster_core::state::State;
 use muster_proto::metadata::REQUEST_ID_METADATA;
 use muster_types::{
-    id::{FileId, NetworkId, RequestId, ServiceId, TokenId},
+    id::{FileId, NetworkId, RequestId, ServiceId, TokenId, VolumeId},
     version::Version,
 };
 use tonic::{Request, Status};
@@ -52,6 +52,10 @@ impl Asked {
 
     pub(super) fn file(self) -> FileId {
         FileId::from_bits(self.derived(b"a file"))
+    }
+
+    pub(super) fn volume(self) -> VolumeId {
+        VolumeId::from_bits(self.derived(b"a volume"))
     }
 
     pub(super) fn token(self) -> TokenId {

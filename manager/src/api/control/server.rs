@@ -1,6 +1,6 @@
 //! The server of the Control service, with the limits of its messages.
 
-use muster_proto::v1::control_server::ControlServer;
+use muster_proto::v1::{control_server::ControlServer, volumes_server::VolumesServer};
 
 use super::Control;
 use crate::{api::forward::PassedOn, manager::Handle};
@@ -21,6 +21,22 @@ impl Handle {
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(ANSWER_BYTES_MAX)
     }
+}
+
+impl Handle {
+    /// Returns the service for volumes.
+    #[must_use]
+    pub fn volumes(&self) -> VolumesServer<Control> {
+        VolumesServer::new(Control {
+            handle: self.clone(),
+        })
+        .max_decoding_message_size(REQUEST_BYTES_MAX)
+        .max_encoding_message_size(ANSWER_BYTES_MAX)
+    }
+}
+
+impl PassedOn for VolumesServer<Control> {
+    const REQUEST_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 }
 
 impl PassedOn for ControlServer<Control> {

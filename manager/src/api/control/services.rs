@@ -1,21 +1,28 @@
 //! Changes to services: admit, propose, answer.
 
+mod credentials;
 mod network_warnings;
 
 use muster_core::{
     apply,
-    command::{Command, Steer},
+    command::{COMPATIBILITY, Command, Steer},
+    plan,
     rejection::Rejection,
     state::State,
 };
 use muster_proto::v1;
-use muster_types::{registry::Login, service::Service, validate, version::Version};
+use muster_types::{
+    id::ServiceId,
+    service::{Service, ServiceSpec},
+    validate,
+    version::Version,
+};
 use prost::Message as _;
 use tonic::Status;
 
 use super::{
     Control,
-    admission::{self, Host, Resolve},
+    admission::{self, Admitted, Host, Resolve},
     files, lookup, networks,
     older_clients::{self, Knows},
     practices,
@@ -54,11 +61,9 @@ impl Control {
             Repetition::Done(_) => Vec::new(),
             Repetition::New(networks) => {
                 spec.task.networks = networks;
-                let login = self.login_for(&spec.task.container.image)?;
-                let mut admitted =
-                    admission::admit(self.host(&login), spec, None, Resolve::Always).await?;
-                let look = |state: &State| network_warnings::of(state, id, &admitted.spec);
-                admitted.warnings.extend(self.handle.replica.read(look));
+                let admitted = self
+                    .admit(id, spec, None, request.login, Resolve::Always)
+                    .await?;
                 let command = Command::CreateService {
                     id,
                     spec: Box::new(admitted.spec),
@@ -112,11 +117,9 @@ impl Control {
         } else {
             Resolve::IfChanged
         };
-        let login = self.login_for(&spec.task.container.image)?;
-        let mut admitted =
-            admission::admit(self.host(&login), spec, Some(&current), resolve).await?;
-        let look = |state: &State| network_warnings::of(state, current.id, &admitted.spec);
-        admitted.warnings.extend(self.handle.replica.read(look));
+        let admitted = self
+            .admit(current.id, spec, Some(&current), request.login, resolve)
+            .await?;
         let spec = Box::new(admitted.spec);
         let command = Command::UpdateService {
             id: current.id,
@@ -138,11 +141,51 @@ impl Control {
         checked.map_err(|rejection| status::rejected(&rejection))
     }
 
-    fn host<'a>(&'a self, login: &'a Option<Login>) -> Host<'a> {
-        Host {
+    /// Completes a valid spec with what only the leader knows: credentials, the image's pin and platforms.
+    async fn admit(
+        &self,
+        id: ServiceId,
+        mut spec: ServiceSpec,
+        current: Option<&Service>,
+        login: Option<v1::Login>,
+        resolve: Resolve,
+    ) -> Result<Admitted, Status> {
+        let (replica, mut warnings) = (
+            &self.handle.replica,
+            self.admit_volumes(id, &spec, current).await?,
+        );
+        let logins = self
+            .take_credentials(&mut spec, current, login, &mut warnings)
+            .await?;
+        let known = replica.read(|state| admission::known_image(state, &spec.task.container.image));
+        let host = Host {
             preflight: &*self.handle.config.preflight,
-            login: login.as_ref(),
+            logins: &logins,
+            known: known.as_ref(),
+        };
+        let mut admitted = admission::admit(host, spec, current, resolve).await?;
+        admitted.warnings.append(&mut warnings);
+        let needs_shared_names = replica.read(|state| {
+            admitted
+                .warnings
+                .extend(network_warnings::of(state, id, &admitted.spec));
+            admission::keep_useful_platforms(state, &mut admitted.spec);
+            plan::needs_shared_names(state, id, &admitted.spec)
+        });
+        if needs_shared_names {
+            self.adopt_compatibility().await?;
         }
+        Ok(admitted)
+    }
+
+    /// Begins the use of the log format [`COMPATIBILITY`]. Fails while a manager does not read it.
+    pub(super) async fn adopt_compatibility(&self) -> Result<(), Status> {
+        let replica = &self.handle.replica;
+        if !replica.read(State::uses_compatibility) {
+            let adopted = replica.propose(Command::AdoptFormat(COMPATIBILITY)).await;
+            adopted.map_err(|error| status::unproposed(&error))?;
+        }
+        Ok(())
     }
 
     pub(super) async fn rollback(

@@ -1,136 +1,160 @@
-//! The log of one task, read through its node's session.
+//! The log of one task, read through its node's session. A followed log continues in the node's next session.
+
+use std::time::Duration;
 
 use futures_util::{Stream, stream};
-use muster_proto::v1;
-use tokio::sync::mpsc;
+use muster_proto::{log_cursor::LogCursor, v1};
+use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Subject, merge::Batch};
-use crate::dispatcher::{
-    log_streams::{LogBatch, Open, Options, Request, parts_max},
-    sessions::Sessions,
+use crate::{
+    dispatcher::{
+        log_streams::{LogBatch, Open, Options, Request, parts_max},
+        sessions::Sessions,
+    },
+    manager::Handle,
+    replica::Replica,
 };
 
+/// Interval at which a followed log checks whether its node is back.
+const RETRY: Duration = Duration::from_millis(250);
+
 struct Source {
+    sessions: Sessions,
+    replica: Replica,
     subject: Subject,
+    options: Options,
+    credit: u32,
+    /// Time at which the log was opened, in milliseconds since the Unix epoch.
+    opened_at: u64,
+    cursor: LogCursor,
+    /// Everything that was written before the log was opened has arrived.
+    is_caught_up: bool,
+    state: State,
+}
+
+enum State {
+    New,
+    Open(Reader),
+    /// The node has no session.
+    Waiting,
+    End,
+}
+
+/// The log's stream in one session.
+struct Reader {
     stream: u64,
     session: mpsc::Sender<Request>,
     parts: mpsc::Receiver<LogBatch>,
-    /// Chunks to read before the agent gets new credit: half of its credit, so that it rarely
-    /// waits.
-    credit_after: u32,
     /// Chunks that were read since the agent last got credit.
     uncredited: u32,
-    /// Dropped with the source. The session then tells the agent to stop.
-    _reader: DropGuard,
+    /// Dropped with the reader. The session then stops the agent's stream.
+    _guard: DropGuard,
 }
 
 /// Returns the lines of the log until its end. A notice reports a log that cannot be read, or that
-/// ends early.
+/// is interrupted.
 pub(super) fn open(
-    sessions: &Sessions,
+    handle: &Handle,
     subject: Subject,
     options: Options,
     credit: u32,
 ) -> impl Stream<Item = Batch> + use<> {
-    let session = sessions.log_requests(subject.node);
-    let stream = sessions.log_stream_number();
-    stream::unfold(
-        State::Closed {
-            session,
-            subject,
-            stream,
-            options,
-            credit,
-        },
-        State::next,
-    )
-}
-
-enum State {
-    Closed {
-        session: Option<mpsc::Sender<Request>>,
-        subject: Subject,
-        stream: u64,
-        options: Options,
-        credit: u32,
-    },
-    Open(Box<Source>),
-    End,
-}
-
-impl State {
-    async fn next(self) -> Option<(Batch, State)> {
-        let mut source = match self {
-            State::Closed {
-                session,
-                subject,
-                stream,
-                options,
-                credit,
-            } => match request(session, &subject, stream, options, credit).await {
-                Some((session, parts, reader)) => Box::new(Source {
-                    subject,
-                    stream,
-                    session,
-                    parts,
-                    credit_after: (credit / 2).max(1),
-                    uncredited: 0,
-                    _reader: reader,
-                }),
-                None => {
-                    let why = "its node has no session with this manager; its log can be read once the node is back";
-                    return Some((Batch::of(subject.notice(why)), State::End));
-                }
-            },
-            State::Open(source) => source,
-            State::End => return None,
-        };
-        match source.parts.recv().await {
-            Some(part) => {
-                let is_end = part.end.is_some();
-                let batch = source.take(part).await;
-                Some((
-                    batch,
-                    if is_end {
-                        State::End
-                    } else {
-                        State::Open(source)
-                    },
-                ))
-            }
-            None => {
-                let why = "the log broke off: its node lost the session; ask for the logs again";
-                Some((Batch::of(source.subject.notice(why)), State::End))
-            }
-        }
-    }
-}
-
-async fn request(
-    session: Option<mpsc::Sender<Request>>,
-    subject: &Subject,
-    stream: u64,
-    options: Options,
-    credit: u32,
-) -> Option<(mpsc::Sender<Request>, mpsc::Receiver<LogBatch>, DropGuard)> {
-    let (sink, parts) = mpsc::channel(parts_max(credit));
-    let abandoned = CancellationToken::new();
-    let open = Open {
-        stream,
-        task: subject.task,
+    let source = Source {
+        sessions: handle.sessions.clone(),
+        replica: handle.replica.clone(),
+        subject,
         options,
         credit,
-        sink,
-        abandoned: abandoned.clone(),
+        opened_at: handle.platform.clock.now().millis(),
+        cursor: LogCursor::default(),
+        is_caught_up: false,
+        state: State::New,
     };
-    let session = session?;
-    session.send(Request::Open(open)).await.ok()?;
-    Some((session, parts, abandoned.drop_guard()))
+    stream::unfold(Box::new(source), async |mut source| {
+        Some((source.next().await?, source))
+    })
 }
 
 impl Source {
-    async fn take(&mut self, part: LogBatch) -> Batch {
+    async fn next(&mut self) -> Option<Batch> {
+        loop {
+            match &mut self.state {
+                State::New => match self.request().await {
+                    Some(reader) => self.state = State::Open(reader),
+                    None => {
+                        return Some(self.interrupt(
+                            "its node has no session with this manager",
+                            "its log can be read once the node is back",
+                        ));
+                    }
+                },
+                State::Open(reader) => {
+                    let Some(part) = reader.parts.recv().await else {
+                        return Some(self.interrupt(
+                            "the log broke off: its node lost the session",
+                            "ask for the logs again",
+                        ));
+                    };
+                    reader.acknowledge(self.credit).await;
+                    return Some(self.take(part));
+                }
+                State::Waiting => {
+                    sleep(RETRY).await;
+                    // Ends the log once its container is removed.
+                    self.replica
+                        .read(|state| super::subject(state.task(self.subject.task)?))?;
+                    if let Some(reader) = self.request().await {
+                        self.state = State::Open(reader);
+                    }
+                }
+                State::End => return None,
+            }
+        }
+    }
+
+    /// Ends the log, or prepares a followed one to continue behind its last line.
+    fn interrupt(&mut self, cause: &str, mut next: &'static str) -> Batch {
+        self.state = State::End;
+        if self.options.follow {
+            (self.state, next) = (State::Waiting, "the log continues when the node is back");
+            let only_new = (self.options.tail == Some(0)).then_some(self.opened_at);
+            let since = self.cursor.resume().map(|last| last.millis()).or(only_new);
+            if since.is_some() || self.is_caught_up {
+                (self.options.since, self.options.tail) = (since.max(self.options.since), None);
+            }
+        }
+        Batch {
+            caught_up: true,
+            ..Batch::of(self.subject.notice(&format!("{cause}; {next}")))
+        }
+    }
+
+    async fn request(&self) -> Option<Reader> {
+        let session = self.sessions.log_requests(self.subject.node)?;
+        let stream = self.sessions.log_stream_number();
+        let (sink, parts) = mpsc::channel(parts_max(self.credit));
+        let abandoned = CancellationToken::new();
+        let open = Open {
+            stream,
+            task: self.subject.task,
+            options: self.options,
+            credit: self.credit,
+            sink,
+            abandoned: abandoned.clone(),
+        };
+        session.send(Request::Open(open)).await.ok()?;
+        Some(Reader {
+            stream,
+            session,
+            parts,
+            uncredited: 0,
+            _guard: abandoned.drop_guard(),
+        })
+    }
+
+    fn take(&mut self, part: LogBatch) -> Batch {
         let subject = &self.subject;
         let lines = part.lines.into_iter().map(|entry| v1::LogLine {
             stderr: entry.stderr,
@@ -139,24 +163,36 @@ impl Source {
             ..subject.line()
         });
         let mut batch = Batch {
-            lines: lines.collect(),
+            lines: lines.filter(|line| self.cursor.is_new(line)).collect(),
             caught_up: part.caught_up,
         };
-        if let Some(Err(why)) = &part.end {
-            batch
-                .lines
-                .push_back(subject.notice(&format!("the log cannot be read: {why}")));
-        }
-        self.uncredited += 1;
-        if self.uncredited >= self.credit_after && part.end.is_none() {
-            let credit = Request::Credit {
-                stream: self.stream,
-                chunks: self.uncredited,
-            };
-            self.uncredited = 0;
-            // If the session is gone, the next read shows it.
-            let _ = self.session.send(credit).await;
+        self.is_caught_up |= part.caught_up;
+        if let Some(end) = &part.end {
+            self.state = State::End;
+            if let Err(why) = end {
+                batch
+                    .lines
+                    .push_back(subject.notice(&format!("the log cannot be read: {why}")));
+            }
         }
         batch
+    }
+}
+
+impl Reader {
+    /// Gives the agent new credit once it has used half of it. It then rarely waits.
+    async fn acknowledge(&mut self, credit: u32) {
+        self.uncredited += 1;
+        if self.uncredited >= (credit / 2).max(1) {
+            let chunks = std::mem::take(&mut self.uncredited);
+            // If the session is gone, the next read shows it.
+            let _ = self
+                .session
+                .send(Request::Credit {
+                    stream: self.stream,
+                    chunks,
+                })
+                .await;
+        }
     }
 }

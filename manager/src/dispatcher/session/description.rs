@@ -48,19 +48,23 @@ impl Session {
     /// and settings of tasks. Each is held back until somebody uses it, so that the cluster can go
     /// back to such a version.
     fn propose_description(&mut self, mut description: NodeDescription) {
-        let (networks, files, applications) = self.replica.read(|state| {
-            let (networks, files) = (state.uses_networks(), state.uses_files());
-            (networks, files, state.uses_applications())
+        let (networks, files, settings) = self.replica.read(|state| {
+            let settings = if state.uses_compatibility() {
+                Settings::Compatibility
+            } else if state.uses_applications() {
+                Settings::Applications
+            } else {
+                Settings::First
+            };
+            (state.uses_networks(), state.uses_files(), settings)
         });
-        let is_whole = networks && files && applications;
+        let is_whole = networks && files && settings >= description.settings;
         self.held_back = (!is_whole).then(|| description.clone());
         if !networks {
             description.networking = Networking::default();
         }
         description.takes_files &= files;
-        if !applications {
-            description.settings = Settings::First;
-        }
+        description.settings = description.settings.min(settings);
         if self.described.as_ref() == Some(&description) {
             return;
         }

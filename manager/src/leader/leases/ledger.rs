@@ -152,6 +152,16 @@ impl Ledger {
         changed
     }
 
+    /// Records whether the node's host is shutting down. Returns true if that has changed.
+    pub(super) fn set_shutting_down(&mut self, node: NodeId, is_shutting_down: bool) -> bool {
+        let changed =
+            self.leading.is_some() && self.liveness.set_shutting_down(node, is_shutting_down);
+        if changed {
+            self.changed.insert(node);
+        }
+        changed
+    }
+
     /// Lets leases expire. Returns true if the state of any node changed.
     pub(super) fn tick(&mut self, now: Now) -> bool {
         let Some(leading) = &mut self.leading else {

@@ -223,7 +223,7 @@ async fn a_snapshot_that_cannot_be_read_here_is_refused_and_stops_nothing() {
         .position(|bytes| bytes == b"\xa6format")
         .unwrap()
         + 7;
-    bytes[at] = 9;
+    bytes[at] = 99;
     let sum = crc32fast::hash(&bytes[header..]).to_be_bytes();
     bytes[24..28].copy_from_slice(&sum);
     let sum = crc32fast::hash(&bytes[..28]).to_be_bytes();
@@ -242,7 +242,7 @@ async fn a_snapshot_that_cannot_be_read_here_is_refused_and_stops_nothing() {
         .unwrap();
     receiving.write(bytes).await.unwrap();
     let refused = receiving.finish().await.unwrap_err().to_string();
-    assert!(refused.contains("has format 9"), "{refused}");
+    assert!(refused.contains("has format 99"), "{refused}");
     assert!(manager.raft.metrics().borrow().running_state.is_ok());
     assert_eq!(
         fs::read_dir(storage::folder(dir.path()).join("snapshots"))

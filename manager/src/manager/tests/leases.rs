@@ -71,15 +71,11 @@ async fn a_new_leader_knows_since_when_a_node_is_gone() {
     let config = config(dir.path());
     let manager = begin(&config).await;
     manager.handle().leases().renew(WORKER, SHORT);
-    let heard = manager
-        .handle()
-        .leases()
-        .last_seen(WORKER)
-        .expect("just now");
     let gone = noted(&manager, true).await.expect("waited for");
+    let now = manager.handle().platform.clock.now();
     assert!(
-        gone.since(heard).max(heard.since(gone)) < SHORT,
-        "heard at {heard}, noted {gone}"
+        gone + SHORT / 2 < now,
+        "{gone} is the end of the lease, and not the last heartbeat"
     );
     manager.close().await;
 

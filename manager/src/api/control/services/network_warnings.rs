@@ -27,14 +27,18 @@ fn taken_names(state: &State, id: ServiceId, spec: &ServiceSpec) -> Vec<String> 
             continue;
         };
         let others = assign::networks::services(state, network.id, &BTreeSet::new());
-        for name in attachment.aliases.iter().chain([&spec.name]) {
+        let chosen = attachment
+            .aliases
+            .iter()
+            .filter(|alias| !spec.is_short_name(alias));
+        for name in chosen.chain([&spec.name]) {
             let lower = name.to_ascii_lowercase();
             let holders = others.iter().filter(|other| other.names.contains(&lower));
             let holders = holders.filter_map(|other| state.service(other.service_id));
             for Service { spec: other, .. } in holders.filter(|other| other.id != id) {
                 warnings.push(format!(
-                    "the name {name} in network {} now stands for service {} instead of {}; choose \
-                     another name if clients of {2} use it",
+                    "the name {name} in network {} now stands for service {} instead of {}, except in the stack \
+                     of {2}; choose another name if other clients of {2} use it",
                     attachment.network, spec.name, other.name
                 ));
             }

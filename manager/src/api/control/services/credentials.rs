@@ -1,0 +1,78 @@
+//! Registry credentials that come with a deployment. They belong to its services.
+
+use muster_core::{
+    command::{COMPATIBILITY, Command},
+    state::State,
+};
+use muster_proto::v1;
+use muster_types::{
+    registry::{Login, Registry, ServiceCredentials},
+    service::{Service, ServiceSpec},
+    validate,
+};
+use tonic::Status;
+
+use crate::{
+    api::{control::Control, status},
+    ca::logins,
+};
+
+impl Control {
+    /// Gives the spec the credentials that were sent, or else those that the service has. Returns all
+    /// credentials for its image, in the order in which to try them.
+    pub(super) async fn take_credentials(
+        &self,
+        spec: &mut ServiceSpec,
+        current: Option<&Service>,
+        sent: Option<v1::Login>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<Login>, Status> {
+        let internal = |error: crate::ca::SealError| Status::internal(error.to_string());
+        let key = &self.handle.config.cluster_key;
+        let registry = Registry::of_image(&spec.task.container.image);
+        let kept = current.and_then(|service| service.spec.credentials.clone());
+        spec.credentials = kept.filter(|kept| kept.registry == registry);
+        let sent = sent.map(Login::try_from).transpose();
+        let sent = sent.map_err(|error| status::malformed(&error))?;
+        if let Some(mut login) = sent.filter(|login| login.registry == registry) {
+            validate::login(&login).map_err(|error| status::malformed(&error))?;
+            let known = spec
+                .credentials
+                .as_deref()
+                .map(|kept| logins::open(key, kept));
+            // Each encryption gives other bytes, which would look like a change.
+            if known.and_then(Result::ok).as_ref() != Some(&login) {
+                warnings.extend(self.confirm(&mut login).await?);
+                let secret = logins::seal(key, &login).map_err(internal)?;
+                let Login {
+                    registry, username, ..
+                } = login;
+                if self.handle.replica.read(State::log_format) >= COMPATIBILITY {
+                    spec.credentials = Some(Box::new(ServiceCredentials {
+                        registry,
+                        username,
+                        secret,
+                    }));
+                } else {
+                    warnings.push(format!(
+                        "the credentials apply to all services with images of {registry}, because a manager runs an \
+                         older muster; upgrade all managers"
+                    ));
+                    let command = Command::StoreLogin {
+                        registry,
+                        username,
+                        secret,
+                    };
+                    let stored = self.handle.replica.propose(command).await;
+                    stored.map_err(|error| status::unproposed(&error))?;
+                }
+            }
+        }
+        let sealed = self
+            .handle
+            .replica
+            .read(|state| logins::candidates(state, &registry, [&*spec]));
+        let opened = sealed.iter().map(|sealed| logins::open(key, sealed));
+        opened.collect::<Result<_, _>>().map_err(internal)
+    }
+}

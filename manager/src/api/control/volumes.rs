@@ -1,0 +1,241 @@
+//! The service for volumes. Each request surveys the nodes first, and is decided by what their disks have now.
+
+mod admission;
+mod listing;
+mod removal;
+mod replacement;
+
+use muster_core::command::VOLUMES;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_core::{
+    command::{Command, VolumeCommand},
+    state::State,
+    volumes,
+};
+use muster_proto::v1::{self, volumes_server::Volumes};
+use muster_types::{id::NodeId, validate, volume::VolumeCopy};
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+
+use super::{Control, RpcResult, lookup, request::Repetition};
+use crate::{api::status, platform};
+
+/// Maximum wait for the nodes in a request that changes something. Their last reports count after it.
+const SURVEY_WAIT: Duration = Duration::from_secs(5);
+
+/// The same for a list.
+const LIST_WAIT: Duration = Duration::from_millis(600);
+
+/// Maximum number of volumes that a message names.
+const NAMED_MAX: usize = 20;
+
+#[tonic::async_trait]
+impl Volumes for Control {
+    async fn list_volumes(
+        &self,
+        request: Request<v1::ListClusterVolumesRequest>,
+    ) -> RpcResult<v1::ListClusterVolumesResponse> {
+        let v1::ListClusterVolumesRequest { names, with_sizes } = request.into_inner();
+        self.up_to_date().await?;
+        // The plan of a stack asks like this. It must not end the way back to the previous version.
+        let is_plan = !names.is_empty() && !with_sizes;
+        if is_plan
+            && self
+                .handle
+                .replica
+                .read(|state| !state.uses_volumes() && state.log_format() >= VOLUMES)
+        {
+            return Ok(Response::new(v1::ListClusterVolumesResponse::default()));
+        }
+        self.begin_volumes().await?;
+        let names: Vec<String> = self
+            .handle
+            .replica
+            .read(|state| names.into_iter().map(|name| name_of(state, name)).collect());
+        self.survey(
+            &names,
+            with_sizes,
+            if names.is_empty() {
+                LIST_WAIT
+            } else {
+                SURVEY_WAIT
+            },
+        )
+        .await;
+        let (sessions, down) = (
+            self.handle.sessions.volumes(),
+            self.handle.leases.down_now(),
+        );
+        let mut volumes = self
+            .handle
+            .replica
+            .read(|state| listing::volumes(state, &down, &names));
+        if with_sizes {
+            listing::add_details(&mut volumes, &sessions);
+        }
+        Ok(Response::new(v1::ListClusterVolumesResponse { volumes }))
+    }
+
+    async fn create_volume(
+        &self,
+        request: Request<v1::CreateClusterVolumeRequest>,
+    ) -> RpcResult<v1::CreateClusterVolumeResponse> {
+        let asked = self.asked(&request)?;
+        let v1::CreateClusterVolumeRequest { name, labels, node } = request.into_inner();
+        validate::named_volume(&name, &labels).map_err(|error| status::malformed(&error))?;
+        self.refresh(&name).await?;
+        let look = |state: &State| {
+            if state.volumes().get(&name).is_none()
+                && let Some((holder, _)) = state.volumes().copies(&name).next()
+            {
+                return Err(Status::already_exists(format!(
+                    "node {} has a volume named {name} already; choose another name, or pin that one with `muster volume adopt {name}`",
+                    volumes::node_name(state, holder)
+                )));
+            }
+            chosen_node(state, &node)
+        };
+        if let Repetition::New(node) = self.look(asked.first(), look)? {
+            let create = VolumeCommand::Create {
+                id: asked.volume(),
+                name,
+                labels,
+                node,
+            };
+            self.propose(asked.first(), Command::Volumes(create))
+                .await?;
+        }
+        Ok(Response::new(v1::CreateClusterVolumeResponse {}))
+    }
+
+    async fn delete_volume(
+        &self,
+        request: Request<v1::DeleteVolumeRequest>,
+    ) -> RpcResult<v1::DeleteVolumeResponse> {
+        let asked = self.asked(&request)?;
+        let warnings = self.remove_volume(asked, request.into_inner()).await?;
+        Ok(Response::new(v1::DeleteVolumeResponse { warnings }))
+    }
+
+    async fn replace_volume(
+        &self,
+        request: Request<v1::ReplaceVolumeRequest>,
+    ) -> RpcResult<v1::ReplaceVolumeResponse> {
+        let asked = self.asked(&request)?;
+        self.replace(asked, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+}
+
+impl Control {
+    /// Begins to pin volumes. Fails while a manager is too old for that.
+    async fn begin_volumes(&self) -> Result<(), Status> {
+        let replica = &self.handle.replica;
+        if !replica.read(State::uses_volumes) {
+            let begun = replica
+                .propose(Command::Volumes(VolumeCommand::Begin))
+                .await;
+            begun.map_err(|error| status::unproposed(&error))?;
+        }
+        Ok(())
+    }
+
+    /// Brings this manager's knowledge of one name up to date.
+    async fn refresh(&self, name: &str) -> Result<(), Status> {
+        self.up_to_date().await?;
+        self.begin_volumes().await?;
+        self.survey(&[name.to_owned()], false, SURVEY_WAIT).await;
+        Ok(())
+    }
+
+    /// Surveys that take longer than `wait` go on, and the next request gets their results.
+    async fn survey(&self, names: &[String], with_sizes: bool, wait: Duration) {
+        let is_name = |name: &&String| validate::named_volume(name, &Default::default()).is_ok();
+        let valid: Vec<String> = names.iter().filter(is_name).cloned().collect();
+        if valid.is_empty() && !names.is_empty() {
+            return;
+        }
+
+        let down = self.handle.leases.down_now();
+        let reachable = self
+            .handle
+            .sessions
+            .volumes()
+            .into_values()
+            .flatten()
+            .filter(|volumes| !down.contains(&volumes.node));
+        let surveys = reachable.map(|volumes| {
+            let (replica, names) = (self.handle.replica.clone(), valid.clone());
+            tokio::spawn(platform::inherit(async move {
+                volumes.survey(&replica, names, with_sizes).await
+            }))
+        });
+        let _ = timeout(wait, join_all(surveys)).await;
+    }
+}
+
+/// Returns the name of the volume with this name or id.
+fn name_of(state: &State, wanted: String) -> String {
+    let id = wanted
+        .parse()
+        .ok()
+        .filter(|_| state.volumes().get(&wanted).is_none());
+    let by_id = id.and_then(|id| state.volumes().pinned().find(|volume| volume.id == id));
+    by_id.map_or(wanted, |volume| volume.name.clone())
+}
+
+/// An empty name chooses none.
+fn chosen_node(state: &State, wanted: &str) -> Result<Option<NodeId>, Status> {
+    (!wanted.is_empty())
+        .then(|| lookup::node_id(state, wanted))
+        .transpose()
+}
+
+fn check_exists(state: &State, name: &str) -> Result<(), Status> {
+    if state.volumes().get(name).is_some() || state.volumes().copies(name).next().is_some() {
+        return Ok(());
+    }
+    Err(Status::not_found(format!(
+        "no volume {name}; `muster volume ls` lists them"
+    )))
+}
+
+fn check_local(state: &State, name: &str) -> Result<(), Status> {
+    match state
+        .volumes()
+        .copies(name)
+        .find(|(_, copy)| *copy == VolumeCopy::Remote)
+    {
+        None => Ok(()),
+        Some((node, _)) => Err(Status::failed_precondition(format!(
+            "volume {name} has a driver or options on node {}, and cannot be pinned; use the tools of its storage instead",
+            volumes::node_name(state, node)
+        ))),
+    }
+}
+
+/// Names the pinned volumes whose data is on the node, such as `volumes a, b`. `None` if it has none.
+#[must_use]
+pub fn stranded_volumes(state: &State, node: NodeId) -> Option<String> {
+    let names = volumes::with_data_on(state, node);
+    let listed = names[..names.len().min(NAMED_MAX)].join(", ");
+    match names.len() {
+        0 => None,
+        1 => Some(format!("volume {listed}")),
+        2..=NAMED_MAX => Some(format!("volumes {listed}")),
+        count => Some(format!("volumes {listed} and {} more", count - NAMED_MAX)),
+    }
+}
+
+/// Refuses the departure of a node that has the data of pinned volumes.
+pub(crate) fn check_departure(state: &State, node: NodeId) -> Result<(), Status> {
+    stranded_volumes(state, node).map_or(Ok(()), |volumes| {
+        Err(Status::failed_precondition(format!(
+            "the cluster would lose {volumes} with node {}; save the data with `muster volume export`, or give it up with --force",
+            volumes::node_name(state, node)
+        )))
+    })
+}

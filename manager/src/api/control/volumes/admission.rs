@@ -1,0 +1,181 @@
+//! Checks the pinned volumes of a spec before it goes to the log.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use muster_core::{
+    command::VOLUMES,
+    plan::{pins::Pins, schedule},
+    state::State,
+    volumes,
+};
+use muster_types::{
+    id::ServiceId,
+    mount::MountSource,
+    service::{Mode, Service, ServiceSpec},
+    time::Timestamp,
+    version::{TemplateVersion, Version},
+    volume::{Pinning, SCOPE_CLUSTER, SCOPE_LABEL},
+    waiting::{VolumeObstacle, WaitingOn},
+};
+use tonic::Status;
+
+use super::{Control, SURVEY_WAIT};
+
+impl Control {
+    /// Refuses a spec whose tasks could never get to their volumes, and returns warnings. `current` is the service
+    /// that is updated.
+    pub(in crate::api::control) async fn admit_volumes(
+        &self,
+        id: ServiceId,
+        spec: &ServiceSpec,
+        current: Option<&Service>,
+    ) -> Result<Vec<String>, Status> {
+        let mounts = &spec.task.container.mounts;
+        if mounts
+            .iter()
+            .all(|mount| Pinning::of(mount, spec.mode).is_none())
+        {
+            return Ok(Vec::new());
+        }
+        check_scopes(spec)?;
+        let (replica, service) = (&self.handle.replica, drafted(id, spec));
+        let mut warnings = Vec::new();
+        if volumes::pins(&service.template, spec.mode) {
+            if replica.read(State::log_format) < VOLUMES {
+                return Ok(vec!["its volumes are not pinned until all managers are upgraded; keep it on one node with a constraint".to_owned()]);
+            }
+            self.begin_volumes().await?;
+            let unbound = replica.read(|state| unbound(state, &service));
+            if !unbound.is_empty() {
+                self.survey(&unbound, false, SURVEY_WAIT).await;
+                warnings.extend(replica.read(|state| {
+    let node = volumes::node_name(state, volumes::silent_nodes(state).next()?);
+    Some(format!(
+        "node {node} is down or not upgraded, and has not reported its volumes; if it has data of volume {}, \
+         `muster volume ls` will show a conflict", unbound[0]
+    ))
+}));
+            }
+        }
+        replica.read(|state| {
+            // An update is not refused for what is wrong already.
+            let is_known = |why: &String| {
+                current.is_some_and(|current| obstacle(state, current).as_ref() == Some(why))
+            };
+            match obstacle(state, &service).filter(|why| !is_known(why)) {
+                Some(why) => Err(Status::failed_precondition(why)),
+                None => Ok(warnings
+                    .into_iter()
+                    .chain(warning(state, &service, current))
+                    .collect()),
+            }
+        })
+    }
+}
+
+fn check_scopes(spec: &ServiceSpec) -> Result<(), Status> {
+    for mount in &spec.task.container.mounts {
+        if let MountSource::Volume { name, options } = &mount.source
+            && options
+                .labels
+                .get(SCOPE_LABEL)
+                .is_some_and(|scope| scope == SCOPE_CLUSTER)
+            && Pinning::of(mount, spec.mode) == Some(Pinning::Never)
+        {
+            return Err(Status::invalid_argument(format!(
+                "volume {name} cannot have the scope cluster in a global service, or with a node or a task in its name; remove the scope"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the service as far as its volumes depend on it.
+fn drafted(id: ServiceId, spec: &ServiceSpec) -> Service {
+    Service {
+        id,
+        version: Version::default(),
+        created_at: Timestamp::EPOCH,
+        updated_at: Timestamp::EPOCH,
+        spec: spec.clone(),
+        template: Arc::new(spec.template()),
+        template_version: TemplateVersion(0),
+        previous: None,
+        ports: Vec::new(),
+        virtual_addresses: Vec::new(),
+        rollout: None,
+        run: None,
+    }
+}
+
+fn unbound(state: &State, service: &Service) -> Vec<String> {
+    let mounted = volumes::distinct_slots(service)
+        .flat_map(|slot| volumes::of_slot(service, &service.template, slot));
+    let unbound = mounted.filter(|mounted| {
+        mounted.pinning == Pinning::Always
+            && state
+                .volumes()
+                .get(&mounted.name)
+                .is_none_or(|volume| volume.node.is_none())
+    });
+    unbound
+        .map(|mounted| mounted.name.into_owned())
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect()
+}
+
+/// Returns a reason that only another spec or a move of the data can remove.
+fn obstacle(state: &State, service: &Service) -> Option<String> {
+    let pins = Pins::new(state);
+    volumes::distinct_slots(service).find_map(|slot| {
+        match pins.locate(service, &service.template, slot) {
+            Ok(found) => {
+                let (name, node) = found?;
+                let refusal =
+                    schedule::meets_constraints(state, &service.template, state.node(node)?)
+                        .err()?;
+                Some(
+                    VolumeObstacle::Node {
+                        node: volumes::node_name(state, node),
+                        refusal,
+                    }
+                    .describe(&name),
+                )
+            }
+            Err(WaitingOn::Volume { name, obstacle })
+                if matches!(*obstacle, VolumeObstacle::Split { .. }) =>
+            {
+                Some(obstacle.describe(&name))
+            }
+            Err(_) => None,
+        }
+    })
+}
+
+/// Warns if more replicas than before share one pinned volume.
+fn warning(state: &State, service: &Service, current: Option<&Service>) -> Option<String> {
+    let replicas = |service: &Service| match service.spec.mode {
+        Mode::Replicated { replicas } => replicas,
+        Mode::ReplicatedJob { .. } | Mode::Global | Mode::GlobalJob => 1,
+    };
+    let count = replicas(service);
+    if count <= current.map_or(1, replicas).max(1) {
+        return None;
+    }
+    let locate = |slot| {
+        Pins::new(state)
+            .locate(
+                service,
+                &service.template,
+                muster_types::task::Slot::Number(slot),
+            )
+            .ok()?
+    };
+    let (name, node) = locate(1).filter(|first| Some(first) == locate(2).as_ref())?;
+    Some(format!(
+        "all {count} replicas run on node {} and share volume {name}, which is pinned there; give each its own by adding \
+         {{{{.Task.Slot}}}} to the volume's name, or set the volume's scope to node",
+        volumes::node_name(state, node)
+    ))
+}

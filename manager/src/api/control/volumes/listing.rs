@@ -1,0 +1,238 @@
+//! Volumes as users see them: pinned ones, and every other name under which a node has a volume.
+
+use muster_types::service::Service;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use muster_core::{
+    state::State,
+    volumes::{self, Users},
+};
+use muster_proto::v1::{self, volume::State as VolumeState};
+use muster_types::{
+    id::NodeId,
+    task_state::TaskState,
+    volume::{Volume, VolumeCopy},
+    waiting::{Refusal, VolumeObstacle, WaitingOn},
+};
+
+use crate::{api::names::Names, dispatcher::volume_requests::NodeVolumes};
+
+/// Returns the volumes with these names in order of name, or all of them for no names.
+pub(super) fn volumes(state: &State, down: &BTreeSet<NodeId>, names: &[String]) -> Vec<v1::Volume> {
+    let (known, users, node_names) = (state.volumes(), volumes::users(state), Names::new(state));
+    let mut listed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
+    if names.is_empty() {
+        listed.extend(
+            known
+                .pinned()
+                .map(|volume| volume.name.as_str())
+                .chain(known.reported_names()),
+        );
+    }
+    let listing = Listing {
+        state,
+        down,
+        with_slot_volumes: state
+            .services()
+            .filter(|service| volumes::has_slot_volumes(service))
+            .collect(),
+        nodes: state
+            .nodes()
+            .map(|node| (node.id, node_names.of(node)))
+            .collect(),
+    };
+    let nobody = Users::default();
+    listed
+        .into_iter()
+        .filter_map(|name| listing.volume(name, users.get(name).unwrap_or(&nobody)))
+        .collect()
+}
+
+/// Adds what the nodes have measured.
+pub(super) fn add_details(
+    volumes: &mut [v1::Volume],
+    sessions: &BTreeMap<NodeId, Option<Arc<NodeVolumes>>>,
+) {
+    let sessions: BTreeMap<String, _> = sessions
+        .values()
+        .flatten()
+        .map(|one| (one.node.to_string(), one))
+        .collect();
+    for volume in volumes {
+        for copy in &mut volume.copies {
+            let Some(session) = sessions.get(&copy.node_id) else {
+                continue;
+            };
+            if let Some(details) = session.latest().details.get(&volume.name) {
+                (copy.size_bytes, copy.modified_at) = (details.size_bytes, details.modified_at);
+                (copy.path, copy.former_paths) =
+                    (details.path.clone(), details.former_paths.clone());
+            }
+        }
+    }
+}
+
+struct Listing<'a> {
+    state: &'a State,
+    down: &'a BTreeSet<NodeId>,
+    nodes: BTreeMap<NodeId, String>,
+    with_slot_volumes: Vec<&'a Service>,
+}
+
+impl Listing<'_> {
+    fn volume(&self, name: &str, users: &Users<'_>) -> Option<v1::Volume> {
+        let pinned = self.state.volumes().get(name);
+        let copies = self
+            .state
+            .volumes()
+            .copies(name)
+            .map(|(node, copy)| self.copy(pinned, users, node, copy));
+        let mut copies: Vec<_> = copies.collect();
+        if pinned.is_none() && copies.is_empty() {
+            return None;
+        }
+        copies.sort_by(|one, other| one.node_name.cmp(&other.node_name));
+        let (state, problem) = self.condition(name, pinned, users, &copies);
+        let mut shown = v1::Volume {
+            name: name.to_owned(),
+            state: state.into(),
+            problem,
+            services: users.services.iter().map(ToString::to_string).collect(),
+            is_mounted: users
+                .tasks
+                .iter()
+                .any(|task| task.status.state == TaskState::Running),
+            is_spare: users.services.is_empty()
+                && self
+                    .with_slot_volumes
+                    .iter()
+                    .any(|service| volumes::is_of_a_slot(service, name)),
+            copies,
+            ..v1::Volume::default()
+        };
+        if let Some(volume) = pinned {
+            (shown.id, shown.generation, shown.created_at) = (
+                volume.id.to_string(),
+                volume.generation,
+                volume.created_at.millis(),
+            );
+            shown.labels.clone_from(&volume.labels);
+            if let Some(node) = volumes::node_of(self.state, volume) {
+                (shown.node_id, shown.node_name) = (node.to_string(), self.node_name(volume, node));
+            }
+        }
+        Some(shown)
+    }
+
+    fn copy(
+        &self,
+        pinned: Option<&Volume>,
+        users: &Users<'_>,
+        node: NodeId,
+        copy: VolumeCopy,
+    ) -> v1::volume::Copy {
+        let known = self.state.volumes();
+        let generation = match (copy, pinned) {
+            (VolumeCopy::Marked(marker), Some(volume)) if marker.id == volume.id => {
+                marker.generation
+            }
+            (_, _) => 0,
+        };
+        let is_own = pinned.is_some_and(|volume| volume.node == Some(node));
+        // While the volume's own data is in doubt, any copy may be the last one.
+        let is_settled = |volume: &Volume| {
+            volume.content.has_data()
+                && volume
+                    .node
+                    .is_some_and(|own| self.nodes.contains_key(&own) && !self.down.contains(&own))
+                && volume
+                    .node
+                    .is_some_and(|own| known.copy(&volume.name, own).is_some())
+                && !known.is_missing(volume)
+                && !known.is_contested(volume)
+                && !known.is_unconfirmed()
+        };
+        let is_used = users
+            .tasks
+            .iter()
+            .any(|task| task.node_id == Some(node) && task.holds_resources());
+        v1::volume::Copy {
+            node_id: node.to_string(),
+            node_name: self.nodes.get(&node).cloned().unwrap_or_default(),
+            is_current: is_own
+                && pinned
+                    .is_some_and(|volume| volume.content.has_data() && !known.is_missing(volume)),
+            is_outdated: !is_own
+                && !is_used
+                && pinned.is_some_and(
+                    |volume| // Nobody has chosen the first generation over another copy.
+is_settled(volume) && generation.max(1) < volume.generation,
+                ),
+            generation,
+            ..v1::volume::Copy::default()
+        }
+    }
+
+    fn condition(
+        &self,
+        name: &str,
+        pinned: Option<&Volume>,
+        users: &Users<'_>,
+        copies: &[v1::volume::Copy],
+    ) -> (VolumeState, String) {
+        let known = self.state.volumes();
+        let waits_for_choice = users
+            .tasks
+            .iter()
+            .filter(|task| task.is_active())
+            .any(|task| {
+                matches!(&task.waiting, Some(WaitingOn::Volume { name: waited, obstacle })
+                if waited == name && matches!(**obstacle, VolumeObstacle::Copies { .. }))
+            });
+        let bound = pinned.and_then(|volume| Some((volume, volumes::node_of(self.state, volume)?)));
+        let (state, obstacle) = match bound {
+            Some((volume, node)) if !self.nodes.contains_key(&node) => (
+                VolumeState::NodeRemoved,
+                VolumeObstacle::NodeRemoved {
+                    node: self.node_name(volume, node),
+                },
+            ),
+            Some((volume, node)) if self.down.contains(&node) => (
+                VolumeState::NodeDown,
+                VolumeObstacle::Node {
+                    node: self.node_name(volume, node),
+                    refusal: Refusal::NodeDown,
+                },
+            ),
+            Some((volume, node)) if known.is_missing(volume) => (
+                VolumeState::Missing,
+                VolumeObstacle::Missing {
+                    node: self.node_name(volume, node),
+                },
+            ),
+            _ if waits_for_choice || pinned.is_some_and(|volume| known.is_contested(volume)) => (
+                VolumeState::Conflict,
+                VolumeObstacle::Copies {
+                    nodes: copies.iter().map(|copy| copy.node_name.clone()).collect(),
+                },
+            ),
+            _ if pinned.is_some_and(|volume| !volume.content.has_data()) => {
+                return (VolumeState::New, String::new());
+            }
+            _ if users.services.is_empty() => return (VolumeState::Unused, String::new()),
+            _ => return (VolumeState::InUse, String::new()),
+        };
+        (state, obstacle.describe(name))
+    }
+
+    fn node_name(&self, volume: &Volume, node: NodeId) -> String {
+        self.nodes
+            .get(&node)
+            .or(volume.node_hostname.as_ref())
+            .cloned()
+            .unwrap_or_else(|| node.to_string())
+    }
+}

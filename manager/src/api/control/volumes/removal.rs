@@ -1,0 +1,202 @@
+//! Removal of a volume or of one of its copies. The data goes first, so a removal that fails can be repeated.
+
+use std::collections::BTreeSet;
+
+use muster_core::{
+    command::{Command, VolumeCommand},
+    rejection::Rejection,
+    state::State,
+    volumes,
+};
+use muster_proto::{
+    refusal::Reason,
+    v1::{
+        self,
+        volume_request::{Remove, Request},
+    },
+};
+use muster_types::{id::NodeId, validate, volume::VolumeCopy};
+use tonic::Status;
+
+use super::{Control, check_exists, chosen_node, name_of};
+use crate::api::{
+    control::request::{Asked, Repetition},
+    status,
+};
+
+/// A copy to remove.
+struct Target {
+    node: NodeId,
+    node_name: String,
+    request: Remove,
+}
+
+impl Control {
+    /// Returns warnings.
+    pub(super) async fn remove_volume(
+        &self,
+        asked: Asked,
+        mut request: v1::DeleteVolumeRequest,
+    ) -> Result<Vec<String>, Status> {
+        request.name = self
+            .handle
+            .replica
+            .read(|state| name_of(state, request.name.clone()));
+        let name = &request.name;
+        validate::named_volume(name, &Default::default())
+            .map_err(|error| status::malformed(&error))?;
+        self.refresh(name).await?;
+        let (sessions, down) = (
+            self.handle.sessions.volumes(),
+            self.handle.leases.down_now(),
+        );
+        let Repetition::New(targets) =
+            self.look(asked.first(), |state| targets(state, &down, &request))?
+        else {
+            return Ok(Vec::new());
+        };
+
+        let (mut reachable, mut warnings) = (Vec::new(), Vec::new());
+        for target in targets {
+            let node = &target.node_name;
+            let (why, next) = match sessions
+                .get(&target.node)
+                .filter(|_| !down.contains(&target.node))
+            {
+                Some(Some(session)) => {
+                    reachable.push((session, target));
+                    continue;
+                }
+                Some(None) => ("has a muster that is too old to remove it", "upgrade it"),
+                None => ("is down", "start that host"),
+            };
+            if !request.force || !request.node.is_empty() {
+                let or = if request.node.is_empty() {
+                    ", or forget the volume with --force"
+                } else {
+                    ""
+                };
+                return Err(Status::failed_precondition(format!(
+                    "volume {name} is on node {node}, which {why}; {next}{or}"
+                )));
+            }
+            warnings.push(format!(
+                "the data of volume {name} stays on node {node}, which {why}"
+            ));
+        }
+        for (
+            session,
+            Target {
+                node_name, request, ..
+            },
+        ) in reachable
+        {
+            let removed = session.call(Request::Remove(request)).await;
+            let _ = session
+                .survey(&self.handle.replica, vec![name.clone()], false)
+                .await;
+            removed.map_err(|why| {
+                Status::failed_precondition(format!(
+                    "volume {name} was not removed from node {node_name}: {why}"
+                ))
+            })?;
+        }
+        if request.node.is_empty() {
+            self.propose(
+                asked.first(),
+                Command::Volumes(VolumeCommand::Remove { name: name.clone() }),
+            )
+            .await?;
+        }
+        Ok(warnings)
+    }
+}
+
+fn targets(
+    state: &State,
+    down: &BTreeSet<NodeId>,
+    request: &v1::DeleteVolumeRequest,
+) -> Result<Vec<Target>, Status> {
+    let (name, known) = (&request.name, state.volumes());
+    check_exists(state, name)?;
+    let users = volumes::users(state)
+        .remove(name.as_str())
+        .unwrap_or_default();
+    let pinned = known.get(name);
+    let nodes: BTreeSet<NodeId> = match chosen_node(state, &request.node)? {
+        Some(node) if request.only_former => [node].into(),
+        Some(node) => {
+            let (node_name, copy) = (volumes::node_name(state, node), known.copy(name, node));
+            if copy.is_none() {
+                return Err(Status::not_found(format!(
+                    "node {node_name} has no volume {name}; `muster volume inspect --pretty {name}` shows its copies"
+                )));
+            }
+            if pinned.is_some_and(|volume| {
+                volume.node == Some(node) || copy == Some(VolumeCopy::Marked(volume.marker()))
+            }) {
+                return Err(Status::failed_precondition(format!(
+                    "node {node_name} has the current data of volume {name}; leave out --node to remove the whole volume"
+                )));
+            }
+            [node].into()
+        }
+        None if request.only_former => {
+            return Err(Status::invalid_argument(
+                "only_former needs a node; name one",
+            ));
+        }
+        None => {
+            if let Some(service) = users.services.first() {
+                return Err(status::rejected(&Rejection::VolumeInUse {
+                    name: name.clone(),
+                    service: (*service).to_owned(),
+                }));
+            }
+            let own = pinned
+                .filter(|volume| volume.content.has_data())
+                .and_then(|volume| volume.node);
+            known
+                .copies(name)
+                .map(|(node, _)| node)
+                .chain(own.filter(|node| state.node(*node).is_some()))
+                .collect()
+        }
+    };
+    let target = |node: NodeId| {
+        let node_name = volumes::node_name(state, node);
+        let tasks = || {
+            users
+                .tasks
+                .iter()
+                .filter(move |task| task.node_id == Some(node) && !request.only_former)
+        };
+        if let Some(task) = tasks()
+            .find(|task| task.holds_resources())
+            .filter(|_| !down.contains(&node))
+        {
+            let mut refusal = Status::failed_precondition(format!(
+                "task {} on node {node_name} still uses volume {name}; try again once it has stopped",
+                task.name()
+            ));
+            if !task.is_active() {
+                Reason::TasksStopping.mark(&mut refusal);
+            }
+            return Err(refusal);
+        }
+        let ended = tasks()
+            .filter(|task| !task.holds_resources())
+            .map(|task| task.id.to_string());
+        let request = Remove {
+            name: name.clone(),
+            only_former: request.only_former,
+            task_ids: ended.collect(),
+        };
+        Ok(Target {
+            node,
+            node_name,
+            request,
+        })
+    };
+    nodes.into_iter().map(target).collect()
+}

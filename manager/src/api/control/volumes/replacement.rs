@@ -1,0 +1,337 @@
+//! The next generation of a volume: an empty one, a copy that a node has, or an archive. No data is removed.
+
+use std::collections::BTreeSet;
+
+use muster_core::{
+    command::{Command, VolumeCommand},
+    plan::schedule,
+    state::State,
+    volumes::{self, Users, node_name},
+};
+use muster_proto::{
+    refusal::Reason,
+    v1::{self, replace_volume_request::Source},
+};
+use muster_types::{
+    id::NodeId,
+    task_state::TaskState,
+    validate,
+    volume::{Content, Pinning},
+};
+use tonic::Status;
+
+use super::{Control, SURVEY_WAIT, check_exists, check_local, chosen_node, name_of};
+use crate::api::{
+    control::request::{Asked, Repetition},
+    status,
+};
+
+/// One request and what the leader knows about its volume.
+struct Replacement<'a> {
+    state: &'a State,
+    down: &'a BTreeSet<NodeId>,
+    request: &'a v1::ReplaceVolumeRequest,
+    name: &'a str,
+    users: Users<'a>,
+}
+
+impl Control {
+    pub(super) async fn replace(
+        &self,
+        asked: Asked,
+        mut request: v1::ReplaceVolumeRequest,
+    ) -> Result<v1::ReplaceVolumeResponse, Status> {
+        request.name = self
+            .handle
+            .replica
+            .read(|state| name_of(state, request.name.clone()));
+        let name = &request.name;
+        validate::named_volume(name, &Default::default())
+            .map_err(|error| status::malformed(&error))?;
+        let content = match request.source() {
+            Source::Empty => Some(Content::Reset),
+            Source::Copy => Some(Content::Existing),
+            Source::Upload if request.upload_id.is_empty() => None,
+            Source::Upload => Some(Content::Imported(
+                request
+                    .upload_id
+                    .parse()
+                    .map_err(|error| status::malformed(&error))?,
+            )),
+            Source::Unspecified => {
+                return Err(Status::invalid_argument(
+                    "the request has no source; send one",
+                ));
+            }
+        };
+        self.refresh(name).await?;
+        let down = self.handle.leases.down_now();
+        let look = |state: &State| {
+            let users = volumes::users(state)
+                .remove(name.as_str())
+                .unwrap_or_default();
+            let replacement = Replacement {
+                state,
+                down: &down,
+                request: &request,
+                name,
+                users,
+            };
+            let node = replacement.check()?;
+            Ok((node, replacement.warnings(node)))
+        };
+        let mut response = v1::ReplaceVolumeResponse::default();
+        let mut chosen = None;
+        if let Repetition::New((node, warnings)) = self.look(asked.first(), look)? {
+            (chosen, response.warnings) = (node, warnings);
+            if let Some(content) = content {
+                let replace = VolumeCommand::Replace {
+                    id: asked.volume(),
+                    name: name.clone(),
+                    node,
+                    content,
+                };
+                self.propose(asked.first(), Command::Volumes(replace))
+                    .await?;
+                // The node puts the data in its place.
+                self.survey(std::slice::from_ref(name), false, SURVEY_WAIT)
+                    .await;
+            }
+        }
+        self.handle.replica.read(|state| {
+            let volume = state.volumes().get(name);
+            response.generation = volume.map_or(0, |volume| volume.generation);
+            if let Some(node) = chosen.or(volume.and_then(|volume| volume.node)) {
+                (response.node_id, response.node_name) = (node.to_string(), node_name(state, node));
+            }
+        });
+        Ok(response)
+    }
+}
+
+impl Replacement<'_> {
+    /// Returns the node of the next generation. `None` leaves the choice to the first task.
+    fn check(&self) -> Result<Option<NodeId>, Status> {
+        let (state, name) = (self.state, self.name);
+        check_local(state, name)?;
+        let named = chosen_node(state, &self.request.node)?;
+        let node = match self.request.source() {
+            Source::Copy => Some(self.copy_to_adopt(named)?),
+            Source::Upload => Some(self.node_for_upload(named)?),
+            Source::Empty | Source::Unspecified => {
+                check_exists(state, name)?;
+                self.check_stopped()?;
+                // An earlier version would mount the former data.
+                let mut candidates = state.nodes().filter(|node| {
+                    named.map_or(!self.down.contains(&node.id), |named| node.id == named)
+                });
+                if let Some(old) = candidates.find(|node| !state.volumes().is_surveyed(node.id)) {
+                    return Err(unsurveyed(state, old.id));
+                }
+                named
+            }
+        };
+        node.map_or(Ok(()), |node| self.check_constraints(node))?;
+        Ok(node)
+    }
+
+    fn own_node(&self) -> Option<NodeId> {
+        self.state
+            .volumes()
+            .get(self.name)?
+            .node
+            .filter(|node| self.state.node(*node).is_some())
+    }
+
+    fn holders(&self) -> Vec<NodeId> {
+        self.state
+            .volumes()
+            .copies(self.name)
+            .map(|(node, _)| node)
+            .collect()
+    }
+
+    fn copy_to_adopt(&self, named: Option<NodeId>) -> Result<NodeId, Status> {
+        let (state, name, holders) = (self.state, self.name, self.holders());
+        check_exists(state, name)?;
+        let running = self
+            .users
+            .tasks
+            .iter()
+            .filter(|task| task.is_active() && task.status.state == TaskState::Running);
+        let running: BTreeSet<NodeId> = running.filter_map(|task| task.node_id).collect();
+        let only = |nodes: Vec<NodeId>| (nodes.len() == 1).then(|| nodes[0]);
+        // Without a choice, no task gets other data than it has.
+        let present = self
+            .own_node()
+            .or_else(|| only(running.into_iter().collect()))
+            .filter(|node| holders.contains(node));
+        let listed = || {
+            Vec::from_iter(
+                holders
+                    .iter()
+                    .map(|node| node_name(state, *node))
+                    .collect::<BTreeSet<_>>(),
+            )
+            .join(", ")
+        };
+        match named.or(present).or_else(|| only(holders.clone())) {
+            Some(node) if holders.contains(&node) => Ok(node),
+            Some(node) if !state.volumes().is_surveyed(node) => Err(unsurveyed(state, node)),
+            _ if holders.is_empty() => Err(Status::failed_precondition(format!(
+                "no node has data of volume {name}; load a copy with `muster volume import {name}`, or start empty with `muster volume reset {name}`"
+            ))),
+            Some(node) => Err(Status::failed_precondition(format!(
+                "node {} has no copy of volume {name}; choose one of {}",
+                node_name(state, node),
+                listed()
+            ))),
+            None => Err(Status::failed_precondition(format!(
+                "several nodes have volume {name} ({}); compare them with `muster volume inspect --pretty {name}`, and choose one with --node",
+                listed()
+            ))),
+        }
+    }
+
+    fn node_for_upload(&self, named: Option<NodeId>) -> Result<NodeId, Status> {
+        let (state, name, known, holders) =
+            (self.state, self.name, self.state.volumes(), self.holders());
+        self.check_stopped()?;
+        let has_data = match known.get(name) {
+            Some(volume) => {
+                volume.content.has_data() && self.own_node().is_some() && !known.is_missing(volume)
+            }
+            // The upload itself has created a copy on its node.
+            None => holders
+                .iter()
+                .any(|holder| self.request.upload_id.is_empty() || Some(*holder) != named),
+        };
+        if has_data && !self.request.force {
+            return Err(Status::failed_precondition(format!(
+                "volume {name} has data already; import under another name, or set the present data aside with --force"
+            )));
+        }
+        let is_up = |node: &NodeId| !self.down.contains(node);
+        let default = chosen_node(state, &self.request.default_node)?;
+        let others = default.into_iter().chain(state.nodes().map(|node| node.id));
+        let node = named
+            .or(self.own_node())
+            .or_else(|| {
+                holders
+                    .into_iter()
+                    .chain(others)
+                    .filter(is_up)
+                    .find(|node| self.check_constraints(*node).is_ok())
+            })
+            .ok_or_else(|| {
+                Status::failed_precondition(format!(
+                    "no node that is up suits the services of volume {name}; choose one with --node"
+                ))
+            })?;
+        if !is_up(&node) {
+            return Err(Status::failed_precondition(format!(
+                "node {} is down; start that host, or choose another with --node",
+                node_name(state, node)
+            )));
+        }
+        if known.is_surveyed(node) {
+            Ok(node)
+        } else {
+            Err(unsurveyed(state, node))
+        }
+    }
+
+    /// Tasks on a node that is down do not count. They are stopped when it returns.
+    fn check_stopped(&self) -> Result<(), Status> {
+        let (name, own) = (self.name, self.own_node());
+        let mut running = self.users.tasks.iter().filter(|task| {
+            let is_pinned = || {
+                volumes::of_task(self.state, task)
+                    .any(|one| one.name == name && one.pinning != Pinning::Never)
+            };
+            matches!(task.status.state, TaskState::Starting | TaskState::Running)
+                && task.node_id.is_some_and(|node| !self.down.contains(&node))
+                && (own.is_none() || task.node_id == own || is_pinned())
+        });
+        let Some(task) = running
+            .clone()
+            .find(|task| task.is_active())
+            .or_else(|| running.next())
+        else {
+            return Ok(());
+        };
+        let service = &task.service_name;
+        if task.is_active() {
+            let stop = match task.slot {
+                muster_types::task::Slot::Number(_) => format!("muster service scale {service}=0"),
+                muster_types::task::Slot::Node(_) => format!("muster service rm {service}"),
+            };
+            return Err(Status::failed_precondition(format!(
+                "volume {name} is used by task {}; stop it first with `{stop}`",
+                task.name()
+            )));
+        }
+        let mut refusal = Status::failed_precondition(format!(
+            "task {} still uses volume {name}; try again once it has stopped",
+            task.name()
+        ));
+        Reason::TasksStopping.mark(&mut refusal);
+        Err(refusal)
+    }
+
+    /// Refuses a node on which a service that needs the volume may not run.
+    fn check_constraints(&self, node: NodeId) -> Result<(), Status> {
+        let (state, name) = (self.state, self.name);
+        for service in self
+            .users
+            .services
+            .iter()
+            .filter_map(|service| state.service_named(service))
+        {
+            let mut mounted = volumes::distinct_slots(service)
+                .flat_map(|slot| volumes::of_slot(service, &service.template, slot));
+            if mounted.any(|one| one.name == name && one.pinning != Pinning::Never)
+                && state.node(node).is_some_and(|node| {
+                    schedule::meets_constraints(state, &service.template, node).is_err()
+                })
+            {
+                return Err(Status::failed_precondition(format!(
+                    "service {} uses volume {name}, and its constraints exclude node {}; change the service, or choose another node with --node",
+                    service.spec.name,
+                    node_name(state, node)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn warnings(&self, node: Option<NodeId>) -> Vec<String> {
+        let is_replaced = |task: &&&muster_types::task::Task| {
+            task.is_active()
+                && task.status.state == TaskState::Running
+                && task.node_id != node
+                && volumes::of_task(self.state, task)
+                    .any(|one| one.name == self.name && one.pinning != Pinning::Never)
+        };
+        let services: BTreeSet<&str> = self
+            .users
+            .tasks
+            .iter()
+            .filter(is_replaced)
+            .map(|task| task.service_name.as_str())
+            .collect();
+        services
+            .into_iter()
+            .map(|service| {
+                format!("the tasks of service {service} that have other data are replaced")
+            })
+            .collect()
+    }
+}
+
+fn unsurveyed(state: &State, node: NodeId) -> Status {
+    Status::failed_precondition(format!(
+        "node {} has not reported its volumes; upgrade its muster, or choose another node with --node",
+        node_name(state, node)
+    ))
+}

@@ -1,0 +1,226 @@
+//! Requests about volumes that travel through a node's session, and the surveys that bring the node's volumes into
+//! the replicated state.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use muster_core::{
+    command::{Command, VolumeCommand},
+    state::State,
+};
+use muster_proto::v1::{
+    self,
+    volume_request::{Request, Survey},
+};
+use muster_types::{
+    id::NodeId,
+    validate,
+    volume::{Claim, Marker, Volume, VolumeCopy},
+};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, timeout},
+};
+
+use crate::replica::Replica;
+
+/// Maximum number of requests that wait for a session. Further callers are held back.
+const REQUESTS_MAX: usize = 16;
+
+/// Maximum time for a node's response to a survey. Its engine may hang.
+const SURVEY_MAX: Duration = Duration::from_secs(30);
+
+/// Maximum number of names that a node looks up one by one. It lists all its volumes for more.
+const NAMES_MAX: usize = 32;
+
+/// Maximum number of changes in one command. With the longest names they take 350 KiB.
+const CHANGES_MAX: usize = 1_000;
+
+type Pending = (Request, oneshot::Sender<v1::VolumeResponse>);
+
+/// The session's end.
+#[derive(Debug)]
+pub(super) struct Inbox {
+    requests: mpsc::Receiver<Pending>,
+    sent: BTreeMap<u64, oneshot::Sender<v1::VolumeResponse>>,
+    sequence: u64,
+}
+
+/// The callers' end. It lasts as long as one session.
+#[derive(Debug)]
+pub(crate) struct NodeVolumes {
+    pub(crate) node: NodeId,
+    requests: mpsc::Sender<Pending>,
+    /// Held during a survey, which keeps its results in order in the log.
+    surveying: tokio::sync::Mutex<()>,
+    latest: Mutex<Latest>,
+}
+
+/// What the surveys of this session have found beyond the replicated state.
+#[derive(Debug, Default)]
+pub(crate) struct Latest {
+    /// End of the last complete survey that has reached the log.
+    pub(crate) surveyed_at: Option<Instant>,
+    /// The markers that the node was asked to write.
+    pub(crate) claimed: BTreeMap<String, Marker>,
+    /// Log index at which the leader last looked for further markers.
+    pub(crate) examined: u64,
+    pub(crate) details: BTreeMap<String, v1::NodeVolume>,
+}
+
+pub(super) fn channel(node: NodeId) -> (Arc<NodeVolumes>, Inbox) {
+    let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+    let volumes = NodeVolumes {
+        node,
+        requests: sender,
+        surveying: tokio::sync::Mutex::default(),
+        latest: Mutex::default(),
+    };
+    (
+        Arc::new(volumes),
+        Inbox {
+            requests,
+            sent: BTreeMap::new(),
+            sequence: 0,
+        },
+    )
+}
+
+impl Inbox {
+    /// Cancel-safe.
+    pub(super) async fn next(&mut self) -> Option<v1::VolumeRequest> {
+        let (request, caller) = self.requests.recv().await?;
+        self.sent.retain(|_, caller| !caller.is_closed());
+        self.sequence += 1;
+        self.sent.insert(self.sequence, caller);
+        Some(v1::VolumeRequest {
+            sequence: self.sequence,
+            request: Some(request),
+        })
+    }
+
+    pub(super) fn responded(&mut self, response: v1::VolumeResponse) {
+        if let Some(caller) = self.sent.remove(&response.sequence) {
+            let _ = caller.send(response);
+        }
+    }
+}
+
+impl NodeVolumes {
+    pub(crate) fn latest(&self) -> MutexGuard<'_, Latest> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) async fn call(&self, request: Request) -> Result<Vec<v1::NodeVolume>, String> {
+        const ENDED: &str = "its session has ended; check the host and its daemon, then try again";
+        let (caller, response) = oneshot::channel();
+        self.requests
+            .send((request, caller))
+            .await
+            .map_err(|_closed| ENDED)?;
+        let response = response.await.map_err(|_closed| ENDED)?;
+        response.error.map_or(Ok(response.volumes), Err)
+    }
+
+    /// Has the node write the markers that are due, and stores what it has under these names. No names stand for all.
+    pub(crate) async fn survey(
+        &self,
+        replica: &Replica,
+        mut names: Vec<String>,
+        with_sizes: bool,
+    ) -> Result<(), String> {
+        let _surveying = self.surveying.lock().await;
+        if names.len() > NAMES_MAX {
+            names.clear();
+        }
+        let is_complete = names.is_empty();
+        let claims: Vec<Claim> = replica.read(|state| {
+            let unmarked = state.volumes().unmarked_on(self.node);
+            unmarked
+                .filter(|volume| is_complete || names.contains(&volume.name))
+                .map(Volume::claim)
+                .collect()
+        });
+        let survey = Survey {
+            claims: claims.iter().map(Into::into).collect(),
+            names: names.clone(),
+            with_sizes,
+        };
+        {
+            let claimed = &mut self.latest().claimed;
+            if is_complete {
+                claimed.clear();
+            }
+            claimed.extend(claims.into_iter().map(|claim| (claim.name, claim.marker)));
+        }
+        let found = timeout(SURVEY_MAX, self.call(Request::Survey(survey))).await;
+        let mut found =
+            found.map_err(|_elapsed| "its engine does not respond; check it, then try again")??;
+        found.retain(|volume| validate::named_volume(&volume.name, &BTreeMap::new()).is_ok());
+
+        let (changes, is_first) = replica.read(|state| {
+            (
+                changes(state, self.node, &names, &found),
+                !state.volumes().is_surveyed(self.node),
+            )
+        });
+        if with_sizes {
+            let details = &mut self.latest().details;
+            details.retain(|name, _| !is_complete && !names.contains(name));
+            details.extend(
+                found
+                    .into_iter()
+                    .map(|volume| (volume.name.clone(), volume)),
+            );
+        }
+        let mut parts: Vec<&[_]> = changes.chunks(CHANGES_MAX).collect();
+        if parts.is_empty() && is_first {
+            parts.push(&[]);
+        }
+        for changes in parts {
+            let report = VolumeCommand::Report {
+                node: self.node,
+                changes: changes.to_vec(),
+            };
+            replica
+                .propose(Command::Volumes(report))
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+        if is_complete {
+            self.latest().surveyed_at = Some(Instant::now());
+        }
+        Ok(())
+    }
+}
+
+fn changes(
+    state: &State,
+    node: NodeId,
+    names: &[String],
+    found: &[v1::NodeVolume],
+) -> Vec<(String, Option<VolumeCopy>)> {
+    let known = state.volumes();
+    let copies = found
+        .iter()
+        .map(|volume| (volume.name.as_str(), VolumeCopy::try_from(volume).ok()));
+    let present: BTreeSet<&str> = found.iter().map(|volume| volume.name.as_str()).collect();
+    let asked: Vec<&str> = if names.is_empty() {
+        known.names_on(node).collect()
+    } else {
+        names.iter().map(String::as_str).collect()
+    };
+    let gone = asked
+        .into_iter()
+        .filter(|name| !present.contains(name))
+        .map(|name| (name, None));
+    let changed = copies
+        .chain(gone)
+        .filter(|(name, copy)| known.copy(name, node) != *copy);
+    changed
+        .map(|(name, copy)| (name.to_owned(), copy))
+        .collect()
+}
