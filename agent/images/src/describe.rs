@@ -1,6 +1,5 @@
 //! Answers of a registry about an image that is not pulled.
 
-use oci_client::manifest::{OCI_IMAGE_INDEX_MEDIA_TYPE, OCI_IMAGE_MEDIA_TYPE};
 use serde::Deserialize;
 
 use crate::{
@@ -8,7 +7,7 @@ use crate::{
     error::{ContentError, PullError},
     manifest::{Document, Platform},
     name::{Name, Version},
-    registry::{Credentials, Repository, compare},
+    registry::{Credentials, OCI_INDEX, OCI_MANIFEST, Repository, Sources, compare},
     store::Store,
 };
 
@@ -40,21 +39,34 @@ impl Store {
         access: Option<&Credentials>,
     ) -> Result<Description, PullError> {
         let name = Name::parse(reference).map_err(|error| PullError::Name(error.to_string()))?;
-        let repository = Repository::open(&name, access, self.shared.patience.timeouts).await?;
-        let bytes = repository.manifest(&name.version).await?;
+        let sources = Sources::of(self, &name, access);
+        sources
+            .first(|repository| Description::read(repository, &name.version))
+            .await
+    }
+}
+
+impl Description {
+    async fn read(repository: Repository, version: &Version) -> Result<Self, PullError> {
+        let bytes = repository.manifest(version).await?;
         let digest = digest::of(&bytes);
-        if let Version::Digest(promised) = &name.version {
+        if let Version::Digest(promised) = version {
             compare(promised, &digest, "manifest")?;
         }
         let (usual, platforms) = match Document::parse(&bytes)? {
             Document::Index(index) => {
                 let members = index.manifests.into_iter();
-                let platforms = members.filter_map(|member| member.platform).collect();
-                (OCI_IMAGE_INDEX_MEDIA_TYPE, platforms)
+                // A member without a platform may be for any.
+                (
+                    OCI_INDEX,
+                    members
+                        .map(|member| member.platform.unwrap_or_default())
+                        .collect(),
+                )
             }
             Document::Image(manifest) => {
                 let config = repository.document(&manifest.config.digest).await?;
-                (OCI_IMAGE_MEDIA_TYPE, vec![read(&config)?])
+                (OCI_MANIFEST, vec![read(&config)?])
             }
         };
         let kind: Kind = read(&bytes)?;

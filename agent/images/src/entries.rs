@@ -3,6 +3,8 @@
 //! The crate's own iterator does not fit hostile and unusual layers: it reads names of any length
 //! into memory, and it splits extended headers at newlines, which binary attributes may contain.
 
+mod sparse;
+
 use std::{
     ffi::OsString,
     io::{self, ErrorKind, Read, Seek, SeekFrom},
@@ -12,6 +14,8 @@ use std::{
 };
 
 use tar::{EntryType, Header};
+
+pub(crate) use self::sparse::Sparse;
 
 const BLOCK: u64 = 512;
 /// Maximum size of names and attributes of one entry. The kernel accepts 64 KiB in one attribute.
@@ -30,12 +34,15 @@ pub(crate) struct Entry {
     pub(crate) mode: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
+    /// Major and minor number of a device.
+    pub(crate) device: (u32, u32),
     /// Seconds and nanoseconds since 1970.
     pub(crate) modified: (i64, u32),
     pub(crate) attributes: Vec<(OsString, Vec<u8>)>,
     /// Position and length of the content in the archive.
     pub(crate) position: u64,
     pub(crate) size: u64,
+    pub(crate) sparse: Option<Sparse>,
 }
 
 /// Fields of extension headers. They replace fields of the header that follows.
@@ -48,7 +55,7 @@ struct Extensions {
     gid: Option<u64>,
     modified: Option<(i64, u32)>,
     attributes: Vec<(OsString, Vec<u8>)>,
-    sparse: bool,
+    sparse: Option<sparse::Records>,
 }
 
 /// The entries of an archive. Reading returns the content of the current one.
@@ -101,11 +108,7 @@ impl<R: Read> Entries<R> {
             let kind = header.entry_type();
             let size = extensions.size.unwrap_or(header.entry_size()?);
             if !is_extension(kind) {
-                let has_content = kind.is_file() || kind.is_contiguous();
-                self.begin(if has_content { size } else { 0 })?;
-                return extensions
-                    .apply(&header, (self.position, self.content))
-                    .map(Some);
+                return self.entry(&header, size, extensions).map(Some);
             }
             self.begin(header.entry_size()?)?;
             match kind {
@@ -116,6 +119,31 @@ impl<R: Read> Entries<R> {
                 _ => {}
             }
         }
+    }
+
+    fn entry(
+        &mut self,
+        header: &Header,
+        size: u64,
+        mut extensions: Extensions,
+    ) -> io::Result<Entry> {
+        let kind = header.entry_type();
+        let mut sparse = None;
+        if kind.is_gnu_sparse() {
+            let (map, bytes) = Sparse::of_header(header, &mut self.input)?;
+            (sparse, self.position) = (Some(map), self.position + bytes);
+        }
+        let has_content = kind.is_file() || kind.is_contiguous() || kind.is_gnu_sparse();
+        self.begin(if has_content { size } else { 0 })?;
+        if let Some(mut records) = extensions.sparse.take() {
+            extensions.path = records.name.take().or(extensions.path);
+            sparse = Some(records.finish(self)?);
+        }
+        if let Some(sparse) = &sparse {
+            sparse.check(self.content)?;
+        }
+        let entry = extensions.apply(header, (self.position, self.content))?;
+        Ok(Entry { sparse, ..entry })
     }
 
     fn begin(&mut self, size: u64) -> io::Result<()> {
@@ -229,9 +257,10 @@ impl Extensions {
                 b"uid" => self.uid = number(),
                 b"gid" => self.gid = number(),
                 b"mtime" => self.modified = time(value),
-                key if key.starts_with(b"GNU.sparse.") => self.sparse = true,
                 key => {
-                    if let Some(name) = key.strip_prefix(ATTRIBUTE) {
+                    if let Some(key) = key.strip_prefix(b"GNU.sparse.") {
+                        self.sparse.get_or_insert_default().add(key, value)?;
+                    } else if let Some(name) = key.strip_prefix(ATTRIBUTE) {
                         let name = OsString::from_vec(name.to_vec());
                         self.attributes.push((name, value.to_vec()));
                     }
@@ -243,8 +272,8 @@ impl Extensions {
 
     fn apply(self, header: &Header, (position, size): (u64, u64)) -> io::Result<Entry> {
         let mut kind = header.entry_type();
-        if self.sparse || kind == EntryType::GNUSparse {
-            return Err(damaged("a sparse file is not supported"));
+        if kind.is_gnu_sparse() {
+            kind = EntryType::Regular;
         }
         let path = self
             .path
@@ -260,6 +289,7 @@ impl Extensions {
             u32::try_from(number).map_err(|_| damaged("the owner of an entry is no user id"))
         };
         let seconds = i64::try_from(header.mtime()?).unwrap_or_default();
+        let number = |field: io::Result<Option<u32>>| field.ok().flatten().unwrap_or_default();
         Ok(Entry {
             kind,
             path: PathBuf::from(OsString::from_vec(path)),
@@ -267,10 +297,12 @@ impl Extensions {
             mode: header.mode()? & 0o7777,
             uid: id(self.uid.map_or_else(|| header.uid(), Ok)?)?,
             gid: id(self.gid.map_or_else(|| header.gid(), Ok)?)?,
+            device: (number(header.device_major()), number(header.device_minor())),
             modified: self.modified.unwrap_or((seconds, 0)),
             attributes: self.attributes,
             position,
             size,
+            sparse: None,
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Layers on their way into the store.
 
-mod unlisted;
+mod below;
 
 use std::{
     fs::{self, File},
@@ -18,7 +18,7 @@ use tokio::{
 use crate::{
     digest,
     error::ContentError,
-    process::{OUTCOME, Outcome, ROOT, UNLISTED},
+    process::{OUTCOME, Outcome, ROOT},
     store::Store,
 };
 
@@ -133,8 +133,7 @@ impl Unpacked {
     /// names of the lower layers, lowest first. Blocks.
     pub(crate) fn keep(&self, store: &Store, name: &str, below: &[String]) -> io::Result<()> {
         let (layers, root) = (store.layers(), self.folder.join(ROOT));
-        let list = File::open(self.folder.join(UNLISTED))?;
-        unlisted::complete(&root, list, &layers, below)?;
+        below::complete(&self.folder, &layers, below)?;
         rustix::fs::syncfs(File::open(&root)?)?;
         fs::write(size_file(&layers, name), self.bytes.to_string())?;
         match fs::rename(&root, layers.join(name)) {

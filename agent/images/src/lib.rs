@@ -22,6 +22,7 @@ mod archive;
 mod config;
 mod describe;
 mod digest;
+pub mod directory;
 mod entries;
 mod error;
 mod layer;
@@ -40,7 +41,7 @@ pub use self::{
     error::{ContentError, LoadError, PullError, RegistryError, RemoveError},
     manifest::Platform,
     process::{PROCESS, main},
-    registry::{Credentials, Secret},
+    registry::{Credentials, Secret, check_host_roots},
     store::{Image, Program, Pruned, Store},
 };
 

@@ -1,5 +1,7 @@
 //! Manifests, and indexes of manifests for several platforms.
 
+use std::cmp::Reverse;
+
 use serde::Deserialize;
 
 use crate::{config::or_default, error::ContentError};
@@ -81,37 +83,99 @@ impl Document {
 }
 
 impl Index {
-    /// Returns the image for this host's platform.
+    /// Maximum number of documents that are read on the way from a name to its image.
+    pub(crate) const DOCUMENTS_MAX: usize = 16;
+
+    /// Returns the members that may be for this host, the best one first.
+    pub(crate) fn candidates(&self) -> Vec<&Member> {
+        let mut members: Vec<&Member> = self
+            .manifests
+            .iter()
+            .filter(|member| member.is_own())
+            .collect();
+        members.sort_by_key(|member| Reverse(member.rank(host_level())));
+        members
+    }
+
+    /// Returns the best image for this host's platform.
     pub(crate) fn own(&self) -> Result<&Member, ContentError> {
         let platforms = || {
             self.manifests
                 .iter()
                 .filter_map(|member| member.platform.as_ref())
         };
-        self.manifests
-            .iter()
-            .find(|member| member.is_own())
-            .ok_or_else(|| {
-                // Builders add documents for an unknown platform.
-                let real = platforms().filter(|platform| platform.os != "unknown");
-                let names: Vec<String> = real
-                    .take(20)
-                    .map(|platform| format!("{}/{}", platform.os, platform.architecture))
-                    .collect();
-                other_platform(match names.is_empty() {
-                    true => "no platform".to_owned(),
-                    false => names.join(", "),
+        self.candidates().first().copied().ok_or_else(|| {
+            // Builders add documents for an unknown platform.
+            let real = platforms().filter(|platform| platform.os != "unknown");
+            let names: Vec<String> = real
+                .take(20)
+                .map(|platform| {
+                    format!(
+                        "{}/{}/{}",
+                        platform.os, platform.architecture, platform.variant
+                    )
                 })
+                .map(|name| name.trim_end_matches('/').to_owned())
+                .collect();
+            other_platform(match names.is_empty() {
+                true => "no platform".to_owned(),
+                false => names.join(", "),
             })
+        })
     }
 }
 
 impl Member {
     /// Returns whether the image is for this host's platform, or does not tell.
     pub(crate) fn is_own(&self) -> bool {
-        let platform = self.platform.as_ref();
-        platform.is_none_or(|platform| is_own(&platform.os, &platform.architecture))
+        self.rank(host_level()).is_some()
     }
+
+    /// Returns how well the image fits a processor of this level. `None` if it cannot run there.
+    fn rank(&self, level: u32) -> Option<u32> {
+        let Some(platform) = &self.platform else {
+            return Some(0);
+        };
+        if !is_own(&platform.os, &platform.architecture) {
+            return None;
+        }
+        match (
+            platform.architecture.as_str(),
+            platform.variant.trim_start_matches('v'),
+        ) {
+            ("", _) => Some(0),
+            ("amd64", "") | ("arm64", "" | "8" | "8.0") => Some(2),
+            ("amd64", variant) => variant
+                .parse::<u32>()
+                .ok()
+                .filter(|needed| *needed <= level)
+                .map(|needed| needed + 1),
+            _ => Some(1),
+        }
+    }
+}
+
+/// Returns the microarchitecture level of an x86-64 processor, 1 to 4.
+fn host_level() -> u32 {
+    #[cfg(target_arch = "x86_64")]
+    {
+        macro_rules! has {
+            ($($feature:tt),*) => { $(std::arch::is_x86_feature_detected!($feature))&&* };
+        }
+        let levels = [
+            has!("cmpxchg16b", "popcnt", "sse3", "ssse3", "sse4.1", "sse4.2"),
+            has!(
+                "avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "lzcnt", "movbe"
+            ),
+            has!("avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl"),
+        ];
+        levels
+            .into_iter()
+            .take_while(|has| *has)
+            .fold(1, |level, _| level + 1)
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    1
 }
 
 /// Refuses the configuration of an image for another platform.
@@ -184,5 +248,26 @@ mod tests {
             let error = Document::parse(text.as_bytes()).expect_err(text);
             assert!(matches!(error, ContentError::Damaged(_)), "{error}");
         }
+    }
+
+    #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn the_best_variant_that_the_processor_runs_wins() {
+        let member = |variant: Option<&str>| Member {
+            digest: String::new(),
+            platform: variant.map(|variant| Platform {
+                architecture: "amd64".to_owned(),
+                os: "linux".to_owned(),
+                variant: variant.to_owned(),
+            }),
+            annotations: Default::default(),
+        };
+        let ranks = [Some("v4"), None, Some(""), Some("v2"), Some("v3")]
+            .map(|variant| member(variant).rank(3));
+        assert_eq!(ranks[0], None);
+        assert!(
+            ranks.is_sorted_by(|worse, better| worse < better),
+            "{ranks:?}"
+        );
     }
 }

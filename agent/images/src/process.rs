@@ -11,7 +11,7 @@ use std::{
     fs::{self, File, Permissions},
     io::{self, BufReader, ErrorKind, Read, Write},
     os::unix::{ffi::OsStrExt, fs::PermissionsExt},
-    path::Path,
+    path::{Path, PathBuf},
     process::ExitCode,
 };
 
@@ -37,6 +37,8 @@ pub(crate) const ROOT: &str = "root";
 pub(crate) const OUTCOME: &str = "outcome.json";
 /// Paths of the folders that the layer uses but does not list, separated by zeros.
 pub(crate) const UNLISTED: &str = "unlisted";
+/// Paths of hard links whose targets the layer lacks, each followed by its target, in the same form.
+pub(crate) const LINKS: &str = "links";
 
 /// Address space. The program itself needs some 50 MB, and a Zstandard window up to 128 MB.
 const MEMORY_MAX: u64 = 384 << 20;
@@ -80,9 +82,10 @@ pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
 fn run(folder: &Path, size: u64) -> io::Result<()> {
     let outcome = File::create(folder.join(OUTCOME))?;
     let mut unlisted = File::create(folder.join(UNLISTED))?;
+    let mut links = File::create(folder.join(LINKS))?;
     let result = enter(&folder.join(ROOT)).and_then(|()| {
         let input = BufReader::with_capacity(256 << 10, io::stdin().lock().take(size));
-        unpack(input, &mut unlisted)
+        unpack(input, &mut unlisted, &mut links)
     });
     Ok(serde_json::to_writer(
         outcome,
@@ -101,14 +104,14 @@ fn enter(root: &Path) -> io::Result<()> {
     fs::set_permissions("/", Permissions::from_mode(0o755))
 }
 
-fn unpack(input: impl io::BufRead, unlisted: &mut File) -> io::Result<Outcome> {
+fn unpack(input: impl io::BufRead, unlisted: &mut File, links: &mut File) -> io::Result<Outcome> {
     let mut entries = Entries::new(Digested::new(plain(input)?));
     let mut tree = Tree::new();
     while let Some(entry) = entries.next()? {
         tree.put(&entry, &mut entries)
             .map_err(|error| at(&entry.path, error))?;
-        if tree.unlisted.len() > UNLISTED_MAX {
-            let wrong = "it uses too many folders without listing them";
+        if tree.unlisted.len() + tree.links.len() > UNLISTED_MAX {
+            let wrong = "it uses too many folders and files without listing them";
             return Ok(Outcome::Damaged(wrong.to_owned()));
         }
     }
@@ -116,16 +119,24 @@ fn unpack(input: impl io::BufRead, unlisted: &mut File) -> io::Result<Outcome> {
     // The padding after the last entry belongs to the digest.
     let mut digested = entries.into_inner();
     io::copy(&mut digested, &mut io::sink())?;
-    let mut list = Vec::new();
-    for folder in &tree.unlisted {
-        list.extend_from_slice(folder.as_os_str().as_bytes());
-        list.push(0);
-    }
-    unlisted.write_all(&list)?;
+    write_paths(unlisted, &tree.unlisted)?;
+    write_paths(links, tree.links.iter().flatten())?;
     Ok(Outcome::Unpacked {
         diff_id: digested.finish(),
         bytes: tree.bytes,
     })
+}
+
+fn write_paths<'a>(
+    file: &mut File,
+    paths: impl IntoIterator<Item = &'a PathBuf>,
+) -> io::Result<()> {
+    let mut list = Vec::new();
+    for path in paths {
+        list.extend_from_slice(path.as_os_str().as_bytes());
+        list.push(0);
+    }
+    file.write_all(&list)
 }
 
 /// Adds the path to an error, but keeps the system's error code for [`judged`].

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::{
     error::{ContentError, PullError, RegistryError},
     name::Name,
-    registry::{Credentials, Repository, Server, Timeouts},
+    registry::{self, Credentials, Sources, Timeouts},
     store::{Image, Store, locked},
 };
 
@@ -68,9 +68,11 @@ impl Store {
     ) -> Result<String, RegistryError> {
         let name =
             Name::parse(reference).map_err(|error| RegistryError::Missing(error.to_string()))?;
-        let timeouts = self.shared.patience.timeouts;
-        let repository = Repository::open(&name, access, timeouts).await?;
-        repository.digest(&name.version).await
+        let version = &name.version;
+        let sources = Sources::of(self, &name, access);
+        sources
+            .first(|repository| async move { repository.digest(version).await })
+            .await
     }
 
     /// Asks a registry, `host[:port]`, whether it accepts a login.
@@ -82,12 +84,7 @@ impl Store {
         registry: &str,
         access: &Credentials,
     ) -> Result<(), RegistryError> {
-        let plain = registry.strip_prefix("http://");
-        let host = plain.unwrap_or(registry);
-        let timeouts = self.shared.patience.timeouts;
-        let host = host.trim_end_matches('/');
-        let server = Server::connect(host, plain.is_some(), timeouts).await?;
-        server.check(access).await
+        registry::check_login(registry, access, self.shared.patience.timeouts).await
     }
 
     /// Pulls `name[:tag]` or `name@digest`. `progress` gets texts such as `pulling web:1 (35 %)`. Needs

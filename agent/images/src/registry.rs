@@ -1,134 +1,192 @@
 //! Requests to one repository of a registry.
-//!
-//! `oci-client` reads blobs. The requests that it does not have, or has without a limit on the answer,
-//! are here.
 
 mod access;
+mod cache;
+mod daemon_json;
 mod failure;
-mod insecure;
 mod server;
+mod tls;
 
-use futures_util::{Stream, StreamExt};
-use oci_client::{
-    Client, Reference, RegistryOperation,
-    client::BlobResponse,
-    manifest::{
-        IMAGE_MANIFEST_LIST_MEDIA_TYPE, IMAGE_MANIFEST_MEDIA_TYPE, OCI_IMAGE_INDEX_MEDIA_TYPE,
-        OCI_IMAGE_MEDIA_TYPE,
-    },
-    secrets::RegistryAuth,
-    token_cache::{RegistryToken, RegistryTokenType},
+use std::{path::Path, sync::Arc};
+
+use futures_util::{Stream, StreamExt, stream};
+use reqwest::{
+    Method, Response, StatusCode,
+    header::{ACCEPT, HeaderValue, RANGE},
 };
-use reqwest::{Method, header::HeaderValue};
 
-pub use self::access::{Credentials, Secret};
-#[cfg(test)]
-pub(crate) use self::insecure::Insecure;
-pub(crate) use self::server::{Server, Timeouts};
+use self::server::Request;
+pub use self::{
+    access::{Credentials, Secret},
+    tls::check_host_roots,
+};
+pub(crate) use self::{
+    cache::Cache,
+    daemon_json::DaemonJson,
+    server::{Server, Timeouts},
+};
 use crate::{
-    digest,
-    error::{ContentError, PullError, RegistryError},
+    ContentError, PullError, RegistryError, Store, digest,
     name::{Name, Version},
 };
 
 /// Maximum size of manifests and configurations. Registries accept manifests of up to 4 MiB.
 pub(crate) const DOCUMENT_MAX: usize = 8 << 20;
+pub(crate) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
+pub(crate) const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+const ACCEPTED: HeaderValue = HeaderValue::from_static(
+    "application/vnd.oci.image.index.v1+json, application/vnd.docker.distribution.manifest.list.v2+json, \
+     application/vnd.oci.image.manifest.v1+json, application/vnd.docker.distribution.manifest.v2+json",
+);
 const DIGEST: &str = "docker-content-digest";
+/// Configuration of Docker Engine.
+const DAEMON_JSON: &str = "/etc/docker/daemon.json";
 
-/// A repository, with the rights of one login.
+/// A part of a blob.
+pub(crate) type Piece = bytes::Bytes;
+
+/// A repository at one server, with the rights of one login.
 pub(crate) struct Repository {
     server: Server,
-    client: Client,
-    place: Reference,
-    access: Option<Credentials>,
-    authorization: Option<HeaderValue>,
+    path: String,
+    cache: Arc<Cache>,
+}
+
+/// The servers that may have an image: the mirrors of Docker Hub, then the registry itself.
+pub(crate) struct Sources<'a> {
+    store: &'a Store,
+    name: &'a Name,
+    access: Option<&'a Credentials>,
+    settings: DaemonJson,
+}
+
+impl<'a> Sources<'a> {
+    pub(crate) fn of(store: &'a Store, name: &'a Name, access: Option<&'a Credentials>) -> Self {
+        Self {
+            store,
+            name,
+            access,
+            settings: DaemonJson::read(Path::new(DAEMON_JSON)),
+        }
+    }
+
+    /// Does the work with each source, until it succeeds. Returns the error of the registry itself.
+    pub(crate) async fn first<T, E, F>(&self, work: impl Fn(Repository) -> F) -> Result<T, E>
+    where
+        E: From<RegistryError> + std::fmt::Display,
+        F: Future<Output = Result<T, E>>,
+    {
+        let (name, timeouts) = (self.name, self.store.shared.patience.timeouts);
+        let repository = |server: Server| Repository {
+            server: server.for_repository(&name.path),
+            path: name.path.clone(),
+            cache: self.store.shared.cache.clone(),
+        };
+        for mirror in self.settings.mirrors_of(&name.registry) {
+            // The credentials are Docker Hub's, so a mirror gets none.
+            let result = match Server::connect(mirror, None, timeouts, &self.settings).await {
+                Ok(server) => work(repository(server)).await,
+                Err(error) => Err(error.into()),
+            };
+            match result {
+                Ok(done) => return Ok(done),
+                Err(error) => {
+                    tracing::info!(mirror, %name, %error, "a mirror does not give the image")
+                }
+            }
+        }
+        let scheme = if name.is_plain { "http://" } else { "" };
+        let registry = format!("{scheme}{}", name.registry);
+        work(repository(
+            Server::connect(&registry, self.access, timeouts, &self.settings).await?,
+        ))
+        .await
+    }
+}
+
+/// Asks a registry, `[http://]host[:port]`, whether it accepts a login.
+pub(crate) async fn check_login(
+    registry: &str,
+    access: &Credentials,
+    timeouts: Timeouts,
+) -> Result<(), RegistryError> {
+    let settings = DaemonJson::read(Path::new(DAEMON_JSON));
+    Server::connect(registry, Some(access), timeouts, &settings)
+        .await?
+        .check()
+        .await
 }
 
 impl Repository {
-    /// Connects and logs in.
-    pub(crate) async fn open(
-        name: &Name,
-        access: Option<&Credentials>,
-        timeouts: Timeouts,
-    ) -> Result<Self, RegistryError> {
-        let server = Server::connect(name.registry.as_str(), name.is_plain, timeouts).await?;
-        let registry = name.registry.as_str().to_owned();
-        let mut repository = Self {
-            client: server.client(timeouts)?,
-            server,
-            place: Reference::with_tag(registry, name.path.clone(), String::new()),
-            access: access.cloned(),
-            authorization: None,
-        };
-        repository.authorization = repository.authorize().await?;
-        Ok(repository)
-    }
-
-    /// Gets a new token, which the next requests for blobs use.
-    ///
-    /// `oci-client` would do this too. But it has no identity tokens, and it takes a token server that
-    /// is overloaded for one that refuses the login.
-    pub(crate) async fn authorize(&self) -> Result<Option<HeaderValue>, RegistryError> {
-        let scope = format!("repository:{}:pull", self.place.repository());
-        let access = self.access.as_ref();
-        let token = self.server.token(access, Some(&scope)).await?;
-        let login = match access.map(|access| (&access.username, &access.secret)) {
-            Some((user, Secret::Password(password))) => {
-                RegistryAuth::Basic(user.clone(), password.clone())
-            }
-            Some((_, Secret::IdentityToken(_))) | None => RegistryAuth::Anonymous,
-        };
-        let registry = self.place.resolve_registry();
-        self.client.store_auth_if_needed(registry, &login).await;
-        let Some(token) = token else {
-            return Ok(access.and_then(Credentials::basic));
-        };
-        let header = access::bearer(&token)?;
-        let token = RegistryTokenType::Bearer(RegistryToken::Token { token });
-        let tokens = &self.client.tokens;
-        tokens
-            .insert(&self.place, RegistryOperation::Pull, token)
-            .await;
-        Ok(Some(header))
+    /// Makes the next request get a new token.
+    pub(crate) fn forget_tokens(&self) {
+        self.server.forget_tokens();
     }
 
     /// Returns the digest of the manifest or index that a tag stands for now.
     pub(crate) async fn digest(&self, version: &Version) -> Result<String, RegistryError> {
-        let answer = self.manifest_request(Method::HEAD, version).await?;
-        let digest = answer.headers().get(DIGEST);
-        let digest = digest.and_then(|digest| digest.to_str().ok());
-        match digest.filter(|digest| digest::digits(digest).is_some()) {
-            Some(digest) => Ok(digest.to_owned()),
-            None => Ok(digest::of(&self.manifest(version).await?)),
+        let response = self.manifest_request(Method::HEAD, version).await?;
+        let lacks_head = matches!(response.status().as_u16(), 400 | 405 | 501);
+        if !lacks_head {
+            let response = server::success(response).await?;
+            let digest = response
+                .headers()
+                .get(DIGEST)
+                .and_then(|digest| digest.to_str().ok());
+            if let Some(digest) = digest.filter(|digest| digest::digits(digest).is_some()) {
+                return Ok(digest.to_owned());
+            }
         }
+        Ok(digest::of(&self.manifest(version).await?))
     }
 
     /// Returns a manifest or index. The caller compares the digest.
-    pub(crate) async fn manifest(&self, version: &Version) -> Result<Vec<u8>, RegistryError> {
-        let answer = self.manifest_request(Method::GET, version).await?;
-        server::whole(answer, DOCUMENT_MAX).await
+    pub(crate) async fn manifest(&self, version: &Version) -> Result<Arc<[u8]>, RegistryError> {
+        if let Version::Digest(digest) = version
+            && let Some(known) = self.cache.document(&self.key(), digest)
+        {
+            return Ok(known);
+        }
+        let response = server::success(self.manifest_request(Method::GET, version).await?).await?;
+        Ok(self
+            .cache
+            .keep(self.key(), server::whole(response, DOCUMENT_MAX).await?))
     }
 
+    /// Identifies the repository in the cache.
+    fn key(&self) -> String {
+        format!("{} {}", self.server.account(), self.path)
+    }
+
+    /// Waits for no registry that has asked for a delay, but fails at once.
     async fn manifest_request(
         &self,
         method: Method,
         version: &Version,
-    ) -> Result<reqwest::Response, RegistryError> {
+    ) -> Result<Response, RegistryError> {
+        self.cache.check_limit(&self.server.account())?;
         let (Version::Tag(version) | Version::Digest(version)) = version;
-        let path = format!("{}/manifests/{version}", self.place.repository());
-        let accepted = [
-            OCI_IMAGE_INDEX_MEDIA_TYPE,
-            IMAGE_MANIFEST_LIST_MEDIA_TYPE,
-            OCI_IMAGE_MEDIA_TYPE,
-            IMAGE_MANIFEST_MEDIA_TYPE,
-        ];
-        let request = self.server.request(method, &path, &self.authorization);
-        let request = request.header(reqwest::header::ACCEPT, accepted.join(", "));
-        self.server.send(request).await
+        let path = format!("{}/manifests/{version}", self.path);
+        let request = Request {
+            method,
+            path: &path,
+            header: Some((ACCEPT, ACCEPTED)),
+            is_blob: false,
+        };
+        let response = self.server.send(request).await?;
+        if response.status() == StatusCode::TOO_MANY_REQUESTS {
+            return Err(self
+                .cache
+                .note_limit(self.server.account(), response.headers()));
+        }
+        Ok(response)
     }
 
     /// Returns a small blob after it was compared with its digest.
-    pub(crate) async fn document(&self, digest: &str) -> Result<Vec<u8>, PullError> {
+    pub(crate) async fn document(&self, digest: &str) -> Result<Arc<[u8]>, PullError> {
+        if let Some(known) = self.cache.document(&self.key(), digest) {
+            return Ok(known);
+        }
         let mut document = Vec::new();
         let mut pieces = self.blob(digest, 0).await?;
         while let Some(piece) = pieces.next().await {
@@ -142,7 +200,7 @@ impl Repository {
             }
         }
         compare(digest, &digest::of(&document), "configuration")?;
-        Ok(document)
+        Ok(self.cache.keep(self.key(), document))
     }
 
     /// Reads a blob from an offset. Does not compare the digest.
@@ -152,26 +210,50 @@ impl Repository {
         offset: u64,
     ) -> Result<impl Stream<Item = Result<Piece, RegistryError>> + Unpin + use<>, RegistryError>
     {
-        let answer = self
-            .client
-            .pull_blob_stream_partial(&self.place, digest, offset, None)
-            .await;
-        let (answer, mut skipped) = match answer.map_err(failure::of_client)? {
-            BlobResponse::Partial(answer) => (answer, 0),
-            // The registry cannot begin in the middle.
-            BlobResponse::Full(answer) => (answer, offset),
+        if digest::digits(digest).is_none() {
+            return Err(RegistryError::Unknown(
+                "its manifest has a digest that is not SHA-256".to_owned(),
+            ));
+        }
+        let range = HeaderValue::try_from(format!("bytes={offset}-"))
+            .ok()
+            .filter(|_| offset > 0);
+        let path = format!("{}/blobs/{digest}", self.path);
+        let request = Request {
+            method: Method::GET,
+            path: &path,
+            header: range.map(|range| (RANGE, range)),
+            is_blob: true,
         };
-        Ok(answer.stream.map(move |piece| {
-            let mut piece = piece.map_err(failure::of_stream)?;
-            let known = skipped.min(piece.len() as u64);
-            skipped -= known;
-            Ok(piece.split_off(usize::try_from(known).unwrap_or_default()))
-        }))
+        let response = self.server.send(request).await?;
+        if response.status() == StatusCode::TOO_MANY_REQUESTS
+            && cache::asks_for_long_delay(response.headers())
+        {
+            return Err(self
+                .cache
+                .note_limit(self.server.account(), response.headers()));
+        }
+        let response = server::success(response).await?;
+        // Some registries cannot begin in the middle.
+        let skipped = if response.status() == StatusCode::PARTIAL_CONTENT {
+            0
+        } else {
+            offset
+        };
+        let pieces =
+            stream::try_unfold((response, skipped), |(mut response, skipped)| async move {
+                let piece = response.chunk().await.map_err(failure::of_request)?;
+                Ok(piece.map(|mut piece| {
+                    let known = skipped.min(piece.len() as u64);
+                    (
+                        piece.split_off(usize::try_from(known).unwrap_or_default()),
+                        (response, skipped - known),
+                    )
+                }))
+            });
+        Ok(pieces.boxed())
     }
 }
-
-/// A part of a blob.
-pub(crate) type Piece = bytes::Bytes;
 
 /// Compares a digest that was promised with the real one.
 pub(crate) fn compare(promised: &str, real: &str, what: &str) -> Result<(), ContentError> {

@@ -19,6 +19,7 @@ pub use self::{collect::Pruned, index::Image};
 use crate::{
     error::ContentError,
     pull::{Flights, Patience},
+    registry::Cache,
 };
 
 const CONFIGS: &str = "configs";
@@ -48,6 +49,7 @@ pub(crate) struct Shared {
     pub(crate) child: Program,
     pub(crate) patience: Patience,
     pub(crate) flights: Flights,
+    pub(crate) cache: Arc<Cache>,
     /// Layers that somebody is fetching now.
     fetched: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
@@ -80,6 +82,7 @@ impl Store {
                 child,
                 patience,
                 flights: Flights::default(),
+                cache: Arc::default(),
                 fetched: Mutex::default(),
             }),
         };
@@ -122,6 +125,10 @@ impl Store {
 
     /// Converts an error of the disk.
     pub(crate) fn failure(&self, error: io::Error) -> ContentError {
+        let error = match error.downcast() {
+            Ok(content) => return content,
+            Err(error) => error,
+        };
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => self.disk_full(),
             _ => ContentError::Host(error.to_string()),

@@ -8,6 +8,7 @@ mod pull;
 mod registry;
 mod store;
 mod unpack;
+mod unusual;
 
 use std::{ffi::OsString, path::Path, time::Duration};
 

@@ -148,9 +148,14 @@ impl<R: Read + Seek> Contents<R> {
     /// Reads the OCI format. Its index lists images, and each may be an index of platforms again.
     fn oci(&mut self) -> Result<Vec<Packed>, LoadError> {
         let index: Index = parse(&self.document("index.json")?)?;
-        let own = index.manifests.iter().filter(|member| member.is_own());
-        let mut images = Vec::new();
-        for member in own {
+        let mut images: Vec<Packed> = Vec::new();
+        for member in index.candidates() {
+            // A better variant has this name.
+            if name(member)
+                .is_some_and(|name| images.iter().any(|image| image.names.contains(&name)))
+            {
+                continue;
+            }
             let manifest = self.manifest(member)?;
             let blobs = manifest
                 .layers
@@ -170,18 +175,16 @@ impl<R: Read + Seek> Contents<R> {
     }
 
     fn manifest(&mut self, member: &Member) -> Result<Manifest, LoadError> {
-        match Document::parse(&self.document(blob(&member.digest)?)?)? {
-            Document::Image(manifest) => Ok(manifest),
-            Document::Index(index) => {
-                match Document::parse(&self.document(blob(&index.own()?.digest)?)?)? {
-                    Document::Image(manifest) => Ok(manifest),
-                    Document::Index(_) => {
-                        let wrong = "an index in the archive leads to no image";
-                        Err(LoadError::Archive(wrong.to_owned()))
-                    }
-                }
+        let mut digest = member.digest.clone();
+        for _ in 0..Index::DOCUMENTS_MAX {
+            match Document::parse(&self.document(blob(&digest)?)?)? {
+                Document::Image(manifest) => return Ok(manifest),
+                Document::Index(index) => digest.clone_from(&index.own()?.digest),
             }
         }
+        Err(LoadError::Archive(
+            "an index in the archive leads to no image".to_owned(),
+        ))
     }
 
     fn has(&self, path: &str) -> bool {

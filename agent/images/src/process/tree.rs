@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeSet,
     fs::{self, File, Metadata, Permissions},
-    io::{self, ErrorKind, Read},
+    io::{self, ErrorKind, Read, Seek, SeekFrom},
     os::unix::{
         ffi::{OsStrExt, OsStringExt},
         fs::{FileTypeExt, PermissionsExt, lchown, symlink},
@@ -22,7 +22,7 @@ use rustix::{
 use tar::EntryType;
 
 use crate::{
-    entries::{Entries, Entry, inside},
+    entries::{Entries, Entry, Sparse, inside},
     space::Space,
 };
 
@@ -39,6 +39,8 @@ pub(crate) struct Tree {
     pub(crate) bytes: u64,
     /// Folders that have content, but that the layer does not list (yet).
     pub(crate) unlisted: BTreeSet<PathBuf>,
+    /// Hard links whose targets may be in a layer below, each with its target.
+    pub(crate) links: Vec<[PathBuf; 2]>,
     /// Folders and their times, which are set last.
     times: Vec<(PathBuf, Timespec)>,
 }
@@ -49,6 +51,7 @@ impl Tree {
             space: Space::new("/".into()),
             bytes: 0,
             unlisted: BTreeSet::from([PathBuf::from("/")]),
+            links: Vec::new(),
             times: Vec::new(),
         }
     }
@@ -90,11 +93,31 @@ impl Tree {
             }
             EntryType::Regular | EntryType::Continuous => {
                 let mut file = File::create_new(&path)?;
-                self.bytes += self.space.copy(entries, &mut file)?;
+                match &entry.sparse {
+                    None => self.bytes += self.space.copy(entries, &mut file)?,
+                    Some(Sparse { size, extents }) => {
+                        for (offset, length) in extents {
+                            file.seek(SeekFrom::Start(*offset))?;
+                            self.bytes += self.space.copy(&mut entries.take(*length), &mut file)?;
+                        }
+                        file.set_len(*size)?;
+                    }
+                }
             }
             EntryType::Symlink => symlink(link(entry)?, &path)?,
             // The link has the owner, mode and time of its target.
-            EntryType::Link => return fs::hard_link(inside(link(entry)?), &path),
+            EntryType::Link => {
+                let target = inside(link(entry)?);
+                match fs::hard_link(&target, &path) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => {
+                        let name = path.file_name().unwrap_or_default();
+                        self.links
+                            .push([fs::canonicalize(parent)?.join(name), target]);
+                        return Ok(());
+                    }
+                    linked => return linked,
+                }
+            }
             EntryType::Fifo => mknodat(CWD, &path, FileType::Fifo, Mode::empty(), 0)?,
             // Devices come from the engine, never from an image.
             _ => return Ok(()),

@@ -89,17 +89,12 @@ impl<'a> Download<'a> {
     async fn read_on(&mut self) -> Result<(), PullError> {
         if self.failures > 0 {
             // The token may have expired.
-            self.repository.authorize().await?;
+            self.repository.forget_tokens();
         }
         let digest = &self.layer.digest;
         let mut pieces = self.repository.blob(digest, self.received).await?;
         while let Some(piece) = pieces.next().await {
-            match piece {
-                Ok(piece) => self.take(piece).await?,
-                // `oci-client` reports a wrong digest here, which is compared later.
-                Err(_) if self.received == self.layer.size => break,
-                Err(error) => return Err(error.into()),
-            }
+            self.take(piece?).await?;
         }
         if self.received < self.layer.size {
             let (here, size) = (self.received, self.layer.size);
@@ -133,7 +128,10 @@ impl<'a> Download<'a> {
             PullError::Registry(error) => match error {
                 RegistryError::Unreachable(_) | RegistryError::Unknown(_) => true,
                 RegistryError::Denied(_) => self.failures == 1,
-                RegistryError::Missing(_) => false,
+                RegistryError::Missing(_)
+                | RegistryError::Tls(_)
+                | RegistryError::NoHostRoots
+                | RegistryError::Limited(_) => false,
             },
             PullError::Name(_) | PullError::Content(_) => false,
         }

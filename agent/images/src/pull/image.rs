@@ -17,9 +17,9 @@ use crate::{
     digest,
     error::{ContentError, PullError, RegistryError},
     layer,
-    manifest::{Descriptor, Document, check_platform},
+    manifest::{Descriptor, Document, Index, Manifest, check_platform},
     name::{Name, Version},
-    registry::{Credentials, Repository, compare},
+    registry::{Credentials, Repository, Sources, compare},
     store::{Image, Scratch, Store, blocking},
 };
 
@@ -31,7 +31,7 @@ struct Plan {
     /// Digest that the name stands for: of the index, if there is one.
     digest: String,
     id: String,
-    config: Vec<u8>,
+    config: Arc<[u8]>,
     /// Lowest first, like the two below.
     layers: Vec<Descriptor>,
     diff_ids: Vec<String>,
@@ -45,11 +45,23 @@ pub(super) async fn pull(
     access: Option<&Credentials>,
     progress: &(dyn Fn(u64) + Send + Sync),
 ) -> Result<Image, PullError> {
-    let (repository, plan) = match plan(store, name, access).await {
+    let sources = Sources::of(store, name, access);
+    sources
+        .first(|repository| pull_from(repository, store, name, progress))
+        .await
+}
+
+async fn pull_from(
+    repository: Repository,
+    store: &Store,
+    name: &Name,
+    progress: &(dyn Fn(u64) + Send + Sync),
+) -> Result<Image, PullError> {
+    let plan = match Plan::read(&repository, &name.version).await {
         // Connections that were closed meanwhile are found out only when they are used.
         Err(PullError::Registry(RegistryError::Unreachable(_) | RegistryError::Unknown(_))) => {
             sleep(store.shared.patience.pause).await;
-            plan(store, name, access).await?
+            Plan::read(&repository, &name.version).await?
         }
         result => result?,
     };
@@ -79,33 +91,39 @@ pub(super) async fn pull(
     recorded
 }
 
-async fn plan(
-    store: &Store,
-    name: &Name,
-    access: Option<&Credentials>,
-) -> Result<(Repository, Plan), PullError> {
-    let timeouts = store.shared.patience.timeouts;
-    let repository = Repository::open(name, access, timeouts).await?;
-    let plan = Plan::read(&repository, &name.version).await?;
-    Ok((repository, plan))
-}
-
 impl Plan {
+    /// Tries the members of an index in turn, because one without a platform may be for another.
     async fn read(repository: &Repository, version: &Version) -> Result<Self, PullError> {
-        let (digest, document) = Self::document(repository, version).await?;
-        let manifest = match document {
-            Document::Image(manifest) => manifest,
-            Document::Index(index) => {
-                let own = Version::Digest(index.own()?.digest.clone());
-                match Self::document(repository, &own).await? {
-                    (_, Document::Image(manifest)) => manifest,
-                    (_, Document::Index(_)) => {
-                        let wrong = "its index leads to another index instead of an image";
-                        return Err(ContentError::Damaged(wrong.to_owned()).into());
+        let (mut left, mut named) = (vec![version.clone()], None);
+        let mut refusal = ContentError::Damaged("its index leads to no image".to_owned());
+        for _ in 0..Index::DOCUMENTS_MAX {
+            let Some(version) = left.pop() else { break };
+            let (digest, document) = Self::document(repository, &version).await?;
+            let named = named.get_or_insert(digest);
+            match document {
+                Document::Index(index) => {
+                    refusal = index.own().err().unwrap_or(refusal);
+                    let members = index.candidates().into_iter().rev();
+                    left.extend(members.map(|member| Version::Digest(member.digest.clone())));
+                }
+                Document::Image(manifest) => {
+                    match Self::of(repository, named.clone(), manifest).await {
+                        Err(PullError::Content(other @ ContentError::Platform { .. })) => {
+                            refusal = other
+                        }
+                        result => return result,
                     }
                 }
             }
-        };
+        }
+        Err(refusal.into())
+    }
+
+    async fn of(
+        repository: &Repository,
+        digest: String,
+        manifest: Manifest,
+    ) -> Result<Self, PullError> {
         let config = repository.document(&manifest.config.digest).await?;
         let file = ConfigFile::parse(&config)?;
         check_platform(&file.config.os, &file.config.architecture)?;

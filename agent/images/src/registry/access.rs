@@ -4,10 +4,7 @@ use std::fmt;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http_auth::parser::ChallengeParser;
-use reqwest::{
-    Method, StatusCode,
-    header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE},
-};
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, WWW_AUTHENTICATE};
 use serde::Deserialize;
 
 use super::{failure, server, server::Server};
@@ -46,6 +43,7 @@ impl fmt::Debug for Secret {
 struct Challenge {
     realm: String,
     service: Option<String>,
+    scope: Option<String>,
 }
 
 /// Some servers use the one name and some the other.
@@ -56,7 +54,7 @@ struct Issued {
 }
 
 impl Credentials {
-    /// Returns the header that proves a password. Identity tokens need [`Server::token`].
+    /// Returns the header that proves a password. Identity tokens need a token server.
     pub(super) fn basic(&self) -> Option<HeaderValue> {
         let Secret::Password(password) = &self.secret else {
             return None;
@@ -66,9 +64,8 @@ impl Credentials {
     }
 }
 
-pub(super) fn bearer(token: &str) -> Result<HeaderValue, RegistryError> {
-    secret_header(format!("Bearer {token}"))
-}
+/// Maximum number of redirects of a token server.
+const REDIRECTS_MAX: usize = 5;
 
 fn secret_header(text: String) -> Result<HeaderValue, RegistryError> {
     let wrong = |_| RegistryError::Unknown("its token is not a text".to_owned());
@@ -78,26 +75,26 @@ fn secret_header(text: String) -> Result<HeaderValue, RegistryError> {
 }
 
 impl Server {
-    /// Asks the registry whether it accepts a login.
-    pub(crate) async fn check(&self, access: &Credentials) -> Result<(), RegistryError> {
-        let authorization = match self.token(Some(access), None).await? {
-            Some(token) => Some(bearer(&token)?),
-            None => access.basic(),
-        };
-        let request = self.request(Method::GET, "", &authorization);
-        self.send(request).await.map(drop)
+    /// Returns the header that answers the challenge among these headers, if there is one.
+    pub(super) async fn answer(
+        &self,
+        headers: &HeaderMap,
+        access: Option<&Credentials>,
+    ) -> Result<Option<HeaderValue>, RegistryError> {
+        match bearer_challenge(headers) {
+            Some(challenge) => {
+                secret_header(format!("Bearer {}", self.token(&challenge, access).await?)).map(Some)
+            }
+            None => Ok(access.and_then(Credentials::basic)),
+        }
     }
 
-    /// Gets a token for a scope such as `repository:library/web:pull`. Returns `None` if the registry
-    /// uses none.
-    pub(super) async fn token(
+    async fn token(
         &self,
+        challenge: &Challenge,
         access: Option<&Credentials>,
-        scope: Option<&str>,
-    ) -> Result<Option<String>, RegistryError> {
-        let Some(challenge) = self.challenge().await? else {
-            return Ok(None);
-        };
+    ) -> Result<String, RegistryError> {
+        let scope = challenge.scope.as_deref().or(self.scope.as_deref());
         let mut url = reqwest::Url::parse(&challenge.realm)
             .map_err(|error| RegistryError::Unknown(format!("its token server: {error}")))?;
         let identity = access.and_then(|access| match &access.secret {
@@ -128,40 +125,50 @@ impl Server {
                 None => request,
             }
         };
-        let answer = server::whole(self.send(request).await?, TOKEN_MAX).await?;
+        let mut request = request.build().map_err(failure::of_request)?;
+        let mut redirects = 0..REDIRECTS_MAX;
+        let response = loop {
+            let response = self
+                .http
+                .execute(request.try_clone().ok_or_else(unusable)?)
+                .await;
+            let response = response.map_err(failure::of_request)?;
+            let Some((next, _)) = server::redirect(&response).zip(redirects.next()) else {
+                break server::success(response).await?;
+            };
+            if next.origin() != request.url().origin() {
+                request.headers_mut().remove(AUTHORIZATION);
+                *request.body_mut() = None;
+            }
+            *request.url_mut() = next;
+        };
+        let answer = server::whole(response, TOKEN_MAX).await?;
         let issued: Issued = serde_json::from_slice(&answer).map_err(|_| unusable())?;
         let token = issued.token.or(issued.access_token);
-        token.ok_or_else(unusable).map(Some)
+        token.ok_or_else(unusable)
     }
+}
 
-    /// Returns `None` if the registry wants no token.
-    async fn challenge(&self) -> Result<Option<Challenge>, RegistryError> {
-        let request = self.request(Method::GET, "", &None);
-        let answer = request.send().await.map_err(failure::of_request)?;
-        // The answer of a registry without time says nothing about logins.
-        let answer = match answer.status() {
-            StatusCode::UNAUTHORIZED => answer,
-            _ => server::success(answer).await?,
-        };
-        let headers = answer.headers().get_all(WWW_AUTHENTICATE).iter();
-        let texts = headers.filter_map(|header| header.to_str().ok());
-        Ok(texts
-            .flat_map(ChallengeParser::new)
-            .flatten()
-            .find_map(|challenge| {
-                let field = |wanted: &str| {
-                    let mut fields = challenge.params.iter();
-                    let (_, value) = fields.find(|(name, _)| name.eq_ignore_ascii_case(wanted))?;
-                    Some(value.to_unescaped())
-                };
-                let is_bearer = challenge.scheme.eq_ignore_ascii_case("bearer");
-                is_bearer.then_some(())?;
-                Some(Challenge {
-                    realm: field("realm")?,
-                    service: field("service"),
-                })
-            }))
-    }
+fn bearer_challenge(headers: &HeaderMap) -> Option<Challenge> {
+    let headers = headers.get_all(WWW_AUTHENTICATE).iter();
+    let texts = headers.filter_map(|header| header.to_str().ok());
+    texts
+        .flat_map(ChallengeParser::new)
+        .flatten()
+        .find_map(|challenge| {
+            let field = |wanted: &str| {
+                let mut fields = challenge.params.iter();
+                let (_, value) = fields.find(|(name, _)| name.eq_ignore_ascii_case(wanted))?;
+                Some(value.to_unescaped())
+            };
+            let is_bearer = challenge.scheme.eq_ignore_ascii_case("bearer");
+            is_bearer.then_some(())?;
+            Some(Challenge {
+                realm: field("realm")?,
+                service: field("service"),
+                scope: field("scope"),
+            })
+        })
 }
 
 fn unusable() -> RegistryError {

@@ -2,37 +2,50 @@
 
 use std::error::Error;
 
-use oci_client::errors::{OciDistributionError, OciEnvelope, OciErrorCode};
+use serde::Deserialize;
 
+use super::tls::NoHostRoots;
 use crate::error::RegistryError;
 
 /// Maximum length of a text that came from outside.
 const TEXT_MAX: usize = 300;
 
+/// The body of an error, as the distribution specification has it.
+#[derive(Deserialize)]
+struct Envelope {
+    errors: Vec<Detail>,
+}
+
+#[derive(Deserialize)]
+struct Detail {
+    code: String,
+    #[serde(default)]
+    message: String,
+}
+
 /// Converts the status and the body of an answer that is not a success.
 pub(super) fn of_answer(status: u16, body: &[u8]) -> RegistryError {
-    match serde_json::from_slice::<OciEnvelope>(body) {
+    match serde_json::from_slice::<Envelope>(body) {
         Ok(envelope) if !envelope.errors.is_empty() => of_envelope(status, &envelope),
         Ok(_) | Err(_) => of_status(status, &String::from_utf8_lossy(body)),
     }
 }
 
-fn of_envelope(status: u16, envelope: &OciEnvelope) -> RegistryError {
+fn of_envelope(status: u16, envelope: &Envelope) -> RegistryError {
     let Some(first) = envelope.errors.first() else {
         return of_status(status, "");
     };
-    let code = serde_json::to_value(&first.code).unwrap_or_default();
-    let text = match (first.message.as_str(), code.as_str()) {
-        ("", Some(code)) => code.to_lowercase().replace('_', " "),
-        (message, _) => one_line(message),
+    let text = match first.message.as_str() {
+        "" => one_line(&first.code.to_lowercase().replace('_', " ")),
+        message => one_line(message),
     };
-    match first.code {
-        OciErrorCode::Unauthorized | OciErrorCode::Denied => RegistryError::Denied(text),
-        OciErrorCode::ManifestUnknown
-        | OciErrorCode::NameUnknown
-        | OciErrorCode::BlobUnknown
-        | OciErrorCode::ManifestBlobUnknown
-        | OciErrorCode::NotFound => RegistryError::Missing(text),
+    match first.code.as_str() {
+        "UNAUTHORIZED" | "DENIED" => RegistryError::Denied(text),
+        "MANIFEST_UNKNOWN"
+        | "NAME_UNKNOWN"
+        | "BLOB_UNKNOWN"
+        | "MANIFEST_BLOB_UNKNOWN"
+        | "NOT_FOUND" => RegistryError::Missing(text),
         _ => of_status(status, &text),
     }
 }
@@ -49,31 +62,53 @@ fn of_status(status: u16, body: &str) -> RegistryError {
     }
 }
 
-pub(super) fn of_client(error: OciDistributionError) -> RegistryError {
-    match error {
-        OciDistributionError::RegistryError { envelope, .. } => of_envelope(0, &envelope),
-        OciDistributionError::ServerError { code, message, .. } => {
-            of_answer(code, message.as_bytes())
-        }
-        OciDistributionError::UnauthorizedError { .. } => of_status(401, ""),
-        OciDistributionError::AuthenticationFailure(body) => of_answer(401, body.as_bytes()),
-        OciDistributionError::RequestError(error) => of_request(error),
-        other => RegistryError::Unknown(one_line(&other.to_string())),
-    }
-}
-
 /// Converts an error without an answer.
 pub(super) fn of_request(error: reqwest::Error) -> RegistryError {
     let text = cause(&error);
-    match error.is_builder() {
-        true => RegistryError::Unknown(text),
-        false => RegistryError::Unreachable(text),
+    match tls_error(&error) {
+        // The server does not speak TLS at all.
+        Some(rustls::Error::InvalidMessage(_)) => RegistryError::Unreachable(format!(
+            "{text}; list a registry without TLS under insecure-registries in /etc/docker/daemon.json"
+        )),
+        Some(error) => of_tls(error),
+        None if error.is_builder() => RegistryError::Unknown(text),
+        None => RegistryError::Unreachable(text),
     }
 }
 
-/// Converts an error in the middle of an answer.
-pub(super) fn of_stream(error: std::io::Error) -> RegistryError {
-    RegistryError::Unreachable(cause(&error))
+pub(super) fn of_tls(error: &rustls::Error) -> RegistryError {
+    match error {
+        rustls::Error::Other(other) if other.0.is::<NoHostRoots>() => RegistryError::NoHostRoots,
+        other => RegistryError::Tls(describe(other)),
+    }
+}
+
+fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    // `source` skips the content of an `io::Error`.
+    let wrapped = error
+        .downcast_ref::<std::io::Error>()
+        .and_then(std::io::Error::get_ref);
+    let inner = wrapped
+        .map(|inner| inner as &(dyn Error + 'static))
+        .or(error.source());
+    error.downcast_ref().or_else(|| tls_error(inner?))
+}
+
+fn describe(error: &rustls::Error) -> String {
+    use rustls::{AlertDescription, CertificateError, Error};
+    match error {
+        Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::Other(_)) => {
+            "this host does not trust its certificate".to_owned()
+        }
+        Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            "it requires a client certificate".to_owned()
+        }
+        Error::AlertReceived(AlertDescription::HandshakeFailure) => {
+            "it requires a client certificate, or its key is not RSA, P-256, P-384 or Ed25519"
+                .to_owned()
+        }
+        other => one_line(&other.to_string()),
+    }
 }
 
 /// Returns the innermost cause. The outer ones only repeat the address.

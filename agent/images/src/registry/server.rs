@@ -1,28 +1,31 @@
-//! The connection to a registry.
+//! The connection to a registry. It follows redirects, and answers the challenge of each host that refuses
+//! a request.
 
-use std::{fs, net::IpAddr, path::Path, time::Duration};
+use std::{collections::HashMap, net::IpAddr, path::Path, sync::Mutex, time::Duration};
 
-use oci_client::{
-    Client,
-    client::{Certificate, CertificateEncoding, ClientConfig, ClientProtocol},
-};
 use reqwest::{
-    Method, RequestBuilder, Response,
-    header::{AUTHORIZATION, HeaderValue},
+    Method, NoProxy, Proxy, Response, StatusCode, Url,
+    header::{AUTHORIZATION, HeaderName, HeaderValue, LOCATION},
+    redirect::Policy,
 };
 
-use super::{failure, insecure::Insecure};
-use crate::error::RegistryError;
+use super::{
+    Credentials, DaemonJson,
+    daemon_json::Proxies,
+    failure,
+    tls::{Files, Trust},
+};
+use crate::{error::RegistryError, store::locked};
 
 /// Certificates of registries, in the folder where Docker has them too.
 const CERTIFICATES: &str = "/etc/docker/certs.d";
-/// Configuration of Docker Engine.
-const DOCKER: &str = "/etc/docker/daemon.json";
+/// Maximum number of redirects and challenges of one request.
+const STEPS_MAX: usize = 12;
 const USER_AGENT: &str = concat!("muster/", env!("CARGO_PKG_VERSION"));
 /// Maximum size of an error.
 const ERROR_MAX: usize = 64 << 10;
 /// Docker Hub's name, and the host that answers for it.
-const HUB: (&str, &str) = ("docker.io", "index.docker.io");
+const HUB: (&str, &str) = ("docker.io", "registry-1.docker.io");
 
 /// Maximum times without progress.
 #[derive(Clone, Copy, Debug)]
@@ -31,127 +34,224 @@ pub(crate) struct Timeouts {
     pub(crate) read: Duration,
 }
 
+pub(super) struct Request<'a> {
+    pub(super) method: Method,
+    /// Below `/v2/`.
+    pub(super) path: &'a str,
+    pub(super) header: Option<(HeaderName, HeaderValue)>,
+    /// Blobs are often on the hosts of other companies, which must not get the credentials.
+    pub(super) is_blob: bool,
+}
+
 pub(crate) struct Server {
-    host: String,
-    is_plain: bool,
-    is_loopback: bool,
-    /// Any certificate will do.
-    is_insecure: bool,
-    certificates: Vec<Vec<u8>>,
+    /// Ends with `/v2/`.
+    base: Url,
     pub(super) http: reqwest::Client,
+    access: Option<Credentials>,
+    /// Such as `repository:library/web:pull`.
+    pub(super) scope: Option<String>,
+    /// The hosts that serve the registry's API, with the header that each has accepted.
+    origins: Mutex<HashMap<Origin, Option<HeaderValue>>>,
+}
+
+type Origin = (String, Option<String>, Option<u16>);
+
+fn origin(url: &Url) -> Origin {
+    (
+        url.scheme().to_owned(),
+        url.host_str().map(str::to_owned),
+        url.port_or_known_default(),
+    )
 }
 
 impl Server {
-    /// `registry` is a host with an optional port. Hosts on loopback have no TLS, unless there is a
-    /// certificate for them.
+    /// `registry` is a host with an optional port, or a URL. Hosts on loopback have no TLS, unless there is a
+    /// certificate for them. Insecure registries have any certificate or no TLS, which only they can tell.
     pub(crate) async fn connect(
         registry: &str,
-        is_plain: bool,
+        access: Option<&Credentials>,
         timeouts: Timeouts,
+        settings: &DaemonJson,
     ) -> Result<Self, RegistryError> {
-        let insecure = Insecure::read(Path::new(DOCKER));
-        Self::with(registry, is_plain, timeouts, &insecure).await
-    }
-
-    /// Registries in `insecure` have any certificate or no TLS, which only the registry can tell.
-    pub(crate) async fn with(
-        registry: &str,
-        is_plain: bool,
-        timeouts: Timeouts,
-        insecure: &Insecure,
-    ) -> Result<Self, RegistryError> {
-        let is_insecure = !is_plain && insecure.contains(registry, name(registry)).await;
-        let mut server = Self::new(registry, is_plain, is_insecure, timeouts)?;
-        if is_insecure {
-            server.is_plain = false;
-            let request = server.request(Method::GET, "", &None);
-            let answer = request.timeout(timeouts.connect).send().await;
-            server.is_plain = answer.is_err();
-        }
-        Ok(server)
-    }
-
-    fn new(
-        registry: &str,
-        is_plain: bool,
-        is_insecure: bool,
-        timeouts: Timeouts,
-    ) -> Result<Self, RegistryError> {
-        // This fails if the process has a provider already, which is as good.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let host = if registry == HUB.0 { HUB.1 } else { registry };
-        let certificates = certificates(&Path::new(CERTIFICATES).join(host));
-        let is_loopback = is_loopback(host);
-        let mut builder = reqwest::Client::builder()
-            .connect_timeout(timeouts.connect)
-            .read_timeout(timeouts.read)
-            .user_agent(USER_AGENT)
-            .tls_danger_accept_invalid_certs(is_insecure)
-            // The few requests here are not worth the risk of a connection that was closed meanwhile.
-            .pool_max_idle_per_host(0);
-        if is_loopback {
-            builder = builder.no_proxy();
-        }
-        for certificate in &certificates {
-            let certificate = reqwest::Certificate::from_pem(certificate);
-            builder = builder.tls_certs_merge([certificate.map_err(failure::of_request)?]);
-        }
+        let (scheme, rest) = registry.split_once("://").unwrap_or(("", registry));
+        let (host, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let files = Files::read(&Path::new(CERTIFICATES).join(host))?;
+        let is_insecure = scheme != "http" && settings.insecure().contains(host, name(host)).await;
+        let is_plain =
+            scheme == "http" || scheme.is_empty() && is_loopback(host) && files.is_empty();
+        let tls = files.config(if is_insecure {
+            Trust::Any
+        } else {
+            Trust::HostRoots
+        })?;
+        let http =
+            client(tls, timeouts, settings, is_loopback(host)).map_err(failure::of_request)?;
+        let host = if host == HUB.0 { HUB.1 } else { host };
+        let path = Path::new("/").join(prefix).join("v2/");
+        let url = |scheme: &str| {
+            let url = Url::parse(&format!("{scheme}://{host}{}", path.display()));
+            url.map_err(|error| RegistryError::Unknown(format!("its address: {error}")))
+        };
+        let has_tls = if is_insecure {
+            http.get(url("https")?)
+                .timeout(timeouts.connect)
+                .send()
+                .await
+                .is_ok()
+        } else {
+            !is_plain
+        };
         Ok(Self {
-            host: host.to_owned(),
-            is_plain: is_plain || is_loopback && certificates.is_empty(),
-            is_loopback,
-            is_insecure,
-            certificates,
-            http: builder.build().map_err(failure::of_request)?,
+            base: url(if has_tls { "https" } else { "http" })?,
+            http,
+            access: access.cloned(),
+            scope: None,
+            origins: Mutex::default(),
         })
     }
 
-    /// Returns a client of `oci-client` with the same settings.
-    pub(super) fn client(&self, timeouts: Timeouts) -> Result<Client, RegistryError> {
-        let certificate = |data: &Vec<u8>| Certificate {
-            encoding: CertificateEncoding::Pem,
-            data: data.clone(),
-        };
-        let mut config = ClientConfig {
-            protocol: match self.is_plain {
-                true => ClientProtocol::Http,
-                false => ClientProtocol::Https,
-            },
-            accept_invalid_certificates: self.is_insecure,
-            extra_root_certificates: self.certificates.iter().map(certificate).collect(),
-            connect_timeout: Some(timeouts.connect),
-            read_timeout: Some(timeouts.read),
-            user_agent: USER_AGENT,
-            ..ClientConfig::default()
-        };
-        if self.is_loopback {
-            // The client has no other way to ignore the proxy of the environment.
-            config.http_proxy = Some("http://localhost".to_owned());
-            config.no_proxy = Some("*,0.0.0.0/0,::/0".to_owned());
-        }
-        Client::try_from(config).map_err(failure::of_client)
-    }
-
-    /// `path` is below `/v2/`.
-    pub(super) fn request(
-        &self,
-        method: Method,
-        path: &str,
-        authorization: &Option<HeaderValue>,
-    ) -> RequestBuilder {
-        let scheme = if self.is_plain { "http" } else { "https" };
-        let url = format!("{scheme}://{}/v2/{path}", self.host);
-        let request = self.http.request(method, url);
-        match authorization {
-            Some(authorization) => request.header(AUTHORIZATION, authorization),
-            None => request,
+    pub(super) fn for_repository(self, path: &str) -> Self {
+        Self {
+            scope: Some(format!("repository:{path}:pull")),
+            ..self
         }
     }
 
-    /// Returns the answer if it is a success.
-    pub(super) async fn send(&self, request: RequestBuilder) -> Result<Response, RegistryError> {
-        success(request.send().await.map_err(failure::of_request)?).await
+    /// Identifies the user at this server.
+    pub(super) fn account(&self) -> String {
+        let user = self.access.as_ref().map(|access| access.username.as_str());
+        format!("{} {user:?}", self.base)
     }
+
+    pub(super) fn forget_tokens(&self) {
+        locked(&self.origins)
+            .values_mut()
+            .for_each(|header| *header = None);
+    }
+
+    /// Asks the registry whether it accepts the credentials.
+    pub(crate) async fn check(&self) -> Result<(), RegistryError> {
+        success(self.exchange(&Self::ROOT).await?).await.map(drop)
+    }
+
+    const ROOT: Request<'static> = Request {
+        method: Method::GET,
+        path: "",
+        header: None,
+        is_blob: false,
+    };
+
+    /// Returns the last response, whatever its status.
+    pub(super) async fn send(&self, request: Request<'_>) -> Result<Response, RegistryError> {
+        // Some registries hide private images from strangers without a challenge, and Docker Hub has a
+        // lower rate limit for them. The root of the API says how to log in.
+        if self.access.is_some() && locked(&self.origins).is_empty() {
+            let root = self.exchange(&Self::ROOT).await?;
+            if root.status().is_server_error() || root.status() == StatusCode::TOO_MANY_REQUESTS {
+                return Ok(root);
+            }
+            let basic = self.access.as_ref().and_then(Credentials::basic);
+            let mut origins = locked(&self.origins);
+            let known = origins.entry(origin(&self.base)).or_default();
+            *known = known.take().or(basic);
+        }
+        self.exchange(&request).await
+    }
+
+    async fn exchange(&self, request: &Request<'_>) -> Result<Response, RegistryError> {
+        let url = self.base.join(&format!("./{}", request.path));
+        let mut url =
+            url.map_err(|error| RegistryError::Unknown(format!("its address: {error}")))?;
+        let mut challenged = Vec::new();
+        for _ in 0..STEPS_MAX {
+            let at = origin(&url);
+            let is_downgraded = self.base.scheme() == "https" && url.scheme() != "https";
+            let known = {
+                let mut origins = locked(&self.origins);
+                if at == origin(&self.base) || !request.is_blob && !is_downgraded {
+                    origins.entry(at.clone()).or_default();
+                }
+                origins.get(&at).cloned()
+            };
+            let headers = request.header.clone().into_iter();
+            let headers = headers.chain(
+                known
+                    .clone()
+                    .flatten()
+                    .map(|header| (AUTHORIZATION, header)),
+            );
+            let sent = self
+                .http
+                .request(request.method.clone(), url.clone())
+                .headers(headers.collect());
+            let response = sent.send().await.map_err(failure::of_request)?;
+            if let Some(next) = redirect(&response) {
+                url = next;
+                continue;
+            }
+            if response.status() != StatusCode::UNAUTHORIZED
+                // A host that serves only blobs must not get the credentials.
+|| known.is_none() && self.access.is_some()
+                || challenged.contains(&at)
+            {
+                return Ok(response);
+            }
+            let Some(header) = self
+                .answer(response.headers(), self.access.as_ref())
+                .await?
+            else {
+                return Ok(response);
+            };
+            locked(&self.origins).insert(at.clone(), Some(header));
+            challenged.push(at);
+        }
+        Err(RegistryError::Unknown("it redirects too often".to_owned()))
+    }
+}
+
+fn client(
+    tls: rustls::ClientConfig,
+    timeouts: Timeouts,
+    settings: &DaemonJson,
+    is_loopback: bool,
+) -> reqwest::Result<reqwest::Client> {
+    let mut builder = reqwest::Client::builder()
+        .tls_backend_preconfigured(tls)
+        .connect_timeout(timeouts.connect)
+        .read_timeout(timeouts.read)
+        .user_agent(USER_AGENT)
+        .redirect(Policy::none())
+        // The few requests here are not worth the risk of a connection that was closed meanwhile.
+        .pool_max_idle_per_host(0);
+    let Proxies {
+        http_proxy,
+        https_proxy,
+        no_proxy,
+    } = &settings.proxies;
+    if is_loopback {
+        return builder.no_proxy().build();
+    }
+    let exceptions = || {
+        NoProxy::from_string(no_proxy)
+            .filter(|_| !no_proxy.is_empty())
+            .or_else(NoProxy::from_env)
+    };
+    if !http_proxy.is_empty() {
+        builder = builder.proxy(Proxy::http(http_proxy)?.no_proxy(exceptions()));
+    }
+    if !https_proxy.is_empty() {
+        builder = builder.proxy(Proxy::https(https_proxy)?.no_proxy(exceptions()));
+    }
+    builder.build()
+}
+
+/// Returns the target of a redirect.
+pub(super) fn redirect(response: &Response) -> Option<Url> {
+    let location = response
+        .headers()
+        .get(LOCATION)
+        .filter(|_| response.status().is_redirection())?;
+    response.url().join(location.to_str().ok()?).ok()
 }
 
 /// Converts an answer that is not a success into an error.
@@ -188,15 +288,6 @@ fn name(registry: &str) -> &str {
 fn is_loopback(registry: &str) -> bool {
     let name = name(registry);
     name == "localhost" || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-}
-
-fn certificates(folder: &Path) -> Vec<Vec<u8>> {
-    let files = fs::read_dir(folder).into_iter().flatten().flatten();
-    let paths = files.map(|file| file.path());
-    paths
-        .filter(|path| path.extension().is_some_and(|ending| ending == "crt"))
-        .filter_map(|path| fs::read(path).ok())
-        .collect()
 }
 
 #[cfg(test)]

@@ -68,6 +68,11 @@ impl Store {
     /// # Errors
     /// If something cannot be removed.
     pub fn prune(&self, all: bool, used: &BTreeSet<String>) -> io::Result<Pruned> {
+        self.prune_if(|id, has_tag| !used.contains(id) && (all || !has_tag))
+    }
+
+    /// Removes the images for which `is_unwanted` returns true. It gets the id, and whether the image has a tag.
+    pub fn prune_if(&self, is_unwanted: impl Fn(&str, bool) -> bool) -> io::Result<Pruned> {
         let mut images = Vec::new();
         {
             let _lock = self.lock()?;
@@ -75,8 +80,9 @@ impl Store {
             for id in self.ids()? {
                 let has_tag = names
                     .iter()
-                    .any(|(name, of)| *of == id && !name.contains('@'));
-                if !used.contains(&id) && (all || !has_tag) {
+                    .filter(|(name, of)| **of == id && !name.contains('@'))
+                    .any(|(name, _)| self.named(name).is_none_or(|named| !named.is_of_task));
+                if is_unwanted(&id, has_tag) {
                     self.forget(&id, &names)?;
                     images.push(id);
                 }

@@ -14,7 +14,7 @@ use super::{CONFIGS, LAYERS, NAMES, NEW, Store, write_whole};
 use crate::{
     config::{Config, ConfigFile},
     digest, layer,
-    name::Name,
+    name::{Name, Version},
 };
 
 /// An image of which everything is on this host.
@@ -40,6 +40,9 @@ pub struct Image {
 pub(super) struct Named {
     pub(super) name: String,
     pub(super) id: String,
+    /// A task's image had this tag when it was pulled by its digest. Such a tag keeps no image from being pruned.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_of_task: bool,
 }
 
 impl Store {
@@ -130,6 +133,7 @@ impl Store {
             let named = Named {
                 name: name.to_string(),
                 id: id.to_owned(),
+                is_of_task: false,
             };
             write_whole(&self.name_file(&named.name), &serde_json::to_vec(&named)?)?;
         }
@@ -138,6 +142,37 @@ impl Store {
         }
         let image = self.image(id, &self.names()?);
         image.ok_or_else(|| io::Error::other("a layer of the image was removed meanwhile"))
+    }
+
+    /// Notes the tag by which a task names an image, for the time when its registry is away. A tag that a user
+    /// has given to another image by a pull or a load stays with that image. Blocks.
+    ///
+    /// # Errors
+    /// If the tag cannot be written.
+    pub fn note_tag(&self, reference: &str, id: &str) -> io::Result<()> {
+        let name = Name::parse(reference)
+            .ok()
+            .filter(|name| matches!(name.version, Version::Tag(_)));
+        let Some(name) = name.map(|name| name.to_string()) else {
+            return Ok(());
+        };
+        let _lock = self.lock()?;
+        if self
+            .named(&name)
+            .is_some_and(|known| known.id == id || !known.is_of_task)
+        {
+            return Ok(());
+        }
+        let named = Named {
+            name,
+            id: id.to_owned(),
+            is_of_task: true,
+        };
+        write_whole(&self.name_file(&named.name), &serde_json::to_vec(&named)?)
+    }
+
+    pub(super) fn named(&self, name: &str) -> Option<Named> {
+        serde_json::from_slice(&fs::read(self.name_file(name)).ok()?).ok()
     }
 
     /// Returns the ids of all configurations, including those whose layers are not here.

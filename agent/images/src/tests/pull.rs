@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     ContentError, Credentials, PullError, RegistryError, Secret, Store, digest,
-    registry::{Insecure, Server},
+    registry::{DaemonJson, Server},
     store::locked,
 };
 
@@ -83,7 +83,7 @@ async fn a_broken_connection_continues_at_its_offset() {
         store.pull(&name, None, &silent).await.expect("an image");
         let ranges = registry.requests(&path);
         let ranges: Vec<_> = ranges.iter().map(|request| request.range).collect();
-        assert_eq!(ranges, [Some(0), Some(100_000), Some(150_000)]);
+        assert_eq!(ranges, [None, Some(100_000), Some(150_000)]);
     }
 }
 
@@ -312,10 +312,10 @@ async fn insecure_registries_need_no_tls() {
         let file = home.path().join("daemon.json");
         let text = json!({"insecure-registries": [listed]}).to_string();
         fs::write(&file, text).expect("written");
-        let insecure = Insecure::read(&file);
-        let server = Server::with(&host, false, timeouts, &insecure).await;
+        let server =
+            Server::connect(&host, Some(&access), timeouts, &DaemonJson::read(&file)).await;
         let server = server.expect("a client");
-        assert_eq!(server.check(&access).await.is_ok(), is_usable, "{listed}");
+        assert_eq!(server.check().await.is_ok(), is_usable, "{listed}");
     }
 }
 
@@ -326,13 +326,17 @@ async fn a_busy_registry_does_not_seem_to_want_a_login() {
         let (store, registry) = (open(home.path()), Registry::start());
         let name = registry.push("1", &large(10));
         registry.fail("/v2/", &[Fault::Status(status, "slow down")]);
-        // It wants a token, but had no time to say so.
-        registry.fail("/v2/web/manifests/1", &[Fault::Status(401, "")]);
-        let busy = Err(RegistryError::Unknown("slow down".to_owned()));
-        assert_eq!(store.resolve(&name, None).await, busy);
+        registry.fail("/v2/web/manifests/1", &[Fault::Status(status, "slow down")]);
+        let is_busy = |error: RegistryError| match error {
+            RegistryError::Limited(_) => status == 429,
+            error => matches!(error, RegistryError::Unknown(_)),
+        };
+        assert!(is_busy(store.resolve(&name, None).await.expect_err("busy")));
         let access = login(Secret::Password("hunter2".to_owned()));
         let host = registry.address.to_string();
-        assert_eq!(store.check_login(&host, &access).await, busy.map(drop));
+        assert!(is_busy(
+            store.check_login(&host, &access).await.expect_err("busy")
+        ));
     }
 }
 

@@ -21,6 +21,8 @@ pub(super) enum Fault {
     /// Sends another body.
     Lie(Vec<u8>),
     Status(u16, &'static str),
+    /// Sends this status with one header, and no body.
+    Header(u16, String),
 }
 
 #[derive(Debug, Default)]
@@ -31,6 +33,7 @@ struct State {
     requests: Vec<Request>,
     guard: Option<Guard>,
     ignores_ranges: bool,
+    has_open_root: bool,
 }
 
 /// A demand for a login.
@@ -106,6 +109,11 @@ impl Registry {
         locked(&self.state).guard = Some(guard);
     }
 
+    /// Exempts `/v2/` from the guard.
+    pub(super) fn open_root(&self) {
+        locked(&self.state).has_open_root = true;
+    }
+
     pub(super) fn ignore_ranges(&self) {
         locked(&self.state).ignores_ranges = true;
     }
@@ -129,7 +137,11 @@ fn answer(mut stream: TcpStream, address: SocketAddr, state: &Mutex<State>) -> O
     let request = read(&stream)?;
     let mut state = locked(state);
     state.requests.push(request.clone());
-    if let Some(answer) = demand(&request, address, state.guard.as_ref()) {
+    let guard = state
+        .guard
+        .as_ref()
+        .filter(|_| request.path != "/v2/" || !state.has_open_root);
+    if let Some(answer) = demand(&request, address, guard) {
         return stream.write_all(answer.as_bytes()).ok();
     }
     let fault = state
@@ -149,6 +161,11 @@ fn answer(mut stream: TcpStream, address: SocketAddr, state: &Mutex<State>) -> O
                 .and_then(|()| stream.write_all(body.as_bytes()))
                 .ok();
         }
+        (Some(Fault::Header(status, header)), _) => {
+            return stream
+                .write_all(head(*status, &format!("{header}\r\n"), 0).as_bytes())
+                .ok();
+        }
         (Some(Fault::Lie(body)), _) => body.clone(),
         (_, Some(body)) => body,
         (_, None) if request.path == "/v2/" => Vec::new(),
@@ -166,7 +183,7 @@ fn answer(mut stream: TcpStream, address: SocketAddr, state: &Mutex<State>) -> O
     let (sent, hangs) = match fault {
         Some(Fault::Break(bytes)) => (bytes.min(rest.len()), false),
         Some(Fault::Hang(bytes)) => (bytes.min(rest.len()), true),
-        Some(Fault::Lie(_) | Fault::Status(..)) | None => (rest.len(), false),
+        Some(Fault::Lie(_) | Fault::Status(..) | Fault::Header(..)) | None => (rest.len(), false),
     };
     stream.write_all(&rest[..sent]).ok()?;
     if hangs {

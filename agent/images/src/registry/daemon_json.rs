@@ -1,5 +1,5 @@
-//! Registries without TLS, or without a certificate that this host trusts. Their users have listed
-//! them for Docker Engine already, so they are read from its configuration.
+//! The settings for registries in Docker Engine's `daemon.json`: mirrors, proxies, and registries without TLS
+//! or without a trusted certificate. Users have written them down there already.
 
 use std::{
     fs,
@@ -8,11 +8,29 @@ use std::{
     path::Path,
 };
 
+use muster_types::registry::Registry;
 use serde::Deserialize;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct DaemonJson {
+    insecure_registries: Vec<String>,
+    registry_mirrors: Vec<String>,
+    pub(super) proxies: Proxies,
+}
+
+/// They have priority over the variables of the same names.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(super) struct Proxies {
+    pub(super) http_proxy: String,
+    pub(super) https_proxy: String,
+    pub(super) no_proxy: String,
+}
 
 /// The registries in `insecure-registries`.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Insecure {
+pub(super) struct Insecure {
     /// `host` or `host:port`, in lower case.
     hosts: Vec<String>,
     ranges: Vec<Range>,
@@ -25,13 +43,7 @@ struct Range {
     prefix: u32,
 }
 
-#[derive(Deserialize)]
-struct Configuration {
-    #[serde(default, rename = "insecure-registries")]
-    registries: Vec<String>,
-}
-
-impl Insecure {
+impl DaemonJson {
     /// Reads Docker Engine's `daemon.json`. Most hosts without Docker Engine have none.
     pub(crate) fn read(file: &Path) -> Self {
         let text = match fs::read(file) {
@@ -41,16 +53,30 @@ impl Insecure {
         let parsed = text
             .map_err(|error| error.to_string())
             .and_then(|text| serde_json::from_slice(&text).map_err(|error| error.to_string()));
-        match parsed {
-            Ok(Configuration { registries }) => Self::of(&registries),
-            Err(error) => {
-                let file = file.display();
-                tracing::warn!("insecure-registries in {file} cannot be read: {error}");
-                Self::default()
-            }
+        parsed.unwrap_or_else(|error| {
+            tracing::warn!(
+                "the settings for registries in {} cannot be read: {error}",
+                file.display()
+            );
+            Self::default()
+        })
+    }
+
+    /// Returns URLs. As in Docker Engine, only Docker Hub has mirrors.
+    pub(super) fn mirrors_of(&self, registry: &Registry) -> &[String] {
+        if *registry == Registry::docker_hub() {
+            &self.registry_mirrors
+        } else {
+            &[]
         }
     }
 
+    pub(super) fn insecure(&self) -> Insecure {
+        Insecure::of(&self.insecure_registries)
+    }
+}
+
+impl Insecure {
     fn of(registries: &[String]) -> Self {
         let mut insecure = Self::default();
         for registry in registries {
@@ -120,7 +146,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("daemon.json");
         fs::write(&file, text).expect("written");
-        Insecure::read(&file)
+        DaemonJson::read(&file).insecure()
     }
 
     #[tokio::test]
@@ -154,9 +180,28 @@ mod tests {
 
     #[test]
     fn missing_and_damaged_files_list_nothing() {
-        assert_eq!(Insecure::read(Path::new("/none")), Insecure::default());
+        assert_eq!(
+            DaemonJson::read(Path::new("/none")).insecure(),
+            Insecure::default()
+        );
         for text in ["", "{", "[]", r#"{"insecure-registries": 5}"#, "{}"] {
             assert_eq!(read(text), Insecure::default(), "{text}");
         }
+    }
+
+    #[test]
+    fn mirrors_are_for_docker_hub_alone() {
+        let text = r#"{"registry-mirrors": ["https://mirror.test"], "proxies": {"https-proxy": "http://proxy.test:3128"}}"#;
+        let settings: DaemonJson = serde_json::from_str(text).expect("settings");
+        assert_eq!(
+            settings.mirrors_of(&Registry::docker_hub()),
+            ["https://mirror.test"]
+        );
+        assert!(
+            settings
+                .mirrors_of(&Registry::of_image("registry.test/app"))
+                .is_empty()
+        );
+        assert_eq!(settings.proxies.https_proxy, "http://proxy.test:3128");
     }
 }

@@ -1,0 +1,212 @@
+//! Writes a directory as a tar archive. A container may change the directory meanwhile, so no link in it is
+//! followed, and each entry is read through the descriptor that was examined.
+
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    fs::{self, File, Metadata},
+    io::{self, ErrorKind, Read, Write},
+    os::{
+        fd::AsRawFd,
+        unix::{ffi::OsStrExt, fs::MetadataExt},
+    },
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    fs::{FileType, Mode, OFlags, getxattr, listxattr, major, minor, readlinkat},
+    io::Errno,
+};
+use tar::{Builder, EntryType, Header};
+
+use super::SELINUX_LABEL;
+
+/// Maximum depth of directories. Each level keeps a descriptor open.
+const DEPTH_MAX: usize = 512;
+
+/// The kernel's limit for one extended attribute, and for the list of their names.
+const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
+
+/// Length of the fields for a path and for the target of a link in a header.
+const NAME_BYTES: usize = 100;
+
+/// Writes the archive. After an error it has no end marker, so nobody takes it for complete. Blocks.
+pub fn export(directory: &Path, output: impl Write) -> io::Result<()> {
+    let mut archive = Archive {
+        output,
+        links: HashMap::new(),
+        buffer: vec![0; ATTRIBUTE_BYTES_MAX],
+    };
+    archive.add(&File::open(directory)?, Path::new("."), 0)?;
+    Builder::new(archive.output).into_inner()?.flush()
+}
+
+struct Archive<W> {
+    output: W,
+    /// The first path of each file with several names, by device and inode.
+    links: HashMap<(u64, u64), PathBuf>,
+    buffer: Vec<u8>,
+}
+
+impl<W: Write> Archive<W> {
+    fn add(&mut self, file: &File, path: &Path, depth: usize) -> io::Result<()> {
+        let opened = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        let at = |error: io::Error| {
+            io::Error::new(error.kind(), format!("{:?}: {error}", path.as_os_str()))
+        };
+        let found = file.metadata().map_err(at)?;
+        self.entry(file, &opened, &found, path).map_err(at)?;
+        if !found.is_dir() {
+            return Ok(());
+        }
+        if depth == DEPTH_MAX {
+            return Err(io::Error::other(format!(
+                "it has more than {DEPTH_MAX} levels of directories"
+            )));
+        }
+        let names = fs::read_dir(&opened)
+            .map_err(at)?
+            .map(|entry| Ok(entry?.file_name()));
+        let mut names = names.collect::<io::Result<Vec<_>>>().map_err(at)?;
+        names.sort_unstable();
+        for name in names {
+            match rustix::fs::openat(
+                file,
+                &name,
+                OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+                Mode::empty(),
+            ) {
+                Ok(child) => self.add(&child.into(), &path.join(name), depth + 1)?,
+                Err(Errno::NOENT) => {}
+                Err(error) => return Err(at(error.into())),
+            }
+        }
+        Ok(())
+    }
+
+    fn entry(
+        &mut self,
+        file: &File,
+        opened: &Path,
+        found: &Metadata,
+        path: &Path,
+    ) -> io::Result<()> {
+        let (mut kind, mut link) = match FileType::from_raw_mode(found.mode()) {
+            FileType::RegularFile => (EntryType::Regular, Vec::new()),
+            FileType::Directory => (EntryType::Directory, Vec::new()),
+            FileType::Symlink => (
+                EntryType::Symlink,
+                readlinkat(file, "", Vec::new())?.into_bytes(),
+            ),
+            FileType::Fifo => (EntryType::Fifo, Vec::new()),
+            FileType::CharacterDevice => (EntryType::Char, Vec::new()),
+            FileType::BlockDevice => (EntryType::Block, Vec::new()),
+            // The format has no sockets, and their programs create them again.
+            FileType::Socket | FileType::Unknown => return Ok(()),
+        };
+        if found.nlink() > 1 && !found.is_dir() {
+            match self.links.entry((found.dev(), found.ino())) {
+                Entry::Occupied(first) => {
+                    (kind, link) = (EntryType::Link, first.get().as_os_str().as_bytes().to_vec())
+                }
+                Entry::Vacant(first) => _ = first.insert(path.to_owned()),
+            }
+        }
+        let mut name = path.as_os_str().as_bytes().to_vec();
+        name.extend(found.is_dir().then_some(b'/'));
+
+        let mut records = Vec::new();
+        let mut header = header(kind, found)?;
+        let fields = header.as_old_mut();
+        for (key, value, field) in [
+            (&b"path"[..], &name, &mut fields.name),
+            (b"linkpath", &link, &mut fields.linkname),
+        ] {
+            let length = value.len().min(NAME_BYTES);
+            field[..length].copy_from_slice(&value[..length]);
+            if value.len() > NAME_BYTES {
+                record(&mut records, key, value);
+            }
+        }
+        if found.mtime_nsec() != 0 || found.mtime() < 0 {
+            record(
+                &mut records,
+                b"mtime",
+                format!("{}.{:09}", found.mtime(), found.mtime_nsec()).as_bytes(),
+            );
+        }
+        self.attributes(opened, &mut records)?;
+        if !records.is_empty() {
+            let mut extension = Header::new_ustar();
+            extension.set_entry_type(EntryType::XHeader);
+            extension.set_path("PaxHeader")?;
+            extension.set_mode(0o644);
+            self.write(extension, records.len() as u64, &mut records.as_slice())?;
+        }
+        if kind != EntryType::Regular {
+            return self.write(header, 0, &mut io::empty());
+        }
+        // A file that shrinks meanwhile is filled up with zeros, as GNU tar does.
+        let mut content = File::open(opened)?.chain(io::repeat(0)).take(found.len());
+        self.write(header, found.len(), &mut content)
+    }
+
+    fn attributes(&mut self, opened: &Path, records: &mut Vec<u8>) -> io::Result<()> {
+        let names = match listxattr(opened, &mut self.buffer[..]) {
+            Ok(length) => self.buffer[..length].to_vec(),
+            Err(Errno::NOTSUP) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        };
+        for name in names
+            .split(|byte| *byte == 0)
+            .filter(|name| !name.is_empty() && *name != SELINUX_LABEL)
+        {
+            match getxattr(opened, name, &mut self.buffer[..]) {
+                Ok(length) => record(
+                    records,
+                    &[b"SCHILY.xattr.", name].concat(),
+                    &self.buffer[..length],
+                ),
+                Err(Errno::NODATA) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, mut header: Header, size: u64, content: &mut dyn Read) -> io::Result<()> {
+        header.set_size(size);
+        header.set_cksum();
+        self.output.write_all(header.as_bytes())?;
+        loop {
+            match content.read(&mut self.buffer) {
+                Ok(0) => break,
+                Ok(length) => self.output.write_all(&self.buffer[..length])?,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let padding =
+            usize::try_from(size.next_multiple_of(512) - size).expect("less than a block");
+        self.output.write_all(&[0; 512][..padding])
+    }
+}
+
+fn header(kind: EntryType, found: &Metadata) -> io::Result<Header> {
+    let mut header = Header::new_ustar();
+    header.set_entry_type(kind);
+    header.set_mode(found.mode() & 0o7777);
+    header.set_uid(found.uid().into());
+    header.set_gid(found.gid().into());
+    header.set_mtime(u64::try_from(found.mtime()).unwrap_or_default());
+    header.set_device_major(major(found.rdev()))?;
+    header.set_device_minor(minor(found.rdev()))?;
+    Ok(header)
+}
+
+/// Adds `LENGTH KEY=VALUE\n`. The length includes its own digits.
+fn record(records: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    let rest = key.len() + value.len() + 3;
+    let digits = |number: usize| number.to_string().len();
+    let length = rest + digits(rest + digits(rest));
+    records.extend([format!("{length} ").as_bytes(), key, b"=", value, b"\n"].concat());
+}

@@ -1,0 +1,265 @@
+//! Completes a layer with what it takes from the layers below.
+//!
+//! A directory that the layer uses without listing it takes owner, mode and time from below, which it would
+//! hide otherwise. `/tmp`, for example, would no longer be writable for everyone. If the layers below have a
+//! link in its place, as `/lib` often is, its content moves to the link's target. A hard link can name a file
+//! of a layer below.
+//!
+//! This runs in the daemon, so no call lets the kernel follow a link.
+
+use std::{
+    ffi::OsStr,
+    fs::File,
+    io::{self, BufRead, BufReader},
+    os::unix::ffi::OsStrExt,
+    path::{Component, Path, PathBuf},
+    slice,
+};
+
+use rustix::{
+    fd::{AsFd, OwnedFd},
+    fs::{
+        AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, fchmod, fchown,
+        fgetxattr, fstat, futimens, linkat, mkdirat, openat, readlinkat, renameat, statat,
+        unlinkat,
+    },
+    io::Errno,
+};
+
+use crate::{
+    ContentError,
+    process::{LINKS, ROOT, UNLISTED},
+};
+
+/// A folder in one layer.
+enum Found {
+    Folder(OwnedFd),
+    /// The layers below may have it.
+    Absent,
+    /// The layer hides the folder of the layers below.
+    Hidden,
+}
+
+/// The kernel follows as many links in one path.
+const LINKS_MAX: usize = 40;
+/// Maximum depth to which two directories of a layer are merged.
+const MERGE_DEPTH_MAX: usize = 64;
+
+/// Completes the layer that was unpacked in `folder`. `below` are the names of the lower layers in the
+/// directory `layers`, lowest first.
+pub(super) fn complete(folder: &Path, layers: &Path, below: &[String]) -> io::Result<()> {
+    let root = open(CWD, folder.join(ROOT).as_os_str())?;
+    let open_layer = |name: &String| open(CWD, layers.join(name).as_os_str());
+    let below: Vec<OwnedFd> = below
+        .iter()
+        .rev()
+        .map(open_layer)
+        .collect::<Result<_, _>>()?;
+    for pair in paths(&folder.join(LINKS))?.chunks_exact(2) {
+        link(&root, &below, &pair[0], &pair[1])?;
+    }
+    let mut moved: Vec<(PathBuf, PathBuf)> = Vec::new();
+    for mut path in paths(&folder.join(UNLISTED))? {
+        for (from, to) in &moved {
+            if let Ok(rest) = path.strip_prefix(from) {
+                path = to.join(rest);
+            }
+        }
+        if let Some(model) = model(&below, &path)? {
+            if let Found::Folder(folder) = look(&root, &path)? {
+                imitate(&folder, &model)?;
+            }
+        } else if let Some(target) = follow_link(&root, &below, &path)? {
+            moved.push((path, target));
+        }
+    }
+    Ok(())
+}
+
+/// Reads a list of paths, each with a zero at its end.
+fn paths(list: &Path) -> io::Result<Vec<PathBuf>> {
+    let paths = BufReader::new(File::open(list)?).split(0);
+    paths
+        .map(|path| Ok(OsStr::from_bytes(&path?).into()))
+        .collect()
+}
+
+/// Creates a hard link to a file that the layer does not have itself.
+fn link(root: &OwnedFd, below: &[OwnedFd], path: &Path, target: &Path) -> io::Result<()> {
+    let (Found::Folder(parent), Some(name)) =
+        (look(root, path.parent().unwrap_or(path))?, path.file_name())
+    else {
+        return Ok(());
+    };
+    let directory = resolve(below, target.parent().unwrap_or(target))?;
+    let old = target.file_name().unwrap_or_default();
+    let source = match entry(slice::from_ref(root), &directory, old)? {
+        None => entry(below, &directory, old)?,
+        own => own,
+    };
+    let Some((source, FileType::RegularFile | FileType::Symlink | FileType::Fifo)) = source else {
+        let why = format!(
+            "one of its layers is damaged: the hard link {:?} leads to no file",
+            path.strip_prefix("/").unwrap_or(path)
+        );
+        return Err(io::Error::other(ContentError::Damaged(why)));
+    };
+    match linkat(&source, old, &parent, name, AtFlags::empty()) {
+        // A later entry has replaced the link.
+        Ok(()) | Err(Errno::EXIST) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Moves the content of a directory to the target of the link that the layers below have in its place.
+/// Returns the target.
+fn follow_link(root: &OwnedFd, below: &[OwnedFd], path: &Path) -> io::Result<Option<PathBuf>> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+        return Ok(None);
+    };
+    if !matches!(entry(below, parent, name)?, Some((_, FileType::Symlink))) {
+        return Ok(None);
+    }
+    for ancestor in path.ancestors() {
+        if !matches!(look(root, ancestor)?, Found::Folder(folder) if !is_opaque(&folder)) {
+            return Ok(None);
+        }
+    }
+    let target = resolve(below, path)?;
+    let (Found::Folder(parent), Some(_)) = (look(root, parent)?, model(below, &target)?) else {
+        return Ok(None);
+    };
+    let (mut to, mut reached) = (root.try_clone()?, PathBuf::from("/"));
+    for part in target.iter().skip(1) {
+        reached.push(part);
+        let is_new = mkdirat(&to, part, Mode::RWXU).is_ok();
+        // The layer may have removed the target.
+        let Ok(inner) = open(&to, part) else {
+            return Ok(None);
+        };
+        if let Some(model) = model(below, &reached)?.filter(|_| is_new) {
+            imitate(&inner, &model)?;
+        }
+        to = inner;
+    }
+    merge(&parent, name, &to, 0).map(|()| Some(target))
+}
+
+/// Moves the entries of the directory `name` to `to`, and removes it.
+fn merge(parent: &OwnedFd, name: &OsStr, to: &OwnedFd, depth: usize) -> io::Result<()> {
+    let from = open(parent, name)?;
+    let entries: Vec<_> = Dir::read_from(&from)?.collect::<Result<_, _>>()?;
+    for entry in &entries {
+        let name = OsStr::from_bytes(entry.file_name().to_bytes());
+        match (open(&from, name), open(to, name)) {
+            _ if name == "." || name == ".." => {}
+            (Ok(_), Ok(inner)) if depth < MERGE_DEPTH_MAX => merge(&from, name, &inner, depth + 1)?,
+            _ => renameat(&from, name, to, name)?,
+        }
+    }
+    Ok(unlinkat(parent, name, AtFlags::REMOVEDIR)?)
+}
+
+/// Returns the path without links that a container with these layers would reach.
+fn resolve(layers: &[OwnedFd], path: &Path) -> io::Result<PathBuf> {
+    let (mut resolved, mut rest, mut links) = (PathBuf::from("/"), path.to_owned(), 0);
+    loop {
+        let mut parts = rest.components();
+        let (next, mut after) = (parts.next(), parts.as_path().to_owned());
+        match next {
+            None => return Ok(resolved),
+            Some(Component::RootDir) => resolved = "/".into(),
+            Some(Component::ParentDir) => _ = resolved.pop(),
+            Some(Component::CurDir | Component::Prefix(_)) => {}
+            Some(Component::Normal(name)) => match entry(layers, &resolved, name)? {
+                Some((parent, FileType::Symlink)) if links < LINKS_MAX => {
+                    let link = readlinkat(&parent, name, Vec::new())?;
+                    (after, links) = (
+                        Path::new(OsStr::from_bytes(link.as_bytes())).join(after),
+                        links + 1,
+                    );
+                }
+                Some(_) | None => resolved.push(name),
+            },
+        }
+        rest = after;
+    }
+}
+
+/// Returns the type of the topmost entry with this name, and its directory in that layer.
+fn entry(
+    layers: &[OwnedFd],
+    directory: &Path,
+    name: &OsStr,
+) -> io::Result<Option<(OwnedFd, FileType)>> {
+    for layer in layers {
+        match look(layer, directory)? {
+            Found::Folder(folder) => match statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW) {
+                Ok(found) => return Ok(Some((folder, FileType::from_raw_mode(found.st_mode)))),
+                Err(_) if is_opaque(&folder) => break,
+                Err(_) => {}
+            },
+            Found::Absent => {}
+            Found::Hidden => break,
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the folder that a container without the new layer would see.
+fn model(below: &[OwnedFd], path: &Path) -> io::Result<Option<OwnedFd>> {
+    for layer in below {
+        match look(layer, path)? {
+            Found::Folder(folder) => return Ok(Some(folder)),
+            Found::Absent => {}
+            Found::Hidden => break,
+        }
+    }
+    Ok(None)
+}
+
+/// Finds a folder in a layer. Follows no links, because they could lead out of the layer.
+fn look(layer: &OwnedFd, path: &Path) -> io::Result<Found> {
+    let mut folder = layer.try_clone()?;
+    for part in path.components() {
+        let Component::Normal(name) = part else {
+            continue;
+        };
+        folder = match open(folder.as_fd(), name) {
+            Ok(inner) => inner,
+            Err(Errno::NOENT) if !is_opaque(&folder) => return Ok(Found::Absent),
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(Found::Hidden),
+            Err(error) => return Err(error.into()),
+        };
+    }
+    Ok(Found::Folder(folder))
+}
+
+fn open(parent: impl AsFd, name: &OsStr) -> Result<OwnedFd, Errno> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    openat(parent, name, flags, Mode::empty())
+}
+
+fn is_opaque(folder: &OwnedFd) -> bool {
+    let mut value = [0; 1];
+    fgetxattr(folder, "trusted.overlay.opaque", &mut value[..]).is_ok()
+}
+
+fn imitate(folder: &OwnedFd, model: &OwnedFd) -> io::Result<()> {
+    let stat = fstat(model)?;
+    let owner = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
+    fchown(folder, Some(owner.0), Some(owner.1))?;
+    fchmod(folder, Mode::from_raw_mode(stat.st_mode & 0o7777))?;
+    let time = Timespec {
+        tv_sec: stat.st_mtime,
+        tv_nsec: stat.st_mtime_nsec as _,
+    };
+    futimens(
+        folder,
+        &Timestamps {
+            last_access: time,
+            last_modification: time,
+        },
+    )?;
+    Ok(())
+}

@@ -1,0 +1,341 @@
+//! TLS to a registry, with the files that Docker Engine reads from `/etc/docker/certs.d/HOST:PORT`.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    client::{
+        WebPkiServerVerifier,
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_name,
+    },
+    crypto::{self, CryptoProvider},
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    server::ParsedCertificate,
+};
+
+use crate::RegistryError;
+
+const NO_ROOTS: &str = "this host has no CA certificates, so it trusts no public registry; run `apt install \
+                        --reinstall ca-certificates` or `dnf install ca-certificates`";
+
+/// Marks that a certificate could not be verified on a host without CA certificates.
+#[derive(Debug, thiserror::Error)]
+#[error("{NO_ROOTS}")]
+pub(super) struct NoHostRoots;
+
+/// Returns the number of CA certificates that this host trusts. The error is a sentence with the remedy.
+pub fn check_host_roots() -> Result<usize, String> {
+    match host_roots().len() {
+        0 => Err(NoHostRoots.to_string()),
+        count => Ok(count),
+    }
+}
+
+fn host_roots() -> Vec<CertificateDer<'static>> {
+    rustls_native_certs::load_native_certs().certs
+}
+
+/// The certificates and keys for one registry.
+#[derive(Debug, Default)]
+pub(super) struct Files {
+    /// From `*.crt`.
+    trusted: Vec<CertificateDer<'static>>,
+    /// From the first `*.cert` and its `*.key`.
+    client: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+}
+
+/// The server certificates that are accepted beside those of [`Files`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Trust {
+    HostRoots,
+    Any,
+}
+
+impl Files {
+    pub(super) fn read(directory: &Path) -> Result<Self, RegistryError> {
+        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+        let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+        paths.sort();
+        let mut files = Self::default();
+        for path in paths {
+            let unreadable = |path: &Path, error| {
+                RegistryError::Tls(format!("{} cannot be read: {error}", path.display()))
+            };
+            let chain = || {
+                let chain = CertificateDer::pem_file_iter(&path)
+                    .and_then(Iterator::collect::<Result<Vec<_>, _>>);
+                chain.map_err(|error| unreadable(&path, error))
+            };
+            match path.extension().and_then(|ending| ending.to_str()) {
+                Some("crt") => files.trusted.extend(chain()?),
+                Some("cert") if files.client.is_none() => {
+                    let key = path.with_extension("key");
+                    let key = PrivateKeyDer::from_pem_file(&key)
+                        .map_err(|error| unreadable(&key, error))?;
+                    files.client = Some((chain()?, key));
+                }
+                Some(_) | None => {}
+            }
+        }
+        Ok(files)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.trusted.is_empty() && self.client.is_none()
+    }
+
+    pub(super) fn config(self, trust: Trust) -> Result<ClientConfig, RegistryError> {
+        let roots = (trust == Trust::HostRoots).then(host_roots);
+        self.config_with(trust, roots.unwrap_or_default())
+    }
+
+    fn config_with(
+        self,
+        trust: Trust,
+        host_roots: Vec<CertificateDer<'static>>,
+    ) -> Result<ClientConfig, RegistryError> {
+        let provider = Arc::new(crypto::ring::default_provider());
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(self.trusted.iter().cloned());
+        let (host_roots, _unreadable) = roots.add_parsable_certificates(host_roots);
+        let verifier = Verifier {
+            // There is none without roots.
+            chains: WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone())
+                .build()
+                .ok(),
+            pinned: self.trusted,
+            has_host_roots: host_roots > 0,
+            provider: provider.clone(),
+            trust,
+        };
+        let failed = |error: Error| RegistryError::Tls(error.to_string());
+        let builder =
+            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let builder = builder
+            .map_err(failed)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        match self.client {
+            Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(failed),
+            None => Ok(builder.with_no_client_auth()),
+        }
+    }
+}
+
+/// Also accepts a certificate that equals a trusted one, as Go does. The usual self-signed certificate of a
+/// registry calls itself a CA, which no server's certificate may do otherwise.
+#[derive(Debug)]
+struct Verifier {
+    chains: Option<Arc<WebPkiServerVerifier>>,
+    pinned: Vec<CertificateDer<'static>>,
+    has_host_roots: bool,
+    provider: Arc<CryptoProvider>,
+    trust: Trust,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.trust == Trust::Any {
+            return Ok(ServerCertVerified::assertion());
+        }
+        let no_roots = || Error::Other(rustls::OtherError(Arc::new(NoHostRoots)));
+        let chains = self.chains.as_ref().ok_or_else(no_roots)?;
+        match chains.verify_server_cert(own, intermediates, name, ocsp, now) {
+            // The dates are checked before the issuer and the use as a CA.
+            Err(Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::Other(_),
+            )) if self.pinned.contains(own) => {
+                verify_server_name(&ParsedCertificate::try_from(own)?, name)
+                    .map(|()| ServerCertVerified::assertion())
+            }
+            // A registry with a CA of its own may redirect to a host with a public one.
+            Err(Error::InvalidCertificate(CertificateError::UnknownIssuer))
+                if !self.has_host_roots =>
+            {
+                Err(no_roots())
+            }
+            verified => verified,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        if self.trust == Trust::Any {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        crypto::verify_tls12_signature(
+            message,
+            certificate,
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        if self.trust == Trust::Any {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        crypto::verify_tls13_signature(
+            message,
+            certificate,
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider
+            .signature_verification_algorithms
+            .supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+    use rustls::{ClientConnection, ServerConfig, ServerConnection, server::WebPkiClientVerifier};
+
+    use super::*;
+
+    fn certificate(
+        name: &str,
+        is_ca: bool,
+        issuer: Option<&Issuer<'_, KeyPair>>,
+    ) -> (rcgen::Certificate, KeyPair) {
+        let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, name);
+        if is_ca {
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        }
+        if name == "expired.lan" {
+            params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+        }
+        let key = KeyPair::generate().unwrap();
+        let certificate = match issuer {
+            Some(issuer) => params.signed_by(&key, issuer),
+            None => params.self_signed(&key),
+        };
+        (certificate.unwrap(), key)
+    }
+
+    /// Shakes hands in memory. The server wants a client certificate from `clients`, if there is one.
+    fn connect(
+        files: &[(&str, String)],
+        name: &'static str,
+        (own, key): &(rcgen::Certificate, KeyPair),
+        clients: Option<&rcgen::Certificate>,
+    ) -> Result<(), Error> {
+        let directory = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            fs::write(directory.path().join(name), text).unwrap();
+        }
+        let client = Files::read(directory.path())
+            .unwrap()
+            .config_with(Trust::HostRoots, Vec::new())
+            .unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(clients.map(|ca| ca.der().clone()));
+        let verifier = WebPkiClientVerifier::builder(roots.into()).build();
+        let server = ServerConfig::builder()
+            .with_client_cert_verifier(
+                verifier.unwrap_or_else(|_| WebPkiClientVerifier::no_client_auth()),
+            )
+            .with_single_cert(
+                vec![own.der().clone()],
+                key.serialize_der().try_into().unwrap(),
+            )?;
+        let mut client = ClientConnection::new(client.into(), name.try_into().unwrap())?;
+        let mut server = ServerConnection::new(server.into())?;
+        while server.is_handshaking() {
+            let (mut up, mut down) = (Vec::new(), Vec::new());
+            client.write_tls(&mut up).unwrap();
+            server.read_tls(&mut &up[..]).unwrap();
+            server.process_new_packets()?;
+            server.write_tls(&mut down).unwrap();
+            client.read_tls(&mut &down[..]).unwrap();
+            client.process_new_packets()?;
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn the_servers_own_certificate_is_trusted_for_its_name_and_dates() {
+        let (ca, ca_key) = certificate("ca", true, None);
+        let issuer = Issuer::from_ca_cert_der(ca.der(), ca_key).unwrap();
+        for own in [
+            certificate("registry.lan", true, None),
+            certificate("registry.lan", false, Some(&issuer)),
+        ] {
+            let files = [("ca.crt", own.0.pem())];
+            assert_eq!(connect(&files, "registry.lan", &own, None), Ok(()));
+            assert!(connect(&files, "other.lan", &own, None).is_err());
+            let other = [("ca.crt", certificate("registry.lan", true, None).0.pem())];
+            assert!(connect(&other, "registry.lan", &own, None).is_err());
+        }
+        let expired = certificate("expired.lan", true, None);
+        assert!(
+            connect(
+                &[("ca.crt", expired.0.pem())],
+                "expired.lan",
+                &expired,
+                None
+            )
+            .is_err()
+        );
+    }
+
+    #[test]
+    fn a_host_without_ca_certificates_trusts_its_files_and_names_the_package() {
+        let (ca, ca_key) = certificate("ca", true, None);
+        let issuer = Issuer::from_ca_cert_der(ca.der(), ca_key).unwrap();
+        let server = certificate("registry.lan", false, Some(&issuer));
+        let own = [("ca.crt", ca.pem())];
+        assert_eq!(connect(&own, "registry.lan", &server, None), Ok(()));
+        let other = [("ca.crt", certificate("other", true, None).0.pem())];
+        for files in [&other[..], &[]] {
+            let error = connect(files, "registry.lan", &server, None).unwrap_err();
+            assert_eq!(
+                super::super::failure::of_tls(&error),
+                RegistryError::NoHostRoots
+            );
+        }
+    }
+
+    #[test]
+    fn the_client_certificate_is_sent() {
+        let (ca, ca_key) = certificate("ca", true, None);
+        let issuer = Issuer::from_ca_cert_der(ca.der(), ca_key).unwrap();
+        let server = certificate("registry.lan", false, Some(&issuer));
+        let (own, key) = certificate("host", false, Some(&issuer));
+        let files = [
+            ("ca.crt", ca.pem()),
+            ("client.cert", own.pem()),
+            ("client.key", key.serialize_pem()),
+        ];
+        assert_eq!(connect(&files, "registry.lan", &server, Some(&ca)), Ok(()));
+        assert!(connect(&files[..1], "registry.lan", &server, Some(&ca)).is_err());
+    }
+}
