@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    io::{self, Write},
     path::{Path, PathBuf},
     thread::sleep,
     time::Duration,
@@ -41,6 +42,16 @@ pub(crate) fn controllers() -> Vec<PathBuf> {
     let mut controllers: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     controllers.sort_unstable();
     controllers
+}
+
+/// Keeps a cgroup of v2 out of swap. `libcgroups` skips a limit of 0. The file is missing if the host has no
+/// memory controller or does not account for swap.
+pub(crate) fn forbid_swap(cgroup: &Path) -> io::Result<()> {
+    let path = cgroup.join("memory.swap.max");
+    match fs::File::options().write(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        file => file?.write_all(b"0"),
+    }
 }
 
 /// Returns the number of processes that the kernel killed for lack of memory. The cgroup must still
@@ -105,5 +116,21 @@ pub fn remove_parent() {
     for folder in controllers.chain([unified]) {
         // It stays while another node of this host has containers.
         let _ = fs::remove_dir(folder);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn swap_is_forbidden_where_the_kernel_accounts_for_it() {
+        let cgroup = tempfile::tempdir().unwrap();
+        let file = cgroup.path().join("memory.swap.max");
+        forbid_swap(cgroup.path()).unwrap();
+        assert!(!file.exists());
+        fs::write(&file, "").unwrap();
+        forbid_swap(cgroup.path()).unwrap();
+        assert_eq!(fs::read_to_string(file).unwrap(), "0");
     }
 }

@@ -1,8 +1,11 @@
 //! A command in a container, which a process of its own runs. The daemon gives it the command as a file
 //! in the container's folder, and its input and output as open files.
 
+mod supervise;
+
 use std::{
     fs::{self, File},
+    io::ErrorKind,
     os::{
         fd::{AsFd, OwnedFd},
         unix::net::UnixListener,
@@ -10,19 +13,18 @@ use std::{
     path::{Path, PathBuf},
     process::ExitCode,
     sync::Arc,
+    time::Duration,
 };
 
 use libcontainer::{container::builder::ContainerBuilder, syscall::syscall::SyscallType};
-use nix::{
-    poll::{PollFd, PollFlags, PollTimeout, poll},
-    sys::wait::waitpid,
-    unistd::{Pid, getpid},
-};
-use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use nix::unistd::{Pid, getpid};
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use serde::{Deserialize, Serialize};
 
+use self::supervise::Supervisor;
 use crate::{
-    Control, Definition, Error, Order, Result, ShimMessage, Started, containers, seccomp,
+    Control, Definition, Error, Order, Result, ShimMessage, Started, containers,
+    init::Reaper,
     shim::{self, OCI},
     spec, stdio, users,
     workload::{self, Workload},
@@ -48,6 +50,8 @@ pub struct Command {
     pub is_detached: bool,
     /// All capabilities, and no restrictions of system calls.
     pub is_privileged: bool,
+    /// All processes of the command are killed after this time. Until then it runs without the daemon, too.
+    pub timeout: Option<Duration>,
 }
 
 impl Command {
@@ -71,16 +75,14 @@ pub(crate) fn run(folder: &Path, file: &Path) -> ExitCode {
         return ExitCode::FAILURE;
     };
     let control = Control::new(control);
-    let answer = match execute(folder, file, &control) {
-        Ok(code) => ShimMessage::Exited(code),
-        Err(error) => ShimMessage::Failed(error),
-    };
-    // The daemon may be gone.
-    let _ = control.send(&answer, None);
+    if let Err(error) = execute(folder, file, &control) {
+        // The daemon may be gone.
+        let _ = control.send(&ShimMessage::Failed(error), None);
+    }
     ExitCode::SUCCESS
 }
 
-fn execute(folder: &Path, file: &Path, control: &Control) -> Result<i32> {
+fn execute(folder: &Path, file: &Path, control: &Control) -> Result<()> {
     let failed = |error: std::io::Error| Error::failed("cannot run the command", error);
     let gone = || Error::Failed("the container does not run".to_owned());
     let command: Command = containers::read(file).map_err(failed)?.ok_or_else(gone)?;
@@ -92,81 +94,46 @@ fn execute(folder: &Path, file: &Path, control: &Control) -> Result<i32> {
     let Some((Order::Begin, input)) = control.receive().map_err(failed)? else {
         return Err(Error::Failed("the daemon gave the command up".to_owned()));
     };
-    let (pid, terminal) = start(folder, (&command, &definition, &started), input)?;
-    let process = rustix::process::Pid::from_raw(pid.as_raw())
-        .and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
-        .ok_or_else(gone)?;
+    let output = supervise::hold_output();
+    let (exit, writer) = std::io::pipe().map_err(failed)?;
+    let reaper = Reaper::Command(Arc::new(writer.into()));
+    let (pid, terminal) = start(folder, (&command, &definition, &started), input, reaper)?;
+    let exit = File::from(OwnedFd::from(exit));
+    let supervisor = Supervisor::new(control, &command, pid, exit, output).map_err(failed)?;
     let carried = terminal.as_ref().map(|terminal| terminal.as_fd());
     let _ = control.send(&ShimMessage::Started, carried);
     drop(terminal);
-    follow(control, &process, command.is_detached).map_err(failed)?;
-    let ended = waitpid(pid, None).map_err(|error| failed(error.into()))?;
-    Ok(shim::code(ended))
+    supervisor.run().map_err(failed)
 }
 
-/// Passes signals on until the command has ended.
-fn follow(control: &Control, process: &OwnedFd, is_detached: bool) -> std::io::Result<()> {
-    let mut listens = !is_detached;
-    loop {
-        let mut events = vec![PollFd::new(process.as_fd(), PollFlags::POLLIN)];
-        if listens {
-            events.push(PollFd::new(control.as_fd(), PollFlags::POLLIN));
-        }
-        match poll(&mut events, PollTimeout::NONE) {
-            Ok(_) => {}
-            Err(nix::Error::EINTR) => continue,
-            Err(error) => return Err(error.into()),
-        }
-        if events[0].any().unwrap_or(true) {
-            return Ok(());
-        }
-        if !listens {
-            continue;
-        }
-        let signal = match control.receive() {
-            Ok(Some((Order::Signal(number), _))) => Signal::from_named_raw(number),
-            Ok(Some((Order::Begin, _))) => None,
-            // The daemon has ended or does not care any more.
-            Ok(None) | Err(_) => {
-                listens = false;
-                Some(Signal::HUP)
-            }
-        };
-        if let Some(signal) = signal {
-            let _ = pidfd_send_signal(process, signal);
-        }
-    }
-}
-
-/// Returns the command's process and its terminal.
+/// Returns the process of the command's reaper, and the command's terminal.
 fn start(
     folder: &Path,
     (command, definition, started): (&Command, &Definition, &Started),
     input: Option<OwnedFd>,
+    reaper: Reaper,
 ) -> Result<(Pid, Option<OwnedFd>)> {
     let failed = |error: std::io::Error| Error::failed("cannot run the command", error);
     let root = PathBuf::from(format!("/proc/{}/root", started.process));
     let user = command.user.as_ref().unwrap_or(&definition.user);
     let ids = users::find(&root, user, &definition.groups)?;
+    check_workdir(
+        &root,
+        command.workdir.as_ref().unwrap_or(&definition.workdir),
+    )?;
     let own = CommandFolder::make(folder, &definition.id).map_err(failed)?;
     let file = own.0.join("process.json");
     let process = spec::command(command, definition, &ids);
     containers::write_whole(&file, &process).map_err(failed)?;
-    let filter = match command.is_privileged {
-        true => Vec::new(),
-        false => seccomp::filter(&definition.capabilities),
-    };
-    // A detached command outlives the process that started it.
-    let this = rustix::process::getpid();
-    let starter = match command.is_detached {
-        true => None,
-        false => Some(pidfd_open(this, PidfdFlags::empty()).map_err(|error| failed(error.into()))?),
+    let base = if command.is_privileged {
+        Workload::default()
+    } else {
+        Workload::restricted(definition)
     };
     let workload = Workload {
-        filter,
-        init: false,
-        shim: starter.map(Arc::new),
+        reaper: Some(reaper),
         terminal: command.terminal,
+        ..base
     };
     let mut builder = ContainerBuilder::new(definition.id.clone(), SyscallType::default())
         .with_root_path(&own.0)
@@ -205,6 +172,33 @@ fn start(
         let _ = stdio::give_terminal(terminal, pid, &ids);
     }
     Ok((Pid::from_raw(pid), terminal))
+}
+
+fn check_workdir(root: &Path, workdir: &str) -> Result<()> {
+    let workdir = spec::workdir(workdir);
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let open = |root| {
+        Ok(openat2(
+            root,
+            workdir,
+            flags,
+            Mode::empty(),
+            ResolveFlags::IN_ROOT,
+        )?)
+    };
+    match File::open(root)
+        .and_then(open)
+        .map_err(|error| error.kind())
+    {
+        Err(ErrorKind::NotFound | ErrorKind::NotADirectory) => Err(Error::Refused(format!(
+            "the container has no directory {workdir} to run the command in"
+        ))),
+        _ if !workdir.starts_with('/') => Err(Error::Refused(format!(
+            "the working directory {workdir} does not begin with /"
+        ))),
+        // Below `/proc`, for example, only the container's own process can tell.
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// A folder for the files of one command. `libcontainer` would leave some of them in the container's own

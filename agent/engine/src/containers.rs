@@ -53,6 +53,8 @@ pub struct Exit {
     pub oom_killed: bool,
     pub error: Option<String>,
     pub lost: Option<Lost>,
+    /// The shim received the stop signal: from the daemon, or from the host when it shuts down.
+    pub was_stopped: bool,
 }
 
 /// Reason why nobody knows how a container ended.
@@ -303,6 +305,7 @@ fn lost(started: &Started) -> Exit {
         oom_killed: false,
         error: Some(error.to_owned()),
         lost: Some(lost),
+        was_stopped: false,
     }
 }
 
@@ -319,7 +322,7 @@ pub(crate) fn boot_id() -> String {
 }
 
 /// Returns whether the container's shim lives. The kernel gives its lock back when it ends.
-fn is_locked(folder: &Path) -> io::Result<bool> {
+pub(crate) fn is_locked(folder: &Path) -> io::Result<bool> {
     let file = match File::open(folder.join("lock")) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),

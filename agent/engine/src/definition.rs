@@ -41,6 +41,8 @@ pub struct Definition {
     pub read_only: bool,
     /// Complete list, such as `CAP_CHOWN`.
     pub capabilities: Vec<String>,
+    /// Setuid programs and file capabilities take effect.
+    pub allows_new_privileges: bool,
     pub limits: Limits,
     pub rlimits: Vec<Rlimit>,
     pub sysctls: BTreeMap<String, String>,
@@ -48,6 +50,8 @@ pub struct Definition {
 
     pub mounts: Vec<Mount>,
     pub network: Network,
+    /// Next hop of the first interface for queries to Docker's DNS address, 127.0.0.11.
+    pub dns_gateway: Option<Ipv4Addr>,
     pub ports: Vec<PortReservation>,
     /// Content of the container's `/etc/hosts` and `/etc/resolv.conf`.
     pub hosts: String,
@@ -90,19 +94,23 @@ pub enum MountSource {
     },
     /// A folder of the engine. While it is empty, it gets what the image has at the target, if
     /// `copies` is set.
-    Volume {
-        folder: PathBuf,
-        copies: bool,
-    },
-    /// Another file system, which is mounted for this container alone.
+    Volume { folder: PathBuf, copies: bool },
+    /// Another file system, which each shim mounts for its container.
     Device {
         kind: String,
         device: String,
         options: Vec<String>,
+        /// The engine's directory of the volume. Containers with the same one share a file system in memory.
+        #[serde(default)]
+        volume: Option<PathBuf>,
+        #[serde(default)]
+        copies: bool,
     },
     Tmpfs {
         size_bytes: u64,
         mode: Option<u32>,
+        #[serde(default)]
+        options: Vec<String>,
     },
 }
 

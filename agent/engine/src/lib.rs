@@ -16,14 +16,17 @@ mod command;
 mod containers;
 mod control;
 mod definition;
+mod detach;
 mod devices;
 mod filesystem;
+pub mod host;
 mod init;
 mod interact;
 mod log;
 mod network;
 mod own_binary;
 mod ports;
+mod processes;
 mod rlimits;
 mod root;
 mod seccomp;
@@ -50,8 +53,10 @@ pub use self::{
         Definition, Interface, Limits, LogLimits, Mount, MountSource, Network, PortReservation,
         Protocol, Rlimit,
     },
+    detach::detach,
     log::{Line, Reader},
     own_binary::OwnBinary,
+    processes::signal_command,
     shim::{Report, Started},
     spec::capabilities,
 };

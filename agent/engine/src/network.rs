@@ -1,7 +1,7 @@
 //! The container's network: a namespace without a name, and a pair of interfaces for each bridge. The
 //! kernel removes both with the container's last process.
 
-use std::{fs::File, io, os::fd::AsRawFd};
+use std::{fs::File, io, net::Ipv4Addr, os::fd::AsRawFd};
 
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
@@ -25,9 +25,11 @@ use crate::{Error, Interface, Result};
 
 /// Index of the loopback interface in each namespace.
 const LOOPBACK: u32 = 1;
+/// Address of Docker's DNS server, which many configuration files name.
+const DOCKER_DNS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// Moves this process, which has one thread, into a network namespace of its own.
-pub(crate) fn enter(interfaces: &[Interface]) -> Result<()> {
+pub(crate) fn enter(interfaces: &[Interface], dns_gateway: Option<Ipv4Addr>) -> Result<()> {
     // A socket stays in the namespace in which it was opened.
     let host = socket().map_err(|error| Error::failed("the kernel's network", error))?;
     let bridges = interfaces.iter().map(|interface| {
@@ -57,7 +59,41 @@ pub(crate) fn enter(interfaces: &[Interface]) -> Result<()> {
             )
         })?;
     }
+    if let Some((first, gateway)) = interfaces.first().zip(dns_gateway) {
+        route_dns(&inside, first.address, gateway).map_err(failed)?;
+    }
     Ok(())
+}
+
+/// Moves this process into a network namespace of its own, and creates a pair of interfaces there.
+pub(crate) fn check() -> Result<()> {
+    unshare(CloneFlags::CLONE_NEWNET)
+        .map_err(|error| Error::failed("cannot create a network namespace", error))?;
+    let mut pair = LinkMessage::default();
+    let kind = LinkInfo::Kind(InfoKind::Veth);
+    pair.attributes = vec![LinkAttribute::LinkInfo(vec![kind])];
+    let created = socket().and_then(|socket| ask(&socket, RouteNetlinkMessage::NewLink(pair)));
+    created.map_err(|error| {
+        Error::Failed(format!(
+            "the kernel creates no veth interfaces for containers ({error}); run `modprobe veth`"
+        ))
+    })
+}
+
+/// Sends packets for [`DOCKER_DNS`] to the host, whose rules lead them to the network's DNS server. The same
+/// rules keep other containers from the loopback addresses of this one.
+fn route_dns(inside: &Socket, source: Ipv4Addr, gateway: Ipv4Addr) -> io::Result<()> {
+    /// The table with the route for 127.0.0.0/8, which comes before the main one.
+    const LOCAL: u8 = 255;
+    std::fs::write("/proc/sys/net/ipv4/conf/eth0/route_localnet", "1")?;
+    let mut message = route(gateway, if_nametoindex("eth0")?);
+    message.header.table = LOCAL;
+    message.header.destination_prefix_length = 32;
+    message.attributes.extend([
+        RouteAttribute::Destination(RouteAddress::Inet(DOCKER_DNS)),
+        RouteAttribute::PrefSource(RouteAddress::Inet(source)),
+    ]);
+    ask(inside, RouteNetlinkMessage::NewRoute(message))
 }
 
 fn connect(
@@ -67,12 +103,22 @@ fn connect(
     (bridge, name): (u32, &str),
 ) -> io::Result<()> {
     let here = File::open("/proc/self/ns/net")?;
-    ask(host, pair(interface, (bridge, name), &here))?;
+    let create = || ask(host, pair(interface, (bridge, name), &here));
+    if let Err(error) = create() {
+        if error.kind() != io::ErrorKind::AlreadyExists {
+            return Err(error);
+        }
+        // The kernel removes the interface of an earlier attempt in the background.
+        let mut earlier = LinkMessage::default();
+        earlier.attributes = vec![LinkAttribute::IfName(interface.port.clone())];
+        let _ = ask(host, RouteNetlinkMessage::DelLink(earlier));
+        create()?;
+    }
     let index = if_nametoindex(name)?;
     ask(inside, address(interface, index))?;
     ask(inside, up(index))?;
     match interface.gateway {
-        Some(gateway) => ask(inside, default_route(gateway, index)),
+        Some(gateway) => ask(inside, RouteNetlinkMessage::NewRoute(route(gateway, index))),
         None => Ok(()),
     }
 }
@@ -123,7 +169,8 @@ fn up(index: u32) -> RouteNetlinkMessage {
     RouteNetlinkMessage::SetLink(message)
 }
 
-fn default_route(gateway: std::net::Ipv4Addr, index: u32) -> RouteNetlinkMessage {
+/// Returns a default route.
+fn route(gateway: Ipv4Addr, index: u32) -> RouteMessage {
     let mut message = RouteMessage::default();
     message.header.address_family = AddressFamily::Inet;
     message.header.table = RouteHeader::RT_TABLE_MAIN;
@@ -134,7 +181,7 @@ fn default_route(gateway: std::net::Ipv4Addr, index: u32) -> RouteNetlinkMessage
         RouteAttribute::Gateway(RouteAddress::Inet(gateway)),
         RouteAttribute::Oif(index),
     ];
-    RouteNetlinkMessage::NewRoute(message)
+    message
 }
 
 fn socket() -> io::Result<Socket> {
@@ -145,8 +192,15 @@ fn socket() -> io::Result<Socket> {
 }
 
 fn ask(socket: &Socket, message: RouteNetlinkMessage) -> io::Result<()> {
+    // These bits have other meanings in a deletion.
+    let is_deletion = matches!(message, RouteNetlinkMessage::DelLink(_));
+    let creation = if is_deletion {
+        0
+    } else {
+        NLM_F_CREATE | NLM_F_EXCL
+    };
     let mut request = NetlinkMessage::from(message);
-    request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
+    request.header.flags = NLM_F_REQUEST | NLM_F_ACK | creation;
     request.finalize();
     let mut bytes = vec![0; request.buffer_len()];
     request.serialize(&mut bytes);

@@ -14,7 +14,7 @@ use nix::{
     sched::{CloneFlags, unshare},
 };
 
-use crate::{Definition, Error, Result};
+use crate::{Definition, Error, Result, host, network};
 
 /// The kernel takes one page of mount options.
 const OPTION_BYTES_MAX: usize = 4095;
@@ -28,14 +28,18 @@ pub(crate) fn enter_namespace() -> Result<()> {
     entered.map_err(|error| Error::failed("cannot create a mount namespace", error))
 }
 
-/// Tries a mount like those of containers, in a new folder below `folder`.
+/// Tries the steps that every container needs: system calls, a cgroup, interfaces, and a mount in a new
+/// directory below `folder`.
 pub(crate) fn check(folder: &Path) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         return Err(Error::Failed(
             "containers without Docker Engine need root; run the daemon as root".to_owned(),
         ));
     }
+    host::check_kernel().map_err(Error::Failed)?;
+    host::check_cgroups().map_err(Error::Failed)?;
     enter_namespace()?;
+    network::check()?;
     let own = folder.join(format!("new-check-{}", std::process::id()));
     let layers_in = own.join("layers");
     let layers = ["lower".to_owned()];
@@ -103,7 +107,7 @@ pub(crate) fn mount_layers(definition: &Definition, folder: &Path) -> Result<Pat
     mounted.map_err(|error| {
         Error::Failed(format!(
             "cannot mount the image's layers ({error}); the data folder must be on a file system that overlayfs can write \
-             to, such as ext4 or xfs"
+             to, such as ext4 or xfs, and `modprobe overlay` must succeed"
         ))
     })?;
     Ok(root)

@@ -12,6 +12,16 @@ use nix::libc::{self, c_long, sock_filter, sock_fprog};
 const ARCHITECTURE: u32 = 0xC000_003E;
 #[cfg(target_arch = "aarch64")]
 const ARCHITECTURE: u32 = 0xC000_00B7;
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+compile_error!(
+    "the daemon runs on x86-64 and aarch64 only; build the command line alone with `cargo build --package muster-client`"
+);
+
+/// The crate `libc` lacks this number for aarch64 with musl.
+#[cfg(target_arch = "aarch64")]
+const KEXEC_FILE_LOAD: c_long = 294;
+#[cfg(target_arch = "x86_64")]
+const KEXEC_FILE_LOAD: c_long = libc::SYS_kexec_file_load;
 
 /// Newest system call that was considered for this table: `removexattrat`, Linux 6.13.
 const LAST: u32 = 466;
@@ -36,7 +46,7 @@ const NEVER: &[c_long] = &[
     libc::SYS_io_uring_setup,
     libc::SYS_userfaultfd,
     // They concern the whole host.
-    libc::SYS_kexec_file_load,
+    KEXEC_FILE_LOAD,
     libc::SYS_kexec_load,
     libc::SYS_migrate_pages,
     libc::SYS_move_pages,
@@ -245,6 +255,17 @@ fn sockets() -> Vec<sock_filter> {
     }
     body.push(answer(ALLOW));
     for_call(libc::SYS_socket, body)
+}
+
+/// Returns a filter that imitates a kernel without this call.
+#[cfg(test)]
+pub(crate) fn without(call: c_long) -> Vec<sock_filter> {
+    vec![
+        load(0),
+        if_equal(number(call), 0, 1),
+        answer(libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs()),
+        answer(libc::SECCOMP_RET_ALLOW),
+    ]
 }
 
 fn personalities() -> Vec<sock_filter> {

@@ -6,6 +6,7 @@
 
 mod create;
 pub(crate) mod follow;
+mod mounts;
 mod prepare;
 
 use std::{
@@ -38,7 +39,7 @@ use crate::{Definition, Error, PortReservation, Result, cgroup, containers, root
 /// Folder of `libcontainer` in the container's folder.
 pub(crate) const OCI: &str = "oci";
 
-/// Orders of the daemon. The host sends the first one too, when it shuts down.
+/// Orders of the daemon. A host that shuts down with containers still running sends the first one too.
 pub(crate) const STOP: Signal = Signal::TERM;
 pub(crate) const KILL: Signal = Signal::USR1;
 
@@ -111,7 +112,7 @@ fn try_run(folder: &Path) -> Result<()> {
     let failed = |error: io::Error| Error::failed("cannot start the container", error);
     // Orders wait until the container runs.
     let signals = signals().map_err(failed)?;
-    let _ = nix::sys::prctl::set_name(c"muster-shim");
+    crate::detach(c"muster-shim");
     // Fails if this process leads a session already.
     let _ = setsid();
     let lock = File::create(folder.join("lock")).map_err(failed)?;

@@ -1,12 +1,12 @@
 //! The runtime spec of a container, with the defaults of Docker Engine.
 
-use std::{fs, path::Path};
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
 use crate::{
-    Definition, Limits, Mount, MountSource, Network, Rlimit, cgroup, command::Command, filesystem,
-    sysctls, users::Ids,
+    Definition, Limits, Network, Rlimit, cgroup, command::Command, host::Controllers, sysctls,
+    users::Ids,
 };
 
 /// All capabilities, in the kernel's order.
@@ -54,6 +54,8 @@ const CAPABILITIES: [&str; 41] = [
     "CAP_CHECKPOINT_RESTORE",
 ];
 
+pub(crate) const SYS_ADMIN: &str = "CAP_SYS_ADMIN";
+
 /// Parts of `/proc` and `/sys` that tell or change something about the host.
 const MASKED: [&str; 12] = [
     "/proc/acpi",
@@ -99,29 +101,51 @@ pub fn capabilities() -> impl Iterator<Item = &'static str> {
     CAPABILITIES.into_iter()
 }
 
-/// Returns the capabilities that the kernel of this host has.
-fn present() -> &'static [&'static str] {
-    let last = fs::read_to_string("/proc/sys/kernel/cap_last_cap").unwrap_or_default();
-    let count = last
-        .trim()
-        .parse::<usize>()
-        .map_or(CAPABILITIES.len(), |last| last + 1);
-    &CAPABILITIES[..count.min(CAPABILITIES.len())]
+/// Returns the capabilities that this process can pass on. The kernel may lack some, and so may a host that is
+/// itself a container.
+fn present() -> impl Iterator<Item = &'static str> {
+    let permitted =
+        rustix::thread::capabilities(None).map_or(u64::MAX, |sets| sets.permitted.bits());
+    let numbered = CAPABILITIES.into_iter().enumerate();
+    numbered.filter_map(move |(number, name)| (permitted >> number & 1 == 1).then_some(name))
 }
 
-fn sets(wanted: &[String]) -> Value {
-    let wanted: Vec<&str> = present()
-        .iter()
-        .copied()
+/// A process without no-new-privileges needs `CAP_SYS_ADMIN` to install its system call filter. It keeps
+/// the capability outside of its bounding set until then ([`crate::workload`]).
+fn sets(wanted: &[String], allows_new_privileges: bool) -> Value {
+    let bounding: Vec<&str> = present()
         .filter(|name| wanted.iter().any(|wanted| wanted == name))
         .collect();
+    let mut held = bounding.clone();
+    if allows_new_privileges && !held.contains(&SYS_ADMIN) {
+        held.push(SYS_ADMIN);
+    }
     json!({
-        "bounding": wanted, "permitted": wanted, "effective": wanted, "inheritable": [], "ambient": [],
+        "bounding": bounding, "permitted": held, "effective": held, "inheritable": [], "ambient": [],
     })
 }
 
+/// Returns the environment with a `HOME` that is not empty. Without one, `libcontainer` asks the C library,
+/// which loads modules of the image before the container's limits are in place.
+fn environment<'a>(entries: impl Iterator<Item = &'a String>, ids: &Ids) -> Vec<String> {
+    let (homes, mut env): (Vec<String>, Vec<String>) = entries
+        .cloned()
+        .partition(|entry| entry == "HOME" || entry.starts_with("HOME="));
+    let own = homes
+        .into_iter()
+        .next_back()
+        .filter(|entry| entry.len() > "HOME=".len());
+    env.push(own.unwrap_or_else(|| format!("HOME={}", ids.home)));
+    env
+}
+
 /// Returns the spec. The caller is in the container's network namespace.
-pub(crate) fn container(definition: &Definition, root: &Path, folder: &Path, ids: &Ids) -> Value {
+pub(crate) fn container(
+    definition: &Definition,
+    root: &Path,
+    late: &[LateMount],
+    ids: &Ids,
+) -> Value {
     let mut namespaces = vec![
         json!({ "type": "mount" }),
         json!({ "type": "uts" }),
@@ -144,18 +168,18 @@ pub(crate) fn container(definition: &Definition, root: &Path, folder: &Path, ids
             "terminal": definition.terminal,
             "user": user(ids),
             "args": definition.args,
-            "env": definition.env,
+            "env": environment(definition.env.iter(), ids),
             "cwd": workdir(&definition.workdir),
-            "capabilities": sets(&definition.capabilities),
-            "noNewPrivileges": true,
+            "capabilities": sets(&definition.capabilities, definition.allows_new_privileges),
+            "noNewPrivileges": !definition.allows_new_privileges,
             "oomScoreAdj": definition.oom_score_adj,
             "rlimits": definition.rlimits.iter().map(rlimit).collect::<Vec<_>>(),
         },
-        "mounts": mounts(definition, folder),
+        "mounts": mounts(late),
         "linux": {
             "cgroupsPath": format!("/{}/{}", cgroup::PARENT, definition.id),
             "namespaces": namespaces,
-            "resources": resources(&definition.limits),
+            "resources": resources(&Controllers::of_host().enforceable(definition.limits)),
             "sysctl": sysctls::of_other_namespaces(definition),
             "maskedPaths": MASKED,
             "readonlyPaths": read_only_paths(),
@@ -168,23 +192,23 @@ pub(crate) fn command(command: &Command, definition: &Definition, ids: &Ids) -> 
     let env = definition.env.iter().chain(&command.env);
     let workdir_of = command.workdir.as_ref().unwrap_or(&definition.workdir);
     let rights = if command.is_privileged {
-        let all = present().iter().map(|name| (*name).to_owned());
-        sets(&all.collect::<Vec<_>>())
+        let all = present().map(str::to_owned);
+        sets(&all.collect::<Vec<_>>(), false)
     } else {
-        sets(&definition.capabilities)
+        sets(&definition.capabilities, definition.allows_new_privileges)
     };
     let mut process = json!({
         "terminal": command.terminal.is_some(),
         "user": user(ids),
         "args": command.args,
-        "env": env.collect::<Vec<_>>(),
+        "env": environment(env, ids),
         "cwd": workdir(workdir_of),
         "capabilities": rights,
         "oomScoreAdj": definition.oom_score_adj,
         "rlimits": definition.rlimits.iter().map(rlimit).collect::<Vec<_>>(),
     });
     // `libcontainer` asks whether the field is there, not what it says.
-    if !command.is_privileged {
+    if !command.is_privileged && !definition.allows_new_privileges {
         process["noNewPrivileges"] = json!(true);
     }
     process
@@ -224,13 +248,9 @@ fn resources(limits: &Limits) -> Value {
     resources
 }
 
+/// Returns whether cgroup v1 limits swap. On v2, [`cgroup::forbid_swap`] sets the limit.
 fn counts_swap() -> bool {
-    let file = if cgroup::is_unified() {
-        "/proc/swaps"
-    } else {
-        "/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes"
-    };
-    Path::new(file).exists()
+    Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists()
 }
 
 /// Character devices that every container may use, as major and minor number: null, zero, full,
@@ -268,7 +288,16 @@ fn special(target: &str, kind: &str, options: &[&str]) -> Value {
     json!({ "destination": target, "type": kind, "source": kind, "options": options })
 }
 
-fn mounts(definition: &Definition, folder: &Path) -> Vec<Value> {
+/// A bind mount in `/dev`, `/proc` or `/sys`, which has to follow the mounts of these directories.
+#[derive(Debug)]
+pub(crate) struct LateMount {
+    pub(crate) source: PathBuf,
+    pub(crate) target: PathBuf,
+    pub(crate) propagation: String,
+    pub(crate) read_only: bool,
+}
+
+fn mounts(late: &[LateMount]) -> Vec<Value> {
     let mut mounts = vec![
         special("/proc", "proc", &["nosuid", "noexec", "nodev"]),
         special(
@@ -297,62 +326,17 @@ fn mounts(definition: &Definition, folder: &Path) -> Vec<Value> {
         "mqueue",
         &["nosuid", "noexec", "nodev"],
     ));
-    let is_own = |target: &str| definition.mounts.iter().any(|mount| is_at(mount, target));
-    if !is_own("/dev/shm") {
+    if !late
+        .iter()
+        .any(|mount| mount.target == Path::new("/dev/shm"))
+    {
         let options = ["nosuid", "noexec", "nodev", "mode=1777", "size=65536k"];
         mounts.push(special("/dev/shm", "tmpfs", &options));
     }
-    let files = OWN_FILES.map(|name| Mount {
-        source: MountSource::Bind {
-            path: folder.join(name),
-            propagation: "rprivate".to_owned(),
-            create: false,
-        },
-        target: format!("/etc/{name}"),
-        read_only: false,
-    });
-    let files = files.iter().filter(|file| !is_own(&file.target));
-    let mut others: Vec<&Mount> = files.chain(&definition.mounts).collect();
-    // A mount would hide those below it that came earlier.
-    others.sort_by_key(|mount| Path::new(&mount.target).components().count());
-    mounts.extend(others.into_iter().map(|own| mount(own, folder)));
+    mounts.extend(late.iter().map(|mount| {
+        let access = if mount.read_only { "rro" } else { "rw" };
+        let options = ["rbind", &mount.propagation, access];
+        json!({ "destination": mount.target, "type": "bind", "source": mount.source, "options": options })
+    }));
     mounts
-}
-
-/// Files in `/etc` that the engine writes for each container.
-pub(crate) const OWN_FILES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
-
-fn is_at(mount: &Mount, target: &str) -> bool {
-    Path::new(&mount.target)
-        .components()
-        .eq(Path::new(target).components())
-}
-
-fn mount(mount: &Mount, folder: &Path) -> Value {
-    let access = if mount.read_only { "ro" } else { "rw" };
-    let bind = |source: &Path, propagation: &str| {
-        json!({
-            "destination": mount.target, "type": "bind", "source": source, "options": ["rbind", propagation, access],
-        })
-    };
-    match &mount.source {
-        MountSource::Bind {
-            path, propagation, ..
-        } => bind(path, propagation),
-        MountSource::Volume { folder, .. } => bind(folder, "rprivate"),
-        MountSource::Device { .. } => bind(&filesystem::place(folder, &mount.target), "rprivate"),
-        MountSource::Tmpfs { size_bytes, mode } => {
-            let mut options = vec![
-                "nosuid".to_owned(),
-                "nodev".to_owned(),
-                "noexec".to_owned(),
-                access.to_owned(),
-                format!("mode={:o}", mode.unwrap_or(0o1777)),
-            ];
-            if *size_bytes > 0 {
-                options.push(format!("size={size_bytes}"));
-            }
-            json!({ "destination": mount.target, "type": "tmpfs", "source": "tmpfs", "options": options })
-        }
-    }
 }

@@ -1,6 +1,6 @@
 //! Users and groups by name, as the image's own files list them.
 
-use std::{fs::File, io::Read, path::Path};
+use std::{fs::File, io::Read, os::fd::AsRawFd, path::Path};
 
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 
@@ -14,6 +14,8 @@ pub(crate) struct Ids {
     pub(crate) user: u32,
     pub(crate) group: u32,
     pub(crate) others: Vec<u32>,
+    /// The user's home directory, or `/` if the image names none.
+    pub(crate) home: String,
 }
 
 /// Reads a file below `root`, whatever links the image has put in the way. Returns an empty text if it
@@ -21,9 +23,14 @@ pub(crate) struct Ids {
 fn read_within(root: &Path, path: &str) -> String {
     let open = || {
         let root = File::open(root)?;
-        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        let file = File::from(openat2(&root, path, flags, Mode::empty(), resolve)?);
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let found = File::from(openat2(&root, path, flags, Mode::empty(), resolve)?);
+        // No device rules apply to this process, and opening a device can have an effect.
+        if !found.metadata()?.is_file() {
+            return Ok(String::new());
+        }
+        let file = File::open(format!("/proc/self/fd/{}", found.as_raw_fd()))?;
         let mut bytes = Vec::new();
         file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
         std::io::Result::Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -58,7 +65,7 @@ fn resolve(passwd: &str, group_list: &str, asked: &str, more: &[String]) -> Resu
         (Some((user, group)), _) => Ids {
             user,
             group,
-            others: Vec::new(),
+            ..Ids::default()
         },
         (None, Ok(user)) => Ids {
             user,
@@ -70,6 +77,9 @@ fn resolve(passwd: &str, group_list: &str, asked: &str, more: &[String]) -> Resu
             )));
         }
     };
+    let home = row.as_ref().and_then(|fields| fields.get(5));
+    let home = home.filter(|home| !home.is_empty() && !home.contains('\0'));
+    (*home.unwrap_or(&"/")).clone_into(&mut ids.home);
     let number = |group: &str| {
         let known = rows(group_list).find(|fields| fields[0] == group);
         let known = known.and_then(|fields| fields[2].parse().ok());

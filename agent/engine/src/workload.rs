@@ -3,6 +3,7 @@
 use std::{
     collections::HashMap,
     fs, io,
+    io::Read,
     os::{
         fd::{AsFd, OwnedFd},
         unix::fs::PermissionsExt,
@@ -23,9 +24,10 @@ use nix::{
 use rustix::{
     process::{Signal, set_parent_process_death_signal},
     termios::{Winsize, tcsetwinsize},
+    thread::{CapabilitySet, capabilities, set_capabilities},
 };
 
-use crate::{Error, TerminalSize, init, seccomp};
+use crate::{Definition, Error, TerminalSize, init::Reaper, seccomp, spec};
 
 /// Begins the part of an error that is for users. `libcontainer` passes it on as text, with words of
 /// its own around it.
@@ -34,12 +36,14 @@ const MARK: &str = "muster: ";
 /// Exit code of a program that could not be executed, as in shells.
 const EXIT_NOT_EXECUTED: i32 = 127;
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Workload {
     /// Empty for commands without restrictions.
     pub(crate) filter: Vec<sock_filter>,
-    /// Stays as the first process of the container.
-    pub(crate) init: bool,
+    /// `CAP_SYS_ADMIN` was kept only for the installation of the filter.
+    pub(crate) drops_sys_admin: bool,
+    /// Stays in the container as the program's parent.
+    pub(crate) reaper: Option<Reaper>,
     /// The process that the program ends with. `None` for commands in a container.
     pub(crate) shim: Option<Arc<OwnedFd>>,
     /// Size of the terminal that the program has as standard input.
@@ -74,6 +78,33 @@ pub(crate) fn error(error: &dyn std::error::Error) -> Error {
 }
 
 impl Workload {
+    /// Returns a process with the restrictions of the container.
+    pub(crate) fn restricted(definition: &Definition) -> Self {
+        let is_admin = definition
+            .capabilities
+            .iter()
+            .any(|name| name == spec::SYS_ADMIN);
+        Self {
+            filter: seccomp::filter(&definition.capabilities),
+            drops_sys_admin: definition.allows_new_privileges && !is_admin,
+            ..Self::default()
+        }
+    }
+
+    /// Installs the system call filter, and gives up the capability that this needed.
+    fn restrict(&self) -> io::Result<()> {
+        if !self.filter.is_empty() {
+            seccomp::install(&self.filter)?;
+        }
+        if self.drops_sys_admin {
+            let mut sets = capabilities(None)?;
+            sets.effective.remove(CapabilitySet::SYS_ADMIN);
+            sets.permitted.remove(CapabilitySet::SYS_ADMIN);
+            set_capabilities(None, sets)?;
+        }
+        Ok(())
+    }
+
     /// Lets the kernel kill this process when its shim ends.
     fn end_with_shim(&self) -> io::Result<()> {
         let Some(shim) = &self.shim else {
@@ -127,11 +158,41 @@ fn find(program: &str, paths: &str) -> Result<PathBuf, String> {
     Err(problem)
 }
 
+/// Checks that a script's interpreter exists. The kernel would report the script itself as missing.
+fn check_interpreter(program: &Path) -> Result<(), String> {
+    /// The kernel reads no more of the first line.
+    const LINE_BYTES_MAX: u64 = 256;
+    let mut head = Vec::new();
+    // A program can be executable without being readable.
+    let _ =
+        fs::File::open(program).and_then(|file| file.take(LINE_BYTES_MAX).read_to_end(&mut head));
+    let head = String::from_utf8_lossy(&head);
+    let line = head
+        .strip_prefix("#!")
+        .and_then(|rest| rest.split('\n').next());
+    let interpreter = line.and_then(|line| line.split([' ', '\t']).find(|word| !word.is_empty()));
+    let Some(interpreter) = interpreter.filter(|path| !Path::new(path).exists()) else {
+        return Ok(());
+    };
+    let program = program.display();
+    Err(if interpreter.ends_with('\r') {
+        format!(
+            "the script {program} has CRLF line endings, so its interpreter is not found; save it with LF"
+        )
+    } else {
+        format!(
+            "the image has no program {interpreter}, which the script {program} names as its interpreter"
+        )
+    })
+}
+
 impl Executor for Workload {
     /// Runs after the change of user, which clears the death signal, and before the wait for the start.
     /// A container that is never started would otherwise wait for ever.
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let refuse = |why: String| ExecutorValidationError::ArgValidationError(why);
+        self.restrict()
+            .map_err(|error| refuse(format!("system call filter: {error}")))?;
         self.end_with_shim()
             .map_err(|error| refuse(error.to_string()))?;
         let process = spec.process().as_ref();
@@ -147,7 +208,7 @@ impl Executor for Workload {
             .flatten()
             .find_map(|entry| entry.strip_prefix("PATH="));
         find(program, paths.unwrap_or_default())
-            .map(drop)
+            .and_then(|found| check_interpreter(&found))
             .map_err(|why| refuse(format!("{MARK}{why}")))
     }
 
@@ -167,12 +228,12 @@ impl Executor for Workload {
             };
             tcsetwinsize(io::stdin(), size).map_err(|error| failed("terminal", error.into()))?;
         }
-        if !self.filter.is_empty() {
-            seccomp::install(&self.filter).map_err(|error| failed("system call filter", error))?;
-        }
+
         reset_signals().map_err(|error| failed("signals", error))?;
-        if self.init {
-            init::fork_and_reap().map_err(|error| failed("the first process", error))?;
+        if let Some(reaper) = &self.reaper {
+            reaper
+                .fork()
+                .map_err(|error| failed("cannot start another process", error))?;
         }
         let error = default::get_executor().exec(spec);
         // Nobody listens to `libcontainer` any more. This goes to the container's log.
@@ -181,7 +242,12 @@ impl Executor for Workload {
             .as_ref()
             .and_then(|process| process.args().as_ref());
         let program = args.and_then(|args| args.first());
-        let cause = error.err().map(|error| causes(&error)).unwrap_or_default();
+        let mut cause = error.err().map(|error| causes(&error)).unwrap_or_default();
+        // The file itself was found before.
+        if nix::errno::Errno::last() == nix::errno::Errno::ENOENT {
+            "the image lacks its dynamic loader; build it for the image's C library"
+                .clone_into(&mut cause);
+        }
         eprintln!(
             "cannot run the program {}: {cause}",
             program.map_or("", String::as_str)

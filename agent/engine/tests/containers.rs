@@ -1,5 +1,6 @@
 //! Real containers, without the daemon. Needs root and a static busybox.
 
+use muster_require::require;
 use std::{
     fs,
     io::{BufRead, BufReader, Write},
@@ -39,14 +40,15 @@ impl Drop for Engine {
     }
 }
 
-fn busybox() -> PathBuf {
+fn busybox() -> Result<PathBuf, String> {
     let places = ["/bin/busybox", "/usr/bin/busybox"];
     let found = places.iter().map(PathBuf::from).find(|path| path.exists());
-    found.expect("a static busybox; install the package busybox-static")
+    found.ok_or_else(|| "it needs the package busybox-static".to_owned())
 }
 
 impl Engine {
-    fn new() -> Self {
+    fn new() -> Result<Self, String> {
+        muster_require::root()?;
         let folder = tempfile::Builder::new()
             .prefix("muster-engine-")
             .tempdir()
@@ -55,7 +57,7 @@ impl Engine {
         for name in ["bin", "etc", "tmp", "srv/data"] {
             fs::create_dir_all(layer.join(name)).unwrap();
         }
-        fs::copy(busybox(), layer.join("bin/busybox")).unwrap();
+        fs::copy(busybox()?, layer.join("bin/busybox")).unwrap();
         for tool in [
             "sh", "cat", "echo", "env", "grep", "hostname", "id", "ip", "kill", "ls", "mount",
             "pwd", "sleep", "stty", "touch", "true", "ulimit", "unshare", "head", "dd", "chroot",
@@ -69,11 +71,11 @@ impl Engine {
         .unwrap();
         fs::write(layer.join("srv/data/file"), "of the image").unwrap();
         let containers = Containers::open(folder.path().join("containers")).unwrap();
-        Self {
+        Ok(Self {
             folder,
             containers,
             shims: Vec::new(),
-        }
+        })
     }
 
     fn define(&self, script: &str) -> Definition {
@@ -112,6 +114,10 @@ impl Engine {
     /// Waits for the end of the last container.
     fn wait(&mut self, id: &str) -> Exit {
         self.shims.last_mut().unwrap().wait().unwrap();
+        // A container that has not reached `execve` shares the lock of its shim, and dies a moment after it.
+        until("the container to exit", || {
+            !matches!(self.containers.state(id).unwrap(), State::Running(_))
+        });
         match self.containers.state(id).unwrap() {
             State::Exited(exit) => exit,
             other => panic!("{other:?}"),
@@ -148,23 +154,27 @@ fn fastrand() -> u64 {
     u64::from_ne_bytes(number)
 }
 
+fn until(what: &str, mut is_reached: impl FnMut() -> bool) {
+    for _ in 0..10_000 {
+        if is_reached() {
+            return;
+        }
+        poll(&mut [], PollTimeout::from(3u8)).unwrap();
+    }
+    panic!("waited in vain for {what}");
+}
+
 /// Waits until a line appears in the container's log.
 fn wait_for_line(engine: &Engine, id: &str, wanted: &str) {
     let mut log = Reader::open(&engine.containers.folder(id), None).unwrap();
-    for _ in 0..10_000 {
-        while let Some(line) = log.next().unwrap() {
-            if line.text == wanted.as_bytes() {
-                return;
-            }
-        }
-        poll(&mut [], PollTimeout::from(2u8)).unwrap();
-    }
-    panic!("no line {wanted}");
+    until(wanted, || {
+        std::iter::from_fn(|| log.next().unwrap()).any(|line| line.text == wanted.as_bytes())
+    });
 }
 
 #[test]
 fn a_container_is_isolated() {
-    let mut engine = Engine::new();
+    let mut engine = require!(Engine::new());
     let script = "echo pid $$; hostname; id -u; pwd; ls /; ip link; grep -E 'CapBnd|Seccomp:|NoNewPrivs' /proc/self/status
         cat /proc/kcore | head -c 1; touch /proc/sys/kernel/hostname; unshare -U true; mount -t tmpfs none /tmp; exit 3";
     let definition = engine.define(script);
@@ -186,7 +196,7 @@ fn a_container_is_isolated() {
 
 #[test]
 fn settings_reach_the_program() {
-    let mut engine = Engine::new();
+    let mut engine = require!(Engine::new());
     let volume = engine.folder.path().join("volume");
     let definition = Definition {
         user: "web".to_owned(),
@@ -211,7 +221,7 @@ fn settings_reach_the_program() {
             Mount {
                 source: MountSource::Tmpfs {
                     size_bytes: 1 << 20,
-                    mode: None,
+                    mode: None, options: Vec::new(),
                 },
                 target: "/tmp".to_owned(),
                 read_only: false,
@@ -236,7 +246,7 @@ fn settings_reach_the_program() {
 /// What programs rely on, and what Docker Engine gives them.
 #[test]
 fn programs_find_what_they_know() {
-    let mut engine = Engine::new();
+    let mut engine = require!(Engine::new());
     let layer = engine.folder.path().join("layers/base");
     symlink("../run/stub-resolv.conf", layer.join("etc/resolv.conf")).unwrap();
     let definition = Definition {
@@ -260,7 +270,7 @@ fn programs_find_what_they_know() {
 
 #[test]
 fn a_mount_does_not_hide_those_below_it() {
-    let mut engine = Engine::new();
+    let mut engine = require!(Engine::new());
     let volume = |name: &str, target: &str| {
         let folder = engine.folder.path().join(name);
         fs::create_dir(&folder).unwrap();
@@ -291,7 +301,7 @@ fn a_mount_does_not_hide_those_below_it() {
 
 #[test]
 fn every_signal_reaches_the_program_behind_init() {
-    let mut engine = Engine::new();
+    let mut engine = require!(Engine::new());
     let definition = Definition {
         init: true,
         stop_signal: 37,
@@ -306,7 +316,7 @@ fn every_signal_reaches_the_program_behind_init() {
 /// After a power loss, the newest files can be empty.
 #[test]
 fn damaged_records_cost_only_their_own_container() {
-    let mut engine = Engine::new();
+    let mut engine = require!(Engine::new());
     let [good, bad, worse] = ["true", "sleep 100", "true"].map(|script| engine.define(script));
     engine.run(&good);
     engine.start(&bad).unwrap();
@@ -334,7 +344,7 @@ fn damaged_records_cost_only_their_own_container() {
 
 #[test]
 fn a_container_that_cannot_run_says_why() {
-    let mut engine = Engine::new();
+    let mut engine = require!(Engine::new());
     let wrong = |change: fn(&mut Definition)| {
         let mut definition = engine.define("true");
         change(&mut definition);
@@ -386,7 +396,7 @@ fn a_container_that_cannot_run_says_why() {
 
 #[test]
 fn limits_hold() {
-    let mut engine = Engine::new();
+    let mut engine = require!(Engine::new());
     let definition = Definition {
         limits: Limits {
             memory_bytes: 16 << 20,
@@ -401,7 +411,7 @@ fn limits_hold() {
 
 #[test]
 fn a_container_stops_when_it_is_told() {
-    let mut engine = Engine::new();
+    let mut engine = require!(Engine::new());
     let definition =
         engine.define("trap 'echo bye; exit 7' TERM; echo up; while true; do sleep 0.01; done");
     engine.start(&definition).unwrap();
@@ -423,7 +433,7 @@ fn a_container_stops_when_it_is_told() {
 fn a_running_container_takes_input_and_signals() {
     // Terminals end lines with both.
     for (terminal, line) in [(false, "got hello"), (true, "got hello\r")] {
-        let mut engine = Engine::new();
+        let mut engine = require!(Engine::new());
         let script = "trap 'echo told; exit 5' USR1; read line; echo got $line; while :; do sleep 0.01; done";
         let definition = Definition {
             stdin_open: true,
@@ -442,7 +452,7 @@ fn a_running_container_takes_input_and_signals() {
         let refused = engine.containers.input(&definition.id);
         assert!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
     }
-    let mut engine = Engine::new();
+    let mut engine = require!(Engine::new());
     let definition = engine.define("sleep 60");
     engine.start(&definition).unwrap();
     let refused = engine.containers.input(&definition.id);
@@ -451,7 +461,7 @@ fn a_running_container_takes_input_and_signals() {
 
 #[test]
 fn a_killed_shim_takes_its_container_along() {
-    let mut engine = Engine::new();
+    let mut engine = require!(Engine::new());
     let definition = engine.define("echo up; while true; do sleep 1; done");
     engine.start(&definition).unwrap();
     let started = engine.started(&definition.id);
@@ -493,7 +503,7 @@ fn command(engine: &Engine, id: &str, command: &Command) -> (ShimMessage, String
 
 #[test]
 fn commands_run_in_the_container() {
-    let mut engine = Engine::new();
+    let mut engine = require!(Engine::new());
     let definition = engine.define("echo up; while true; do sleep 1; done");
     engine.start(&definition).unwrap();
     let run = |args: &[&str], change: fn(&mut Command)| {
@@ -544,7 +554,7 @@ fn commands_run_in_the_container() {
 /// Nothing stays on the host, whenever a shim is killed.
 #[test]
 fn killed_shims_leave_nothing_behind() {
-    let engine = Engine::new();
+    let engine = require!(Engine::new());
     for round in 0..40u64 {
         let definition = engine.define("sleep 0.002");
         engine.containers.create(&definition).unwrap();
@@ -565,15 +575,13 @@ fn killed_shims_leave_nothing_behind() {
         shim.wait().unwrap();
         let id = &definition.id;
         engine.containers.sweep().unwrap();
-        let mut state = engine.containers.state(id).unwrap();
         // A part of the container that notices the death a little later.
-        while matches!(state, State::Starting | State::Running(_)) {
-            state = engine.containers.state(id).unwrap();
-        }
-        assert!(
-            matches!(state, State::Created | State::Exited(_)),
-            "{state:?}"
-        );
+        until("the container to be over", || {
+            matches!(
+                engine.containers.state(id).unwrap(),
+                State::Created | State::Exited(_)
+            )
+        });
         engine.containers.remove(id).unwrap();
         assert!(!engine.containers.folder(id).exists());
         let groups = fs::read_dir("/sys/fs/cgroup").unwrap().flatten();

@@ -14,11 +14,13 @@ use nix::{
 };
 use rustix::process::{PidfdFlags, pidfd_open};
 
-use super::{OCI, Started, prepare};
+use super::{OCI, Started, mounts, prepare};
 use crate::{
     Definition, Error, Network, Result, cgroup,
     command::Console,
-    containers, devices, network, ports, rlimits, root, seccomp, spec, stdio, sysctls,
+    containers, devices,
+    init::Reaper,
+    network, ports, rlimits, root, spec, stdio, sysctls,
     users::{self, Ids},
     workload::{self, Workload},
 };
@@ -48,17 +50,15 @@ pub(super) fn create(definition: &Definition, folder: &Path) -> Result<Created> 
     rlimits::check(&definition.rlimits)?;
     root::enter_namespace()?;
     let root = root::mount_layers(definition, folder)?;
-    for mount in &definition.mounts {
-        prepare::source(mount, (&root, folder))?;
-    }
-    prepare::make_workdir(definition, &root)?;
-    prepare::replace_links(&root).map_err(|error| failed(workload::causes(&error)))?;
+    prepare::complete_image(&root).map_err(|error| failed(workload::causes(&error)))?;
+    let late = mounts::attach_all(definition, &root, folder)?;
+    mounts::make_workdir(definition, &root)?;
     if let Network::Own(interfaces) = &definition.network {
-        network::enter(interfaces)?;
+        network::enter(interfaces, definition.dns_gateway)?;
         sysctls::set_for_network(definition)?;
     }
     let ids = users::find(&root, &definition.user, &definition.groups)?;
-    let config = spec::container(definition, &root, folder, &ids);
+    let config = spec::container(definition, &root, &late, &ids);
     containers::write_whole(&folder.join("config.json"), &config).map_err(failed)?;
 
     let score = fs::read_to_string(OOM_SCORE).map_err(failed)?;
@@ -80,12 +80,11 @@ fn start(
 ) -> Result<(Pid, Vec<OwnedFd>)> {
     let this = rustix::process::getpid();
     let workload = Workload {
-        filter: seccomp::filter(&definition.capabilities),
-        init: definition.init,
+        reaper: definition.init.then_some(Reaper::Init),
         shim: Some(Arc::new(
             pidfd_open(this, PidfdFlags::empty()).map_err(failed)?,
         )),
-        terminal: None,
+        ..Workload::restricted(definition)
     };
     let builder = ContainerBuilder::new(definition.id.clone(), SyscallType::default())
         .with_root_path(folder.join(OCI))
@@ -105,6 +104,10 @@ fn start(
     {
         devices::restrict(own)
             .map_err(|error| Error::failed("cannot set the device rules", error))?;
+        if definition.limits.memory_bytes > 0 {
+            cgroup::forbid_swap(own)
+                .map_err(|error| Error::failed("cannot set the swap limit", error))?;
+        }
     }
     let process = container
         .pid()

@@ -73,6 +73,7 @@ struct Follower {
     /// Becomes readable when the container's first process ends.
     process: OwnedFd,
     has_ended: bool,
+    was_stopped: bool,
     stop_signal: Signal,
 }
 
@@ -101,6 +102,7 @@ pub(super) fn follow(
         output: created.output.into_iter().enumerate().collect(),
         process: pidfd_open(pid, PidfdFlags::empty())?,
         has_ended: false,
+        was_stopped: false,
         stop_signal: signal(definition.stop_signal),
     };
     let record = Record::reserve(folder)?;
@@ -117,6 +119,7 @@ pub(super) fn follow(
         oom_killed: cgroup::oom_kills(&definition.id) > 0,
         error: reason(ended),
         lost: None,
+        was_stopped: follower.was_stopped,
     };
     let path = folder.join(containers::EXIT);
     if record.write(&exit, &path).is_err() {
@@ -185,10 +188,11 @@ impl Follower {
     }
 
     /// Passes the orders on to the container.
-    fn obey(&self, signals: &SignalFd) -> io::Result<()> {
+    fn obey(&mut self, signals: &SignalFd) -> io::Result<()> {
         while let Some(order) = signals.read_signal()? {
             let order = i32::try_from(order.ssi_signo).unwrap_or_default();
             let signal = if order == STOP.as_raw() {
+                self.was_stopped = true;
                 self.stop_signal
             } else if order == KILL.as_raw() {
                 Signal::KILL

@@ -4,10 +4,15 @@ use std::{
     fs::{self, Permissions},
     io,
     os::unix::fs::PermissionsExt,
-    path::{Component, Path, PathBuf},
+    path::{Path, PathBuf},
 };
 
-use crate::{Definition, Error, Mount, MountSource, Result, filesystem, spec, volume, workload};
+use pathrs::InodeType;
+
+use crate::{Definition, Error, Mount, MountSource, Result, filesystem, volume};
+
+/// Files in `/etc` that the engine writes for each container.
+pub(super) const OWN_FILES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
 
 pub(super) fn write_own_files(definition: &Definition, folder: &Path) -> io::Result<()> {
     let contents = [
@@ -15,7 +20,7 @@ pub(super) fn write_own_files(definition: &Definition, folder: &Path) -> io::Res
         format!("{}\n", definition.hostname),
         definition.resolv_conf.clone(),
     ];
-    for (name, content) in spec::OWN_FILES.into_iter().zip(contents) {
+    for (name, content) in OWN_FILES.into_iter().zip(contents) {
         let path = folder.join(name);
         fs::write(&path, content)?;
         // Every user in the container reads them.
@@ -24,23 +29,34 @@ pub(super) fn write_own_files(definition: &Definition, folder: &Path) -> io::Res
     Ok(())
 }
 
-/// Images link some of the engine's own files to places that only exist on a complete host.
-pub(super) fn replace_links(root: &Path) -> std::result::Result<(), pathrs::error::Error> {
+/// Adds the files that Docker adds to each image. Replaces links at the engine's own files, which lead to
+/// places that only a complete host has.
+pub(super) fn complete_image(root: &Path) -> std::result::Result<(), pathrs::error::Error> {
     let root = pathrs::Root::open(root)?;
-    for name in spec::OWN_FILES {
+    // Each of these fails if the image has the file, or has no directory at `/etc`.
+    let _ = root.create(
+        ".dockerenv",
+        &InodeType::File(Permissions::from_mode(0o755)),
+    );
+    let _ = root.mkdir_all("etc", &Permissions::from_mode(0o755));
+    let _ = root.remove_file("etc/mtab");
+    let _ = root.create("etc/mtab", &InodeType::Symlink("/proc/mounts".into()));
+    for name in OWN_FILES {
         let path = Path::new("etc").join(name);
         if root.readlink(&path).is_ok() {
             root.remove_file(&path)?;
-            let file = pathrs::InodeType::File(Permissions::from_mode(0o644));
+            let file = InodeType::File(Permissions::from_mode(0o644));
             root.create(&path, &file)?;
         }
     }
     Ok(())
 }
 
-/// Makes sure that the source of a mount exists. `folder` is the container's.
-pub(super) fn source(mount: &Mount, (root, folder): (&Path, &Path)) -> Result<()> {
-    let target = &mount.target;
+/// Makes sure that the source of a mount exists, and returns its path. `folder` is the container's.
+pub(super) fn source(mount: &Mount, root: &Path, folder: &Path) -> Result<PathBuf> {
+    let (target, place) = (&mount.target, filesystem::place(folder, &mount.target));
+    let unprepared =
+        |error| Error::failed(format_args!("cannot prepare the volume at {target}"), error);
     match &mount.source {
         MountSource::Bind { path, create, .. } => {
             if *create {
@@ -57,70 +73,52 @@ pub(super) fn source(mount: &Mount, (root, folder): (&Path, &Path)) -> Result<()
                     path.display()
                 )));
             }
+            Ok(path.clone())
         }
         MountSource::Volume { folder, copies } => {
-            let made = match copies {
-                true => volume::create(folder, root, target),
-                false => fs::create_dir_all(folder),
-            };
-            made.map_err(|error| {
-                Error::failed(format_args!("cannot prepare the volume at {target}"), error)
-            })?;
+            fs::create_dir_all(folder).map_err(unprepared)?;
+            if *copies {
+                volume::fill(folder, root, target).map_err(unprepared)?;
+            }
+            Ok(folder.clone())
         }
         MountSource::Device {
             kind,
             device,
             options,
-        } => filesystem::mount(&filesystem::place(folder, target), (kind, device), options)?,
-        MountSource::Tmpfs { .. } => {}
-    }
-    Ok(())
-}
-
-/// Creates the working directory if the image lacks it, as Docker Engine does.
-pub(super) fn make_workdir(definition: &Definition, root: &Path) -> Result<()> {
-    let workdir = Path::new(spec::workdir(&definition.workdir));
-    if !workdir.is_absolute() {
-        return Err(Error::Refused(format!(
-            "the working directory {} does not begin with /",
-            workdir.display()
-        )));
-    }
-    // The mount that is in the way, if there is one. The last one lies on top.
-    let mounted = definition.mounts.iter().rev().find_map(|mount| {
-        let rest = workdir.strip_prefix(&mount.target).ok()?;
-        Some((mount, rest.to_owned()))
-    });
-    let is_read_only = mounted.as_ref().is_some_and(|(mount, _)| mount.read_only);
-    let (base, rest): (PathBuf, PathBuf) = match mounted {
-        None => (root.to_owned(), workdir.to_owned()),
-        Some((mount, rest)) => match &mount.source {
-            MountSource::Bind { path, .. } if path.is_dir() => (path.clone(), rest),
-            MountSource::Volume { folder, .. } => (folder.clone(), rest),
-            MountSource::Bind { .. } | MountSource::Device { .. } | MountSource::Tmpfs { .. } => {
-                return Ok(());
+            volume,
+            copies,
+        } => {
+            let mount = || filesystem::mount(&place, kind, device, options);
+            match volume {
+                Some(volume) if filesystem::is_in_memory(kind) => {
+                    filesystem::share(volume, &place, mount)?
+                }
+                Some(_) | None => mount()?,
             }
-        },
-    };
-    let has_parts = rest
-        .components()
-        .any(|part| matches!(part, Component::Normal(_)));
-    if !has_parts {
-        return Ok(());
+            match copies.then(|| volume::fill(&place, root, target)) {
+                // Servers often deny root what they allow the container's user.
+                Some(Err(error))
+                    if !matches!(
+                        error.kind(),
+                        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem
+                    ) =>
+                {
+                    Err(unprepared(error))
+                }
+                Some(_) | None => Ok(place),
+            }
+        }
+        MountSource::Tmpfs {
+            size_bytes,
+            mode,
+            options,
+        } => {
+            let mut all: Vec<String> = ["nosuid", "nodev", "noexec"].map(str::to_owned).into();
+            all.push(format!("mode={:o}", mode.unwrap_or(0o1777)));
+            all.extend((*size_bytes > 0).then(|| format!("size={size_bytes}")));
+            all.extend_from_slice(options);
+            filesystem::mount(&place, "tmpfs", "tmpfs", &all).map(|()| place)
+        }
     }
-    if is_read_only && !base.join(&rest).is_dir() {
-        return Err(Error::Refused(format!(
-            "the working directory {} does not exist in a mount that the container can only read; create it on this host",
-            workdir.display()
-        )));
-    }
-    let made = pathrs::Root::open(&base)
-        .and_then(|base| base.mkdir_all(&rest, &Permissions::from_mode(0o755)));
-    made.map(drop).map_err(|error| {
-        Error::Refused(format!(
-            "the container cannot have the working directory {}: {}",
-            workdir.display(),
-            workload::causes(&error)
-        ))
-    })
 }
