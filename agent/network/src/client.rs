@@ -35,13 +35,35 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Maximum time until a process of another version has taken over.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(10);
 
-/// Command that starts the network process.
+/// Command that starts a process beside the daemon: the network process or the ingress process.
 #[derive(Clone)]
 pub struct Command {
     pub program: PathBuf,
     pub args: Vec<OsString>,
     /// Standard input of the process. Secret, and short enough for a pipe.
     pub input: String,
+}
+
+impl Command {
+    /// Starts the process, with its standard error in the file `log`.
+    pub fn spawn(&self, log: &Path) -> io::Result<process::Child> {
+        // The process before this one may still write to the file.
+        let log = File::options().create(true).append(true).open(log)?;
+        log.set_len(0)?;
+        let mut child = process::Command::new(&self.program)
+            .args(&self.args)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(log)
+            // Signals to the daemon's process group must not stop the process.
+            .process_group(0)
+            .spawn()?;
+        // A process that exits without reading says why in its log.
+        if let Some(mut stdin) = child.stdin.take() {
+            let _ = stdin.write_all(self.input.as_bytes());
+        }
+        Ok(child)
+    }
 }
 
 /// Omits the input.
@@ -212,7 +234,7 @@ impl Client {
     }
 
     async fn started(&self) -> io::Result<(UnixStream, Status)> {
-        let mut child = start(&self.folder, &self.command)?;
+        let mut child = self.command.spawn(&log_path(&self.folder))?;
         let socket = protocol::socket(&self.folder);
         let answered = async {
             loop {
@@ -266,26 +288,4 @@ fn order(wanted: &Wanted) -> Order {
 
 fn log_path(folder: &Path) -> PathBuf {
     folder.join("network.log")
-}
-
-fn start(folder: &Path, command: &Command) -> io::Result<process::Child> {
-    // The process before this one may still write to the file.
-    let log = File::options()
-        .create(true)
-        .append(true)
-        .open(log_path(folder))?;
-    log.set_len(0)?;
-    let mut child = process::Command::new(&command.program)
-        .args(&command.args)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(log)
-        // Signals that end the daemon's process group must not end the networks.
-        .process_group(0)
-        .spawn()?;
-    // A process that ends without reading says why in its log.
-    if let Some(mut stdin) = child.stdin.take() {
-        let _ = stdin.write_all(command.input.as_bytes());
-    }
-    Ok(child)
 }

@@ -15,16 +15,10 @@ use rtnetlink::sys::{
     AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket, protocols::NETLINK_NETFILTER,
 };
 
-use crate::plumbing::RESET_MARK;
+use crate::netlink::{self, ACKNOWLEDGE, DONE, DUMP, ERROR, attributes, check, next_message};
 
 // Numbers of `linux/netlink.h`, `linux/netfilter/nfnetlink.h` and `nfnetlink_conntrack.h`.
-const HEADER: usize = 16;
 const FAMILY_HEADER: usize = 4;
-const ERROR: u16 = 2;
-const DONE: u16 = 3;
-const REQUEST: u16 = 0x1;
-const ACKNOWLEDGE: u16 = 0x4;
-const DUMP: u16 = 0x300;
 const GET: u16 = (1 << 8) | 1;
 const DELETE: u16 = (1 << 8) | 2;
 const IPV4: u8 = 2;
@@ -34,7 +28,7 @@ const TYPE: u16 = 0x3fff;
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
 const PROTOCOL_STATE: u16 = 4;
-const MARK: u16 = 8;
+
 const ID: u16 = 12;
 const ZONE: u16 = 18;
 const FILTER: u16 = 25;
@@ -135,10 +129,51 @@ pub async fn forget_unanswered(address: Ipv4Addr) -> io::Result<usize> {
 /// virtual address. It would hit the new connection of a client that has just used its port again.
 pub async fn forget_closed(address: Ipv4Addr) -> io::Result<usize> {
     let is_closed = |flow: &Flow| {
-        let has_ended = flow.is_reset || matches!(flow.tcp_state, TCP_TIME_WAIT | TCP_CLOSED);
+        let has_ended = matches!(flow.tcp_state, TCP_TIME_WAIT | TCP_CLOSED);
         flow.protocol == PROTOCOL_TCP && has_ended && flow.destination != flow.server
     };
     forget(address, is_closed).await
+}
+
+/// One end of a TCP connection, and the address that this end takes for its peer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Endpoint {
+    pub(crate) local: SocketAddrV4,
+    pub(crate) peer: SocketAddrV4,
+}
+
+/// Forgets the established TCP connections from and to an address. Returns their other ends.
+pub(crate) async fn forget_established(address: Ipv4Addr) -> io::Result<Vec<Endpoint>> {
+    let mut socket = Netfilter::open()?;
+    let mut flows = socket.flows_to(address).await?;
+    let opened = socket
+        .request(
+            GET,
+            DUMP,
+            &source_filter(ORIGINAL, FILTER_ORIGINAL, address),
+        )
+        .await?;
+    let is_client = |flow: &Flow| flow.client.is_some_and(|client| *client.ip() == address);
+    flows.extend(
+        opened
+            .iter()
+            .map(|message| Flow::parse(message))
+            .filter(is_client),
+    );
+    flows.retain(Flow::is_open);
+    socket.forget(&flows).await?;
+    let other_end = |flow: &Flow| {
+        let (local, peer) = if is_client(flow) {
+            (flow.server, flow.translated_client)
+        } else {
+            (flow.client, flow.destination)
+        };
+        Some(Endpoint {
+            local: local?,
+            peer: peer?,
+        })
+    };
+    Ok(flows.iter().filter_map(other_end).collect())
 }
 
 /// Forgets UDP flows to published ports of this host that reach none of the port's containers. The
@@ -172,8 +207,10 @@ struct Flow {
     server: Option<SocketAddrV4>,
     protocol: u8,
     tcp_state: u8,
-    /// The connection has ended with a reset, whatever its state says.
-    is_reset: bool,
+    /// Source before translation.
+    client: Option<SocketAddrV4>,
+    /// Source after translation, which the server sees.
+    translated_client: Option<SocketAddrV4>,
     /// Attributes that name the flow in a request. They have the direction of the replies, because a new
     /// flow to another task can have the same client, destination and id.
     key: Vec<u8>,
@@ -182,21 +219,25 @@ struct Flow {
 impl Flow {
     fn is_open(&self) -> bool {
         let is_open = matches!(self.tcp_state, TCP_SYN_RECEIVED | TCP_ESTABLISHED);
-        self.protocol == PROTOCOL_TCP && is_open && !self.is_reset
+        self.protocol == PROTOCOL_TCP && is_open
     }
 
     fn parse(message: &[u8]) -> Self {
         let mut flow = Self::default();
         for (kind, value) in attributes(message) {
             match kind & TYPE {
-                ORIGINAL => flow.destination = end(value, IP_DESTINATION, DESTINATION_PORT),
+                ORIGINAL => {
+                    flow.client = end(value, IP_SOURCE, SOURCE_PORT);
+                    flow.destination = end(value, IP_DESTINATION, DESTINATION_PORT);
+                }
                 ID | ZONE => put(&mut flow.key, kind, value),
                 REPLY => {
                     put(&mut flow.key, kind, value);
                     flow.server = end(value, IP_SOURCE, SOURCE_PORT);
+                    flow.translated_client = end(value, IP_DESTINATION, DESTINATION_PORT);
                     flow.protocol = first(inner(value, &[TUPLE_PROTOCOL, PROTOCOL_NUMBER]));
                 }
-                MARK => flow.is_reset = value == RESET_MARK.to_be_bytes(),
+
                 PROTOCOL_STATE => flow.tcp_state = first(inner(value, &[TCP, TCP_STATE])),
                 _ => {}
             }
@@ -221,7 +262,9 @@ impl Netfilter {
     }
 
     async fn flows_to(&mut self, address: Ipv4Addr) -> io::Result<Vec<Flow>> {
-        let messages = self.request(GET, DUMP, &server_filter(address)).await?;
+        let messages = self
+            .request(GET, DUMP, &source_filter(REPLY, FILTER_REPLY, address))
+            .await?;
         let mut flows: Vec<Flow> = messages.iter().map(|m| Flow::parse(m)).collect();
         // Kernels before 5.9 ignore the filter.
         flows.retain(|flow| flow.server.is_some_and(|server| *server.ip() == address));
@@ -252,15 +295,12 @@ impl Netfilter {
     /// Returns the attributes of each message in the answer.
     async fn request(&mut self, kind: u16, flags: u16, body: &[u8]) -> io::Result<Vec<Vec<u8>>> {
         self.sequence += 1;
-        let length = HEADER + FAMILY_HEADER + body.len();
-        let length = u32::try_from(length).map_err(io::Error::other)?;
-        let mut message = length.to_ne_bytes().to_vec();
-        message.extend(kind.to_ne_bytes());
-        message.extend((REQUEST | flags).to_ne_bytes());
-        message.extend(self.sequence.to_ne_bytes());
-        message.extend([0; 4]);
-        message.extend([IPV4, 0, 0, 0]);
-        message.extend(body);
+        let message = netlink::request(
+            kind,
+            flags,
+            self.sequence,
+            &[&[IPV4, 0, 0, 0], body].concat(),
+        )?;
         let kernel = SocketAddr::new(0, 0);
         self.socket.send_to(&message, &kernel).await?;
 
@@ -287,11 +327,11 @@ fn destination_filter(address: Ipv4Addr) -> Vec<u8> {
     [tuple, nest(FILTER, &fields)].concat()
 }
 
-/// Asks only for flows whose replies come from the address.
-fn server_filter(address: Ipv4Addr) -> Vec<u8> {
+/// Asks only for flows whose packets in one direction come from the address.
+fn source_filter(direction: u16, filter: u16, address: Ipv4Addr) -> Vec<u8> {
     let source = attribute(IP_SOURCE, &address.octets());
-    let tuple = nest(REPLY, &nest(TUPLE_IP, &source));
-    let fields = attribute(FILTER_REPLY, &FILTER_SOURCE.to_ne_bytes());
+    let tuple = nest(direction, &nest(TUPLE_IP, &source));
+    let fields = attribute(filter, &FILTER_SOURCE.to_ne_bytes());
     [tuple, nest(FILTER, &fields)].concat()
 }
 
@@ -320,36 +360,6 @@ fn end(tuple: &[u8], address: u16, port: u16) -> Option<SocketAddrV4> {
     // Other protocols than TCP and UDP have no ports.
     let port = port.and_then(|bytes| Some(u16::from_be_bytes(bytes.try_into().ok()?)));
     Some(SocketAddrV4::new(address.into(), port.unwrap_or_default()))
-}
-
-/// An error with the number 0 is an acknowledgement.
-fn check(message: &[u8]) -> io::Result<()> {
-    let number = message.first_chunk().map_or(0, |n| i32::from_ne_bytes(*n));
-    if number == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::from_raw_os_error(-number))
-    }
-}
-
-/// Splits the next message off. Returns its type and its content.
-fn next_message<'a>(rest: &mut &'a [u8]) -> Option<(u16, &'a [u8])> {
-    let length = u32::from_ne_bytes(*rest.first_chunk()?);
-    let length = usize::try_from(length).ok()?;
-    let kind = u16::from_ne_bytes(*rest.get(4..)?.first_chunk()?);
-    let content = rest.get(HEADER..length)?;
-    *rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-    Some((kind, content))
-}
-
-fn attributes(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
-    std::iter::from_fn(move || {
-        let length = usize::from(u16::from_ne_bytes(*rest.first_chunk()?));
-        let kind = u16::from_ne_bytes(*rest.get(2..)?.first_chunk()?);
-        let value = rest.get(4..length)?;
-        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-        Some((kind, value))
-    })
 }
 
 /// Returns the value at the end of a path of nested attributes.

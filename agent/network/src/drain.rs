@@ -15,6 +15,8 @@ use crate::conntrack;
 pub struct Drain {
     /// Number of late connections at the last look, including closed ones.
     late: Option<usize>,
+    /// At the last look, no late connection was open or had come since the look before.
+    has_no_late: bool,
     is_over: bool,
 }
 
@@ -26,16 +28,24 @@ impl Drain {
         if self.is_over {
             return 0;
         }
-        let (mut open, mut late) = (0, 0);
+        let (mut open, mut late, mut late_open) = (0, 0, 0);
         for &address in addresses {
             let sent_on = conntrack::sent_on_from(address).await.unwrap_or_default();
             late += sent_on.all;
+            late_open += sent_on.open;
             open += sent_on.open + conntrack::connections_to(address).await.unwrap_or(0);
         }
         let may_come = self.late.replace(late) != Some(late);
+        self.has_no_late = late_open == 0 && !may_come;
         // Connections can open while the closed ones are forgotten, so another look follows.
         self.is_over = open == 0 && !may_come && forget_closed(addresses).await == 0;
         open.max((!self.is_over).into())
+    }
+
+    /// Returns whether only the task's own connections are left.
+    #[must_use]
+    pub fn is_out_of_rotation(&self) -> bool {
+        self.has_no_late
     }
 }
 

@@ -9,11 +9,13 @@ use std::{
     time::Duration,
 };
 
+use muster_types::network::Presence;
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
 use crate::{
     conntrack::{self, Translation},
+    reset,
     view::View,
 };
 
@@ -39,14 +41,20 @@ pub struct Flows {
 }
 
 impl Flows {
-    /// Moves UDP flows to tasks that are gone, and notes what [`Flows::move_in_time`] has to do. Must
+    /// Ends the flows and connections of tasks that are gone, and notes what [`Flows::move_in_time`] has to do. Must
     /// follow the change of the packet rules.
     pub async fn follow(&mut self, view: &View) {
         let all = view.services.iter().flat_map(|service| &service.tasks);
-        let tasks: BTreeSet<_> = all.clone().map(|task| task.address).collect();
+        let present = all.clone().filter(|task| task.presence != Presence::Gone);
+        let tasks: BTreeSet<_> = present.map(|task| task.address).collect();
+        let local = view.tasks.iter().flat_map(|task| &task.addresses);
+        let local: BTreeSet<_> = local.map(|at| at.address).collect();
         let ready = all.filter(|task| task.is_ready).map(|task| task.address);
         let ready: BTreeSet<_> = ready.collect();
         for gone in self.tasks.difference(&tasks) {
+            if let Err(error) = reset::connections_of(*gone, &local).await {
+                debug!(%error, address = %gone, "cannot reset the connections of a task that is gone");
+            }
             if let Err(error) = conntrack::forget_udp(*gone).await {
                 debug!(%error, address = %gone, "cannot forget the datagram flows of a task that is gone");
             }

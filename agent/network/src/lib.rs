@@ -6,15 +6,22 @@
 //! changes, and keeps acting on the last one. Deliberately absent: managers, tasks' states,
 //! containers and their engine.
 
+pub mod activity;
 mod client;
 pub mod conntrack;
+mod departed;
+pub mod descriptor;
 mod drain;
 mod flows;
+mod lost_nodes;
 mod names;
+mod namespace;
+mod netlink;
 mod passed;
 pub mod plumbing;
 mod process;
-mod protocol;
+pub mod protocol;
+mod reset;
 mod secured;
 mod tunnels;
 mod view;

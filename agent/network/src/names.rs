@@ -60,7 +60,11 @@ const BIND_RETRY: Duration = Duration::from_secs(1);
 /// this time.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
-/// Ports of name servers. Only tests need others than 53.
+pub(crate) const DNS_PORT: u16 = 53;
+/// Port of this process. The rules of each network lead queries from port 53 to it.
+pub(crate) const SERVER_PORT: u16 = 7353;
+
+/// Ports of name servers. Only tests need others than the default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ports {
     /// Port on which this process answers queries.
@@ -72,8 +76,8 @@ pub struct Ports {
 impl Default for Ports {
     fn default() -> Self {
         Self {
-            own: 53,
-            forward: 53,
+            own: SERVER_PORT,
+            forward: DNS_PORT,
         }
     }
 }
@@ -217,7 +221,7 @@ fn problem(zone: &Zone, port: u16, error: &io::Error) -> String {
     } = zone;
     let cause = match error.kind() {
         io::ErrorKind::AddrInUse => format!(
-            "another DNS server of this host holds port {port} there; let it listen only on the addresses that it needs, or stop it"
+            "another program of this host holds port {port} there; let it listen only on the addresses that it needs, or stop it"
         ),
         io::ErrorKind::PermissionDenied => {
             format!("port {port} may not be opened; run Muster as root")

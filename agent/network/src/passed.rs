@@ -3,22 +3,19 @@
 
 use std::{
     io,
-    mem::MaybeUninit,
     net::TcpStream as Plain,
-    os::fd::OwnedFd,
+    os::fd::AsFd,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
-    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
-};
 use tokio::{
     io::Interest,
     net::{TcpStream, UnixDatagram},
     time::timeout,
 };
+
+use crate::descriptor;
 
 /// Interval between two looks at the socket's path.
 const LOOK: Duration = Duration::from_secs(1);
@@ -40,7 +37,7 @@ impl Passed {
     pub(crate) async fn next(&mut self) -> io::Result<TcpStream> {
         let received = loop {
             let socket = &self.socket;
-            let received = socket.async_io(Interest::READABLE, || receive(socket));
+            let received = socket.async_io(Interest::READABLE, || descriptor::receive(socket));
             match timeout(LOOK, received).await {
                 Ok(received) => break received,
                 // Another process has taken the place of this one, and has ended.
@@ -68,44 +65,13 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-fn receive(socket: &UnixDatagram) -> io::Result<OwnedFd> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-    let mut byte = [0; 1];
-    let mut buffers = [io::IoSliceMut::new(&mut byte)];
-    recvmsg(
-        socket,
-        &mut buffers,
-        &mut ancillary,
-        RecvFlags::CMSG_CLOEXEC,
-    )?;
-    let rights = ancillary.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut rights) => rights.next(),
-        _ => None,
-    });
-    rights.ok_or_else(|| io::Error::other("the daemon's message has no connection"))
-}
-
 /// Passes a connection to the network process of this folder. Fails if it is not running or does
 /// not keep up.
 pub(crate) fn pass(path: &Path, stream: &TcpStream) -> io::Result<()> {
-    use std::os::fd::AsFd;
     let socket = std::os::unix::net::UnixDatagram::unbound()?;
     socket.set_nonblocking(true)?;
     socket.connect(path)?;
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut ancillary = SendAncillaryBuffer::new(&mut space);
-    let rights = [stream.as_fd()];
-    if !ancillary.push(SendAncillaryMessage::ScmRights(&rights)) {
-        return Err(io::Error::other("the message has no room for a connection"));
-    }
-    sendmsg(
-        &socket,
-        &[io::IoSlice::new(b"N")],
-        &mut ancillary,
-        SendFlags::empty(),
-    )?;
-    Ok(())
+    descriptor::send(&socket, stream.as_fd())
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ mod host_bridge;
 mod kernel;
 mod leave;
 mod links;
+mod needed;
 mod network;
 mod nft;
 mod peers;
@@ -34,12 +35,13 @@ mod wanted;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    time::{Duration, Instant},
 };
 
 use muster_types::id::{NetworkId, NodeId};
 
+pub(crate) use self::changes::Changes;
 use self::{
-    bypass::Bypass,
     entries::Entries,
     kernel::{Kernel, Snapshot},
     network::Settled,
@@ -47,15 +49,20 @@ use self::{
     rules::{Gateways, Rules},
     wanted::Wanted,
 };
-pub(crate) use self::{bypass::RESET_MARK, changes::Changes};
 pub use self::{
+    firewall::Firewalls,
     host_bridge::{HostBridge, host_bridge, remove_host_bridge},
-    probe::probe,
+    probe::{probe, probe_modules, probe_nft, probe_tap},
     published::{PublishedPort, publish},
     redirect::redirect_names,
-    routes::routes_of_host,
+    routes::{default_mtu, path_mtu, routes_of_host},
 };
 use crate::view::{View, bridge};
+
+/// Time in which the process that this one replaces has exited for certain.
+const TAKEOVER_MAX: Duration = Duration::from_secs(4);
+/// Minimum time between two checks of the host's firewalls, each of which runs several programs.
+const FIREWALL_INTERVAL: Duration = Duration::from_secs(9);
 
 #[derive(Debug, thiserror::Error)]
 pub enum PlumbingError {
@@ -79,9 +86,13 @@ pub struct Plumbing {
     /// Bridges of the previous process that this one has not looked at yet.
     inherited: BTreeSet<String>,
     installed: Option<Installed>,
-    bypass: Bypass,
+    /// Time until which the process of an earlier version may make its bypass again. `None` once the bypass
+    /// is gone for good.
+    bypass_until: Option<Instant>,
     /// State of each network after the last call.
     settled: BTreeMap<NetworkId, Settled>,
+    /// Time of the last check of the host's firewalls, and the obstacles that it found.
+    firewall: Option<(Instant, Vec<String>)>,
 }
 
 /// The rules in the kernel.
@@ -130,8 +141,9 @@ impl Plumbing {
             inherited: gateways.keys().cloned().collect(),
             gateways,
             installed: None,
-            bypass: Bypass::new(node),
+            bypass_until: Some(Instant::now() + TAKEOVER_MAX),
             settled: BTreeMap::new(),
+            firewall: None,
         })
     }
 
@@ -143,7 +155,22 @@ impl Plumbing {
             let problems = all.map(|network| (network.id, error.to_string()));
             applied.problems.extend(problems);
         }
+        if !view.networks.is_empty() {
+            applied.warnings.extend(self.open_firewall().await);
+        }
         applied
+    }
+
+    /// Returns the obstacles that remain in the host's firewalls.
+    async fn open_firewall(&mut self) -> Vec<String> {
+        match &self.firewall {
+            Some((at, obstacles)) if at.elapsed() < FIREWALL_INTERVAL => obstacles.clone(),
+            Some(_) | None => {
+                let obstacles = firewall::open_networks(self.node).await;
+                self.firewall = Some((Instant::now(), obstacles.clone()));
+                obstacles
+            }
+        }
     }
 
     async fn try_apply(&mut self, view: &View, out: &mut Applied) -> Result<(), PlumbingError> {
@@ -207,9 +234,15 @@ impl Plumbing {
             let settled = Settled { want, is_complete };
             self.settled.insert(settled.want.id, settled);
         }
-        let networks = self.settled.values().map(|settled| &settled.want);
-        if let Err(error) = self.bypass.settle(&self.kernel, networks).await {
-            tracing::debug!(%error, "large transfers cannot bypass the packet rules");
+        if let Some(until) = self.bypass_until {
+            let is_last = until <= Instant::now();
+            match bypass::remove(self.node).await {
+                Ok(()) if is_last => self.bypass_until = None,
+                Ok(()) => {}
+                Err(error) => {
+                    tracing::debug!(%error, "cannot remove the bypass of an earlier version")
+                }
+            }
         }
         Ok(())
     }
@@ -232,9 +265,9 @@ impl Plumbing {
             let taken = used.iter().find(|used| used.overlaps(network.subnet));
             let checked = match taken.filter(|_| is_new) {
                 Some(taken) => Err(format!(
-                    "the subnet {} overlaps with the route to {taken} of this host; remove the \
-                     route, or create the network with another --subnet",
-                    network.subnet
+                    "the subnet {} {}",
+                    network.subnet,
+                    taken.describe_conflict()
                 )),
                 None => Wanted::new(view, network, places, self.names.source(network, &own)),
             };
@@ -263,8 +296,14 @@ impl Plumbing {
                 .await?;
             return Err(PlumbingError::InUse(bridge));
         }
-        self.bypass.remove().await.map_err(PlumbingError::Rules)?;
+        bypass::remove(self.node)
+            .await
+            .map_err(PlumbingError::Rules)?;
         self.installed = None;
+        self.firewall = None;
+        if let Err(error) = firewall::close(self.node, firewall::Hook::Input).await {
+            tracing::warn!(%error, "cannot remove the rules for DNS queries from iptables");
+        }
         let table = rules::table(self.node);
         nft::run(&format!("add table ip {table}\ndelete table ip {table}\n"))
             .await

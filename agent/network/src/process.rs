@@ -8,7 +8,7 @@
 mod folder;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fs,
     future::pending,
     io,
@@ -30,8 +30,10 @@ use tracing::{debug, warn};
 
 use self::folder::Folder;
 use crate::{
+    departed::Departed,
     drain::Drain,
     flows::Flows,
+    lost_nodes,
     names::Names,
     passed,
     plumbing::{Changes, Plumbing, PlumbingError},
@@ -49,6 +51,8 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 const FOLDER_LOOK: Duration = Duration::from_secs(1);
 /// Interval between two counts of the connections of leaving tasks.
 const COUNT: Duration = Duration::from_millis(200);
+/// Delay between two probes of the nodes that are down.
+const PROBE_DELAY: Duration = Duration::from_millis(500);
 /// Maximum time for the handshake of another node's connection, and maximum number of such
 /// handshakes at once. Anybody who reaches the daemon's port can begin one.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
@@ -73,6 +77,8 @@ pub struct Settings {
 struct Shared {
     orders: watch::Sender<Option<(u64, Arc<View>)>>,
     status: watch::Sender<Status>,
+    /// Nodes that are down, and whose hosts do not answer.
+    lost: watch::Sender<BTreeSet<NodeId>>,
     end: CancellationToken,
 }
 
@@ -87,6 +93,7 @@ pub async fn run(settings: Settings) -> io::Result<()> {
             program: protocol::program(),
             ..Status::default()
         }),
+        lost: watch::Sender::default(),
         end: CancellationToken::new(),
     });
     let names = Names::new("/etc/resolv.conf".into());
@@ -100,6 +107,7 @@ pub async fn run(settings: Settings) -> io::Result<()> {
             () = take_peers(passed, settings.secure.clone(), &tunnels) => Ok(()),
             () = tunnels.run(end.clone()) => Ok(()),
             () = count_connections(&shared) => Ok(()),
+            () = find_lost_nodes(&shared) => Ok(()),
             () = folder.gone() => Ok(()),
             () = end.cancelled() => Ok(()),
         };
@@ -253,11 +261,14 @@ async fn follow(shared: &Shared, node: NodeId, names: &Names, tunnels: &Tunnels)
     let mut devices = tunnels.devices();
     let (mut name_problems, mut tunnel_problems) = (names.problems(), tunnels.problems());
     let mut flows = Flows::default();
+    let (mut departed, mut lost) = (Departed::default(), shared.lost.subscribe());
     let mut changes = Changes::listen();
     let mut repairs = Repairs::default();
     loop {
         let latest = orders.borrow_and_update().clone();
         if let Some((number, view)) = latest {
+            let view =
+                Arc::new(departed.complete(&view, &lost.borrow_and_update(), Instant::now()));
             devices.mark_unchanged();
             names.set(view.clone());
             tunnels.set(view.clone());
@@ -302,10 +313,31 @@ async fn follow(shared: &Shared, node: NodeId, names: &Names, tunnels: &Tunnels)
             () = move_flows => {}
             () = changes.next() => {}
             changed = orders.changed() => changed.map_err(io::Error::other)?,
+            changed = lost.changed() => changed.map_err(io::Error::other)?,
             changed = devices.changed() => changed.map_err(io::Error::other)?,
             changed = name_problems.changed() => changed.map_err(io::Error::other)?,
             changed = tunnel_problems.changed() => changed.map_err(io::Error::other)?,
             () = sleep(LOOK) => {}
+        }
+    }
+}
+
+async fn find_lost_nodes(shared: &Shared) {
+    let mut orders = shared.orders.subscribe();
+    loop {
+        let latest = orders.borrow_and_update().clone();
+        let suspects = latest
+            .map(|(_, view)| lost_nodes::suspects(&view))
+            .unwrap_or_default();
+        let has_suspects = !suspects.is_empty();
+        let lost = lost_nodes::probe(suspects).await;
+        shared
+            .lost
+            .send_if_modified(|known| std::mem::replace(known, lost.clone()) != lost);
+        if has_suspects {
+            sleep(PROBE_DELAY).await;
+        } else if orders.changed().await.is_err() {
+            return;
         }
     }
 }
@@ -335,8 +367,13 @@ async fn count_connections(shared: &Shared) {
         let next = Instant::now() + COUNT;
         let is_over = connections.values().all(|open| *open == 0);
         shared.status.send_if_modified(|status| {
-            let has_changed = status.connections != connections;
+            let out = drains
+                .iter()
+                .filter(|(_, drain)| drain.is_out_of_rotation());
+            let out: BTreeSet<TaskId> = out.map(|(task, _)| *task).collect();
+            let has_changed = status.connections != connections || status.out_of_rotation != out;
             status.connections.clone_from(&connections);
+            status.out_of_rotation = out;
             has_changed
         });
         if is_over {

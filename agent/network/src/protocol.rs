@@ -1,7 +1,7 @@
 //! Messages between the daemon and its network process, over a Unix socket.
 //!
 //! Both directions are level-triggered: each message has the whole state of its sender. A message is
-//! a length of 4 bytes and JSON.
+//! a length of 4 bytes and JSON. The ingress process uses the same framing.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -49,6 +49,9 @@ pub struct Status {
     pub host_problems: Vec<String>,
     /// Number of connections that hold up each leaving task.
     pub connections: BTreeMap<TaskId, usize>,
+    /// Leaving tasks that get no new connections, and whose address carries none for other tasks.
+    #[serde(default)]
+    pub out_of_rotation: BTreeSet<TaskId>,
     pub(crate) repairs: Repairs,
 }
 
@@ -90,9 +93,6 @@ pub(crate) struct Brief {
     pub(crate) number: u64,
 }
 
-/// Variable in the daemon's environment. The value `off` turns the bypass of large transfers off.
-pub(crate) const BYPASS_SWITCH: &str = "MUSTER_BYPASS";
-
 pub(crate) fn socket(folder: &Path) -> PathBuf {
     folder.join("network.sock")
 }
@@ -102,16 +102,17 @@ pub(crate) fn peers_socket(folder: &Path) -> PathBuf {
     folder.join("network-peers.sock")
 }
 
-/// Identifies the program file of this process, also after the file was replaced, and the setting that
-/// the process takes from its environment. The daemon replaces a process that differs in either.
-pub(crate) fn program() -> String {
+/// Identifies the program file of this process, also after the file was replaced. The daemon replaces a
+/// process of another file.
+#[must_use]
+pub fn program() -> String {
     use std::os::unix::fs::MetadataExt;
-    let bypass = std::env::var(BYPASS_SWITCH).unwrap_or_default();
+
     std::fs::metadata("/proc/self/exe").map_or_else(
         |_| String::new(),
         |file| {
             format!(
-                "{}:{}:{}:{}:{bypass}",
+                "{}:{}:{}:{}",
                 file.dev(),
                 file.ino(),
                 file.size(),
@@ -121,7 +122,7 @@ pub(crate) fn program() -> String {
     )
 }
 
-pub(crate) async fn send(
+pub async fn send(
     stream: &mut (impl AsyncWrite + Unpin),
     message: &impl Serialize,
 ) -> io::Result<()> {
@@ -135,13 +136,11 @@ pub(crate) async fn send(
     stream.flush().await
 }
 
-pub(crate) async fn receive<T: DeserializeOwned>(
-    stream: &mut (impl AsyncRead + Unpin),
-) -> io::Result<T> {
+pub async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     parse(&receive_text(stream).await?)
 }
 
-pub(crate) fn parse<T: DeserializeOwned>(text: &[u8]) -> io::Result<T> {
+pub fn parse<T: DeserializeOwned>(text: &[u8]) -> io::Result<T> {
     serde_json::from_slice(text).map_err(io::Error::other)
 }
 

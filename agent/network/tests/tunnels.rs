@@ -3,6 +3,7 @@
 #[path = "tunnels/lab.rs"]
 mod lab;
 
+use muster_require::require;
 use std::{
     io::{Read, Write},
     net::{TcpListener, TcpStream},
@@ -50,9 +51,7 @@ fn transfer(lab: &Lab, from: usize) {
 
 #[tokio::test]
 async fn containers_reach_each_other_also_after_the_link_was_cut() {
-    if hosts::present("tunnels").is_none() {
-        return;
-    }
+    require!(hosts::present());
     let lab = Lab::start(1).await;
     transfer(&lab, 0);
     transfer(&lab, 1);

@@ -128,20 +128,21 @@ fn look_up(index: &Index, client: &Client, question: &Query, turn: usize) -> Fou
     Found::Addresses(in_turn.copied().collect())
 }
 
-/// Returns the addresses of a name in the first of the client's networks that has the name.
+/// Returns the addresses of a name. The short names of the client's own stack come first, then its networks
+/// in order, then names that end with the name of one of them.
 fn named<'a>(index: &'a Index, client: &Client, name: &Name) -> Option<&'a [Ipv4Addr]> {
-    let is_tasks = name
-        .iter()
-        .next()
-        .is_some_and(|label| label.eq_ignore_ascii_case(b"tasks"));
-    let service = is_tasks.then(|| name.base_name());
-    index.zones_of(client).find_map(|zone| {
-        let tasks = service.as_ref().and_then(|service| zone.named(service));
-        tasks
-            .map(|found| &found.tasks)
-            .or_else(|| zone.named(name).map(|found| &found.services))
-            .map(Vec::as_slice)
-    })
+    let stack = index.stack_of(client);
+    let zones = || index.zones_of(client);
+    let in_stack = zones().find_map(|zone| zone.in_stack(stack, name));
+    in_stack
+        .or_else(|| zones().find_map(|zone| zone.addresses(name)))
+        .or_else(|| {
+            zones().find_map(|zone| {
+                let name = zone.without_suffix(name)?;
+                zone.in_stack(stack, &name)
+                    .or_else(|| zone.addresses(&name))
+            })
+        })
 }
 
 /// Returns the address that a name such as `4.3.2.1.in-addr.arpa.` stands for.

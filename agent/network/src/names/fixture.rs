@@ -8,7 +8,9 @@ use hickory_proto::{
 };
 use muster_types::{
     id::{NetworkId, NodeId, ServiceId, TaskId},
-    network::{NetworkAddress, NetworkPeer, NetworkService, NetworkTask, NodeNetwork, Subnet},
+    network::{
+        NetworkAddress, NetworkPeer, NetworkService, NetworkTask, NodeNetwork, Presence, Subnet,
+    },
 };
 
 use crate::{LocalTask, View};
@@ -59,6 +61,9 @@ pub(super) fn service(
         node_id: NodeId::from_bits(1),
         address: ip(address),
         is_ready: true,
+        names: Vec::new(),
+        presence: Presence::default(),
+        is_member: false,
     };
     NetworkService {
         network_id: NetworkId::from_bits(network),
@@ -66,6 +71,7 @@ pub(super) fn service(
         names: names.iter().map(ToString::to_string).collect(),
         virtual_address: virtual_address.map(ip),
         tasks: tasks.iter().map(task).collect(),
+        stack: String::new(),
     }
 }
 

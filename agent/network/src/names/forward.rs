@@ -6,60 +6,61 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use hickory_proto::{
     op::{Header, Message, MessageType, Query, ResponseCode},
     serialize::binary::{BinDecodable, BinDecoder},
 };
 use tokio::{
     net::{TcpStream, UdpSocket},
-    time::timeout,
+    time::{Instant, timeout_at},
 };
 
 use super::{MESSAGE_MAX, answer::Transport, frame};
 
-/// Number of name servers that are tried for one query, as in the C library. The last one is asked
-/// before the five seconds after which clients usually give up.
+/// Number of name servers that are tried for one query, as in the C library.
 const SERVERS_MAX: usize = 3;
+/// Time after which the next server is asked as well.
+const NEXT_SERVER_DELAY: Duration = Duration::from_millis(1_500);
+/// Time for all servers to respond. Clients usually give up after five seconds.
+const RESPONSE_MAX: Duration = Duration::from_millis(4_800);
 
-/// Time in which a name server has to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Returns the answer of the first server that has one. An error of a server counts only if no
-/// other server has a better answer.
+/// Returns the first response. An error of a server counts only if no other server has a better response.
 pub(super) async fn forward(
     query: &[u8],
     servers: &[SocketAddr],
     transport: Transport,
 ) -> Option<Vec<u8>> {
-    let id = query.first_chunk::<2>()?;
-    let mut failed = None;
-    for server in servers.iter().take(SERVERS_MAX) {
-        let mut query = query.to_vec();
-        set_id(&mut query, random().to_be_bytes());
-        let asked = async {
-            match transport {
-                Transport::Udp => ask_udp(*server, &query).await,
-                Transport::Tcp => ask_tcp(*server, &query).await,
-            }
+    let deadline = Instant::now() + RESPONSE_MAX;
+    let mut servers = servers.iter().take(SERVERS_MAX);
+    let (mut pending, mut failed) = (FuturesUnordered::new(), None);
+    loop {
+        pending.extend(servers.next().map(|server| ask(*server, query, transport)));
+        let until = match servers.len() {
+            0 => deadline,
+            _ => Instant::now() + NEXT_SERVER_DELAY,
         };
-        let mut answer = match timeout(ANSWER_TIMEOUT, asked).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(error)) => {
-                tracing::debug!(%server, %error, "a name server cannot be asked");
-                continue;
-            }
-            Err(_elapsed) => {
-                tracing::debug!(%server, "a name server does not answer");
-                continue;
-            }
-        };
-        set_id(&mut answer, *id);
-        if !is_failure(&answer) {
-            return Some(answer);
+        match timeout_at(until, pending.next()).await {
+            Ok(Some(Some(response))) if !is_failure(&response) => return Some(response),
+            Ok(Some(response)) => failed = failed.or(response),
+            Err(_elapsed) if until < deadline => {}
+            Ok(None) | Err(_) => return failed,
         }
-        failed.get_or_insert(answer);
     }
-    failed
+}
+
+async fn ask(server: SocketAddr, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    let id = *query.first_chunk::<2>()?;
+    let mut query = query.to_vec();
+    set_id(&mut query, random().to_be_bytes());
+    let response = match transport {
+        Transport::Udp => ask_udp(server, &query).await,
+        Transport::Tcp => ask_tcp(server, &query).await,
+    };
+    let log = |error: &io::Error| tracing::debug!(%server, %error, "a name server cannot be asked");
+    let mut response = response.inspect_err(log).ok()?;
+    set_id(&mut response, id);
+    Some(response)
 }
 
 /// Returns a number that other hosts cannot foresee.

@@ -2,15 +2,14 @@
 //! are.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     net::{IpAddr, Ipv4Addr},
-    sync::Arc,
 };
 
 use hickory_proto::rr::Name;
 use muster_types::{
     id::{NetworkId, TaskId},
-    network::{NetworkAddress, NetworkService, NodeNetwork, Subnet},
+    network::{NetworkAddress, NetworkService, NetworkTask, NodeNetwork, Presence, Subnet},
 };
 
 use crate::View;
@@ -20,6 +19,8 @@ pub(super) struct Index {
     networks: BTreeMap<NetworkId, Zone>,
     /// Tasks of this node by each of their addresses.
     clients: HashMap<NetworkAddress, Client>,
+    /// Stacks of the tasks that have one.
+    stacks: HashMap<TaskId, String>,
     /// Addresses on which this process answers queries.
     own: HashSet<IpAddr>,
 }
@@ -35,8 +36,12 @@ pub(super) struct Zone {
     /// Gateway addresses of all nodes.
     gateways: HashSet<Ipv4Addr>,
     names: HashMap<Name, Addresses>,
-    /// The service that has the address, or whose task has it.
-    owners: HashMap<Ipv4Addr, (Arc<str>, Option<TaskId>)>,
+    /// Services by their stack, and by their short names in it.
+    short_names: HashMap<String, HashMap<Name, Addresses>>,
+    /// Names of containers and their host names, in lower case, with the tasks that have the best claim.
+    tasks: HashMap<String, (Claim, Vec<Ipv4Addr>)>,
+    /// The name of each address.
+    owners: HashMap<Ipv4Addr, String>,
     /// The ready tasks behind each virtual address that has some.
     behind: HashMap<Ipv4Addr, Vec<Ipv4Addr>>,
 }
@@ -48,6 +53,16 @@ pub(super) struct Addresses {
     pub(super) services: Vec<Ipv4Addr>,
     /// Ready tasks.
     pub(super) tasks: Vec<Ipv4Addr>,
+    /// Tasks that are ready or starting, for peers that have to meet before they are ready.
+    pub(super) all: Vec<Ipv4Addr>,
+}
+
+/// During an update, two tasks can have the same host name. The later variant gets it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Claim {
+    Leaving,
+    Starting,
+    Ready,
 }
 
 /// A container that may ask for names.
@@ -60,6 +75,7 @@ pub(super) struct Client {
     /// The container was started without Muster. It keeps its own way to the outside, also from an
     /// internal network, and all its queries are redirected to this process.
     is_foreign: bool,
+    task: Option<TaskId>,
 }
 
 impl Index {
@@ -81,7 +97,19 @@ impl Index {
             }
         }
         networks.values_mut().for_each(Zone::sort);
+        let stacks = view
+            .services
+            .iter()
+            .filter(|service| !service.stack.is_empty())
+            .flat_map(|service| {
+                let own = service
+                    .tasks
+                    .iter()
+                    .filter(|task| task.node_id == view.node_id);
+                own.map(|task| (task.task_id, service.stack.clone()))
+            });
         Self {
+            stacks: stacks.collect(),
             own: networks.values().map(|zone| zone.gateway.into()).collect(),
             networks,
             clients: clients(view),
@@ -113,7 +141,16 @@ impl Index {
             networks: vec![from.network_id],
             name_servers: Vec::new(),
             is_foreign: false,
+            task: None,
         })
+    }
+
+    /// Returns the stack of the client's service, or an empty string.
+    pub(super) fn stack_of(&self, client: &Client) -> &str {
+        client
+            .task
+            .and_then(|task| self.stacks.get(&task))
+            .map_or("", String::as_str)
     }
 
     /// Returns the client's networks, beginning with the one through which it asks.
@@ -159,27 +196,48 @@ impl Zone {
             internal: network.internal,
             gateways: peers.chain([network.gateway]).collect(),
             names: HashMap::new(),
+            short_names: HashMap::new(),
+            tasks: HashMap::new(),
             owners: HashMap::new(),
             behind: HashMap::new(),
         }
     }
 
     fn add(&mut self, service: &NetworkService, leaving: &HashSet<TaskId>) {
-        let ready: Vec<Ipv4Addr> = service
-            .tasks
-            .iter()
-            .filter(|task| task.is_ready && !leaving.contains(&task.task_id))
-            .map(|task| task.address)
-            .collect();
-        // A service whose alias repeats its name must not count twice.
-        for name in service.names.iter().collect::<BTreeSet<_>>() {
-            let Some(name) = parse(name) else { continue };
-            let addresses = self.names.entry(name).or_default();
+        let claim = |task: &NetworkTask| match (task.is_ready, task.presence) {
+            _ if leaving.contains(&task.task_id) => Claim::Leaving,
+            (true, _) => Claim::Ready,
+            (false, Presence::Active) => Claim::Starting,
+            (false, Presence::Stopping | Presence::NodeDown | Presence::Gone) => Claim::Leaving,
+        };
+        let with_claim = |least: Claim| -> Vec<Ipv4Addr> {
+            let tasks = service.tasks.iter().filter(|task| claim(task) >= least);
+            tasks.map(|task| task.address).collect()
+        };
+        let (ready, all) = (with_claim(Claim::Ready), with_claim(Claim::Starting));
+        let add_to = |addresses: &mut Addresses| {
             match service.virtual_address {
                 Some(address) => addresses.services.push(address),
                 None => addresses.services.extend(&ready),
             }
             addresses.tasks.extend(&ready);
+            addresses.all.extend(&all);
+        };
+        for name in service.names.iter().filter_map(|name| parse(name)) {
+            add_to(self.names.entry(name).or_default());
+        }
+        let own = service.names.first();
+        let short = own.and_then(|own| own.strip_prefix(&service.stack)?.strip_prefix('_'));
+        if let Some(short) = short.and_then(parse).filter(|_| !service.stack.is_empty()) {
+            let of_stack = self.short_names.entry(service.stack.clone()).or_default();
+            add_to(of_stack.entry(short).or_default());
+        }
+        for task in service
+            .tasks
+            .iter()
+            .filter(|task| task.presence != Presence::Gone)
+        {
+            self.add_task(task, claim(task), own);
         }
         // As in the packet rules, a leaving task is better than none.
         let any = service.tasks.iter().find(|task| task.is_ready);
@@ -191,21 +249,46 @@ impl Zone {
             };
             self.behind.insert(address, tasks);
         }
-        let Some(first) = service.names.first() else {
-            return;
+        self.owners
+            .extend(service.virtual_address.zip(own.cloned()));
+    }
+
+    /// Earlier managers send no names of tasks, and neither do containers that were started without Muster.
+    fn add_task(&mut self, task: &NetworkTask, claim: Claim, service: Option<&String>) {
+        let by_id =
+            service.map(|service| format!("{service}.{}", task.task_id).to_ascii_lowercase());
+        let names = if task.names.is_empty() {
+            by_id.as_slice()
+        } else {
+            &task.names
         };
-        let first: Arc<str> = first.as_str().into();
-        let tasks = service.tasks.iter();
-        let owned = tasks.map(|task| (task.address, (first.clone(), Some(task.task_id))));
-        self.owners.extend(owned);
-        if let Some(address) = service.virtual_address {
-            self.owners.insert(address, (first, None));
+        for name in names {
+            let known = self
+                .tasks
+                .entry(name.clone())
+                .or_insert((claim, Vec::new()));
+            if claim > known.0 {
+                *known = (claim, Vec::new());
+            }
+            if claim == known.0 {
+                known.1.push(task.address);
+            }
         }
+        match task.names.first() {
+            Some(container) => self
+                .owners
+                .insert(task.address, format!("{container}.{}", self.network)),
+            None => by_id.and_then(|name| self.owners.insert(task.address, name)),
+        };
     }
 
     fn sort(&mut self) {
         for addresses in self.names.values_mut() {
-            for list in [&mut addresses.services, &mut addresses.tasks] {
+            for list in [
+                &mut addresses.services,
+                &mut addresses.tasks,
+                &mut addresses.all,
+            ] {
                 list.sort_unstable();
                 list.dedup();
             }
@@ -220,21 +303,47 @@ impl Zone {
         }
     }
 
-    pub(super) fn named(&self, name: &Name) -> Option<&Addresses> {
-        self.names.get(name)
+    /// Returns the addresses for the name of a service or of a task. A service has priority.
+    pub(super) fn addresses(&self, name: &Name) -> Option<&[Ipv4Addr]> {
+        of_service(&self.names, name).or_else(|| {
+            let labels: Vec<&[u8]> = name.iter().collect();
+            let name = String::from_utf8(labels.join(&b'.')).ok()?;
+            Some(&self.tasks.get(&name.to_ascii_lowercase())?.1[..])
+        })
+    }
+
+    /// Returns the addresses for the short name of a service of this stack.
+    pub(super) fn in_stack(&self, stack: &str, name: &Name) -> Option<&[Ipv4Addr]> {
+        of_service(self.short_names.get(stack)?, name)
+    }
+
+    /// Returns `db` for `db.NETWORK`.
+    pub(super) fn without_suffix(&self, name: &Name) -> Option<Name> {
+        let suffix = parse(&self.network).filter(|suffix| suffix.zone_of(name))?;
+        Name::from_labels(name.iter().take(name.iter().len() - suffix.iter().len())).ok()
     }
 
     /// Returns the name of an address of the subnet. The inner `None` stands for an address that
     /// nothing has.
     pub(super) fn name_of(&self, address: Ipv4Addr) -> Option<Option<Name>> {
-        let name = |(service, task): &(Arc<str>, Option<TaskId>)| match task {
-            Some(task) => parse(&format!("{service}.{task}")),
-            None => parse(service),
-        };
         self.subnet
             .contains(address)
-            .then(|| self.owners.get(&address).and_then(name))
+            .then(|| self.owners.get(&address).and_then(|name| parse(name)))
     }
+}
+
+/// Looks up `NAME`, `tasks.NAME` and `all.tasks.NAME`.
+fn of_service<'a>(services: &'a HashMap<Name, Addresses>, name: &Name) -> Option<&'a [Ipv4Addr]> {
+    let without = |name: &Name, label: &[u8]| {
+        let has_label = name.iter().next()?.eq_ignore_ascii_case(label);
+        has_label.then(|| name.base_name())
+    };
+    let behind_tasks = |name: &Name| services.get(&without(name, b"tasks")?);
+    let all = without(name, b"all").and_then(|rest| Some(&behind_tasks(&rest)?.all));
+    let found = all.or_else(|| Some(&behind_tasks(name)?.tasks));
+    found
+        .or_else(|| Some(&services.get(name)?.services))
+        .map(Vec::as_slice)
 }
 
 fn clients(view: &View) -> HashMap<NetworkAddress, Client> {
@@ -261,6 +370,7 @@ fn clients(view: &View) -> HashMap<NetworkAddress, Client> {
                 networks: [from.network_id].into_iter().chain(others).collect(),
                 name_servers: task.name_servers.clone(),
                 is_foreign: foreign.contains(from),
+                task: Some(task.task_id),
             };
             clients.insert(*from, client);
         }

@@ -234,6 +234,29 @@ async fn the_second_server_is_asked_if_the_first_fails() {
     node.stop().await;
 }
 
+/// The first server responds only after the second one was asked, which never responds.
+#[tokio::test]
+async fn the_late_response_of_an_earlier_server_counts() {
+    let node = Node::start(31);
+    node.set(node.view(200)).await;
+    let slow = UdpSocket::bind((ip(&node.address(53)), FORWARD))
+        .await
+        .expect("free");
+    let mut silent = upstream(&node.address(54), |_query| Vec::new()).await;
+    node.use_servers(&[53, 54]);
+    let respond = async {
+        let mut buffer = vec![0; 512];
+        let (length, from) = slow.recv_from(&mut buffer).await.expect("a query");
+        silent.recv().await.expect("the same query");
+        let response = answered(&message(&buffer[..length]), "192.0.2.1");
+        slow.send_to(&bytes(&response), from).await.expect("sent");
+    };
+    let asked = query("example.com.", RecordType::A);
+    let (response, ()) = tokio::join!(node.udp(&asked), respond);
+    assert_eq!(data(&response), ["192.0.2.1"]);
+    node.stop().await;
+}
+
 #[tokio::test]
 async fn without_a_server_other_names_fail() {
     let node = Node::start(5);
@@ -278,7 +301,7 @@ async fn a_port_that_another_server_holds_is_reported_until_it_is_free() {
     let known = problems.wait_for(|problems| !problems.is_empty()).await;
     let known = known.expect("running").clone();
     let expected = format!(
-        "names of network net1 cannot be served on {}: another DNS server of this host holds port {OWN} there; let it listen only on the addresses that it needs, or stop it",
+        "names of network net1 cannot be served on {}: another program of this host holds port {OWN} there; let it listen only on the addresses that it needs, or stop it",
         node.address(1)
     );
     assert_eq!(known, [expected]);

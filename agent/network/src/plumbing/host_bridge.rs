@@ -62,7 +62,7 @@ pub async fn remove_host_bridge(node: NodeId) -> io::Result<()> {
     if let Some(link) = kernel.link(&name).await? {
         links::remove_link(&kernel, link.index).await?;
     }
-    let accepted = firewall::close(node).await;
+    let accepted = firewall::close(node, firewall::Hook::Forward).await;
     published::remove(&kernel, node).await.and(accepted)
 }
 

@@ -22,9 +22,16 @@ pub(super) async fn check(text: &str) -> io::Result<()> {
 
 /// Returns the listing of something, or `None` if it does not exist.
 pub(super) async fn list(what: &[&str]) -> io::Result<Option<String>> {
-    let output = start(&[&["list"], what].concat())?
-        .wait_with_output()
-        .await?;
+    listing(&[&["list"], what].concat()).await
+}
+
+/// The same without the elements of sets, of which block lists have many.
+pub(super) async fn list_terse(what: &[&str]) -> io::Result<Option<String>> {
+    listing(&[&["--terse", "list"], what].concat()).await
+}
+
+async fn listing(arguments: &[&str]) -> io::Result<Option<String>> {
+    let output = start(arguments)?.wait_with_output().await?;
     if output.status.success() {
         return Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()));
     }
@@ -62,7 +69,8 @@ fn start(arguments: &[&str]) -> io::Result<Child> {
         .map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => io::Error::new(
                 error.kind(),
-                "this host has no program \"nft\"; install the package nftables",
+                "this host has no program \"nft\"; install the package nftables, as with `apt install \
+                 nftables` or `dnf install nftables`",
             ),
             kind => io::Error::new(kind, format!("cannot start \"nft\": {error}")),
         })

@@ -19,6 +19,7 @@ const GLOBAL_SWITCHES: [&str; 3] = [
     "/proc/sys/net/bridge/bridge-nf-call-ip6tables",
     "/proc/sys/net/bridge/bridge-nf-call-arptables",
 ];
+const TUN: &str = "/dev/net/tun";
 /// Port of the VXLAN device that is made for a moment. Nothing sends there.
 const TRIAL_PORT: u16 = 7378;
 
@@ -28,10 +29,30 @@ const TRIAL_PORT: u16 = 7378;
 /// of the process and loads the kernel's modules. With `has_links` this has worked before, and is left
 /// out. Other programs on the host watch interfaces.
 pub async fn probe(has_links: bool) -> Result<(), String> {
+    probe_modules(has_links).await?;
+    probe_nft().await
+}
+
+/// The part of [`probe`] that concerns the kernel's modules.
+pub async fn probe_modules(has_links: bool) -> Result<(), String> {
     if !has_links {
         try_links().await?;
     }
-    load_bridge_filter().await?;
+    load_bridge_filter().await
+}
+
+/// Checks the device that encrypted networks need.
+pub fn probe_tap() -> Result<(), String> {
+    let device = std::fs::File::options().read(true).write(true).open(TUN);
+    device.map(drop).map_err(|error| {
+        format!(
+            "encrypted networks need {TUN}, which cannot be opened ({error}); run `modprobe tun`"
+        )
+    })
+}
+
+/// The part of [`probe`] that concerns the program `nft` and the kernel's nftables.
+pub async fn probe_nft() -> Result<(), String> {
     let node = NodeId::from_bits(0);
     let example = Rules::new(&View::empty(node), &BTreeMap::new(), &BTreeMap::new());
     let balance = format!(

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::conntrack;
 
-const TABLE_PREFIX: &str = "muster-host-";
+pub(super) const TABLE_PREFIX: &str = "muster-host-";
 /// Length of the names that Docker Engine gives the bridges of its networks.
 const DOCKER_BRIDGE_CHARS: usize = 15;
 

@@ -4,10 +4,9 @@
 //! Queries to the container itself are left alone. Docker Engine answers those for its own names, and
 //! passes the others on from within the container, where the rule finds them.
 
-use std::{fs::File, io, net::Ipv4Addr, thread};
+use std::{io, net::Ipv4Addr};
 
-use nix::sched::{CloneFlags, setns};
-use tokio::{runtime::Builder, sync::oneshot};
+use tokio::runtime::Builder;
 
 use super::nft;
 
@@ -16,22 +15,11 @@ const TABLE: &str = "muster-names";
 /// Redirects the queries of the container with this first process. Replaces an earlier redirection.
 /// `None` removes it.
 pub async fn redirect_names(process: i32, to: Option<Ipv4Addr>) -> io::Result<()> {
-    let namespace = File::open(format!("/proc/{process}/ns/net"))?;
-    let (tell, told) = oneshot::channel();
-    // The namespace belongs to the thread, which therefore must not be one of a pool.
-    thread::Builder::new()
-        .name("names".to_owned())
-        .spawn(move || {
-            let work = || {
-                setns(&namespace, CloneFlags::CLONE_NEWNET)?;
-                let runtime = Builder::new_current_thread().enable_all().build()?;
-                runtime.block_on(nft::run(&rules(to)))
-            };
-            // The caller may have given up.
-            let _ = tell.send(work());
-        })?;
-    let ended = || io::Error::other("the thread in the container's network ended early");
-    told.await.unwrap_or_else(|_| Err(ended()))
+    let work = move || {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(nft::run(&rules(to)))
+    };
+    crate::namespace::run_in(process, work).await
 }
 
 fn rules(to: Option<Ipv4Addr>) -> String {

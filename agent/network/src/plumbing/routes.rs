@@ -20,7 +20,7 @@ const TAP_CHARS: usize = 15;
 const PREFIX_MIN: u8 = 2;
 
 /// Subnets that this host has routes to or addresses in, except those of Muster's own interfaces and
-/// the default route. In order, without repetitions.
+/// the default route, and single addresses that it needs. In order, without repetitions.
 pub async fn routes_of_host() -> io::Result<Vec<Subnet>> {
     let kernel = Kernel::connect()?;
     let snapshot = kernel.snapshot().await?;
@@ -49,8 +49,35 @@ pub(super) async fn used_beside(
         IpAddr::V4(address) if !own.contains(&a.link) => Some(Subnet::around(address, a.prefix)),
         IpAddr::V4(_) | IpAddr::V6(_) => None,
     });
-    let subnets: BTreeSet<Subnet> = routes.chain(addresses).collect();
+    let mut subnets: BTreeSet<Subnet> = routes.chain(addresses).collect();
+    for needed in super::needed::addresses() {
+        // A server in one of Muster's own networks is reached there.
+        let is_in_own = snapshot.addresses.iter().any(|a| {
+        matches!(a.address, IpAddr::V4(address) if Subnet::around(address, a.prefix).contains(needed))
+    });
+        if !is_in_own && !subnets.iter().any(|subnet| subnet.contains(needed)) {
+            subnets.insert(Subnet::around(needed, 32));
+        }
+    }
     Ok(subnets.into_iter().collect())
+}
+
+/// Returns the smallest MTU of the host's default routes, or `None` without such a route.
+pub async fn default_mtu() -> io::Result<Option<u32>> {
+    let kernel = Kernel::connect()?;
+    mtu(&kernel, &kernel.snapshot().await?).await
+}
+
+/// Returns the MTU of the path to an address, as far as the kernel knows it. Sends nothing.
+pub fn path_mtu(to: std::net::SocketAddr) -> io::Result<u32> {
+    use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
+    let socket =
+        socket2::Socket::new(socket2::Domain::for_address(to), socket2::Type::DGRAM, None)?;
+    socket.connect(&to.into())?;
+    Ok(match to.is_ipv4() {
+        true => ip_mtu(&socket)?,
+        false => ipv6_mtu(&socket)?,
+    })
 }
 
 /// Returns the largest packet that every default route of the host takes, or `None` without such a

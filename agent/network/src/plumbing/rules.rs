@@ -15,11 +15,14 @@ use std::{
 
 use muster_types::{
     id::{NodeId, TaskId},
-    network::{NetworkService, NetworkTask, NodeNetwork},
+    network::{NetworkService, NetworkTask, NodeNetwork, Presence},
 };
 
 use super::peers::{PeerLocation, PeerLocations};
-use crate::view::{LocalTask, View, bridge};
+use crate::{
+    names::{DNS_PORT, SERVER_PORT},
+    view::{LocalTask, View, bridge},
+};
 
 /// UDP port of VXLAN frames. Docker Swarm has 4789.
 pub(super) const VXLAN_PORT: u16 = 7377;
@@ -30,7 +33,7 @@ pub(super) const FIRST_VXLAN: u32 = 1 << 23;
 const NODE_CHARS: usize = 8;
 
 /// Sets and maps of the table with their types. Their elements can be replaced one set at a time.
-const SETS: [(&str, &str, &str); 10] = [
+const SETS: [(&str, &str, &str); 12] = [
     ("gateways", "map", "ifname : ipv4_addr"),
     ("bridges", "set", "ifname"),
     ("same", "set", "ifname . ifname"),
@@ -41,6 +44,8 @@ const SETS: [(&str, &str, &str); 10] = [
     ("services", "map", "ifname . ipv4_addr : verdict"),
     ("late", "map", "ipv4_addr : ipv4_addr"),
     ("stopping", "set", "ipv4_addr"),
+    ("gone", "set", "ipv4_addr"),
+    ("dns", "set", "ipv4_addr"),
 ];
 
 /// Gateway address that this node has put on each bridge, by name of the bridge. The table keeps
@@ -81,6 +86,7 @@ impl Rules {
         for network in &view.networks {
             let bridge = bridge(network.id);
             rules.add("bridges", format!("{bridge:?}"));
+            rules.add("dns", network.gateway.to_string());
             rules.add("same", format!("{bridge:?} . {bridge:?}"));
             if network.internal {
                 rules.add("internal", format!("{bridge:?}"));
@@ -126,16 +132,33 @@ impl Rules {
             .iter()
             .find(|task| task.node_id == node)
             .or(staying.first());
-        if let Some(next) = next {
-            for task in service
-                .tasks
-                .iter()
-                .filter(|task| leaving.contains(&task.task_id))
+        for task in service
+            .tasks
+            .iter()
+            .filter(|task| task.presence == Presence::Gone)
+        {
+            self.add("gone", task.address.to_string());
+            self.add("virtual", task.address.to_string());
+        }
+        // Connections that the client's own host sends on outlast the task.
+        let is_late = |task: &&NetworkTask| {
+            leaving.contains(&task.task_id)
+                || matches!(task.presence, Presence::Stopping | Presence::Gone)
+        };
+        for task in service.tasks.iter().filter(is_late) {
+            // Clients of the virtual address arrive only at the leaving task's own host.
+            let next = if task.is_member && !leaving.contains(&task.task_id) {
+                staying
+                    .iter()
+                    .find(|other| other.names.last() == task.names.last())
+            } else {
+                next
+            };
+            // An address can only have one successor.
+            if let Some(next) = next
+                && self.add("stopping", task.address.to_string())
             {
-                // An address can only have one successor.
-                if self.add("stopping", task.address.to_string()) {
-                    self.add("late", format!("{} : {}", task.address, next.address));
-                }
+                self.add("late", format!("{} : {}", task.address, next.address));
             }
         }
         let Some(address) = service.virtual_address else {
@@ -252,7 +275,8 @@ pub(super) fn base_in(listing: &str) -> Option<&str> {
 /// Returns the chains that the kernel calls.
 fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     // The connection table can forget an idle connection and meet it again in its middle. That is no
-    // late connection, so `prerouting` lets it reach its task.
+    // late connection, so `prerouting` lets it reach its task. Queries to the DNS server are translated to
+    // their own destination, which keeps later tables from leading them to a published port 53.
     let mut text = String::from(
         r#"  chain refuse {
     meta l4proto tcp reject with tcp reset
@@ -266,6 +290,8 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
   chain own {
     type nat hook prerouting priority dstnat - 11;
     ip saddr @tasks meta l4proto { tcp, udp } iifname . ip daddr vmap @services
+    ip saddr @tasks ip daddr 127.0.0.11 meta l4proto { tcp, udp } th dport 53 dnat to iifname map @gateways
+    ip daddr @dns meta l4proto { tcp, udp } th dport 53 dnat to iifname map @gateways
   }
   chain prerouting {
     type nat hook prerouting priority dstnat - 10;
@@ -288,12 +314,15 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     }
     text.push_str("  }\n");
     text.push_str(&input(networks));
+    text.push_str(&dns_port());
     // Containers of networks that are not internal reach each other's published ports, whose connections
     // have another destination than at their beginning. So have late ones, which must stay in their
     // network. The last rule keeps out other containers and hosts, also while Docker's rules are gone.
     text.push_str(
         r#"  chain forward {
     type filter hook forward priority filter - 10;
+    ip daddr 127.0.0.0/8 drop
+    ip daddr @gone jump refuse
     iifname . oifname @same accept
     iifname @internal drop
     oifname @internal drop
@@ -317,6 +346,24 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     }
     text.push_str("  }\n");
     text
+}
+
+/// Returns the chains that move queries to the port of the DNS server, so that port 53 stays free for
+/// services. They change the port after all firewalls and back before them, so firewalls see port 53 only.
+fn dns_port() -> String {
+    format!(
+        "  chain queries {{
+    type filter hook input priority 200;
+    udp dport {DNS_PORT} ip daddr @dns udp dport set {SERVER_PORT}
+    tcp dport {DNS_PORT} ip daddr @dns tcp dport set {SERVER_PORT}
+  }}
+  chain responses {{
+    type filter hook output priority raw;
+    udp sport {SERVER_PORT} ip saddr @dns udp sport set {DNS_PORT}
+    tcp sport {SERVER_PORT} ip saddr @dns tcp sport set {DNS_PORT}
+  }}
+"
+    )
 }
 
 /// Returns the chain for packets to the host. All packets between hosts pass it, so most rules are in
@@ -402,6 +449,9 @@ mod tests {
             node_id: node(if task == 1 { 1 } else { 2 }),
             address: Ipv4Addr::new(10, network, number, task),
             is_ready: true,
+            names: Vec::new(),
+            presence: Presence::default(),
+            is_member: false,
         };
         NetworkService {
             network_id: NetworkId::from_bits(network.into()),
@@ -409,6 +459,7 @@ mod tests {
             names: vec!["} drop".to_owned()],
             virtual_address: Some(Ipv4Addr::new(10, network, 254, number)),
             tasks: (1..=tasks).map(task).collect(),
+            stack: String::new(),
         }
     }
 
@@ -482,5 +533,19 @@ mod tests {
         let text = rules(&view).whole();
         assert!(text.contains("chain service-10.1.254.1 {\n    dnat to 10.1.1.1\n"));
         assert!(!text.contains("add element ip muster-00000001 late"));
+    }
+
+    #[test]
+    fn only_a_task_with_the_same_host_name_stands_in_for_a_member() {
+        let late = |successor: &str| {
+            let mut view = view();
+            let tasks = &mut view.services[0].tasks;
+            (tasks[1].is_member, tasks[1].is_ready, tasks[1].presence) =
+                (true, false, Presence::Gone);
+            (tasks[1].names, tasks[2].names) =
+                (vec!["db-2".to_owned()], vec![successor.to_owned()]);
+            rules(&view).whole().contains("10.1.1.2 : 10.1.1.3")
+        };
+        assert!(late("db-2") && !late("db-3"));
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use muster_types::{
     id::{NetworkId, NodeId},
-    network::{NodeNetwork, Subnet},
+    network::{NodeNetwork, Presence, Subnet},
 };
 
 use super::{
@@ -33,7 +33,7 @@ pub(super) struct Wanted {
     pub(super) gateway: Ipv4Addr,
     pub(super) mtu: u32,
     pub(super) internal: bool,
-    /// Virtual addresses of services.
+    /// Virtual addresses of services, and the addresses of tasks that are gone.
     pub(super) virtual_addresses: BTreeSet<Ipv4Addr>,
     pub(super) tunnel: Tunnel,
     /// Addresses of tasks and nodes on other hosts, with the host if it has an IPv4 address.
@@ -106,6 +106,10 @@ impl Wanted {
             wanted.place(peer.gateway, places.get(&peer.node_id));
         }
         for task in view.services_of(network.id).flat_map(|s| &s.tasks) {
+            if task.presence == Presence::Gone {
+                wanted.virtual_addresses.insert(task.address);
+                continue;
+            }
             let is_own = task.node_id == view.node_id;
             let place = if is_own {
                 Some(&PeerLocation::Here)

@@ -24,6 +24,9 @@ const BACK_OFF_MIN: Duration = Duration::from_millis(100);
 const BACK_OFF_MAX: Duration = Duration::from_secs(2);
 /// Maximum time for one connection with its TLS handshake. A busy host needs less than a second.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(5);
+/// Time without a link after which it is a problem. Two nodes learn of each other, and forget each other, at
+/// slightly different times.
+const REPORTED_AFTER: Duration = Duration::from_secs(3);
 /// Number of accepted connections that may wait to replace the current one.
 const ACCEPTED_MAX: usize = 1;
 
@@ -72,18 +75,25 @@ impl Peer {
 
 impl Links {
     async fn dial(self, id: NodeId, address: String, queue: Arc<Queue>) {
-        let mut back_off = BACK_OFF_MIN;
+        let (mut back_off, mut failing_since) = (BACK_OFF_MIN, None);
         loop {
             let begun = Instant::now();
             let connected = timeout(CONNECTED_WITHIN, self.connect.connect(id, &address)).await;
+            let was_open = matches!(connected, Ok(Ok(_)));
             let end = match connected {
                 Ok(Ok(stream)) => self.carry(id, stream, &queue).await,
                 Ok(Err(error)) => error.into(),
                 Err(_) => io::Error::from(io::ErrorKind::TimedOut).into(),
             };
-            self.report(id, &format!(" at {address}"), &end);
             if begun.elapsed() > BACK_OFF_MAX {
                 back_off = BACK_OFF_MIN;
+            }
+            if was_open && begun.elapsed() > BACK_OFF_MAX {
+                failing_since = None;
+            }
+            let since = *failing_since.get_or_insert(if was_open { Instant::now() } else { begun });
+            if matches!(end, LinkEnd::Version(_)) || since.elapsed() >= REPORTED_AFTER {
+                self.report(id, &format!(" at {address}"), &end);
             }
             sleep(back_off).await;
             back_off = (back_off * 2).min(BACK_OFF_MAX);

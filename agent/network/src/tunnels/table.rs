@@ -130,6 +130,9 @@ mod tests {
             node_id,
             address: address(10 + node_id.bits() as u8),
             is_ready: true,
+            names: Vec::new(),
+            presence: muster_types::network::Presence::default(),
+            is_member: false,
         };
         let id = NetworkId::from_bits(1);
         let mut view = View::empty(HERE);
@@ -156,6 +159,7 @@ mod tests {
             names: Vec::new(),
             virtual_address: Some(address(100)),
             tasks: vec![task(HERE), task(PEER), task(SIBLING), task(OTHER)],
+            stack: String::new(),
         });
         view
     }

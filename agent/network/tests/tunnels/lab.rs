@@ -85,6 +85,9 @@ impl Lab {
             node_id: node(host),
             address: address(ENCRYPTED, host, 1),
             is_ready: true,
+            names: Vec::new(),
+            presence: muster_types::network::Presence::default(),
+            is_member: false,
         };
         let mut view = View::empty(node(host));
         view.networks.push(NodeNetwork {
@@ -110,6 +113,7 @@ impl Lab {
             names: vec!["lab".to_owned()],
             virtual_address: None,
             tasks: vec![task(0), task(1)],
+            stack: String::new(),
         });
         view
     }

@@ -1,41 +1,59 @@
-//! Chains for forwarded packets in a listing of `nft`. Pure functions.
+//! Base chains that filter incoming or forwarded packets, in a listing of `nft`. Pure functions.
 
-/// Name of the table of the program of the same name.
-pub(super) const FIREWALLD: &str = "firewalld";
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::plumbing) enum Hook {
+    Input,
+    Forward,
+}
 
-/// A chain that the kernel calls for forwarded packets.
+impl Hook {
+    /// Returns the name of the hook's chain in `iptables`.
+    pub(super) fn builtin(self) -> &'static str {
+        match self {
+            Self::Input => "INPUT",
+            Self::Forward => "FORWARD",
+        }
+    }
+}
+
+/// A chain that the kernel calls for IPv4 packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Chain<'a> {
     pub(super) family: &'a str,
     pub(super) table: &'a str,
     pub(super) name: &'a str,
+    pub(super) hook: Hook,
     /// Packets that no rule accepts are lost.
     pub(super) drops: bool,
 }
 
 impl Chain<'_> {
     pub(super) fn is_of_iptables(&self) -> bool {
-        (self.family, self.table, self.name) == ("ip", "filter", "FORWARD")
+        (self.family, self.table, self.name) == ("ip", "filter", self.hook.builtin())
     }
 }
 
-/// Reads the output of `nft list chains`.
-pub(super) fn forwarding(listing: &str) -> Vec<Chain<'_>> {
+/// Reads the output of `nft list chains` or `nft list table`.
+pub(super) fn filtering(listing: &str) -> Vec<Chain<'_>> {
     let (mut family, mut table, mut name) = ("", "", "");
     let mut found = Vec::new();
     for line in listing.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
-            ["table", kind, of, "{"] => (family, table) = (kind, of),
+            ["table", kind, of, "{", ..] => (family, table) = (kind, of),
             ["chain", of, "{"] => name = of,
-            ["type", "filter", "hook", "forward", ..] if ["ip", "inet"].contains(&family) => {
-                // This program rejects packets with a last rule instead.
-                let drops = line.ends_with("policy drop;") || table == FIREWALLD;
+            ["type", "filter", "hook", hook @ ("input" | "forward"), ..]
+                if ["ip", "inet"].contains(&family) =>
+            {
                 found.push(Chain {
                     family,
                     table,
                     name,
-                    drops,
+                    hook: match hook {
+                        "input" => Hook::Input,
+                        _ => Hook::Forward,
+                    },
+                    drops: line.ends_with("policy drop;"),
                 });
             }
             _ => {}
@@ -49,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chains_for_forwarded_packets_are_found() {
+    fn chains_for_incoming_and_forwarded_packets_are_found() {
         let chain = |table, name, hook, policy| {
             format!(
                 "table {table} {{\n\tchain {name} {{\n\t\ttype filter hook {hook} priority filter; \
@@ -59,20 +77,20 @@ mod tests {
         let listing = [
             chain("ip filter", "FORWARD", "forward", "drop"),
             chain("inet filter", "input", "input", "drop"),
+            chain("inet filter", "output", "output", "drop"),
             chain("ip6 filter", "FORWARD", "forward", "drop"),
             chain("ip muster-1", "forward", "forward", "accept"),
-            chain("inet firewalld", "filter_FORWARD", "forward", "accept"),
         ]
         .concat();
-        let found = forwarding(&listing);
+        let found = filtering(&listing);
         let found: Vec<_> = found
             .iter()
-            .map(|c| (c.table, c.drops, c.is_of_iptables()))
+            .map(|c| (c.table, c.hook, c.drops, c.is_of_iptables()))
             .collect();
         let expected = [
-            ("filter", true, true),
-            ("muster-1", false, false),
-            ("firewalld", true, false),
+            ("filter", Hook::Forward, true, true),
+            ("filter", Hook::Input, true, false),
+            ("muster-1", Hook::Forward, false, false),
         ];
         assert_eq!(found, expected);
     }

@@ -1,12 +1,18 @@
-//! The chain `FORWARD` of `iptables`. It calls a node's chain after all specific rules of the host, so
-//! those stay in force.
+//! The chains `INPUT` and `FORWARD` of `iptables`. They call a node's chains after all specific rules of
+//! the host, so those stay in force, and before the rules that log and drop all other packets.
 
 use std::{io, process::Stdio};
 
 use tokio::{io::AsyncWriteExt, process::Command};
 
+use super::chains::Hook;
+
 /// Tables that the old variant has in the network namespace of this thread.
 const OLD_TABLES: &str = "/proc/thread-self/net/ip_tables_names";
+/// Start of the rule with which ufw logs all remaining packets as blocked.
+const UFW_LOGGING: &str = "-j ufw-after-logging-";
+/// Maximum depth of the chains that are searched for a rule that drops everything.
+const DEPTH_MAX: usize = 4;
 
 /// Both variants can have rules on the same host, and the kernel asks all of them.
 #[derive(Clone, Copy, Debug)]
@@ -80,63 +86,93 @@ async fn run(program: &str, arguments: &[&str], input: &str) -> io::Result<Strin
     Err(io::Error::other(format!("{program}: {message}")))
 }
 
-/// Returns the input of `iptables-restore` that makes `FORWARD` accept the containers' packets. It is
-/// empty if the listing shows no need.
+/// Returns the rules for forwarded packets of containers.
 ///
-/// Chains of cluster networks are included. Muster's packet rules keep networks apart.
-pub(super) fn accept(listing: &str, chain: &str, bridge: &str) -> String {
-    let forward: Vec<&str> = listing
-        .lines()
-        .filter_map(|line| line.strip_prefix("-A FORWARD "))
-        .collect();
-    // A rule for all packets acts like a policy.
-    let last = forward.iter().position(|rule| {
-        ["-j DROP", "-j REJECT"]
-            .iter()
-            .any(|end| rule.starts_with(end))
+/// Bridges of cluster networks are included. Muster's nftables rules keep networks apart.
+pub(super) fn forwarding(bridge: &str) -> Vec<String> {
+    let rules = [bridge, "mu-+"].map(|bridge| {
+        [
+            format!("-i {bridge} -j ACCEPT"),
+            format!("-o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED,DNAT -j ACCEPT"),
+        ]
     });
+    rules.concat()
+}
+
+/// Returns the rules for DNS queries of containers in cluster networks.
+pub(super) fn queries() -> [String; 2] {
+    ["udp", "tcp"].map(|protocol| format!("-i mu-+ -p {protocol} --dport 53 -j ACCEPT"))
+}
+
+fn rules_of<'a>(listing: &'a str, chain: &str) -> Vec<&'a str> {
+    let prefix = format!("-A {chain} ");
+    let lines = listing.lines();
+    lines
+        .filter_map(|line| line.strip_prefix(&prefix))
+        .collect()
+}
+
+/// Returns whether the rule drops all packets that no earlier rule has accepted, like a policy.
+fn drops_the_rest(listing: &str, rule: &str, depth: usize) -> bool {
+    match rule.split(' ').collect::<Vec<_>>()[..] {
+        ["-j", "DROP" | "REJECT", ..] => true,
+        ["-j", chain] if depth < DEPTH_MAX => rules_of(listing, chain)
+            .into_iter()
+            .take_while(|rule| !rule.ends_with("-j RETURN"))
+            .any(|rule| drops_the_rest(listing, rule, depth + 1)),
+        _ => false,
+    }
+}
+
+/// Returns the input of `iptables-restore` that makes the hook call a chain with these rules. It is empty if
+/// the listing shows no need.
+pub(super) fn accept(listing: &str, hook: Hook, chain: &str, rules: &[String]) -> String {
+    let builtin = hook.builtin();
+    let others = rules_of(listing, builtin);
+    let last = others
+        .iter()
+        .position(|rule| drops_the_rest(listing, rule, 0));
     let call = format!("-j {chain}");
-    let called = forward.iter().position(|rule| *rule == call);
-    let drops = last.is_some() || listing.lines().any(|line| line == "-P FORWARD DROP");
+    let called = others.iter().position(|rule| *rule == call);
+    let policy = format!("-P {builtin} DROP");
+    let drops = last.is_some() || listing.lines().any(|line| line == policy);
     if !drops && called.is_none() {
         return String::new();
     }
-    let rules: Vec<String> = [bridge, "mu-+"].into_iter().flat_map(|bridge| [
-        format!("-A {chain} -i {bridge} -j ACCEPT"),
-        format!("-A {chain} -o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED,DNAT -j ACCEPT"),
-    ]).collect();
-    let own = format!("-A {chain} ");
-    let present = listing
-        .lines()
-        .filter(|line| line.starts_with(&own))
-        .count();
-    let is_reached = called.is_some_and(|called| last.is_none_or(|last| called < last));
-    if is_reached && present == rules.len() {
+    // The call comes before the rules that log the packets which are about to be dropped.
+    let before = &others[..last.unwrap_or(others.len())];
+    let is_log = |rule: &&&str| rule.contains("-j LOG") || **rule == call;
+    let logs = before.iter().rev().take_while(is_log).count();
+    let ufw = before.iter().position(|rule| rule.starts_with(UFW_LOGGING));
+    let place = ufw.unwrap_or(before.len() - logs);
+    let is_reached = called.is_some_and(|called| called <= place);
+    if is_reached && rules_of(listing, chain).len() == rules.len() {
         return String::new();
     }
-    let mut text = format!("*filter\n:{chain} - [0:0]\n{}\n", rules.join("\n"));
+    let mut text = format!("*filter\n:{chain} - [0:0]\n");
+    text.extend(rules.iter().map(|rule| format!("-A {chain} {rule}\n")));
     if !is_reached {
         if called.is_some() {
-            text += &format!("-D FORWARD {call}\n");
+            text += &format!("-D {builtin} {call}\n");
         }
-        text += &match last {
+        text += &match place < others.len() {
             // Positions count from 1.
-            Some(last) => format!("-I FORWARD {} {call}\n", last + 1),
-            None => format!("-A FORWARD {call}\n"),
+            true => format!("-I {builtin} {} {call}\n", place + 1),
+            false => format!("-A {builtin} {call}\n"),
         };
     }
     text + "COMMIT\n"
 }
 
 /// Returns the input of `iptables-restore` that removes the chain. It is empty without the chain.
-pub(super) fn remove(listing: &str, chain: &str) -> String {
+pub(super) fn remove(listing: &str, hook: Hook, chain: &str) -> String {
     let has = |text: String| listing.lines().any(|line| line == text);
     if !has(format!("-N {chain}")) {
         return String::new();
     }
-    let call = format!("-A FORWARD -j {chain}");
-    let call = if has(call) {
-        format!("-D FORWARD -j {chain}\n")
+    let call = format!("{} -j {chain}", hook.builtin());
+    let call = if has(format!("-A {call}")) {
+        format!("-D {call}\n")
     } else {
         String::new()
     };
@@ -148,13 +184,14 @@ mod tests {
     use expect_test::expect;
 
     use super::*;
+    use crate::plumbing::firewall::listings::UFW;
 
     const DOCKER: &str = "-P INPUT ACCEPT\n-P FORWARD DROP\n-N DOCKER-USER\n\
                           -A FORWARD -j DOCKER-USER\n-A FORWARD -i docker0 -o docker0 -j ACCEPT\n";
     const CHAIN: &str = "muster-1";
 
     fn change(listing: &str) -> String {
-        accept(listing, CHAIN, "muster-1")
+        accept(listing, Hook::Forward, CHAIN, &forwarding("muster-1"))
     }
 
     #[test]
@@ -184,6 +221,42 @@ mod tests {
     }
 
     #[test]
+    fn the_call_comes_before_ufw_logs_and_rejects() {
+        let insert = "-I FORWARD 4 -j muster-1\n";
+        assert!(change(UFW).contains(insert));
+        let reject = UFW.replace("-P FORWARD DROP", "-P FORWARD ACCEPT")
+            + "-A ufw-reject-forward -j REJECT --reject-with icmp-port-unreachable\n";
+        assert!(change(&reject).contains(insert));
+        let of_release = format!("{UFW}-A FORWARD -j muster-1\n");
+        assert!(change(&of_release).contains(&format!("-D FORWARD -j muster-1\n{insert}")));
+        let logging = "-A FORWARD -j ufw-after-logging-forward\n";
+        let done = UFW.replace(logging, &format!("-A FORWARD -j muster-1\n{logging}"))
+            + &"-A muster-1 -j ACCEPT\n".repeat(4);
+        assert_eq!(change(&done), "");
+    }
+
+    #[test]
+    fn the_call_comes_before_other_rules_that_log_and_drop() {
+        let listing = "-P FORWARD ACCEPT\n-A FORWARD -i eth1 -j DROP\n\
+                       -A FORWARD -m limit --limit 1/sec -j LOG\n-A FORWARD -j last\n-A last -j DROP\n";
+        assert!(change(listing).contains("-I FORWARD 2 -j muster-1\n"));
+    }
+
+    #[test]
+    fn queries_of_containers_pass_ufw() {
+        expect![[r"
+            *filter
+            :dns - [0:0]
+            -A dns -i mu-+ -p udp --dport 53 -j ACCEPT
+            -A dns -i mu-+ -p tcp --dport 53 -j ACCEPT
+            -I INPUT 4 -j dns
+            COMMIT
+        "]]
+        .assert_eq(&accept(UFW, Hook::Input, "dns", &queries()));
+        assert_eq!(accept(DOCKER, Hook::Input, "dns", &queries()), "");
+    }
+
+    #[test]
     fn rules_that_are_there_stay() {
         let rules = format!("-A {CHAIN} -j ACCEPT\n").repeat(4);
         let done = format!("{DOCKER}-N {CHAIN}\n-A FORWARD -j {CHAIN}\n{rules}");
@@ -191,7 +264,7 @@ mod tests {
         let flushed = format!("{DOCKER}-N {CHAIN}\n-A FORWARD -j {CHAIN}\n");
         assert!(!change(&flushed).contains("FORWARD"));
         let removal = "*filter\n-D FORWARD -j muster-1\n-F muster-1\n-X muster-1\nCOMMIT\n";
-        assert_eq!(remove(&done, CHAIN), removal);
-        assert_eq!(remove(DOCKER, CHAIN), "");
+        assert_eq!(remove(&done, Hook::Forward, CHAIN), removal);
+        assert_eq!(remove(DOCKER, Hook::Forward, CHAIN), "");
     }
 }

@@ -32,6 +32,7 @@ pub(super) fn text(
   chain loopback {{
     type filter hook prerouting priority raw;
     iifname != "lo" ip saddr 127.0.0.0/8 drop
+    iifname "mu-*" ip daddr 127.0.0.11 meta l4proto {{ tcp, udp }} th dport 53 accept
     iifname != "lo" ip daddr 127.0.0.0/8 drop
   }}
   chain prerouting {{

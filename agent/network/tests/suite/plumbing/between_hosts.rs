@@ -1,5 +1,6 @@
 //! Tasks on two hosts.
 
+use muster_require::require;
 use std::io;
 
 use muster_chaos::hosts::Hosts;
@@ -63,9 +64,7 @@ pub(super) fn task(node: usize, d: u8) -> std::net::Ipv4Addr {
 
 #[test]
 fn a_service_spreads_connections_over_tasks_on_both_hosts() {
-    let Some(()) = present("a service on two hosts") else {
-        return;
-    };
+    require!(present());
     let (one, other) = (task(0, 2), task(1, 2));
     let mut service = None;
     let two = Two::new(|cluster| {
@@ -101,9 +100,7 @@ fn a_service_spreads_connections_over_tasks_on_both_hosts() {
 /// The kernel would send from the first address, from which the other host takes no frames.
 #[test]
 fn a_host_uses_the_address_that_its_peers_know() {
-    let Some(()) = present("a host with two addresses") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let [a, b, c, _] = hosts.address(0).octets();
     let second = std::net::Ipv4Addr::new(a, b, c, 99).to_string();
@@ -121,9 +118,7 @@ fn a_host_uses_the_address_that_its_peers_know() {
 
 #[test]
 fn a_service_without_ready_tasks_refuses_at_once() {
-    let Some(()) = present("a service without tasks") else {
-        return;
-    };
+    require!(present());
     let mut service = None;
     let mut two = Two::new(|cluster| {
         cluster.network();
@@ -155,9 +150,7 @@ fn a_service_without_ready_tasks_refuses_at_once() {
 /// A host without power answers nothing. The client's next packet goes to another task.
 #[test]
 fn a_connection_without_an_answer_goes_on_to_another_task() {
-    let Some(()) = present("a connection without an answer") else {
-        return;
-    };
+    require!(present());
     let (dead, alive) = (task(1, 3), task(1, 2));
     let mut service = None;
     let mut two = Two::new(|cluster| {
@@ -185,9 +178,7 @@ fn a_connection_without_an_answer_goes_on_to_another_task() {
 /// A connection that is forgotten while it opens loses its translation, and hangs.
 #[test]
 fn a_task_that_is_not_ready_gets_time_to_accept_connections() {
-    let Some(()) = present("time to accept connections") else {
-        return;
-    };
+    require!(present());
     let silent = task(1, 3);
     let mut two = Two::new(|cluster| {
         cluster.network();
@@ -209,9 +200,7 @@ fn a_task_that_is_not_ready_gets_time_to_accept_connections() {
 /// A task on a host without power keeps its address, and each datagram keeps the flow alive.
 #[test]
 fn datagrams_from_one_port_leave_a_task_that_is_not_ready() {
-    let Some(()) = present("datagrams to a task that is not ready") else {
-        return;
-    };
+    require!(present());
     let (first, second) = (task(1, 2), task(0, 2));
     let mut two = Two::new(|cluster| {
         cluster.network();
@@ -239,9 +228,7 @@ fn datagrams_from_one_port_leave_a_task_that_is_not_ready() {
 
 #[test]
 fn a_leaving_task_keeps_its_connections_and_gets_no_new_ones() {
-    let Some(()) = present("a leaving task") else {
-        return;
-    };
+    require!(present());
     let (stays, leaves) = (task(0, 2), task(1, 2));
     let mut service = None;
     let mut two = Two::new(|cluster| {
@@ -281,9 +268,7 @@ fn a_leaving_task_keeps_its_connections_and_gets_no_new_ones() {
 
 #[test]
 fn a_connection_that_the_host_has_forgotten_stays_with_its_leaving_task() {
-    let Some(()) = present("a forgotten connection") else {
-        return;
-    };
+    require!(present());
     let (stays, leaves) = (task(0, 2), task(1, 2));
     let mut two = Two::new(|cluster| {
         cluster.network();
@@ -305,9 +290,7 @@ fn a_connection_that_the_host_has_forgotten_stays_with_its_leaving_task() {
 /// A cable between the hosts takes the place of the encrypted tunnel.
 #[test]
 fn an_encrypted_network_uses_the_tunnel_as_soon_as_it_exists() {
-    let Some(()) = present("an encrypted network") else {
-        return;
-    };
+    require!(present());
     let two = Two::new(|cluster| {
         cluster.network().encrypted = true;
         cluster.service(0, &[(0, task(0, 2)), (1, task(1, 2))]);

@@ -1,5 +1,6 @@
 //! Connections to a container from the addresses of clients that are elsewhere.
 
+use muster_require::require;
 use std::{
     io,
     net::{Ipv4Addr, SocketAddrV4},
@@ -46,9 +47,7 @@ async fn ask_udp(server: Ipv4Addr) -> io::Result<String> {
 
 #[test]
 fn a_container_sees_the_clients_address_until_the_last_node_has_left() {
-    let Some(()) = present("connections from clients' addresses") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(1);
     let mut cluster = Cluster::new([hosts.address(0).to_string()]);
     cluster.network();
@@ -92,9 +91,7 @@ fn a_container_sees_the_clients_address_until_the_last_node_has_left() {
 
 #[test]
 fn a_container_of_the_default_bridge_sees_the_clients_address() {
-    let Some(()) = present("clients' addresses on a default bridge") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(1);
     iptables(&hosts, "iptables", "-P FORWARD DROP");
     let lab = Lab::start(&hosts, 0);

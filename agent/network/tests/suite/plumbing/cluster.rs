@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 use muster_network::{LocalTask, View, bridge};
 use muster_types::{
     id::{NetworkId, NodeId, ServiceId, TaskId},
-    network::{NetworkAddress, NetworkPeer, NetworkService, NetworkTask, NodeNetwork},
+    network::{NetworkAddress, NetworkPeer, NetworkService, NetworkTask, NodeNetwork, Presence},
 };
 
 pub(crate) const MTU: u16 = 1400;
@@ -87,8 +87,12 @@ impl Cluster {
                     node_id: node_id(*node),
                     address: *address,
                     is_ready: true,
+                    names: Vec::new(),
+                    presence: Presence::default(),
+                    is_member: false,
                 })
                 .collect(),
+            stack: String::new(),
         });
         address
     }

@@ -187,13 +187,6 @@ impl Connection {
         Ok(answer(&line))
     }
 
-    /// Asks with a line of this many bytes.
-    pub(crate) fn send(&mut self, bytes: usize) -> io::Result<Answer> {
-        self.0.get_ref().set_write_timeout(Some(PATIENCE))?;
-        self.0.get_mut().write_all(&vec![b'?'; bytes])?;
-        self.ask()
-    }
-
     /// Ends the connection with a reset.
     pub(crate) fn abort(self) -> io::Result<()> {
         SockRef::from(self.0.get_ref()).set_linger(Some(Duration::ZERO))

@@ -1,6 +1,7 @@
 //! The connections of a task that is about to stop.
 
 use muster_network::Drain;
+use muster_require::require;
 
 use super::{
     between_hosts::{CLIENT, Two, task},
@@ -11,9 +12,7 @@ use super::{
 /// Late connections end with the address of the leaving task.
 #[test]
 fn late_connections_hold_up_a_leaving_task() {
-    let Some(()) = present("late connections") else {
-        return;
-    };
+    require!(present());
     let (stays, leaves) = (task(0, 2), task(1, 2));
     let mut two = Two::new(|cluster| {
         cluster.network();
@@ -42,9 +41,7 @@ fn late_connections_hold_up_a_leaving_task() {
 
 #[test]
 fn only_closed_connections_through_a_virtual_address_are_forgotten_before_a_stop() {
-    let Some(()) = present("closed connections") else {
-        return;
-    };
+    require!(present());
     let (server, service) = (task(0, 2), virtual_address(0, 1));
     let two = Two::new(|cluster| {
         cluster.network();
@@ -69,9 +66,7 @@ fn only_closed_connections_through_a_virtual_address_are_forgotten_before_a_stop
 
 #[test]
 fn a_drain_leaves_no_closed_connection_to_the_engine() {
-    let Some(()) = present("the end of a drain") else {
-        return;
-    };
+    require!(present());
     let server = task(0, 2);
     let two = Two::new(|cluster| {
         cluster.network();

@@ -1,5 +1,6 @@
 //! Default bridges and their containers.
 
+use muster_require::require;
 use std::{net::Ipv4Addr, thread};
 
 use muster_chaos::hosts::Hosts;
@@ -106,9 +107,7 @@ fn traces(hosts: &Hosts) -> String {
 
 #[test]
 fn containers_and_hosts_reach_each_other() {
-    let Some(()) = present("a default bridge") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let before = traces(&hosts);
     let lab = Lab::start(&hosts, 0);
@@ -140,9 +139,7 @@ fn containers_and_hosts_reach_each_other() {
 
 #[test]
 fn nodes_that_start_at_once_have_separate_bridges() {
-    let Some(()) = present("two default bridges") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(1);
     iptables(&hosts, "iptables", "-P FORWARD DROP");
     let before = traces(&hosts);
@@ -173,9 +170,7 @@ fn nodes_that_start_at_once_have_separate_bridges() {
 
 #[test]
 fn damage_is_repaired_and_containers_return() {
-    let Some(()) = present("damage to a default bridge") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let lab = Lab::start(&hosts, 0);
     let container = lab.container(2);
@@ -201,9 +196,7 @@ fn damage_is_repaired_and_containers_return() {
 
 #[test]
 fn the_bridge_fits_the_routes_of_the_host() {
-    let Some(()) = present("a default bridge beside routes") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(1);
     let host = hosts.namespace(0);
     run(&format!("-n {host} link set eth0 mtu 1400"));
@@ -233,9 +226,7 @@ fn the_bridge_fits_the_routes_of_the_host() {
 /// Docker Engine, for example, sets this policy.
 #[test]
 fn a_firewall_that_drops_forwarded_packets_lets_containers_pass() {
-    let Some(()) = present("a firewall") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let outside = Container::host(&hosts, 1);
     serve(hosts.namespace(1), outside.address);

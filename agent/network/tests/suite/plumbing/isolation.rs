@@ -1,5 +1,6 @@
 //! Networks do not reach each other, and internal ones reach nothing else.
 
+use muster_require::require;
 use std::io::ErrorKind;
 
 use muster_chaos::hosts::Hosts;
@@ -14,9 +15,7 @@ use super::{
 /// A host outside of the network sends frames with the right number to one of its tasks.
 #[test]
 fn frames_from_other_hosts_are_dropped() {
-    let Some(()) = present("frames from other hosts") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(3);
     let mut cluster = Cluster::new([0, 1, 2].map(|host| hosts.address(host).to_string()));
     cluster.network();
@@ -38,9 +37,7 @@ fn frames_from_other_hosts_are_dropped() {
 
 #[test]
 fn networks_are_isolated_and_internal_ones_have_no_way_out() {
-    let Some(()) = present("isolated networks") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let outside = hosts.address(1);
     let mut cluster = Cluster::new([hosts.address(0).to_string()]);
@@ -87,9 +84,7 @@ fn networks_are_isolated_and_internal_ones_have_no_way_out() {
 /// Docker's own rules forbid this too, but they stay away after a flush of the ruleset.
 #[test]
 fn other_containers_and_hosts_do_not_reach_tasks() {
-    let Some(()) = present("other containers and hosts") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let (host, address) = (hosts.namespace(0), at(0, 0, 2));
     let mut cluster = Cluster::new([hosts.address(0).to_string()]);

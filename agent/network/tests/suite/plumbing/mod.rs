@@ -2,7 +2,6 @@
 //! makes them.
 
 mod between_hosts;
-mod bypass;
 mod clients;
 mod cluster;
 mod container;
@@ -14,23 +13,10 @@ mod published;
 mod repair;
 mod shared_host;
 
-use std::process::Command;
-
 use muster_chaos::hosts;
 
-/// Returns `None` and prints the reason if this machine cannot make hosts with packet rules. Panics
-/// instead with `CI=true`.
-fn present(test: &str) -> Option<()> {
-    hosts::present(test)?;
-    let version = Command::new("nft").arg("--version").output();
-    if version.is_ok_and(|output| output.status.success()) {
-        return Some(());
-    }
-    let why = "it needs the program nft of the package nftables";
-    assert!(
-        !std::env::var("CI").is_ok_and(|ci| ci == "true"),
-        "{test} cannot run: {why}"
-    );
-    eprintln!("skipped {test}: {why}");
-    None
+/// Checks that this machine can make hosts with nftables rules.
+fn present() -> Result<(), String> {
+    hosts::present()?;
+    muster_require::command(&["nft", "--version"])
 }

@@ -1,5 +1,6 @@
 //! Ports that a host publishes for its containers.
 
+use muster_require::require;
 use std::{
     io::ErrorKind,
     net::{IpAddr, Ipv4Addr},
@@ -39,9 +40,7 @@ fn ports(on: Option<Ipv4Addr>, published: u16, to: &Container) -> [PublishedPort
 
 #[test]
 fn published_ports_lead_to_containers_from_everywhere() {
-    let Some(()) = present("published ports") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let lab = Lab::start(&hosts, 0);
     let [first, second] = [2, 3].map(|number| lab.container(number));
@@ -75,9 +74,7 @@ fn published_ports_lead_to_containers_from_everywhere() {
 
 #[test]
 fn udp_clients_that_keep_sending_reach_the_newest_container() {
-    let Some(()) = present("a published UDP port") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let lab = Lab::start(&hosts, 0);
     let [first, second] = [2, 3].map(|number| lab.container(number));
@@ -96,9 +93,7 @@ fn udp_clients_that_keep_sending_reach_the_newest_container() {
 
 #[test]
 fn ports_of_containers_in_cluster_networks_are_published() {
-    let Some(()) = present("published ports of cluster networks") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let mut cluster = Cluster::new([hosts.address(0).to_string()]);
     for _ in 0..3 {
@@ -136,9 +131,7 @@ fn ports_of_containers_in_cluster_networks_are_published() {
 /// accident.
 #[test]
 fn only_the_host_itself_reaches_its_loopback_address() {
-    let Some(()) = present("ports on 127.0.0.1") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let lab = Lab::start(&hosts, 0);
     let [first, second] = [2, 3].map(|number| lab.container(number));

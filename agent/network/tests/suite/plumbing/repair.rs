@@ -2,6 +2,7 @@
 
 use muster_chaos::hosts::Hosts;
 use muster_network::{plumbing, vxlan};
+use muster_require::require;
 use muster_types::network::ethernet_address;
 
 use super::{
@@ -46,9 +47,7 @@ fn cluster(hosts: &Hosts) -> Cluster {
 
 #[test]
 fn damage_is_repaired_and_reported() {
-    let Some(()) = present("repairs") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(1 + 1);
     let view = cluster(&hosts).view(0);
     let (bridge, device) = (bridge_of(0), vxlan(network_id(0)));
@@ -99,9 +98,7 @@ fn damage_is_repaired_and_reported() {
 
 #[test]
 fn rules_that_were_flushed_right_after_a_change_are_restored() {
-    let Some(()) = present("a flush after a change") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let (mut cluster, node) = (cluster(&hosts), Node::start(&hosts, 0, 0));
     node.follow(cluster.view(0));
@@ -115,9 +112,7 @@ fn rules_that_were_flushed_right_after_a_change_are_restored() {
 
 #[test]
 fn own_changes_of_the_rules_are_no_damage() {
-    let Some(()) = present("own changes") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let (mut cluster, node) = (cluster(&hosts), Node::start(&hosts, 0, 0));
     let changes: [fn(&mut Cluster); 4] = [
@@ -136,9 +131,7 @@ fn own_changes_of_the_rules_are_no_damage() {
 
 #[test]
 fn rules_of_other_programs_are_left_alone() {
-    let Some(()) = present("rules of other programs") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     on(&hosts, "nft", "add table ip filter");
     let hook = "{ type filter hook forward priority 0; }";
@@ -154,9 +147,7 @@ fn rules_of_other_programs_are_left_alone() {
 
 #[test]
 fn one_broken_network_does_not_stop_the_others() {
-    let Some(()) = present("a broken network") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let mut cluster = cluster(&hosts);
     cluster.network();
@@ -181,9 +172,7 @@ fn one_broken_network_does_not_stop_the_others() {
 
 #[test]
 fn things_that_a_view_lacks_are_removed() {
-    let Some(()) = present("a smaller view") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let small = cluster(&hosts);
     let mut large = small.clone();
@@ -210,9 +199,7 @@ fn things_that_a_view_lacks_are_removed() {
 
 #[test]
 fn a_restarted_node_removes_networks_that_it_has_left() {
-    let Some(()) = present("a restarted node") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let before = state(&hosts);
     let mut cluster = cluster(&hosts);
@@ -233,9 +220,7 @@ fn a_restarted_node_removes_networks_that_it_has_left() {
 
 #[test]
 fn a_bridge_goes_with_its_last_container() {
-    let Some(()) = present("a bridge with a container") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let node = Node::start(&hosts, 0, 0);
     node.follow(cluster(&hosts).view(0));
@@ -249,9 +234,7 @@ fn a_bridge_goes_with_its_last_container() {
 
 #[test]
 fn containers_return_to_a_bridge_that_was_removed() {
-    let Some(()) = present("a removed bridge") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let view = cluster(&hosts).view(0);
     let node = Node::start(&hosts, 0, 0);
@@ -272,9 +255,7 @@ fn containers_return_to_a_bridge_that_was_removed() {
 
 #[test]
 fn a_restarted_node_repairs_bridges_that_were_removed_before_its_first_view() {
-    let Some(()) = present("bridges removed during a restart") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let mut cluster = cluster(&hosts);
     cluster.network();
@@ -298,9 +279,7 @@ fn a_restarted_node_repairs_bridges_that_were_removed_before_its_first_view() {
 
 #[test]
 fn nothing_is_left_of_a_network_whose_bridge_was_removed() {
-    let Some(()) = present("a network without its bridge") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let before = state(&hosts);
     Node::start(&hosts, 0, 0).follow(cluster(&hosts).view(0));
@@ -312,9 +291,7 @@ fn nothing_is_left_of_a_network_whose_bridge_was_removed() {
 
 #[test]
 fn an_interface_that_is_too_small_for_the_packets_is_reported() {
-    let Some(()) = present("a small interface") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let (node, view) = (Node::start(&hosts, 0, 0), cluster(&hosts).view(0));
     on(&hosts, "ip", &format!("link set eth0 mtu {}", MTU + 50));
@@ -330,9 +307,7 @@ fn an_interface_that_is_too_small_for_the_packets_is_reported() {
 /// The host's own network must not be cut off by a container network.
 #[test]
 fn a_network_whose_subnet_the_host_uses_is_refused() {
-    let Some(()) = present("a subnet in use") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let route = format!("route add {}/24 via {}", at(0, 7, 0), hosts.address(1));
     on(&hosts, "ip", &route);
@@ -341,16 +316,17 @@ fn a_network_whose_subnet_the_host_uses_is_refused() {
     let [(_, problem)] = &applied.problems[..] else {
         panic!("{applied:?}");
     };
-    assert!(problem.contains("overlaps with the route"), "{problem}");
+    assert!(
+        problem.contains("overlaps with the host's route"),
+        "{problem}"
+    );
     assert!(!on(&hosts, "ip", "link").contains(&bridge_of(0)));
 }
 
 /// After a reboot, Docker may make the bridge before the daemon runs.
 #[test]
 fn a_bridge_of_the_engine_is_adopted() {
-    let Some(()) = present("a bridge of the engine") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let (host, bridge) = (hosts.namespace(0), bridge_of(0));
     run(&format!("-n {host} link add {bridge} type bridge"));
@@ -373,9 +349,7 @@ fn a_bridge_of_the_engine_is_adopted() {
 
 #[test]
 fn the_host_is_examined() {
-    let Some(()) = present("examination of the host") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let host = hosts.namespace(0);
     assert_eq!(block_inside(host, || plumbing::probe(false)), Ok(()));
@@ -394,4 +368,38 @@ fn the_host_is_examined() {
     after.sort_unstable();
     let routes = block_inside(host, plumbing::routes_of_host).expect("routes");
     assert_eq!(routes, after, "without the networks of the node");
+}
+
+#[test]
+fn the_bypass_of_an_earlier_version_is_removed_and_its_settings_are_restored() {
+    require!(present());
+    let hosts = Hosts::make(2);
+    let (view, setting) = (
+        cluster(&hosts).view(0),
+        "net.netfilter.nf_conntrack_tcp_be_liberal",
+    );
+    Node::start(&hosts, 0, 0).follow(view.clone());
+    let tables = on(&hosts, "nft", "list tables");
+    let own = tables
+        .lines()
+        .find_map(|line| line.strip_prefix("table ip muster-"))
+        .expect("the node's table");
+    on(
+        &hosts,
+        "nft",
+        &format!("add table netdev muster-bypass-{own}"),
+    );
+    on(
+        &hosts,
+        "nft",
+        "add table ip muster-changed-settings ; add chain ip muster-changed-settings nf_conntrack_tcp_be_liberal",
+    );
+    on(&hosts, "sysctl", &format!("-w {setting}=1"));
+    Node::start(&hosts, 0, 0).follow(view);
+    assert_eq!(on(&hosts, "sysctl", &format!("-n {setting}")), "0\n");
+    let left = on(&hosts, "nft", "list tables");
+    assert!(
+        !left.contains("bypass") && !left.contains("changed"),
+        "{left}"
+    );
 }

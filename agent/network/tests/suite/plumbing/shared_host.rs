@@ -1,5 +1,6 @@
 //! Several nodes on one host.
 
+use muster_require::require;
 use std::{net::Ipv4Addr, thread};
 
 use muster_chaos::hosts::Hosts;
@@ -14,9 +15,7 @@ use super::{
 
 #[test]
 fn nodes_on_one_host_share_the_bridge() {
-    let Some(()) = present("two nodes on one host") else {
-        return;
-    };
+    require!(present());
     // The third node is on the other host.
     let hosts = Hosts::make(2);
     let far = hosts.address(1).to_string();
@@ -90,9 +89,7 @@ fn nodes_on_one_host_share_the_bridge() {
 /// Cables without another end take the place of the encrypted tunnels.
 #[test]
 fn nodes_on_one_host_use_each_others_tunnels() {
-    let Some(()) = present("two tunnels on one host") else {
-        return;
-    };
+    require!(present());
     let hosts = Hosts::make(2);
     let host = hosts.namespace(0);
     let mut cluster = Cluster::new(["127.0.0.1", "127.0.0.2"].map(str::to_owned));

@@ -1,0 +1,130 @@
+//! The TCP connections that clients have to a container, and whether they are idle. The kernel reports them
+//! over netlink (`sock_diag`), whatever their protocol and whatever way they came.
+//!
+//! A connection waits for a response if the client has sent the last data. The kernel records times in
+//! ticks of up to 10 ms, and a request often follows a response within one tick, or the other way round.
+//! The socket's "ping-pong" flag decides then: the kernel sets it when the program responds at once, and
+//! clears it when a request has been without a response for 40 ms.
+
+use std::{collections::BTreeSet, fs, io, net::IpAddr, time::Duration};
+
+use rtnetlink::sys::{Socket, SocketAddr, protocols::NETLINK_SOCK_DIAG};
+
+use crate::{namespace, netlink};
+
+// Numbers of `linux/sock_diag.h`, `linux/inet_diag.h` and `net/tcp_states.h`.
+const BY_FAMILY: u16 = 20;
+const IPV4: u8 = 2;
+const IPV6: u8 = 10;
+const TCP: u8 = 6;
+const INFO: u16 = 2;
+const LISTEN: u8 = 10;
+/// Established, being opened, and closed in one direction with data that may be left.
+const STATES: u32 = 1 << 1 | 1 << 3 | 1 << 4 | 1 << 8 | 1 << 9 | 1 << LISTEN;
+const SOCKET_BYTES: usize = 72;
+
+/// A connection that the container has accepted from another address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Activity {
+    /// Time since the last data in each direction, or since the connection was opened.
+    pub since_received: Duration,
+    pub since_sent: Duration,
+    pub awaits_response: bool,
+    /// The program has not read all data, or the client has not acknowledged all.
+    pub has_queued_data: bool,
+}
+
+/// Lists the connections of the container with this first process. Needs `CAP_SYS_ADMIN`.
+pub async fn of_container(process: u32) -> io::Result<Vec<Activity>> {
+    namespace::run_in(process, in_this_namespace).await
+}
+
+fn in_this_namespace() -> io::Result<Vec<Activity>> {
+    let mut sockets = dump(IPV4)?;
+    // The kernel may lack IPv6.
+    sockets.extend(dump(IPV6).unwrap_or_default());
+    sockets.retain(|socket| socket.len() >= SOCKET_BYTES);
+    let (listening, connected): (Vec<_>, Vec<_>) =
+        sockets.iter().partition(|socket| socket[1] == LISTEN);
+    let ports: BTreeSet<&[u8]> = listening.iter().map(|socket| &socket[4..6]).collect();
+    let ping_pong = ping_pong_inodes();
+    let accepted = connected
+        .iter()
+        .filter(|socket| ports.contains(&socket[4..6]) && !is_local(socket));
+    Ok(accepted
+        .map(|socket| activity(socket, &ping_pong))
+        .collect())
+}
+
+fn dump(family: u8) -> io::Result<Vec<Vec<u8>>> {
+    let socket = Socket::new(NETLINK_SOCK_DIAG)?;
+    let request = [
+        &[family, TCP, 1 << (INFO - 1), 0][..],
+        &STATES.to_ne_bytes(),
+        &[0; 48],
+    ]
+    .concat();
+    let request = netlink::request(BY_FAMILY, netlink::DUMP, 1, &request)?;
+    socket.send_to(&request, &SocketAddr::new(0, 0), 0)?;
+    let mut sockets = Vec::new();
+    loop {
+        let (datagram, _) = socket.recv_from_full()?;
+        let mut rest = &datagram[..];
+        while let Some((kind, message)) = netlink::next_message(&mut rest) {
+            match kind {
+                netlink::DONE | netlink::ERROR => return netlink::check(message).map(|()| sockets),
+                _ => sockets.push(message.to_vec()),
+            }
+        }
+    }
+}
+
+/// Returns whether both ends are in the container, as those of a health check are.
+fn is_local(socket: &[u8]) -> bool {
+    let (own, peer) = (&socket[8..24], &socket[24..40]);
+    let address = match socket[0] {
+        IPV4 => peer.first_chunk::<4>().map(|bytes| IpAddr::from(*bytes)),
+        _ => peer.first_chunk::<16>().map(|bytes| IpAddr::from(*bytes)),
+    };
+    own == peer || address.is_some_and(|address| address.to_canonical().is_loopback())
+}
+
+fn number(bytes: &[u8], at: usize) -> u32 {
+    let field = bytes.get(at..).and_then(<[u8]>::first_chunk);
+    field.map_or(0, |field| u32::from_ne_bytes(*field))
+}
+
+/// The offsets are those of `struct inet_diag_msg` and `struct tcp_info`. A connection that is being opened
+/// has no `tcp_info`, and counts as just used.
+fn activity(socket: &[u8], ping_pong: &BTreeSet<u32>) -> Activity {
+    let mut attributes = netlink::attributes(&socket[SOCKET_BYTES..]);
+    let info = attributes
+        .find(|(kind, _)| *kind == INFO)
+        .map_or(&[][..], |(_, info)| info);
+    let (sent, received, segments_received) =
+        (number(info, 44), number(info, 52), number(info, 152));
+    let is_last = received < sent || received == sent && !ping_pong.contains(&number(socket, 68));
+    Activity {
+        since_received: Duration::from_millis(received.into()),
+        since_sent: Duration::from_millis(sent.into()),
+        awaits_response: segments_received > 0 && is_last,
+        has_queued_data: number(socket, 56) > 0 || number(socket, 60) > 0,
+    }
+}
+
+/// Only `/proc` shows the flag, as the lowest bit of a column.
+fn ping_pong_inodes() -> BTreeSet<u32> {
+    let read =
+        |table| fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default();
+    let inode = |line: &str| {
+        let mut columns = line.split_whitespace();
+        let inode = columns.nth(9)?.parse().ok()?;
+        (columns.nth(4)?.parse::<u32>().ok()? & 1 == 1).then_some(inode)
+    };
+    let tables = ["tcp", "tcp6"].map(read);
+    tables
+        .iter()
+        .flat_map(|table| table.lines())
+        .filter_map(inode)
+        .collect()
+}
