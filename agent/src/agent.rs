@@ -19,8 +19,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub use self::handle::{Handle, RemoveError};
+pub use self::handle::{Handle, RemoveError, pass_to_network_process};
 use crate::{
+    api_sockets::ApiSockets,
+    cleanup::ImageLedger,
     clock::{self, Clock, SystemClock},
     containers::Containers,
     description::Describer,
@@ -40,6 +42,7 @@ use crate::{
         Sessions,
         known_managers::{KnownManagers, StoredManagers},
     },
+    shutdown::HostShutdown,
     store::{
         self, Record, StoreError,
         kept::{self, Keeper, Kept},
@@ -53,8 +56,9 @@ const DELTAS_MAX: usize = 4;
 
 /// Files in the agent's folder.
 const KNOWN_FILE: &str = "managers.json";
-const ROUTES_FILE: &str = "ingress.json";
+pub(crate) const ROUTES_FILE: &str = "ingress.json";
 const NETWORKS_FILE: &str = "networks.json";
+const IMAGES_FILE: &str = "images.json";
 
 #[derive(Debug)]
 pub struct Config {
@@ -73,8 +77,11 @@ pub struct Config {
     pub network: Option<muster_network::Command>,
     /// Folder in memory for secrets and configs. See [`crate::files_folder`].
     pub files: PathBuf,
+    pub api_sockets: ApiSockets,
     /// IP address on which published ports are opened.
     pub ingress_ip: IpAddr,
+    /// `None` if the containers are simulated, and exit with this process.
+    pub ingress_process: Option<ingress::process::Config>,
     pub hostname: String,
     pub muster_version: String,
     /// Address at which other nodes reach this one, `host:port`. It is reported to the managers.
@@ -114,10 +121,7 @@ pub struct Agent {
     executor: Arc<dyn Executor>,
     handle: Handle,
     ingress: Ingress,
-    writer: store::Writer,
-    known_keeper: Keeper<StoredManagers>,
-    routes_keeper: Keeper<IngressList>,
-    networks_keeper: Keeper<NetworkList>,
+    writers: Writers,
     network_process: Option<muster_network::Client>,
     network_support: networks::Support,
     sentinel: Sentinel,
@@ -127,12 +131,25 @@ pub struct Agent {
     roster: Roster,
 }
 
+/// The parts that write the agent's files.
+#[derive(Debug)]
+struct Writers {
+    tasks: store::Writer,
+    known: Keeper<StoredManagers>,
+    routes: Keeper<IngressList>,
+    networks: Keeper<NetworkList>,
+    images: Keeper<ImageLedger>,
+}
+
 /// Data from an earlier agent over the same folder.
 struct Remembered {
-    tasks: (store::Store, store::Writer, Vec<Record>),
-    known: (Kept<StoredManagers>, Keeper<StoredManagers>),
-    routes: (Kept<IngressList>, Keeper<IngressList>),
-    networks: (Kept<NetworkList>, Keeper<NetworkList>),
+    store: store::Store,
+    records: Vec<Record>,
+    known: Kept<StoredManagers>,
+    routes: Kept<IngressList>,
+    networks: Kept<NetworkList>,
+    images: Kept<ImageLedger>,
+    writers: Writers,
     /// End of the node's lease, as time since boot. `None` if it is unknown or from another boot of
     /// the host.
     until: Option<Duration>,
@@ -141,19 +158,29 @@ struct Remembered {
 impl Remembered {
     async fn read(data_dir: PathBuf) -> Result<Self, OpenError> {
         let read = move || {
-            let tasks = store::open(&data_dir)?;
-            let known = kept::open(&data_dir, KNOWN_FILE)?;
-            let routes = kept::open(&data_dir, ROUTES_FILE)?;
-            let networks = kept::open(&data_dir, NETWORKS_FILE)?;
+            let (store, writer, records) = store::open(&data_dir)?;
+            let (known, known_keeper) = kept::open(&data_dir, KNOWN_FILE)?;
+            let (routes, routes_keeper) = kept::open(&data_dir, ROUTES_FILE)?;
+            let (networks, networks_keeper) = kept::open(&data_dir, NETWORKS_FILE)?;
+            let (images, images_keeper) = kept::open(&data_dir, IMAGES_FILE)?;
             let boot_id = clock::boot_id();
             let until = Stamp::read(&data_dir)
                 .filter(|stamp| stamp.boot_id == boot_id)
                 .map(|stamp| stamp.until);
             Ok(Self {
-                tasks,
+                store,
+                records,
                 known,
                 routes,
                 networks,
+                images,
+                writers: Writers {
+                    tasks: writer,
+                    known: known_keeper,
+                    routes: routes_keeper,
+                    networks: networks_keeper,
+                    images: images_keeper,
+                },
                 until,
             })
         };
@@ -184,26 +211,23 @@ impl Agent {
 
     /// Opens the agent with the given clock, which sets the times in statuses. For tests.
     pub async fn open_with_clock(config: Config, clock: Arc<dyn Clock>) -> Result<Self, OpenError> {
-        let Remembered {
-            tasks: (store, writer, records),
-            known: (known, known_keeper),
-            routes: (routes, routes_keeper),
-            networks: (kept_networks, networks_keeper),
-            until,
-        } = Remembered::read(config.data_dir.clone()).await?;
-        let ingress = Ingress::new(ingress::Config {
+        let stored = Remembered::read(config.data_dir.clone()).await?;
+        let (routes, kept_networks) = (stored.routes, stored.networks);
+        let known_managers = KnownManagers::new(stored.known);
+        let ingress = Ingress::open(ingress::Config {
             node: config.identity.node_id,
             dial: config.dial.clone(),
             ip: config.ingress_ip,
-            shows_clients: config.network.is_some(),
-        });
+            removed_nodes: known_managers.removed.subscribe(),
+            process: config.ingress_process,
+        })
+        .await;
         // The earlier ports stay open until a manager has spoken.
         ingress.handle().set(routes.get().services);
         let (census, census_seen) = watch::channel(None);
         let (store_problem, store_problem_seen) = watch::channel(None);
         let ((deltas, deltas_in), (leaves, leaves_in)) =
             (mpsc::channel(DELTAS_MAX), mpsc::channel(1));
-        let known_managers = KnownManagers::new(known);
         let (trouble, trouble_seen) = watch::channel(None);
         let mut network_support = networks::Support::begin(config.network.is_none()).await;
         let process = (config.network, config.data_dir.as_path());
@@ -220,21 +244,28 @@ impl Agent {
             networks.status(),
         )
         .await;
-        let isolation = Isolation::new(clock.clone(), until);
+        let isolation = Isolation::new(clock.clone(), stored.until);
+        let files = Files::new(config.files);
         let context = Context::new(
             config.executor.clone(),
             ingress.handle(),
-            store,
+            stored.store,
             clock,
             census_seen,
             isolation.clone(),
-            (networks.clone(), Files::new(config.files)),
+            (networks.clone(), files, config.api_sockets, stored.images),
         );
         let handle = Handle::new(
             config.data_dir.clone(),
             (ingress.handle(), Containers::new(&context, &known_managers)),
             (leaves, trouble_seen, describer.watch()),
             (&known_managers, networks),
+            HostShutdown {
+                state: context.shutdown.clone(),
+                executor: config.executor.clone(),
+                ingress: context.ingress.clone(),
+                routes: routes.clone(),
+            },
         );
         let sessions = Sessions {
             identity: config.identity,
@@ -251,10 +282,12 @@ impl Agent {
             trouble,
             isolation: isolation.clone(),
             files: context.files.clone(),
+            volumes: context.volumes.clone(),
+            shutdown: context.shutdown.clone(),
         };
         let roster = Roster::new(
             Arc::new(context),
-            records,
+            stored.records,
             (routes, kept_networks),
             store_problem,
             deltas_in,
@@ -264,10 +297,7 @@ impl Agent {
             executor: config.executor,
             handle,
             ingress,
-            writer,
-            known_keeper,
-            routes_keeper,
-            networks_keeper,
+            writers: stored.writers,
             network_process,
             network_support,
             sentinel: Sentinel {
@@ -292,16 +322,19 @@ impl Agent {
         let stop = shutdown.child_token();
         let mut parts = JoinSet::new();
         parts.spawn(self.ingress.run(stop.clone()));
-        parts.spawn(self.describer.run(stop.clone()));
+        let host_shutdown = self.handle.shutdown.state.begun.clone();
+        parts.spawn(self.describer.run(stop.clone(), host_shutdown));
         parts.spawn(roster::take_census(
             self.executor.clone(),
             self.census,
             stop.clone(),
         ));
         parts.spawn(self.sessions.run(stop.clone()));
-        parts.spawn(self.known_keeper.run(stop.clone()));
-        parts.spawn(self.routes_keeper.run(stop.clone()));
-        parts.spawn(self.networks_keeper.run(stop.clone()));
+        parts.spawn(self.writers.known.run(stop.clone()));
+        parts.spawn(self.writers.routes.run(stop.clone()));
+        parts.spawn(self.writers.networks.run(stop.clone()));
+        parts.spawn(self.writers.images.run(stop.clone()));
+        parts.spawn(self.handle.containers.cleanup.clone().run(stop.clone()));
         parts.spawn(self.network_support.run(stop.clone()));
         if let Some(process) = self.network_process {
             let (executor, wanted) = (self.executor, process.wanted.clone());
@@ -310,7 +343,7 @@ impl Agent {
         }
         parts.spawn(self.sentinel.run(stop.clone()));
         // The writer ends when the last task that could still write something has ended.
-        parts.spawn(self.writer.run());
+        parts.spawn(self.writers.tasks.run());
         let mut broken = None;
         {
             let mut roster = std::pin::pin!(self.roster.run(stop.clone()));

@@ -1,8 +1,9 @@
-//! Calls of managers about the containers of this node's tasks: commands for people, and the
+//! Calls of managers about the containers of this node's tasks: commands for people, clean-ups, and the
 //! resources that tasks use. The daemon serves them at its port and decides who may call.
 
 mod exec;
 
+use crate::volumes::{VolumeData, Volumes};
 use std::{
     collections::BTreeMap,
     fmt,
@@ -22,6 +23,7 @@ use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
+    cleanup::Cleanup,
     clock::{Clock, SystemClock},
     executor::{ContainerId, Executor, ExecutorError, command::EXIT_MISSING},
     session::known_managers::KnownManagers,
@@ -47,6 +49,8 @@ pub struct Containers {
     orders: Orders,
     executor: Arc<dyn Executor>,
     directory: Arc<Directory>,
+    volumes: Volumes,
+    pub(crate) cleanup: Cleanup,
     /// Processes that the executor has named, so that it is not asked again each second.
     processes: Arc<Mutex<BTreeMap<ContainerId, u32>>>,
 }
@@ -63,7 +67,18 @@ impl Containers {
             orders: managers.orders.subscribe(),
             executor: context.executor.clone(),
             directory: context.directory.clone(),
+            volumes: context.volumes.clone(),
+            cleanup: context.cleanup.clone(),
             processes: Arc::default(),
+        }
+    }
+
+    /// Returns the service for the data of this node's volumes, which has the same callers.
+    #[must_use]
+    pub fn volume_data(&self) -> VolumeData {
+        VolumeData {
+            volumes: self.volumes.clone(),
+            containers: self.clone(),
         }
     }
 
@@ -71,7 +86,7 @@ impl Containers {
         self.directory.counts()
     }
 
-    fn manager<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
+    pub(crate) fn manager<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = request.extensions().get::<Caller>().map(|caller| caller.0);
         caller
             .filter(|caller| is_manager(self.orders.borrow().as_ref(), *caller))
@@ -243,6 +258,17 @@ impl NodeContainers for Containers {
         }
         Ok(Response::new(answer))
     }
+
+    async fn clean_up(
+        &self,
+        request: Request<v1::CleanUpRequest>,
+    ) -> Result<Response<v1::CleanedUp>, Status> {
+        self.manager(&request)?;
+        let removed = self.cleanup.now(request.get_ref().all).await;
+        removed
+            .map(Response::new)
+            .map_err(|error| Status::failed_precondition(error.to_string()))
+    }
 }
 
 fn is_manager(orders: Option<&NodeOrders>, node: NodeId) -> bool {
@@ -265,7 +291,7 @@ fn told(task_id: String, usage: Usage) -> v1::TaskUsage {
     }
 }
 
-fn refused(error: &ExecutorError) -> Status {
+pub(crate) fn refused(error: &ExecutorError) -> Status {
     match error {
         ExecutorError::Unavailable(_) => Status::unavailable(error.to_string()),
         ExecutorError::Gone => Status::not_found(

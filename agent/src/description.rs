@@ -81,7 +81,23 @@ impl Describer {
         self.described.subscribe()
     }
 
-    pub(crate) async fn run(mut self, shutdown: CancellationToken) {
+    /// Keeps the description current until `shutdown` or `host_shutdown`. After the latter it calls the engine
+    /// unavailable, so managers of all versions assign no new tasks.
+    pub(crate) async fn run(
+        mut self,
+        shutdown: CancellationToken,
+        host_shutdown: CancellationToken,
+    ) {
+        tokio::select! {
+            () = self.follow(shutdown) => {}
+            () = host_shutdown.cancelled() => {
+                let health = EngineHealth::Unavailable("the host is shutting down".to_owned());
+                self.publish(|description| description.engine_health = health);
+            }
+        }
+    }
+
+    async fn follow(&mut self, shutdown: CancellationToken) {
         let mut look_at = Instant::now() + self.pause();
         loop {
             tokio::select! {

@@ -14,6 +14,7 @@ mod labels;
 mod lines;
 mod resolv_conf;
 pub mod sim;
+pub mod volumes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,8 +33,8 @@ use muster_types::{
     isolation::OnIsolation,
     network::{AssignedNetwork, ForeignContainer},
     node::EngineHealth,
-    pin::{ImagePin, Unresolved},
-    registry::{Login, Unconfirmed},
+    pin::{Resolution, Unresolved},
+    registry::{Login, Registry, Unconfirmed},
     resources::Resources,
     version::Fence,
 };
@@ -182,6 +183,17 @@ pub struct Prepared {
     pub container: ContainerId,
     /// The image's own health check, for services that leave the check to the image.
     pub image_health: Option<HealthCheck>,
+    /// Directories that the image declares as volumes, and that the spec mounts nothing at.
+    pub anonymous_volumes: Vec<String>,
+}
+
+/// Returns those of the image's volumes that the spec mounts nothing at.
+fn anonymous_volumes(assignment: &Assignment, declared: &[String]) -> Vec<String> {
+    let mounts = &assignment.template.spec.container.mounts;
+    let unmounted = declared
+        .iter()
+        .filter(|target| !mounts.iter().any(|mount| mount.is_at(target)));
+    unmounted.cloned().collect()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -254,9 +266,62 @@ pub type Result<T> = std::result::Result<T, ExecutorError>;
 /// pulled.
 #[async_trait]
 pub trait Logins: fmt::Debug + Send + Sync {
-    /// Returns `None` if the cluster has no login for the registry. The error says why the login is
-    /// unknown.
-    async fn login(&self) -> std::result::Result<Option<Login>, String>;
+    /// Returns the credentials for the image, in the order in which to try them. The error says why they
+    /// are unknown.
+    async fn logins(&self) -> std::result::Result<Vec<Login>, String>;
+}
+
+/// The credentials for one request to a registry.
+#[derive(Clone, Copy, Debug)]
+enum Access<'a> {
+    Anonymous,
+    As(&'a Login),
+    /// The credentials are not known here. The text says why.
+    Unknown(&'a str),
+}
+
+impl<'a> Access<'a> {
+    /// Returns the attempts of a pull. The last one has no credentials, because a public image must not fail
+    /// for an expired token.
+    fn attempts(logins: &'a std::result::Result<Vec<Login>, String>) -> Vec<Self> {
+        match logins {
+            Ok(logins) => logins
+                .iter()
+                .map(Access::As)
+                .chain([Access::Anonymous])
+                .collect(),
+            Err(why) => vec![Access::Unknown(why)],
+        }
+    }
+
+    fn login(self) -> Option<&'a Login> {
+        match self {
+            Access::As(login) => Some(login),
+            Access::Anonymous | Access::Unknown(_) => None,
+        }
+    }
+
+    /// Converts the refusal of a registry. Registries also refuse images that they do not have.
+    fn denied(self, image: &str, said: &str) -> ExecutorError {
+        let registry = Registry::of_image(image);
+        let next = match self {
+            Access::Anonymous => {
+                format!(
+                    "log in with `muster registry login {registry}`, and check the image's name"
+                )
+            }
+            Access::As(login) => format!(
+                "check the image's name and the rights of {}, or log in again with `muster registry login {registry}`",
+                login.user()
+            ),
+            Access::Unknown(why) => {
+                return ExecutorError::Failed(format!(
+                    "image {image} could not be pulled: {said}; the login for {registry} is unknown here, because {why}"
+                ));
+            }
+        };
+        ExecutorError::Refused(format!("image {image} cannot be pulled: {said}; {next}"))
+    }
 }
 
 #[async_trait]
@@ -270,6 +335,11 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// Returns the engine's named volumes. `None` if its containers are simulated.
+    fn volumes(&self) -> Option<&dyn volumes::VolumeStore> {
+        None
+    }
+
     /// Returns the engine's containers and volumes. `None` if the engine shows them itself.
     fn inventory(&self) -> Option<&dyn inventory::Inventory> {
         None
@@ -280,7 +350,7 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
         &self,
         image: &str,
         login: Option<&Login>,
-    ) -> std::result::Result<ImagePin, Unresolved>;
+    ) -> std::result::Result<Resolution, Unresolved>;
 
     /// Asks the registry whether it accepts the login. Returns the token that some registries issue
     /// in place of the password.

@@ -34,10 +34,26 @@ const FETCH_MAX: Duration = Duration::from_secs(10);
 /// Pause before a manager is asked again.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Returns the folder for the files of a node. Linux keeps `/dev/shm` in memory.
+/// The tmpfs of run-muster.secrets.mount.
+const OWN_MOUNT: &str = "/run/muster.secrets";
+/// Every Linux host has this tmpfs, but systemd-logind deletes a user's files from it at logout.
+const SHARED_MOUNT: &str = "/dev/shm";
+
+/// Returns the directory for the files of a node.
 #[must_use]
 pub fn folder(node: NodeId) -> PathBuf {
-    Path::new("/dev/shm").join(format!("muster-{node}"))
+    choose_directory(Path::new(OWN_MOUNT), Path::new(SHARED_MOUNT), node)
+}
+
+/// A node that has a directory in `shared` keeps it until the host restarts, because its containers have
+/// these paths in their mounts.
+fn choose_directory(own: &Path, shared: &Path, node: NodeId) -> PathBuf {
+    let [in_own, in_shared] = [own, shared].map(|mount| mount.join(format!("muster-{node}")));
+    if in_own.exists() || memory::is_usable(own) && !in_shared.exists() {
+        in_own
+    } else {
+        in_shared
+    }
 }
 
 /// Returns the path on this host of a file that the task's container mounts.
@@ -82,9 +98,9 @@ pub(crate) struct LoginOfTask {
 
 #[async_trait]
 impl Logins for LoginOfTask {
-    async fn login(&self) -> Result<Option<Login>, String> {
+    async fn logins(&self) -> Result<Vec<Login>, String> {
         let (task, manager) = (self.task, self.files.manager());
-        logins::OfTask { task, manager }.login().await
+        logins::OfTask { task, manager }.logins().await
     }
 }
 
@@ -243,6 +259,19 @@ mod tests {
         assignment
     }
 
+    #[test]
+    fn a_node_uses_the_own_mount_unless_it_has_files_in_the_shared_one() {
+        let [own, shared] = [(); 2].map(|()| tempfile::tempdir_in("/dev/shm").unwrap());
+        let (own, shared) = (own.path(), shared.path());
+        let chosen = |own: &Path, node| choose_directory(own, shared, NodeId::from_bits(node));
+        assert_eq!(chosen(own, 1).starts_with(own), memory::is_usable(own));
+        let before_upgrade = chosen(&own.join("missing"), 2);
+        assert!(before_upgrade.starts_with(shared));
+        std::fs::create_dir(&before_upgrade).unwrap();
+        assert_eq!(chosen(own, 2), before_upgrade);
+        assert!(chosen(Path::new("/proc"), 3).starts_with(shared));
+    }
+
     #[tokio::test]
     async fn a_file_stays_as_long_as_a_task_needs_it() {
         let memory = tempfile::tempdir_in("/dev/shm").unwrap();
@@ -288,7 +317,7 @@ mod tests {
     async fn a_login_comes_from_the_manager_of_the_present_session() {
         let files = Files::new(PathBuf::new());
         let logins = files.logins(TaskId::from_bits(1));
-        let none = logins.login().await.unwrap_err();
+        let none = logins.logins().await.unwrap_err();
         assert_eq!(none, "no manager can be reached");
         // Stands for a manager that has just gone away.
         let connector = tower::service_fn(|_: tonic::transport::Uri| async {
@@ -296,7 +325,7 @@ mod tests {
         });
         let manager = tonic::transport::Endpoint::from_static("http://manager");
         files.ask(Some(manager.connect_with_connector_lazy(connector)));
-        let asked = logins.login().await.unwrap_err();
+        let asked = logins.logins().await.unwrap_err();
         assert!(asked.starts_with("the manager answers: "), "{asked}");
     }
 

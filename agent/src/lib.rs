@@ -10,7 +10,10 @@ pub mod dial;
 pub mod executor;
 pub mod guard;
 pub mod ingress;
+mod volumes;
 
+mod api_sockets;
+mod cleanup;
 mod containers;
 mod description;
 mod files;
@@ -22,14 +25,22 @@ mod networks;
 mod roster;
 mod routes;
 mod session;
+mod shutdown;
 mod store;
 mod task;
 mod usage;
 mod words;
 
-pub use agent::{Agent, Config, Handle, OpenError, RemoveError, RunError, known_managers};
+pub use agent::{
+    Agent, Config, Handle, OpenError, RemoveError, RunError, known_managers,
+    pass_to_network_process,
+};
+pub use api_sockets::ApiSockets;
 pub use containers::{Caller, Containers, ExecStream, run_command, usage};
 pub use files::folder as files_folder;
 pub use isolation::sentinel::GuardCommand;
+pub use muster_engine::detach;
 pub use muster_network::Command as NetworkCommand;
 pub use session::known_managers::LeftBehind;
+pub use shutdown::{Stopped, stop_containers};
+pub use volumes::VolumeData;

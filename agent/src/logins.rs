@@ -24,7 +24,7 @@ pub(crate) struct OfTask {
 
 #[async_trait]
 impl Logins for OfTask {
-    async fn login(&self) -> Result<Option<Login>, String> {
+    async fn logins(&self) -> Result<Vec<Login>, String> {
         let mut manager = self.manager.clone().ok_or("no manager can be reached")?;
         let request = v1::FetchLoginRequest {
             task_id: self.task.to_string(),
@@ -32,11 +32,16 @@ impl Logins for OfTask {
         let answer = timeout(FETCH_MAX, manager.fetch_login(request)).await;
         match answer.map_err(|_elapsed| "the manager does not answer")? {
             Ok(answer) => {
-                let login = answer.into_inner().login.map(Login::try_from).transpose();
-                login.map_err(|error| format!("the manager sent a login whose {error}"))
+                let v1::FetchLoginResponse { login, fallbacks } = answer.into_inner();
+                let logins: Result<_, _> = login
+                    .into_iter()
+                    .chain(fallbacks)
+                    .map(Login::try_from)
+                    .collect();
+                logins.map_err(|error| format!("the manager sent a login whose {error}"))
             }
             // A manager of an earlier version has no logins.
-            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
             Err(status) => Err(format!("the manager answers: {}", status.message())),
         }
     }

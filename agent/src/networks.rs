@@ -30,6 +30,9 @@ use crate::routes::Extent;
 /// Usual time until this host has a new network. Users hear of longer waits only.
 const PATIENCE: Duration = Duration::from_millis(500);
 
+/// Time in which the managers learn of a route that is in the way of a network. The task is given back then.
+const MISPLACED_AFTER: Duration = Duration::from_secs(3);
+
 /// A change of the managers' part. Complete with [`Extent::Complete`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NetworkDelta {
@@ -235,16 +238,17 @@ impl Networks {
     }
 
     /// Returns once containers can be attached to all networks of the task. `progress` receives the
-    /// reason for a wait that is longer than usual.
+    /// reason for a wait that is longer than usual. Fails if a route of this host is in the way.
     pub(crate) async fn ready(
         &self,
         assignment: &Assignment,
         progress: &(dyn Fn(String) + Send + Sync),
-    ) {
+    ) -> Result<(), String> {
         let number = self.attach(assignment);
         let Some(mut status) = self.status.clone() else {
-            return;
+            return Ok(());
         };
+        let mut misplaced = std::pin::pin!(misplaced(assignment));
         let mut patience = std::pin::pin!(sleep(PATIENCE));
         let mut is_long = false;
         loop {
@@ -254,9 +258,10 @@ impl Networks {
             match obstacle {
                 Some(why) if is_long => progress(why),
                 Some(_) => {}
-                None => return,
+                None => return Ok(()),
             }
             tokio::select! {
+                why = &mut misplaced => return Err(why),
                 changed = status.changed() => if changed.is_err() {
                     return std::future::pending().await;
                 },
@@ -304,6 +309,31 @@ impl Networks {
         }
     }
 
+    /// Returns once a draining task gets no new connections, and its address carries none for other tasks.
+    pub(crate) async fn out_of_rotation(&self, task: TaskId) {
+        let Some(mut status) = self.status.clone().filter(|_| self.has(task)) else {
+            return;
+        };
+        let is_out = |status: &Option<Status>| {
+            status
+                .as_ref()
+                .is_some_and(|it| it.out_of_rotation.contains(&task))
+        };
+        if status.wait_for(is_out).await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    pub(crate) fn has_other_ready_task(&self, task: TaskId, service: ServiceId) -> bool {
+        let table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = table
+            .services
+            .values()
+            .filter(|other| other.service_id == service);
+        own.flat_map(|own| &own.tasks)
+            .any(|other| other.is_ready && other.task_id != task)
+    }
+
     /// Notes that the task's container does not run any more.
     pub(crate) fn end(&self, task: TaskId) {
         if self.has(task) {
@@ -319,6 +349,29 @@ impl Networks {
     /// Forgets everything, because the node leaves its cluster.
     pub(crate) fn clear(&self) {
         self.change(|table| *table = Table::default());
+    }
+}
+
+/// Returns once the host has a route that is in the way of a network of the task.
+async fn misplaced(assignment: &Assignment) -> String {
+    loop {
+        sleep(MISPLACED_AFTER).await;
+        for route in muster_network::plumbing::routes_of_host()
+            .await
+            .unwrap_or_default()
+        {
+            if let Some(network) = assignment
+                .networks
+                .iter()
+                .find(|it| route.overlaps(it.subnet))
+            {
+                let (name, subnet) = (&network.name, network.subnet);
+                return format!(
+                    "the subnet {subnet} of network {name} {}",
+                    route.describe_conflict()
+                );
+            }
+        }
     }
 }
 

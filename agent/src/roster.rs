@@ -179,6 +179,11 @@ impl Roster {
 
     fn begin(&mut self, order: Order, beginning: Beginning) {
         let task = order.assignment.task_id;
+        if !matches!(&beginning, Beginning::Resumed { status: Some(status), .. } if status.state.is_final())
+        {
+            let sources = self.context.api_sockets.bind_sources(&order.assignment);
+            self.context.ingress.set_mounts(task, sources);
+        }
         let (sender, receiver) = watch::channel(order);
         self.orders.insert(task, sender);
         self.actors

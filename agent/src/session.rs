@@ -15,6 +15,7 @@ mod open;
 mod reach;
 pub(crate) mod reports;
 
+use crate::volumes::Volumes;
 use std::{convert::Infallible, sync::Arc};
 
 use known_managers::KnownManagers;
@@ -31,6 +32,7 @@ use crate::{
     executor::{Executor, Identity},
     files::Files,
     isolation::Isolation,
+    shutdown::{ShutdownState, Successors},
     task::Directory,
 };
 use candidates::Candidates;
@@ -58,6 +60,8 @@ pub(crate) struct Sessions {
     pub(crate) trouble: watch::Sender<Option<String>>,
     pub(crate) isolation: Isolation,
     pub(crate) files: Files,
+    pub(crate) volumes: Volumes,
+    pub(crate) shutdown: Arc<ShutdownState>,
 }
 
 impl Sessions {
@@ -77,8 +81,14 @@ impl Sessions {
             let manager = opened.manager.clone();
             info!(%manager, "session begins");
             self.files.ask(Some(opened.channel.clone()));
+            let successors = &self.shutdown.successors;
+            successors.send_replace(match opened.welcome.handles_shutdown {
+                true => Successors::Awaited,
+                false => Successors::Settled,
+            });
             let Ended { why, was_stable } = Link::serve(self, opened).await;
             self.files.ask(None);
+            successors.send_replace(Successors::NoSession);
             candidates.learn(self.candidates());
             if was_stable {
                 words.forget();

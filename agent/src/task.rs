@@ -6,11 +6,11 @@
 
 pub(crate) mod actor;
 mod after_error;
-mod context;
+pub(crate) mod context;
+pub(crate) mod drain;
 mod ending;
 #[cfg(test)]
 pub(crate) mod fixture;
-mod grace;
 mod log_tail;
 mod machine;
 mod status_reporter;

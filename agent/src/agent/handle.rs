@@ -15,12 +15,12 @@ use tokio::{
 
 use crate::{
     containers::Containers,
-    dial::Stream,
     executor::ExecutorError,
     ingress,
     networks::Networks,
     roster::Leave,
     session::known_managers::{Calls, KnownManagers, LeftBehind},
+    shutdown::{HostShutdown, Stopped},
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -31,6 +31,13 @@ pub enum RemoveError {
         "containers of this node could not be removed; make sure that the engine runs and try again"
     )]
     Executor(#[source] ExecutorError),
+}
+
+/// Passes a connection from another node to the network process of this agent directory.
+pub fn pass_to_network_process(directory: &std::path::Path, stream: &TcpStream) {
+    if let Err(error) = muster_network::pass(directory, stream) {
+        tracing::debug!(%error, "a connection for networks was dropped");
+    }
 }
 
 /// Handle to the agent. It is cheap to clone and works while the agent runs.
@@ -47,9 +54,16 @@ pub struct Handle {
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(super) calls: Calls,
     pub(super) networks: Networks,
+    pub(super) shutdown: HostShutdown,
 }
 
 impl Handle {
+    /// Returns the description that the node last reported.
+    #[must_use]
+    pub fn description(&self) -> NodeDescription {
+        self.description.borrow().clone()
+    }
+
     pub(super) fn new(
         folder: PathBuf,
         (ingress, containers): (ingress::Handle, Containers),
@@ -59,6 +73,7 @@ impl Handle {
             watch::Receiver<NodeDescription>,
         ),
         (managers, networks): (&KnownManagers, Networks),
+        shutdown: HostShutdown,
     ) -> Self {
         Self {
             folder,
@@ -72,6 +87,7 @@ impl Handle {
             removed: managers.removed.subscribe(),
             calls: managers.calls.clone(),
             networks,
+            shutdown,
         }
     }
 
@@ -86,18 +102,10 @@ impl Handle {
         self.containers.clone()
     }
 
-    /// Accepts a connection from another node's agent to a task of this node. See
-    /// [`ingress::Handle::accept_relay`].
-    pub fn accept_relay(&self, peer: NodeId, stream: Stream) {
-        self.ingress.accept_relay(peer, stream);
-    }
-
     /// Passes a connection from another node to the process that carries this node's networks. The
     /// connection ends if this node has no networks.
     pub fn accept_network(&self, stream: &TcpStream) {
-        if let Err(error) = muster_network::pass(&self.folder, stream) {
-            tracing::debug!(%error, "a connection for networks was dropped");
-        }
+        pass_to_network_process(&self.folder, stream);
     }
 
     /// Returns the networks of this node, as the managers last described them.
@@ -150,6 +158,11 @@ impl Handle {
     #[must_use]
     pub fn removed(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.removed.clone()
+    }
+
+    /// Stops this node's tasks for the shutdown of its host. This agent starts no task afterwards.
+    pub async fn prepare_shutdown(&self) -> Stopped {
+        self.shutdown.run().await
     }
 
     /// Stops and removes every container of this node and forgets every task. The agent then

@@ -52,7 +52,7 @@ use muster_types::{
     id::NetworkId,
     network::AssignedNetwork,
     node::EngineHealth,
-    pin::{ImagePin, Unresolved},
+    pin::{Resolution, Unresolved},
     registry::{Login, Unconfirmed},
     resources::{Limits, Resources},
 };
@@ -63,13 +63,13 @@ use tokio::{
 
 pub use client::connect;
 
+use super::Access;
 use crate::executor::{
     Connection, ContainerId, ContainerState, EngineDescription, ExecOutput, Executor,
     ExecutorError, Exit, Foreign, Found, Identity, LogItem, LogOptions, Logins, Prepared, Result,
     command::{Attached, CommandSpec},
     labels, resolv_conf,
 };
-use login::Access;
 use own_rules::OwnRules;
 use run::Run;
 
@@ -110,6 +110,9 @@ pub struct Docker {
     /// waits for all creations that have begun. Their containers then either exist or never will.
     creating: Arc<RwLock<()>>,
     pulls: Semaphore,
+    /// Held while networks are created. The engine reserves the subnet before the network can be inspected, so a second
+    /// creation would fail as if another network were in its way.
+    making_networks: tokio::sync::Mutex<()>,
 }
 
 /// Maximum number of concurrent image pulls. The engine downloads three layers at a time, however
@@ -140,6 +143,7 @@ impl Docker {
             own_rules: OwnRules::default(),
             creating: Arc::default(),
             pulls: Semaphore::new(PULLS_MAX),
+            making_networks: tokio::sync::Mutex::default(),
         }
     }
 
@@ -178,6 +182,10 @@ impl Executor for Docker {
         self.look().await
     }
 
+    fn volumes(&self) -> Option<&dyn crate::executor::volumes::VolumeStore> {
+        Some(self)
+    }
+
     fn images(&self) -> Option<&dyn crate::executor::images::ImageStore> {
         Some(self)
     }
@@ -186,7 +194,7 @@ impl Executor for Docker {
         &self,
         image: &str,
         login: Option<&Login>,
-    ) -> std::result::Result<ImagePin, Unresolved> {
+    ) -> std::result::Result<Resolution, Unresolved> {
         let client = self
             .client()
             .await
@@ -213,13 +221,8 @@ impl Executor for Docker {
             .acquire()
             .await
             .map_err(|_closed| ExecutorError::Failed("stopping".to_owned()))?;
-        let login = logins.login().await;
-        let access = match &login {
-            Ok(Some(login)) => Access::As(login),
-            Ok(None) => Access::Anonymous,
-            Err(why) => Access::Unknown(why),
-        };
-        image::ensure(&client, spec, access, progress)
+        let logins = logins.logins().await;
+        image::ensure(&client, spec, &Access::attempts(&logins), progress)
             .await
             .map(drop)
     }
@@ -233,12 +236,11 @@ impl Executor for Docker {
         let spec = &assignment.template.spec.container;
         // The next try fetches it with its login.
         let access = Access::Unknown("the image was removed after it had been fetched");
-        let local = image::ensure(&client, spec, access, progress).await?;
-        let image_health = local
-            .inspected
-            .config
-            .and_then(|config| config.healthcheck)
-            .and_then(inspect::health);
+        let local = image::ensure(&client, spec, &[access], progress).await?;
+        let config = local.inspected.config.unwrap_or_default();
+        let image_health = config.healthcheck.and_then(inspect::health);
+        let anonymous_volumes =
+            super::anonymous_volumes(assignment, &config.volumes.unwrap_or_default());
         let name = labels::name(assignment);
         let options = CreateContainerOptions {
             name: Some(name.clone()),
@@ -250,7 +252,7 @@ impl Executor for Docker {
         };
         let run = Run::present(&client).await?;
         volumes::check(&client, &assignment.template.spec.container).await?;
-        networks::ensure(&client, &self.options.identity, &assignment.networks).await?;
+        networks::ensure(self, &client, &assignment.networks).await?;
         let resolv_conf = resolv_conf::write(&self.options.folder, assignment);
         let resolv_conf = resolv_conf.map_err(|error| {
             ExecutorError::Failed(format!("cannot write the container's resolv.conf: {error}"))
@@ -284,6 +286,7 @@ impl Executor for Docker {
         Ok(Prepared {
             container,
             image_health,
+            anonymous_volumes,
         })
     }
 

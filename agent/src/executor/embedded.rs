@@ -8,6 +8,7 @@ mod commands;
 mod define;
 mod images;
 mod inventory;
+mod journal;
 mod logs;
 mod mounts;
 mod outside;
@@ -18,7 +19,7 @@ use std::{
     io,
     net::IpAddr,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, RwLock},
     time::Duration,
 };
 
@@ -30,15 +31,19 @@ use muster_types::{
     assignment::Assignment,
     network::AssignedNetwork,
     node::EngineHealth,
-    pin::{ImagePin, Unresolved},
+    pin::{Resolution, Unresolved},
     registry::{Login, Unconfirmed},
     resources::{NANO_CPUS_PER_CORE, Resources},
 };
 use tokio::sync::{OnceCell, Semaphore};
 
+pub use muster_engine::host;
+pub use muster_images::check_host_roots;
+
+use self::journal::Journal;
 use super::{
-    ContainerId, ContainerState, EngineDescription, ExecOutput, Executor, ExecutorError, Exit,
-    Foreign, Found, Identity, LogItem, LogOptions, Logins, Prepared, Result,
+    Access, ContainerId, ContainerState, EngineDescription, ExecOutput, Executor, ExecutorError,
+    Exit, Foreign, Found, Identity, LogItem, LogOptions, Logins, Prepared, Result,
     command::{Attached, CommandSpec},
     images::ImageStore,
     inventory::Inventory,
@@ -80,6 +85,9 @@ struct Inner {
     containers: Containers,
     images: Store,
     volumes: Volumes,
+    /// Held to write while a volume is removed, and to read while a container gets its volumes.
+    volume_users: RwLock<()>,
+    journal: Journal,
     binary: OwnBinary,
     outside: Outside,
     pulls: Semaphore,
@@ -93,8 +101,15 @@ impl Embedded {
     pub fn open(options: Options) -> io::Result<Self> {
         let engine = Self::attach(options)?;
         engine.0.containers.sweep()?;
+        engine.0.volumes.sweep()?;
         engine.0.outside.take_over(&engine.0.containers)?;
         engine.0.outside.keep_up();
+        for id in engine.0.containers.ids()? {
+            if let Ok(Some(definition)) = engine.0.containers.definition(&id) {
+                let has_exited = matches!(engine.0.state(&id), Ok(State::Exited(_)));
+                engine.0.journal.add(&definition, has_exited);
+            }
+        }
         Ok(engine)
     }
 
@@ -110,6 +125,8 @@ impl Embedded {
             containers: Containers::open(folder.join("containers"))?,
             images: Store::open(folder.join("images"), child)?,
             volumes: Volumes::open(folder.join("volumes"))?,
+            volume_users: RwLock::new(()),
+            journal: Journal::new(),
             binary,
             outside: Outside::new(options.identity),
             pulls: Semaphore::new(PULLS_MAX),
@@ -194,7 +211,8 @@ fn exit_of(exit: muster_engine::Exit) -> Exit {
         code: exit.code,
         oom_killed: exit.oom_killed,
         error: exit.error,
-        by_engine: exit.lost.is_some(),
+        // The agent knows which stops it has asked for.
+        by_engine: exit.lost.is_some() || exit.was_stopped,
     }
 }
 
@@ -226,8 +244,14 @@ impl Executor for Embedded {
             },
             labels: Default::default(),
             health,
-            problems: self.0.outside.problem().into_iter().collect(),
+            problems: (host::Controllers::of_host().problems().into_iter())
+                .chain(self.0.outside.problem())
+                .collect(),
         }
+    }
+
+    fn volumes(&self) -> Option<&dyn super::volumes::VolumeStore> {
+        Some(self)
     }
 
     fn images(&self) -> Option<&dyn ImageStore> {
@@ -242,7 +266,7 @@ impl Executor for Embedded {
         &self,
         image: &str,
         login: Option<&Login>,
-    ) -> std::result::Result<ImagePin, Unresolved> {
+    ) -> std::result::Result<Resolution, Unresolved> {
         images::resolve(&self.0.images, image, login).await
     }
 
@@ -267,8 +291,8 @@ impl Executor for Embedded {
             .await
             .map_err(|_closed| ExecutorError::Failed("stopping".to_owned()))?;
         self.make_space().await?;
-        let login = logins.login().await;
-        images::pull(&self.0.images, spec, &login, progress).await
+        let logins = logins.logins().await;
+        images::pull(&self.0.images, spec, &Access::attempts(&logins), progress).await
     }
 
     async fn prepare(
@@ -282,17 +306,19 @@ impl Executor for Embedded {
             Some(image) => image,
             None => {
                 // The next try fetches it with its login.
-                let why = "the image was removed after it had been fetched".to_owned();
-                images::pull(&self.0.images, spec, &Err(why), progress).await?;
+                let access = Access::Unknown("the image was removed after it had been fetched");
+                images::pull(&self.0.images, spec, &[access], progress).await?;
                 images::held(&self.0.images, spec).ok_or_else(|| images::vanished(spec))?
             }
         };
         let image_health = image.config.healthcheck.as_ref().and_then(images::health);
         progress("creating the container".to_owned());
+        let anonymous_volumes = super::anonymous_volumes(assignment, &image.config.volumes);
         self.create(assignment, image).await?;
         Ok(Prepared {
             container: ContainerId(assignment.task_id.to_string()),
             image_health,
+            anonymous_volumes,
         })
     }
 
@@ -319,6 +345,7 @@ impl Executor for Embedded {
         let removed = self.blocking(move |inner| inner.containers.remove(&id));
         removed.await?.map_err(of_engine)?;
         self.0.outside.release(&container.0).await;
+        self.0.journal.removed(&container.0);
         Ok(())
     }
 
@@ -354,7 +381,7 @@ impl Executor for Embedded {
     }
 
     async fn attach(&self, container: &ContainerId, command: CommandSpec) -> Result<Attached> {
-        self.command(container, command).await
+        self.command(container, command, None).await
     }
 
     async fn process(&self, container: &ContainerId) -> Result<u32> {

@@ -1,7 +1,16 @@
 //! Images of a container engine, for users who load, list and remove them on one host.
 
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
 use async_trait::async_trait;
-use muster_types::{pin::Unresolved, registry::Login};
+use muster_types::{
+    container::ContainerSpec, pin::Unresolved, placement::Platform, registry::Login,
+};
 
 use super::Result;
 
@@ -47,12 +56,48 @@ pub struct ImagePlatform {
     pub variant: String,
 }
 
+/// Maximum wait for the platforms of an image. A service runs without them, too.
+pub(super) const PLATFORMS_MAX: Duration = Duration::from_secs(3);
+
+/// Returns the distinct platforms among pairs of an operating system and an architecture. Returns none if the
+/// image may be for any.
+pub(super) fn platforms(listed: impl Iterator<Item = (String, String)>) -> Vec<Platform> {
+    // Builders list attestations for the platform `unknown`.
+    let real = listed.filter(|(os, _)| os != "unknown");
+    let all: BTreeSet<_> = real
+        .map(|(os, architecture)| Platform { os, architecture })
+        .collect();
+    let is_name = |name: &str| {
+        !name.is_empty() && name.len() <= 32 && name.bytes().all(|b| b.is_ascii_alphanumeric())
+    };
+    let is_known = all.len() <= 64
+        && all
+            .iter()
+            .all(|one| is_name(&one.os) && is_name(&one.architecture));
+    all.into_iter().filter(|_| is_known).collect()
+}
+
+/// A disk with less free space is nearly full.
+const FREE_PERCENT_MIN: u64 = 15;
+
+/// Returns whether the disk of this directory is nearly full. Blocks.
+pub(crate) fn is_nearly_full(directory: &Path) -> io::Result<bool> {
+    let disk = rustix::fs::statvfs(directory)?;
+    Ok(disk.f_bavail.saturating_mul(100) <= disk.f_blocks.saturating_mul(FREE_PERCENT_MIN))
+}
+
 /// Receives short status messages.
 pub type Progress<'a> = &'a (dyn Fn(String) + Send + Sync);
 
 #[async_trait]
 pub trait ImageStore: Send + Sync {
     async fn images(&self) -> Result<Vec<ImageSummary>>;
+
+    /// Returns the id of the image that the spec is pinned to, if this host has it.
+    async fn held(&self, spec: &ContainerSpec) -> Result<Option<String>>;
+
+    /// Returns a directory on the disk that has the images.
+    async fn directory(&self) -> Result<PathBuf>;
 
     /// Stores the images of an archive, which `docker save` or another program has written. Returns
     /// their names.

@@ -1,17 +1,19 @@
 //! Containers and volumes of an engine that has no API of its own, for users of this host.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
     path::PathBuf,
     pin::Pin,
+    time::Duration,
 };
 
 use async_trait::async_trait;
-use muster_types::endpoint::Protocol;
+use futures_util::stream::BoxStream;
+use muster_types::{endpoint::Protocol, health::HealthCheck, mount::VolumeOptions};
 use tokio::io::AsyncWrite;
 
-use super::{ContainerId, ContainerState, Result};
+use super::{ContainerId, ContainerState, Result, images::Pruned};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContainerDetails {
@@ -44,6 +46,46 @@ pub struct ContainerDetails {
     /// Without the host's own network.
     pub interfaces: Vec<InterfaceDetails>,
     pub ports: Vec<PortDetails>,
+    pub health: Option<HealthDetails>,
+}
+
+/// The state of a container's health check, which the agent runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HealthDetails {
+    pub check: HealthCheck,
+    pub status: HealthStatus,
+    /// Failed probes in a row, and the output of the last of them.
+    pub failures: u32,
+    pub output: String,
+    pub probed_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HealthStatus {
+    Starting,
+    Healthy,
+    Unhealthy,
+}
+
+impl HealthStatus {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Healthy => "healthy",
+            Self::Unhealthy => "unhealthy",
+        }
+    }
+}
+
+/// Something that happened to a container, in Docker's terms.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ContainerEvent {
+    pub action: String,
+    pub container: ContainerId,
+    /// Time since the Unix epoch.
+    pub at: Duration,
+    pub attributes: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +133,7 @@ pub struct VolumeDetails {
     /// Names of the driver's options. Their values can be passwords.
     pub options: Vec<String>,
     pub is_used: bool,
+    pub size_bytes: Option<u64>,
 }
 
 /// A container's standard input. The container's own end stays open when this one is closed.
@@ -101,7 +144,22 @@ pub trait Inventory: Send + Sync {
     /// Returns the containers of this node, running or not.
     async fn containers(&self) -> Result<Vec<ContainerDetails>>;
 
-    async fn volumes(&self) -> Result<Vec<VolumeDetails>>;
+    /// Records the state of a container's health check.
+    fn set_health(&self, container: &ContainerId, health: HealthDetails);
+
+    /// Returns the recent events, and a stream of all later ones. The stream ends if its reader falls behind.
+    fn events(&self) -> (Vec<ContainerEvent>, BoxStream<'static, ContainerEvent>);
+
+    async fn volumes(&self, with_sizes: bool) -> Result<Vec<VolumeDetails>>;
+
+    /// Changes nothing if the volume exists.
+    async fn create_volume(&self, name: &str, options: VolumeOptions) -> Result<()>;
+
+    /// Removes a volume that no container uses, and returns the size of its files.
+    async fn remove_volume(&self, name: &str) -> Result<u64>;
+
+    /// Prunes among these images only. Without `all`, those with a tag of their own stay.
+    async fn remove_images(&self, ids: BTreeSet<String>, all: bool) -> Result<Pruned>;
 
     /// Returns the id of an image, and its configuration as JSON. `image` is a name or an id.
     async fn image(&self, image: &str) -> Result<(String, Vec<u8>)>;

@@ -62,9 +62,9 @@ pub(super) fn text_of_host(dns: &DnsConfig, is_inside: bool) -> String {
     if is_inside && dns.is_empty() {
         return hosts_own;
     }
-    let mut servers = reachable(&hosts_own);
+    let mut servers = reachable(&hosts_own, is_inside);
     if servers.is_empty() {
-        servers = reachable(&read(BEHIND_SYSTEMD));
+        servers = reachable(&read(BEHIND_SYSTEMD), is_inside);
     }
     if servers.is_empty() {
         servers = PUBLIC.to_owned();
@@ -86,15 +86,30 @@ fn outside_networks(servers: &str, dns: &DnsConfig, hosts_own: &str) -> String {
         values if values == ["."] => String::new(),
         values => format!("{word} {}\n", values.join(" ")),
     };
-    servers + &line("search", &search) + &line("options", &dns.options)
+    servers + &line("search", &search) + &line("options", &options(dns, hosts_own))
 }
 
-/// Returns the name servers that are not on the host's loopback address.
-fn reachable(resolv_conf: &str) -> String {
+/// Returns the service's resolver options, or else those of the host.
+fn options(dns: &DnsConfig, hosts_own: &str) -> Vec<String> {
+    if !dns.options.is_empty() {
+        return dns.options.clone();
+    }
+    let lines = hosts_own.lines().map(str::split_whitespace);
+    let lines = lines.filter_map(|mut words| (words.next() == Some("options")).then_some(words));
+    lines.flatten().map(str::to_owned).collect()
+}
+
+/// Returns the name servers that a container reaches. With a network of its own, it has neither the host's
+/// loopback address nor IPv6.
+fn reachable(resolv_conf: &str, is_inside: bool) -> String {
     let lines = resolv_conf.lines().filter_map(|line| {
-        let address = line.trim().strip_prefix("nameserver")?.trim();
+        let address = line
+            .trim()
+            .strip_prefix("nameserver")?
+            .split_whitespace()
+            .next()?;
         let ip: IpAddr = address.parse().ok()?;
-        (!ip.is_loopback()).then(|| format!("nameserver {ip}\n"))
+        (is_inside || ip.is_ipv4() && !ip.is_loopback()).then(|| format!("nameserver {ip}\n"))
     });
     lines.collect()
 }
@@ -121,7 +136,9 @@ fn text(server: &str, dns: &DnsConfig, hosts_own: &str) -> String {
         text.push_str(&format!("search {}\n", search.join(" ")));
     }
     // Names of services have no dots, and must not go to a search domain first.
-    let options = std::iter::once("ndots:0").chain(dns.options.iter().map(String::as_str));
+    let mut own = options(dns, hosts_own);
+    own.retain(|option| !option.starts_with("ndots:") || !dns.options.is_empty());
+    let options = std::iter::once("ndots:0").chain(own.iter().map(String::as_str));
     let options: Vec<&str> = options.collect();
     text.push_str(&format!("options {}\n", options.join(" ")));
     text
@@ -146,13 +163,13 @@ mod tests {
     fn containers_outside_of_networks_have_the_hosts_name_servers() {
         let own = "nameserver 127.0.0.53\nnameserver 10.0.0.2\nsearch a.example\n";
         let mut dns = DnsConfig::default();
-        let text = |dns: &DnsConfig| outside_networks(&reachable(own), dns, own);
+        let text = |dns: &DnsConfig| outside_networks(&reachable(own, false), dns, own);
         assert_eq!(text(&dns), "nameserver 10.0.0.2\nsearch a.example\n");
         dns.servers = vec!["10.0.0.9".parse().unwrap()];
         dns.search = vec![".".into()];
         dns.options = vec!["timeout:1".into()];
         assert_eq!(text(&dns), "nameserver 10.0.0.9\noptions timeout:1\n");
-        assert_eq!(reachable("nameserver 127.0.0.1\n"), "");
+        assert_eq!(reachable("nameserver 127.0.0.1\n", false), "");
     }
 
     #[test]
@@ -168,6 +185,21 @@ mod tests {
         assert_eq!(
             text("10.9.0.1", &dns, own),
             "nameserver 10.9.0.1\noptions ndots:0 timeout:1\n"
+        );
+    }
+
+    #[test]
+    fn containers_get_the_hosts_options_but_not_its_ipv6_servers() {
+        let host =
+            "nameserver fd00::1\nnameserver 10.0.0.2 # office\noptions edns0 timeout:1 ndots:5\n";
+        let dns = DnsConfig::default();
+        assert_eq!(
+            outside_networks(&reachable(host, false), &dns, host),
+            "nameserver 10.0.0.2\noptions edns0 timeout:1 ndots:5\n"
+        );
+        assert_eq!(
+            text("10.64.0.1", &dns, host),
+            "nameserver 10.64.0.1\noptions ndots:0 edns0 timeout:1\n"
         );
     }
 }

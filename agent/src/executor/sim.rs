@@ -29,7 +29,7 @@ use muster_types::{
     assignment::Assignment,
     id::TaskId,
     node::EngineHealth,
-    pin::{ImagePin, Unresolved},
+    pin::{ImagePin, Resolution, Unresolved},
     registry::{Login, Unconfirmed},
     resources::{NANO_CPUS_PER_CORE, Resources},
 };
@@ -208,15 +208,12 @@ impl Executor for Sim {
         &self,
         image: &str,
         _login: Option<&Login>,
-    ) -> std::result::Result<ImagePin, Unresolved> {
+    ) -> std::result::Result<Resolution, Unresolved> {
         self.inner
             .up()
             .map_err(|error| Unresolved::Unknown(error.to_string()))?;
         found(image).map_err(|error| Unresolved::Missing(error.to_string()))?;
-        Ok(ImagePin::LocalId(format!(
-            "sha256:{:064x}",
-            crc32fast::hash(image.as_bytes())
-        )))
+        Ok(ImagePin::LocalId(format!("sha256:{:064x}", crc32fast::hash(image.as_bytes()))).into())
     }
 
     async fn check_login(
@@ -271,6 +268,7 @@ impl Executor for Sim {
         Ok(Prepared {
             container,
             image_health: None,
+            anonymous_volumes: Vec::new(),
         })
     }
 

@@ -9,9 +9,21 @@ use std::{
 
 use muster_types::file::FileMount;
 use nix::{
-    sys::statfs::{TMPFS_MAGIC, statfs},
-    unistd::geteuid,
+    sys::{
+        statfs::{TMPFS_MAGIC, statfs},
+        statvfs::FsFlags,
+    },
+    unistd::{AccessFlags, access, geteuid},
 };
+
+/// Returns whether `mount` is a tmpfs that this process can write to. It must allow programs too, because a
+/// config can be a script, and a container's mount inherits `noexec`.
+pub(super) fn is_usable(mount: &Path) -> bool {
+    access(mount, AccessFlags::W_OK).is_ok()
+        && statfs(mount).is_ok_and(|found| {
+            found.filesystem_type() == TMPFS_MAGIC && !found.flags().contains(FsFlags::ST_NOEXEC)
+        })
+}
 
 /// Creates the file with its owner and mode. It appears as a whole.
 pub(super) fn write(path: &Path, content: &[u8], mount: &FileMount) -> io::Result<()> {

@@ -6,7 +6,11 @@
 //!
 //! [`judge`]: super::judge
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use muster_types::health::HealthCheck;
@@ -17,7 +21,10 @@ use super::{
     probe::{Target, probe},
 };
 use crate::{
-    executor::{ContainerId, Executor},
+    executor::{
+        ContainerId, Executor,
+        inventory::{HealthDetails, HealthStatus},
+    },
     health::{judge::HealthState, probe::ProbeResult},
 };
 
@@ -92,7 +99,7 @@ impl Checkup {
             Before::Passed => Judge::resumed(&check),
         };
         let now = Instant::now();
-        Self {
+        let checkup = Self {
             executor,
             container,
             address,
@@ -103,7 +110,38 @@ impl Checkup {
             last: now,
             next: Some(now),
             reports: Reports::default(),
-        }
+        };
+        checkup.publish(
+            if before == Before::Passed {
+                HealthState::Healthy
+            } else {
+                HealthState::Starting
+            },
+            None,
+        );
+        checkup
+    }
+
+    /// Shows the state to clients of the engine. `output` is that of the last probe.
+    fn publish(&self, state: HealthState, output: Option<&str>) {
+        let Some(inventory) = self.executor.inventory() else {
+            return;
+        };
+        let (status, failures) = match state {
+            HealthState::Starting => (HealthStatus::Starting, 0),
+            HealthState::Healthy => (HealthStatus::Healthy, 0),
+            HealthState::Failing(failures) => (HealthStatus::Healthy, failures),
+            HealthState::Unhealthy => (HealthStatus::Unhealthy, self.check.retries),
+        };
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let health = HealthDetails {
+            check: (*self.check).clone(),
+            status,
+            failures,
+            output: output.unwrap_or_default().to_owned(),
+            probed_ms: output.and(u64::try_from(now.as_millis()).ok()),
+        };
+        inventory.set_health(&self.container, health);
     }
 
     pub(crate) fn retries(&self) -> u32 {
@@ -178,6 +216,7 @@ impl Checkup {
             self.running.clear();
         }
         self.next = Some(now + self.judge.pause());
+        self.publish(verdict?, Some(&output));
         Some(match verdict? {
             HealthState::Starting => {
                 Finding::Starting(self.reports.due(began, now).then_some(output))

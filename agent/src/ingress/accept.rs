@@ -38,7 +38,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// time that the other node waits for an answer.
 const UNKNOWN_MAX: Duration = Duration::from_millis(500);
 
-/// Time after its start in which an agent may not have found all of its tasks.
+/// Time after its start in which a proxy may not know all tasks of its node.
 const FINDING_MAX: Duration = Duration::from_secs(15);
 
 pub(super) async fn serve(peer: NodeId, mut stream: Stream, shared: &Shared) {

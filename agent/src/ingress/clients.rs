@@ -50,8 +50,8 @@ const AVOID: Duration = Duration::from_secs(30);
 pub(super) struct Clients {
     node: NodeId,
     state: Mutex<State>,
-    /// Held while the host's packet rules change. The value tells whether they should be there.
-    wanted: tokio::sync::Mutex<bool>,
+    /// False if the tasks of this node run in no containers.
+    is_wanted: bool,
     look: Notify,
 }
 
@@ -68,12 +68,11 @@ struct State {
 }
 
 impl Clients {
-    /// `wanted` is false if the tasks of this node run in no containers.
-    pub(super) fn new(node: NodeId, wanted: bool) -> Self {
+    pub(super) fn new(node: NodeId, is_wanted: bool) -> Self {
         Self {
             node,
             state: Mutex::default(),
-            wanted: tokio::sync::Mutex::new(wanted),
+            is_wanted,
             look: Notify::new(),
         }
     }
@@ -82,10 +81,8 @@ impl Clients {
         locked(&self.state)
     }
 
-    /// Keeps the packet rules in place while the future is polled. After the first look, only as long
-    /// as ports are open.
+    /// Keeps the nftables rules in place while the future is polled and ports are published.
     pub(super) async fn keep(&self, has_ports: impl Fn() -> bool) {
-        self.set_up().await;
         loop {
             let mut asked = pin!(self.look.notified());
             tokio::select! {
@@ -98,9 +95,8 @@ impl Clients {
         }
     }
 
-    async fn set_up(&self) {
-        let wanted = self.wanted.lock().await;
-        if !*wanted {
+    pub(super) async fn set_up(&self) {
+        if !self.is_wanted {
             return;
         }
         let (host, problem) = match clients::set_up(self.node).await {
@@ -108,35 +104,13 @@ impl Clients {
             Err(problem) => (Arc::default(), Some(problem)),
         };
         let mut state = self.state();
-        match (&state.problem, &problem) {
-            (_, Some(why)) if state.problem != problem => {
-                tracing::warn!(
-                    "applications on this host do not see the addresses of their clients: {why}"
-                );
-            }
-            (Some(_), None) => {
-                tracing::info!(
-                    "applications on this host see the addresses of their clients again"
-                );
-            }
-            (Some(_) | None, Some(_)) | (None, None) => {}
-        }
         state.host = host;
         state.problem = problem;
     }
 
-    /// Removes the packet rules for good.
-    pub(super) async fn remove(&self) {
-        let mut wanted = self.wanted.lock().await;
-        if !std::mem::take(&mut *wanted) {
-            return;
-        }
-        let is_set_up = !std::mem::take(&mut self.state().host).is_empty();
-        if let Err(error) = clients::remove(self.node).await
-            && is_set_up
-        {
-            tracing::warn!(%error, "cannot remove the packet rules for clients' addresses");
-        }
+    /// Returns why clients' addresses cannot be used.
+    pub(super) fn problem(&self) -> Option<String> {
+        self.state().problem.clone()
     }
 
     /// Returns the address from which to connect to the task, or `None` for the host's own.
@@ -251,6 +225,16 @@ impl Clients {
         state.avoid.retain(|_, until| *until > now);
         state.avoid.insert(task, now + AVOID);
         self.look.notify_one();
+    }
+}
+
+/// Removes the node's nftables rules. No proxy of the node may run.
+pub(super) async fn remove_rules(node: NodeId) {
+    // A host without `nft` has no rules.
+    if let Err(error) = clients::remove(node).await
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "cannot remove the nftables rules for clients' addresses");
     }
 }
 

@@ -97,7 +97,10 @@ impl Dial for Wires {
                 Some(Presence::Silent) => std::future::pending().await,
                 Some(Presence::Up(handle)) => {
                     let (near, far) = duplex(WIRE_BYTES);
-                    handle.accept_relay(from, Box::new(BufWriter::new(far)));
+                    handle
+                        .proxy()
+                        .expect("in this process")
+                        .accept_relay(from, Box::new(BufWriter::new(far)));
                     Ok(Box::new(BufWriter::new(near)) as Stream)
                 }
             }

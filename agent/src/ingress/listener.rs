@@ -3,15 +3,16 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
+    os::fd::OwnedFd,
     sync::Arc,
     time::Duration,
 };
 
-use muster_types::endpoint::{ClosedPort, ClosedReason, Protocol};
+use muster_types::endpoint::Protocol;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
-use super::{port::Port, relay, shared::Shared};
+use super::{relay, shared::Shared};
 
 /// Maximum number of clients that the kernel queues while all connection permits are taken.
 const BACKLOG: u32 = 1024;
@@ -20,7 +21,7 @@ const BACKLOG: u32 = 1024;
 /// when a connection ends.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-pub(super) fn bind(ip: IpAddr, port: u16) -> io::Result<TcpListener> {
+pub(super) fn bind(ip: IpAddr, port: u16) -> io::Result<OwnedFd> {
     let socket = if ip.is_ipv4() {
         TcpSocket::new_v4()?
     } else {
@@ -32,20 +33,7 @@ pub(super) fn bind(ip: IpAddr, port: u16) -> io::Result<TcpListener> {
     // vanished.
     socket.set_keepalive(true)?;
     socket.bind(SocketAddr::new(ip, port))?;
-    socket.listen(BACKLOG)
-}
-
-/// Returns the report of a port that could not be opened because of `error`.
-pub(super) fn closed((protocol, port): Port, error: &io::Error) -> ClosedPort {
-    let reason = match error.kind() {
-        io::ErrorKind::AddrInUse => ClosedReason::InUse,
-        _ => ClosedReason::Other(error.to_string()),
-    };
-    ClosedPort {
-        protocol,
-        port,
-        reason,
-    }
+    Ok(socket.listen(BACKLOG)?.into_std()?.into())
 }
 
 pub(super) async fn serve(

@@ -1,86 +1,120 @@
-//! The published ports that are open on this host.
+//! Opens and closes the sockets of published ports. The daemon does this, so a port stays open while
+//! its proxy is started or replaced.
 
-use std::{collections::BTreeMap, io, net::IpAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::{IpAddr, SocketAddr},
+    os::fd::OwnedFd,
+    sync::Arc,
+};
 
-use muster_types::endpoint::{ClosedPort, Protocol};
-use tokio::{net::TcpListener, task::JoinSet};
-use tokio_util::sync::CancellationToken;
+use muster_types::endpoint::{ClosedPort, ClosedReason, Protocol};
 
-use super::{listener, lock::locked, port::Port, shared::Shared, udp};
+use super::{
+    listener,
+    port::Port,
+    udp,
+    view::{SocketName, Sockets},
+};
 
-/// The socket of a published port.
-pub(super) enum Socket {
-    Tcp(TcpListener),
-    Udp(udp::Published),
+pub(super) fn bind(ip: IpAddr, (protocol, port): Port) -> Result<OwnedFd, ClosedPort> {
+    let bound = match protocol {
+        Protocol::Tcp => listener::bind(ip, port),
+        Protocol::Udp => udp::Published::bind(ip, port),
+    };
+    bound.map_err(|error| ClosedPort {
+        protocol,
+        port,
+        reason: match error.kind() {
+            io::ErrorKind::AddrInUse => ClosedReason::InUse,
+            _ => ClosedReason::Other(error.to_string()),
+        },
+    })
 }
 
-impl Socket {
-    pub(super) fn bind(ip: IpAddr, (protocol, port): Port) -> io::Result<Self> {
-        match protocol {
-            Protocol::Tcp => listener::bind(ip, port).map(Self::Tcp),
-            Protocol::Udp => udp::Published::bind(ip, port).map(Self::Udp),
-        }
-    }
-
-    async fn serve(self, port: u16, shared: Arc<Shared>, closing: CancellationToken) {
-        match self {
-            Self::Tcp(listener) => listener::serve(listener, port, shared, closing).await,
-            Self::Udp(socket) => udp::serve(socket, port, shared, closing).await,
-        }
-    }
-}
-
-/// The open ports and the tasks that accept clients on them.
+#[derive(Debug)]
 pub(super) struct Ports {
-    shared: Arc<Shared>,
-    open: BTreeMap<Port, CancellationToken>,
-    pub(super) accepting: JoinSet<()>,
+    ip: IpAddr,
+    open: BTreeMap<Port, Arc<OwnedFd>>,
 }
 
 impl Ports {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self {
-            shared,
-            open: BTreeMap::new(),
-            accepting: JoinSet::new(),
-        }
-    }
-
-    /// Opens and closes ports to match the rotation. Returns the ports that cannot be opened.
-    pub(super) fn open_and_close(&mut self) -> Vec<ClosedPort> {
-        let wanted = self.shared.rotation().ports();
-        self.open.retain(|port, closing| {
-            let keep = wanted.contains(port);
-            if !keep {
-                closing.cancel();
+    /// Begins with those of the `inherited` sockets that are published at `ip`.
+    pub(super) fn new(ip: IpAddr, inherited: &Sockets) -> Self {
+        let open = inherited.iter().filter_map(|(name, socket)| match name {
+            SocketName::Published(protocol, address) if address.ip() == ip => {
+                Some(((*protocol, address.port()), socket.clone()))
             }
-            keep
+            SocketName::Published(..) | SocketName::NodePort(_) | SocketName::Unix(_) => None,
         });
-        let mut closed = Vec::new();
-        for port in wanted {
-            if self.open.contains_key(&port) {
-                continue;
-            }
-            match Socket::bind(self.shared.ip, port) {
-                Ok(socket) => {
-                    let closing = CancellationToken::new();
-                    let serving = socket.serve(port.1, self.shared.clone(), closing.clone());
-                    self.accepting.spawn(serving);
-                    self.open.insert(port, closing);
-                }
-                Err(error) => closed.push(listener::closed(port, &error)),
-            }
+        Self {
+            ip,
+            open: open.collect(),
         }
-        *locked(&self.shared.open_ports) = self.open.keys().copied().collect();
-        closed
     }
 
-    pub(super) async fn close_all(&mut self) {
-        for closing in self.open.values() {
-            closing.cancel();
+    pub(super) fn open(&self) -> BTreeSet<Port> {
+        self.open.keys().copied().collect()
+    }
+
+    /// Returns the sockets of the `wanted` ports, and the ports that cannot be opened. A port that a proxy
+    /// still has `in_use` is kept, because it could not be bound again.
+    pub(super) fn update(
+        &mut self,
+        wanted: &BTreeSet<Port>,
+        in_use: &BTreeSet<Port>,
+    ) -> (Sockets, Vec<ClosedPort>) {
+        (self.open).retain(|port, _| wanted.contains(port) || in_use.contains(port));
+        let (mut sockets, mut closed) = (Sockets::new(), Vec::new());
+        for &port in wanted {
+            let known = self.open.get(&port).cloned();
+            match known.map_or_else(|| bind(self.ip, port).map(Arc::new), Ok) {
+                Ok(socket) => {
+                    let name = SocketName::Published(port.0, SocketAddr::new(self.ip, port.1));
+                    sockets.insert(name, socket.clone());
+                    self.open.insert(port, socket);
+                }
+                Err(failure) => closed.push(failure),
+            }
         }
-        self.open.clear();
-        locked(&self.shared.open_ports).clear();
-        while self.accepting.join_next().await.is_some() {}
+        (sockets, closed)
+    }
+}
+
+/// Returns a sentence about the port's problem for the users of this host.
+#[must_use]
+pub fn problem(closed: &ClosedPort) -> String {
+    let port = match closed.protocol {
+        Protocol::Tcp => closed.port.to_string(),
+        Protocol::Udp => format!("{}/udp", closed.port),
+    };
+    match &closed.reason {
+        ClosedReason::InUse => format!(
+            "port {port} is already in use by another process on this host; stop that process or publish another port"
+        ),
+        ClosedReason::Other(error) => {
+            format!(
+                "port {port} cannot be opened on this host: {error}; fix the cause there or publish another port"
+            )
+        }
+    }
+}
+
+/// Logs ports that are newly closed and ports that are no longer closed.
+pub(super) fn log_closed(before: &[ClosedPort], now: &[ClosedPort]) {
+    for port in now.iter().filter(|port| !before.contains(port)) {
+        tracing::warn!(
+            "a published port is not open on this host: {}",
+            problem(port)
+        );
+    }
+    let key = |closed: &ClosedPort| (closed.protocol, closed.port);
+    for (protocol, port) in before
+        .iter()
+        .map(key)
+        .filter(|known| now.iter().all(|closed| key(closed) != *known))
+    {
+        tracing::info!(port, %protocol, "the published port is no longer blocked");
     }
 }

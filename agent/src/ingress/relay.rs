@@ -31,7 +31,7 @@ use self::{
     bulk::Bulk,
     stream::{Moved, Read, read},
 };
-use super::{dial, http::Tracker, shared::Shared, traffic::Visit};
+use super::{dial, http::Tracker, lock::locked, shared::Shared, traffic::Visit};
 use crate::ingress::http::ExchangeState;
 
 /// Maximum time that a client may stay connected between requests without a backend. It is longer
@@ -42,7 +42,7 @@ const PARKED_MAX: Duration = Duration::from_secs(300);
 const LINGER_MAX: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(client: TcpStream, port: u16, visit: Visit, shared: &Shared) {
-    let mut relay = Relay::new(client, visit, shared.stopping.clone());
+    let mut relay = Relay::new(client, visit, shared);
     loop {
         match poll_fn(|cx| relay.poll(cx)).await {
             Next::Dial => match dial::upstream(shared, port, &relay.client).await {
@@ -100,11 +100,13 @@ struct Relay {
     down_shut: bool,
     stopping: CancellationToken,
     stopped: Pin<Box<WaitForCancellationFutureOwned>>,
+    closing: Pin<Box<WaitForCancellationFutureOwned>>,
     patience: Option<Pin<Box<Sleep>>>,
 }
 
 impl Relay {
-    fn new(client: TcpStream, visit: Visit, stopping: CancellationToken) -> Self {
+    fn new(client: TcpStream, visit: Visit, shared: &Shared) -> Self {
+        let stopping = shared.stopping.clone();
         Self {
             client,
             visit,
@@ -121,6 +123,7 @@ impl Relay {
             down_shut: false,
             stopped: Box::pin(stopping.clone().cancelled_owned()),
             stopping,
+            closing: Box::pin(locked(&shared.closing).clone().cancelled_owned()),
             patience: None,
         }
     }
@@ -139,6 +142,13 @@ impl Relay {
         self.down.is_empty() && self.down_bulk.is_empty()
     }
 
+    fn is_between_requests(&self) -> bool {
+        self.tracker.state() == ExchangeState::Between
+            && self.held.is_empty()
+            && self.is_up_empty()
+            && self.is_down_empty()
+    }
+
     fn drop_up(&mut self) {
         self.up.clear();
         self.up_bulk = Bulk::default();
@@ -148,6 +158,9 @@ impl Relay {
         // This poll only registers the waker.
         let _ = self.stopped.as_mut().poll(cx);
         match self.drive(cx) {
+            Ok(()) if self.is_between_requests() && self.closing.as_mut().poll(cx).is_ready() => {
+                Poll::Ready(Next::Close)
+            }
             Ok(()) => self.poll_patience(cx).map(|()| Next::Close),
             Err(next) => Poll::Ready(next),
         }

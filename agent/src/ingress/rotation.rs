@@ -1,8 +1,8 @@
 //! Selects the backend for the next connection to a port. Pure: callers pass in the time, and other
 //! modules handle sockets.
 //!
-//! A backend is in rotation while the managers list it and it has not been drained. Draining is
-//! permanent: an older list that still contains the task does not bring it back. Leaving the list
+//! A backend is in rotation while the managers list it and it has not been drained. An older
+//! list that still contains a drained task does not bring it back. Leaving the list
 //! is temporary: a task that is listed again gets connections again.
 //!
 //! A backend of this node must also be offered by the node's own agent, which knows the current
@@ -10,7 +10,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     time::Duration,
 };
 
@@ -24,7 +24,7 @@ use tokio_util::{
     task::{TaskTracker, task_tracker::TaskTrackerToken},
 };
 
-use super::{health::Health, port::Port};
+use super::{port::Port, view::Offer};
 
 /// Time for which a backend that refused a connection, or a node that did not answer, is the last
 /// choice. Without this pause, a backend that is down would be everybody's first choice, because it
@@ -37,7 +37,7 @@ pub(super) struct Rotation {
     node: NodeId,
     members: BTreeMap<TaskId, Member>,
     routes: BTreeMap<Port, Route>,
-    own: BTreeMap<TaskId, Own>,
+    own: BTreeMap<TaskId, Offer>,
     /// Listed nodes that did not answer, and the time until which each is avoided.
     suspects: BTreeMap<NodeId, Instant>,
 }
@@ -52,7 +52,7 @@ enum Listing {
 #[derive(Debug)]
 struct Member {
     listing: Listing,
-    health: Health,
+    is_unhealthy: bool,
     avoid_until: Option<Instant>,
     /// Counts the leases. Closed once the task leaves rotation, because a wait for the last
     /// connection ends only on a closed tracker.
@@ -64,7 +64,7 @@ impl Member {
     fn new(listing: Listing) -> Self {
         Self {
             listing,
-            health: Health::Healthy,
+            is_unhealthy: false,
             avoid_until: None,
             connections: TaskTracker::new(),
             leaving: CancellationToken::new(),
@@ -177,13 +177,6 @@ pub(super) enum Admission {
     Refused,
 }
 
-/// A task of this node that accepts connections.
-#[derive(Clone, Copy, Debug)]
-struct Own {
-    service_id: ServiceId,
-    address: IpAddr,
-}
-
 /// Smaller is better, and the order of the fields is the policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
@@ -255,7 +248,7 @@ impl Rotation {
         }
     }
 
-    /// Takes the task out of rotation permanently. The returned tracker is empty once the last
+    /// Takes the task out of rotation. The returned tracker is empty once the last
     /// connection has ended.
     pub(super) fn drain(&mut self, id: TaskId) -> TaskTracker {
         self.own.remove(&id);
@@ -267,11 +260,19 @@ impl Rotation {
         member.connections.clone()
     }
 
-    pub(super) fn set_health(&mut self, id: TaskId, health: Health) {
-        self.members
-            .entry(id)
-            .or_insert_with(|| Member::new(Listing::Unlisted))
-            .health = health;
+    /// Lets the next list put a drained task back into rotation.
+    pub(super) fn cancel_drain(&mut self, id: TaskId) {
+        if let Some(member) = self.members.get_mut(&id)
+            && member.listing == Listing::Drained
+        {
+            member.listing = Listing::Unlisted;
+        }
+    }
+
+    pub(super) fn set_unhealthy(&mut self, unhealthy: &BTreeSet<TaskId>) {
+        for (id, member) in &mut self.members {
+            member.is_unhealthy = unhealthy.contains(id);
+        }
     }
 
     pub(super) fn failed(&mut self, id: TaskId, now: Instant) {
@@ -280,26 +281,19 @@ impl Rotation {
         }
     }
 
-    pub(super) fn ports(&self) -> BTreeSet<Port> {
-        self.routes.keys().copied().collect()
+    pub(super) fn has_ports(&self) -> bool {
+        !self.routes.is_empty()
     }
 
-    /// Records that a task of this node accepts connections at `address`, as reported by the node's
-    /// agent. A drained task stays out of rotation.
-    pub(super) fn offer(&mut self, id: TaskId, service_id: ServiceId, address: IpAddr) {
-        if self
-            .members
-            .get(&id)
-            .is_none_or(|member| member.listing != Listing::Drained)
-        {
-            self.own.insert(
-                id,
-                Own {
-                    service_id,
-                    address,
-                },
-            );
-        }
+    /// Replaces the tasks of this node that accept connections. A drained task stays out of rotation.
+    pub(super) fn set_offers(&mut self, offers: &BTreeMap<TaskId, Offer>) {
+        self.own.clone_from(offers);
+        let members = &self.members;
+        (self.own).retain(|id, _| {
+            members
+                .get(id)
+                .is_none_or(|member| member.listing != Listing::Drained)
+        });
     }
 
     /// Makes the node's tasks the last choice until the node has been tried again.
@@ -366,8 +360,7 @@ impl Rotation {
                 let until = member
                     .avoid_until
                     .max(way.node().and_then(|node| suspects.get(&node).copied()));
-                let last_resort =
-                    until.is_some_and(|until| until > now) || member.health == Health::Unhealthy;
+                let last_resort = until.is_some_and(|until| until > now) || member.is_unhealthy;
                 let rank = Rank {
                     last_resort,
                     connections: member.connections.len(),
@@ -402,7 +395,7 @@ impl Rotation {
 
 /// Returns the path to a backend. None if the backend is listed on this node but not offered by the
 /// agent.
-fn way(here: NodeId, own: &BTreeMap<TaskId, Own>, backend: &Backend, target: u16) -> Option<Way> {
+fn way(here: NodeId, own: &BTreeMap<TaskId, Offer>, backend: &Backend, target: u16) -> Option<Way> {
     if backend.node_id == here {
         return own
             .get(&backend.task_id)
@@ -427,6 +420,19 @@ mod tests {
 
     const PORT: u16 = 80;
     const TCP: Port = (Protocol::Tcp, PORT);
+
+    fn offer(rotation: &mut Rotation, n: u8) {
+        let mut offers = rotation.own.clone();
+        let (service_id, address) = (SERVICE, [127, 0, 0, n].into());
+        offers.insert(
+            task(n),
+            Offer {
+                service_id,
+                address,
+            },
+        );
+        rotation.set_offers(&offers);
+    }
 
     fn task(n: u8) -> TaskId {
         TaskId::from_bits(u128::from(n))
@@ -457,7 +463,7 @@ mod tests {
     fn rotation(tasks: &[u8]) -> Rotation {
         let mut rotation = Rotation::new(HERE);
         for &n in tasks.iter().filter(|n| **n < 10) {
-            rotation.offer(task(n), SERVICE, [127, 0, 0, n].into());
+            offer(&mut rotation, n);
         }
         list(&mut rotation, tasks);
         rotation
@@ -574,7 +580,7 @@ mod tests {
             pick(&mut rotation, &[]).is_none(),
             "a list from before a restart may name an address of another"
         );
-        rotation.offer(task(1), SERVICE, [127, 0, 0, 1].into());
+        offer(&mut rotation, 1);
         assert!(pick(&mut rotation, &[]).is_some());
     }
 
@@ -583,7 +589,7 @@ mod tests {
         let mut rotation = Rotation::new(HERE);
         let admit = |rotation: &mut Rotation| rotation.admit(task(1), (Protocol::Tcp, 8080));
         assert!(matches!(admit(&mut rotation), Admission::NoSuchTask));
-        rotation.offer(task(1), SERVICE, [127, 0, 0, 1].into());
+        offer(&mut rotation, 1);
         assert!(matches!(admit(&mut rotation), Admission::NotPublished));
         list(&mut rotation, &[2]);
         let Admission::Granted { address, lease } = admit(&mut rotation) else {
@@ -597,7 +603,7 @@ mod tests {
         let connections = rotation.drain(task(1));
         assert_eq!(connections.len(), 1);
         assert!(matches!(admit(&mut rotation), Admission::Refused));
-        rotation.offer(task(1), SERVICE, [127, 0, 0, 1].into());
+        offer(&mut rotation, 1);
         assert!(
             matches!(admit(&mut rotation), Admission::Refused),
             "draining is for good"

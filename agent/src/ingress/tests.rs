@@ -22,7 +22,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
     task::JoinSet,
-    time::{Instant, sleep, timeout},
+    time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -322,6 +322,37 @@ async fn a_port_that_is_taken_is_a_problem_until_it_is_free() {
 }
 
 #[tokio::test]
+async fn a_drained_task_that_is_offered_again_gets_connections() {
+    let edge = Edge::start();
+    let _server = edge.serve(11, Manners::Proper).await;
+    edge.publish(&[11]);
+    assert_eq!(edge.connect().await.get("/").await.as_deref(), Some("11"));
+    edge.drained(11).await;
+    edge.offer(11);
+    assert_eq!(edge.connect().await.get("/").await.as_deref(), Some("11"));
+    edge.stop().await;
+}
+
+#[tokio::test]
+async fn closing_the_ports_finishes_requests_and_then_closes_their_connections() {
+    let edge = Edge::start();
+    let server = edge.serve(11, Manners::Proper).await;
+    edge.publish(&[11]);
+    let (mut idle, mut busy) = (edge.connect().await, edge.connect().await);
+    assert_eq!(idle.get("/").await.as_deref(), Some("11"));
+    busy.send("GET /gated HTTP/1.1\r\n\r\n").await;
+    while server.seen() < 2 {
+        tokio::task::yield_now().await;
+    }
+    edge.handle.close();
+    assert_eq!(idle.answer().await, None);
+    server.gate.add_permits(1);
+    assert_eq!(busy.answer().await.as_deref(), Some("11"));
+    assert_eq!(busy.answer().await, None);
+    edge.stop().await;
+}
+
+#[tokio::test]
 async fn large_bodies_pass_whole_and_a_slow_reader_holds_up_nobody() {
     let (edge, _servers) = three().await;
     let body: String = (0..8 * 1024 * 1024)
@@ -452,7 +483,7 @@ async fn stopping_ends_idle_connections() {
 fn clients_leave_descriptors_to_everything_else() {
     for (descriptors, permits) in [(u64::MAX, 16_384), (65_536, 15_872), (1_024, 128), (0, 0)] {
         assert_eq!(
-            super::permit_count(descriptors),
+            super::proxy::permit_count(descriptors),
             permits,
             "of {descriptors}"
         );

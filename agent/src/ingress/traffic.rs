@@ -15,6 +15,7 @@ use muster_types::{
     endpoint::Protocol,
     timings::{TimingCounts, Timings},
 };
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{lock::locked, port::Port};
@@ -26,8 +27,8 @@ pub const PORTS_MAX: usize = 100;
 /// Number in the table for all ports beyond [`PORTS_MAX`]. No port has it.
 const OTHERS: u16 = 0;
 
-/// The numbers of one port since the daemon started.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The numbers of one port since the proxy started.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortTraffic {
     /// `None` stands for all ports that are not counted separately.
     pub port: Option<u16>,

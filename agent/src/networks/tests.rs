@@ -36,6 +36,7 @@ fn service(network: u128, id: u128) -> NetworkService {
         names: vec!["web".into()],
         virtual_address: None,
         tasks: Vec::new(),
+        stack: String::new(),
     }
 }
 
@@ -74,6 +75,9 @@ fn listing(tasks: &[TaskId]) -> NetworkDelta {
         node_id: NODE,
         address: [10, 9, 0, 7].into(),
         is_ready: false,
+        names: Vec::new(),
+        presence: muster_types::network::Presence::default(),
+        is_member: false,
     };
     let service = NetworkService {
         tasks: tasks.iter().map(task).collect(),
@@ -225,7 +229,10 @@ async fn a_task_waits_for_its_networks_and_its_connections() {
     }));
     assert!(timeout(soon, &mut ready).await.is_err());
     told.send_replace(after(|status| status.ready = [id].into()));
-    timeout(soon, ready).await.expect("its network is ready");
+    timeout(soon, ready)
+        .await
+        .expect("in time")
+        .expect("its network is ready");
     let said = reasons.lock().unwrap().join("; ");
     assert_eq!(
         said,

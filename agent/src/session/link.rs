@@ -2,10 +2,13 @@
 //! only takes data in. Outgoing messages wait in a queue until the connection has room, heartbeats
 //! first and log lines last.
 
+use muster_types::assignment::AGENT_MESSAGE_BYTES_MAX;
+use prost::Message as _;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
+use tokio::task::JoinSet;
 
 use muster_proto::v1::{
     self,
@@ -24,6 +27,7 @@ use super::{
     logs::Readers,
     open::{Opened, SessionError},
 };
+use crate::shutdown::Successors;
 
 /// Statuses that follow one another faster than this go out together.
 const REPORT_PAUSE: Duration = Duration::from_millis(5);
@@ -53,6 +57,7 @@ enum Event {
     Filled,
     ReportsDue,
     Log(LogChunk),
+    Volumes(v1::VolumeResponse),
     MaySend,
     ConnectionLost,
     /// The roster has room for changes again.
@@ -77,6 +82,7 @@ pub(super) struct Link<'a> {
     /// Changes of assignments that the roster has no room for yet.
     deltas: VecDeque<Delta>,
     readers: Readers,
+    volume_requests: JoinSet<v1::VolumeResponse>,
 }
 
 impl<'a> Link<'a> {
@@ -107,6 +113,7 @@ impl<'a> Link<'a> {
             in_flight: BTreeSet::new(),
             deltas: VecDeque::new(),
             readers,
+            volume_requests: JoinSet::new(),
         };
         let mut beats = beats(Duration::from_millis(welcome.heartbeat_ms).max(PERIOD_MIN));
         let why = loop {
@@ -131,6 +138,7 @@ impl<'a> Link<'a> {
                 () = sessions.outbox.filled() => Event::Filled,
                 () = due(reports_due), if may_report => Event::ReportsDue,
                 Some(chunk) = chunks.recv(), if link.queue.is_empty() => Event::Log(chunk),
+                Some(Ok(response)) = link.volume_requests.join_next() => Event::Volumes(response),
                 room = out.reserve(), if !link.queue.is_empty() => match room {
                     Ok(room) => {
                         room.send(v1::AgentMessage { message: link.queue.pop_front() });
@@ -185,6 +193,7 @@ impl<'a> Link<'a> {
             }
             Event::ReportsDue => self.report(),
             Event::Log(chunk) => self.queue.push_back(Message::Log(chunk)),
+            Event::Volumes(response) => self.queue.push_back(Message::Volumes(limited(response))),
             Event::Stopping => return Err("the agent is stopping".into()),
             Event::MaySend | Event::TakenIn => {}
         }
@@ -219,6 +228,7 @@ impl<'a> Link<'a> {
             sequence: self.heartbeats,
             description,
             closed_ports,
+            is_shutting_down: self.sessions.shutdown.begun.is_cancelled(),
         };
         // Merge with a heartbeat that still waits. The manager needs only the newest value of each
         // part.
@@ -228,7 +238,7 @@ impl<'a> Link<'a> {
                 beat.closed_ports = beat.closed_ports.take().or(earlier.closed_ports.take());
                 false
             }
-            Message::Hello(_) | Message::Reports(_) | Message::Log(_) => true,
+            Message::Hello(_) | Message::Reports(_) | Message::Volumes(_) | Message::Log(_) => true,
         });
         self.queue.push_front(Message::Heartbeat(beat));
     }
@@ -255,6 +265,10 @@ impl<'a> Link<'a> {
             }
             Some(manager_message::Message::HeartbeatAck(ack)) => {
                 self.acked_at = Instant::now();
+                if ack.may_shut_down {
+                    let successors = &self.sessions.shutdown.successors;
+                    successors.send_replace(Successors::Settled);
+                }
                 // An answer to a heartbeat also answers the earlier ones.
                 let later = self.beats_sent.split_off(&(ack.sequence.saturating_add(1)));
                 let answered = std::mem::replace(&mut self.beats_sent, later);
@@ -282,12 +296,28 @@ impl<'a> Link<'a> {
                 self.readers.credit(credit.stream, credit.chunks)
             }
             Some(manager_message::Message::CloseLog(close)) => self.readers.close(close.stream),
+            Some(manager_message::Message::Volumes(request)) => {
+                let volumes = self.sessions.volumes.clone();
+                self.volume_requests
+                    .spawn(async move { volumes.respond(request).await });
+            }
             Some(manager_message::Message::Orders(orders)) => self.sessions.take_orders(orders)?,
             // Message of a later minor version, which this version cannot act on.
             None => {}
         }
         Ok(())
     }
+}
+
+/// Replaces a response that would end the session by its size.
+fn limited(mut response: v1::VolumeResponse) -> v1::VolumeResponse {
+    if response.encoded_len() + 16 > AGENT_MESSAGE_BYTES_MAX {
+        let count = std::mem::take(&mut response.volumes).len();
+        response.error = Some(format!(
+            "its {count} named volumes do not fit into one report; remove those that are not needed"
+        ));
+    }
+    response
 }
 
 /// Returns the time after which a silent manager is given up. If a manager vanishes without a word,

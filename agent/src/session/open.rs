@@ -145,6 +145,8 @@ async fn welcomed(
         protocol: SESSION_PROTOCOL,
         incarnation: sessions.known_managers.incarnation(),
         advertise_addr: sessions.advertise_addr.clone(),
+        reports_volumes: true,
+        is_shutting_down: sessions.shutdown.begun.is_cancelled(),
         closed_ports: closed_ports.borrow().iter().map(Into::into).collect(),
     };
     let sent_at = sessions.isolation.now();

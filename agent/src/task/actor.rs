@@ -15,6 +15,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, watch},
     time::{Instant, sleep},
 };
+use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::{
@@ -45,6 +46,10 @@ pub(crate) struct Order {
 }
 
 impl Order {
+    pub(crate) fn is_stop(&self) -> bool {
+        self.wanted().is_stop()
+    }
+
     fn wanted(&self) -> Wanted {
         if self.forget {
             Wanted::Forget
@@ -100,6 +105,8 @@ pub(crate) struct Actor {
     pub(super) asked_after: Option<u64>,
     /// Lease outages from before this task was assigned. They do not stop it.
     pub(super) outages_before: u64,
+    /// Cancelled when the task has to stop because its host shuts down.
+    pub(super) host_shutdown: CancellationToken,
 }
 
 /// Signals that a task must stop, for whatever reason.
@@ -109,18 +116,18 @@ pub(super) struct StopSignal {
     /// Set for a task that must not run in isolation. Holds the outages, and how many of them do
     /// not count.
     outages: Option<(watch::Receiver<u64>, u64)>,
+    host_shutdown: CancellationToken,
 }
 
 impl StopSignal {
     /// Returns when the task must stop. Pending otherwise.
     pub(super) async fn given(&mut self) {
-        let Self { orders, outages } = self;
-        let ordered = async {
-            orders
-                .wait_for(|order| order.wanted().is_stop())
-                .await
-                .is_ok()
-        };
+        let Self {
+            orders,
+            outages,
+            host_shutdown,
+        } = self;
+        let ordered = async { orders.wait_for(Order::is_stop).await.is_ok() };
         let cut_off = async {
             match outages {
                 Some((outages, before)) => outages.wait_for(|count| count > before).await.is_ok(),
@@ -130,6 +137,7 @@ impl StopSignal {
         let given = tokio::select! {
             given = ordered => given,
             given = cut_off => given,
+            () = host_shutdown.cancelled() => true,
         };
         if !given {
             // The senders of all orders are gone, and this actor ends with them.
@@ -169,6 +177,7 @@ impl Actor {
         let reporter = StatusReporter::begin(context.clone(), assignment, status, image_health);
         let now = Instant::now();
         Self {
+            host_shutdown: context.shutdown.register(orders.clone()),
             context,
             orders,
             phase,
@@ -194,6 +203,9 @@ impl Actor {
             debug!(task = %order.assignment.task_id, phase = ?self.phase, ?wanted, ?step);
             let directory = &self.context.directory;
             directory.set_running(order.assignment.task_id, self.phase.has_process());
+            if matches!(self.phase, Phase::Ended | Phase::Removed) {
+                self.context.shutdown.note_ended(order.assignment.task_id);
+            }
             if step != TaskStep::Start {
                 self.permit = None;
             }
@@ -208,7 +220,9 @@ impl Actor {
                 TaskStep::Remove => self.remove().await,
                 TaskStep::Wait => {
                     let mut stop = self.stop_signal();
+                    let removal = self.context.directory.removal(self.task());
                     tokio::select! {
+                        () = removal, if self.phase == Phase::Ended => self.remove().await,
                         changed = self.orders.changed() => if changed.is_err() {
                             // The roster is gone, so there will be no more orders.
                             return order.assignment.task_id;
@@ -227,7 +241,9 @@ impl Actor {
 
     pub(super) fn wanted(&self) -> Wanted {
         let ordered = self.orders.borrow().wanted();
-        if self.is_cut_off() {
+        if self.host_shutdown.is_cancelled() {
+            ordered.max(Wanted::Shutdown)
+        } else if self.is_cut_off() {
             ordered.max(Wanted::Isolated)
         } else {
             ordered
@@ -248,6 +264,7 @@ impl Actor {
         StopSignal {
             orders: self.orders.clone(),
             outages: self.must_stop_in_isolation().then(outages),
+            host_shutdown: self.host_shutdown.clone(),
         }
     }
 

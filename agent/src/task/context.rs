@@ -1,14 +1,18 @@
 //! Everything that the tasks of a node share.
 
+use crate::volumes::Volumes;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use muster_types::id::TaskId;
+use muster_types::id::{ServiceId, TaskId};
 use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
+    api_sockets::ApiSockets,
+    cleanup::{Cleanup, ImageLedger},
     clock::Clock,
     executor::{ContainerId, Executor, Found},
     files::Files,
@@ -16,7 +20,8 @@ use crate::{
     isolation::Isolation,
     networks::Networks,
     session::reports::Outbox,
-    store::Store,
+    shutdown::ShutdownState,
+    store::{Store, kept::Kept},
 };
 
 /// Maximum number of tasks that are prepared or started at the same time. Docker Engine starts four
@@ -37,6 +42,8 @@ pub(crate) struct Directory {
 struct Entry {
     container: ContainerId,
     runs: bool,
+    /// Cancelled when a clean-up has removed the container.
+    removed: CancellationToken,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,10 +70,28 @@ impl Directory {
         match container {
             Some(container) => {
                 let runs = containers.get(&task).is_some_and(|entry| entry.runs);
-                containers.insert(task, Entry { container, runs });
+                let entry = Entry {
+                    container,
+                    runs,
+                    removed: CancellationToken::new(),
+                };
+                containers.insert(task, entry);
             }
             None => _ = containers.remove(&task),
         }
+    }
+
+    /// Notifies the task's actor that a clean-up has removed its container.
+    pub(crate) fn note_removal(&self, task: TaskId) {
+        if let Some(entry) = self.locked().get(&task) {
+            entry.removed.cancel();
+        }
+    }
+
+    /// Resolves after [`Directory::note_removal`]. Pending for a task without a container.
+    pub(super) fn removal(&self, task: TaskId) -> impl Future<Output = ()> + Send + use<> {
+        let removed = self.locked().get(&task).map(|entry| entry.removed.clone());
+        removed.unwrap_or_default().cancelled_owned()
     }
 
     /// Records whether the task's container runs.
@@ -98,6 +123,10 @@ pub(crate) struct Context {
     pub(crate) isolation: Isolation,
     pub(crate) networks: Networks,
     pub(crate) files: Files,
+    pub(crate) volumes: Volumes,
+    pub(crate) shutdown: Arc<ShutdownState>,
+    pub(crate) api_sockets: ApiSockets,
+    pub(crate) cleanup: Cleanup,
     starts: Arc<Semaphore>,
 }
 
@@ -109,19 +138,24 @@ impl Context {
         clock: Arc<dyn Clock>,
         census: Census,
         isolation: Isolation,
-        (networks, files): (Networks, Files),
+        (networks, files, api_sockets, images): (Networks, Files, ApiSockets, Kept<ImageLedger>),
     ) -> Self {
+        let directory = Arc::<Directory>::default();
         Self {
+            volumes: Volumes::new(Arc::clone(&executor), Arc::clone(&directory)),
+            cleanup: Cleanup::new(executor.clone(), directory.clone(), files.clone(), images),
+            api_sockets,
             executor,
             ingress,
             outbox: Outbox::default(),
             store,
             clock,
-            directory: Arc::default(),
+            directory,
             census,
             isolation,
             networks,
             files,
+            shutdown: Arc::default(),
             starts: Arc::new(Semaphore::new(STARTS_MAX)),
         }
     }
@@ -133,6 +167,12 @@ impl Context {
         async move {
             tokio::join!(outside, inside);
         }
+    }
+
+    /// Returns whether another task of the service could take the clients of this one.
+    pub(super) fn has_other_ready_task(&self, task: TaskId, service: ServiceId) -> bool {
+        self.ingress.has_other_backend(task, service)
+            || self.networks.has_other_ready_task(task, service)
     }
 
     pub(super) fn starts(&self) -> Arc<Semaphore> {

@@ -74,6 +74,15 @@ impl Ending {
         Self::new(TaskState::Shutdown, "shut down: its engine was stopped")
     }
 
+    /// The agent stopped the container for the shutdown of its host. The managers continue as after
+    /// [`Self::by_engine`].
+    pub(super) fn with_host(exit: &Exit) -> Self {
+        Self {
+            exit_code: Some(exit.code),
+            ..Self::new(TaskState::Shutdown, "shut down with its host")
+        }
+    }
+
     /// The container was removed while this agent was not there to see its end. The engine may have
     /// stopped the container for a restart, followed by a clean-up. The managers continue as after
     /// [`Self::by_engine`].
@@ -82,6 +91,17 @@ impl Ending {
             TaskState::Shutdown,
             "shut down: its container was removed while muster was not running",
         )
+    }
+
+    /// This host cannot have a network of the task. The managers continue as after [`Self::by_engine`].
+    pub(super) fn misplaced(why: String) -> Self {
+        Self {
+            error: Some(why),
+            ..Self::new(
+                TaskState::Shutdown,
+                "shut down: its node cannot have its network",
+            )
+        }
     }
 
     pub(super) fn unhealthy(output: String, exit: Option<&Exit>) -> Self {

@@ -44,5 +44,8 @@ pub(crate) fn assignment(number: u128) -> Arc<Assignment> {
             ..Limits::default()
         },
         networks: Vec::new(),
+        no_new_privileges: false,
+        volumes: Vec::new(),
+        awaits_volumes: false,
     })
 }

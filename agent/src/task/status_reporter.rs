@@ -30,6 +30,8 @@ pub(super) struct StatusReporter {
     assignment: Arc<Assignment>,
     pub(super) status: TaskStatus,
     pub(super) image_health: Option<HealthCheck>,
+    /// The message of the task once it runs.
+    running_message: String,
     /// Time of the last report in which only the message changed.
     chatted: Mutex<Option<Instant>>,
 }
@@ -50,6 +52,7 @@ impl StatusReporter {
             assignment,
             status,
             image_health,
+            running_message: "running".to_owned(),
             chatted: Mutex::new(None),
         };
         reporter.report(reporter.status.clone());
@@ -98,8 +101,19 @@ impl StatusReporter {
             return;
         }
         self.status.running_at = Some(self.context.clock.now());
-        self.advance(TaskState::Running, "running");
+        self.advance(TaskState::Running, self.running_message.clone());
         self.keep().await;
+    }
+
+    /// Names the directories that the image declares as volumes, and that the service mounts nothing at.
+    pub(super) fn note_volumes(&mut self, anonymous: &[String]) {
+        if !anonymous.is_empty() {
+            self.running_message = format!(
+                "{}its image keeps data in {}, which is deleted with the task; mount a volume there to keep it",
+                TaskStatus::WARNING,
+                anonymous.join(", ")
+            );
+        }
     }
 
     pub(super) fn container(&mut self, container: &ContainerId, address: Option<IpAddr>) {

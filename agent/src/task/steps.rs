@@ -6,6 +6,7 @@
 
 mod attend;
 mod files;
+mod volumes;
 
 use std::{net::IpAddr, time::Duration};
 
@@ -14,8 +15,8 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     actor::{Actor, Leftover},
+    drain,
     ending::Ending,
-    grace,
     log_tail::log_tail,
     machine::Phase,
 };
@@ -24,6 +25,12 @@ use crate::{
     isolation::Readiness,
     task::after_error::{AfterError, Doing},
 };
+
+enum Preparation {
+    Done(Prepared),
+    /// The managers would not have chosen this node if they had known the reason.
+    Misplaced(String),
+}
 
 impl Actor {
     pub(super) async fn find(&mut self) {
@@ -89,7 +96,7 @@ impl Actor {
         }
     }
 
-    /// Returns false if told to stop instead.
+    /// Returns false if a stop is requested instead.
     async fn take_permit(&mut self) -> bool {
         let mut stop = self.stop_signal();
         if self.permit.is_none() {
@@ -105,7 +112,7 @@ impl Actor {
 
     pub(super) async fn prepare(&mut self, assignment: &Assignment) {
         self.reporter.advance(TaskState::Preparing, "preparing");
-        if !self.has_files().await {
+        if !self.has_files().await || !self.may_use_volumes().await {
             return self.leave_preparation().await;
         }
         let mut tries = 0;
@@ -114,13 +121,17 @@ impl Actor {
             match self.try_prepare(assignment).await {
                 // A container that exists so far is found and removed together with the task.
                 None => return self.leave_preparation().await,
-                Some(Ok(prepared)) => {
+                Some(Ok(Preparation::Misplaced(why))) => {
+                    return self.without_container(Ending::misplaced(why)).await;
+                }
+                Some(Ok(Preparation::Done(prepared))) => {
                     self.reporter.container(&prepared.container, None);
                     self.holds(Leftover::Container(prepared.container));
                     if prepared.image_health.is_some() {
                         self.reporter.image_health = prepared.image_health;
                         self.reporter.keep().await;
                     }
+                    self.reporter.note_volumes(&prepared.anonymous_volumes);
                     self.reporter.advance(TaskState::Ready, "ready to start");
                     self.phase = Phase::Prepared;
                     return;
@@ -142,31 +153,37 @@ impl Actor {
         }
     }
 
-    /// Returns `None` if told to stop instead. A permit is taken once the image is there, and kept
+    /// Returns `None` on a request to stop. A permit is taken once the image is there, and kept
     /// if the container was created. A slow registry therefore delays no other task.
     async fn try_prepare(
         &mut self,
         assignment: &Assignment,
-    ) -> Option<crate::executor::Result<Prepared>> {
+    ) -> Option<crate::executor::Result<Preparation>> {
         let (mut stop, starts) = (self.stop_signal(), self.context.starts());
         let (executor, reporter) = (&self.context.executor, &self.reporter);
         let networks = &self.context.networks;
         let progress = |message| reporter.chat(message);
-        let logins = self.context.files.logins(assignment.task_id);
+        let mounted = self.context.api_sockets.mounted_in(assignment);
         let mut permit = None;
         let prepared = async {
             executor::check(assignment)?;
-            executor.fetch(assignment, &logins, &progress).await?;
-            networks.ready(assignment, &|why| reporter.waits(why)).await;
+            self.context.cleanup.fetch(assignment, &progress).await?;
+            if let Err(why) = networks.ready(assignment, &|why| reporter.waits(why)).await {
+                return Ok(Preparation::Misplaced(why));
+            }
             permit = starts.acquire_owned().await.ok();
-            executor.prepare(assignment, &progress).await
+            self.context.volumes.claim_all(&self.assignment()).await?;
+            executor
+                .prepare(&mounted, &progress)
+                .await
+                .map(Preparation::Done)
         };
         let result = tokio::select! {
             biased;
             () = stop.given() => None,
             result = prepared => Some(result),
         };
-        self.permit = permit.filter(|_| matches!(result, Some(Ok(_))));
+        self.permit = permit.filter(|_| matches!(result, Some(Ok(Preparation::Done(_)))));
         result
     }
 
@@ -185,7 +202,7 @@ impl Actor {
     }
 
     /// Waits until something can stop the task without this agent, if the task must not run in
-    /// isolation. Returns false if told to stop instead.
+    /// isolation. Returns false if a stop is requested instead.
     async fn is_safe_to_start(&mut self) -> bool {
         let (mut readiness, mut stop) = (self.context.isolation.readiness(), self.stop_signal());
         while self.must_stop_in_isolation() {
@@ -212,7 +229,11 @@ impl Actor {
             return self.vanished().await;
         };
         // The host may have been started since the preparation.
-        if !self.has_files().await || !self.is_safe_to_start().await || !self.take_permit().await {
+        if !self.has_files().await
+            || !self.may_use_volumes().await
+            || !self.is_safe_to_start().await
+            || !self.take_permit().await
+        {
             return;
         }
         self.reporter.advance(TaskState::Starting, "starting");
@@ -272,19 +293,24 @@ impl Actor {
                 ContainerState::Exited(_) => return Ok(None),
             }
         }
+        // The engine creates a volume that was removed since the preparation.
+        self.context.volumes.claim_all(&self.assignment()).await?;
         executor.start(container).await
     }
 
     fn leave(&mut self) {
-        let now = Instant::now();
-        // The grace period began at the end of the lease, even if this agent noticed the end later.
-        let late = if self.is_cut_off() {
-            self.context.isolation.since_outage()
-        } else {
-            Duration::ZERO
-        };
-        self.leaving_since = now.checked_sub(late).unwrap_or(now);
+        self.leaving_since = Instant::now();
         self.phase = Phase::Leaving;
+    }
+
+    /// Returns the rest of the stop grace period. It begins with the stop signal, but for a task that must
+    /// not run in isolation with the end of the lease, even if this agent noticed the end later.
+    fn grace_left(&self) -> Duration {
+        let mut spent = self.leaving_since.elapsed();
+        if self.is_cut_off() {
+            spent = spent.max(self.context.isolation.since_outage());
+        }
+        self.spec().stop_grace_period.saturating_sub(spent)
     }
 
     pub(super) async fn drain(&mut self) {
@@ -292,16 +318,25 @@ impl Actor {
             return self.vanished().await;
         };
         self.leave();
-        let drained = self.context.drain(self.task());
+        let (task, context) = (self.task(), self.context.clone());
+        let is_last = !context.has_other_ready_task(task, self.assignment().service_id);
+        let closed = context.drain(task);
         self.reporter
             .hindered("waits for its connections to end before it is stopped".to_owned());
-        let limit = grace::for_drain(self.spec().stop_grace_period)
-            .saturating_sub(self.leaving_since.elapsed());
-        let executor = self.context.executor.clone();
-        let exit = tokio::select! {
-            exit = exit_of(&*executor, &container) => Some(exit),
-            _ = timeout(limit, drained) => None,
+        let idle = async {
+            context.ingress.out_of_rotation(task).await;
+            context.networks.out_of_rotation(task).await;
+            drain::until_idle(&*context.executor, &container, is_last).await;
         };
+        let (mut outages, before) = (context.isolation.watch(), self.outages_before);
+        let exit = tokio::select! {
+            exit = exit_of(&*context.executor, &container) => Some(exit),
+            _ = timeout(drain::limit(self.spec().stop_grace_period), closed) => None,
+            () = idle => None,
+            // The managers wait for one grace period only before they replace the task.
+            Ok(_) = outages.wait_for(|count| *count > before), if self.must_stop_in_isolation() => None,
+        };
+        self.leave();
         if let Some(exit) = exit {
             self.finish(&exit).await;
         }
@@ -316,7 +351,7 @@ impl Actor {
         let mut tries = 0;
         loop {
             tries += 1;
-            let left = grace::for_stop(self.spec().stop_grace_period, self.leaving_since.elapsed());
+            let left = self.grace_left();
             match stopped(&*executor, &container, left).await {
                 Ok(Some(exit)) => return self.finish(&exit).await,
                 Ok(None) => return self.cancel().await,
@@ -375,6 +410,7 @@ impl Actor {
     pub(super) async fn finish(&mut self, exit: &Exit) {
         let ending = match self.unhealthy.take() {
             Some(output) => Ending::unhealthy(output, Some(exit)),
+            None if self.host_shutdown.is_cancelled() => Ending::with_host(exit),
             None => Ending::of_exit(exit, self.wanted(), self.assignment().limits.memory_bytes),
         };
         self.end(ending).await;
@@ -409,6 +445,7 @@ impl Actor {
         self.reporter.end(ending, log_tail).await;
         self.context.networks.end(self.task());
         self.context.files.release(self.task());
+        self.context.ingress.set_mounts(self.task(), Vec::new());
         self.guarded = None;
         match self.leftover {
             Leftover::Nothing => self.gone_for_good().await,

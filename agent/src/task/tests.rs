@@ -142,7 +142,8 @@ impl Bench {
             node: NODE,
             dial: Arc::<ingress::fake::Nodes>::default().seen_from(NODE),
             ip: [127, 0, 0, 1].into(),
-            shows_clients: false,
+            removed_nodes: watch::Sender::default().subscribe(),
+            process: None,
         })
         .handle();
         let census = watch::channel(census.map(Arc::new)).1;
@@ -156,6 +157,8 @@ impl Bench {
             (
                 Networks::new(NODE, NetworkList::default(), None),
                 Files::new(dir.path().join("files")),
+                crate::ApiSockets::default(),
+                store::kept::open(dir.path(), "images.json").unwrap().0,
             ),
         ));
         let (order, orders) = watch::channel(order);

@@ -12,7 +12,10 @@ use bollard::{
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    process::{Pid, PidfdFlags, Signal, pidfd_open},
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{UnixStream, unix::OwnedReadHalf},
@@ -226,24 +229,24 @@ fn broken(error: &io::Error) -> ExecutorError {
 }
 
 #[derive(Debug)]
-struct Process {
+pub(super) struct Process {
     client: Client,
     id: String,
     /// None if the process has ended, or if the engine runs in another process namespace.
-    pidfd: Option<OwnedFd>,
+    process: Option<(OwnedFd, i32)>,
 }
 
 impl Process {
     /// Waits until the engine has started the command.
-    async fn find(client: Client, id: String, container: &ContainerId) -> Self {
-        let mut pidfd = None;
+    pub(super) async fn find(client: Client, id: String, container: &ContainerId) -> Self {
+        let mut process = None;
         for _ in 0..START_POLLS {
             match client.inspect_exec(&id).await {
                 Ok(found) if found.exit_code.is_some() => break,
                 Ok(found) => {
                     let pid = found.pid.and_then(|pid| i32::try_from(pid).ok());
                     if let Some(pid) = pid.filter(|pid| *pid > 0) {
-                        pidfd = open(pid, container);
+                        process = open(pid, container).map(|pidfd| (pidfd, pid));
                         break;
                     }
                 }
@@ -254,7 +257,11 @@ impl Process {
             }
             sleep(POLL).await;
         }
-        Self { client, id, pidfd }
+        Self {
+            client,
+            id,
+            process,
+        }
     }
 }
 
@@ -286,8 +293,17 @@ impl CommandProcess for Process {
 
     fn signal(&self, number: i32) -> io::Result<()> {
         let signal = Signal::from_named_raw(number).ok_or(io::ErrorKind::InvalidInput)?;
-        let pidfd = self.pidfd.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        Ok(pidfd_send_signal(pidfd, signal)?)
+        let (pidfd, pid) = self.process.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        // Its id may belong to another process once it has exited.
+        if poll(
+            &mut [PollFd::new(pidfd, PollFlags::IN)],
+            Some(&Timespec::default()),
+        )? > 0
+        {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        muster_engine::signal_command(pidfd.try_clone()?, *pid, signal);
+        Ok(())
     }
 
     async fn exit_code(&self) -> Result<i32> {

@@ -1,9 +1,8 @@
 //! Converts an assignment to the engine's create request, and defines the labels that identify
 //! containers. Pure.
 //!
-//! Containers have the engine's default capabilities, which a spec can extend or reduce. Setuid
-//! programs can never gain more. The engine neither restarts containers nor checks their health,
-//! because the agent does both.
+//! Containers have the engine's default capabilities, which a spec can extend or reduce. The engine neither
+//! restarts containers nor checks their health, because the agent does both.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -70,7 +69,12 @@ pub(super) fn body(
         hostname: spec.hostname.clone(),
         user: spec.user.clone(),
         env: some(environment(assignment)),
-        entrypoint: some(spec.entrypoint.clone()),
+        // An empty list removes the image's entry point and keeps its command.
+        entrypoint: if spec.clears_entrypoint() {
+            Some(Vec::new())
+        } else {
+            some(spec.entrypoint.clone())
+        },
         cmd: some(spec.args.clone()),
         working_dir: spec.workdir.clone(),
         labels: Some(labels(setting, assignment)),
@@ -86,7 +90,7 @@ pub(super) fn body(
                 true => Some("host".to_owned()),
                 false => assignment.networks.first().map(networks::name),
             },
-            ..host_config(assignment.task_id, spec, limits, host_ports, setting)
+            ..host_config(assignment, limits, host_ports, setting)
         }),
         networking_config: networks::first(assignment),
         ..ContainerCreateBody::default()
@@ -94,12 +98,12 @@ pub(super) fn body(
 }
 
 fn host_config(
-    task: TaskId,
-    spec: &ContainerSpec,
+    assignment: &Assignment,
     limits: &Limits,
     host_ports: PortMap,
     setting: &Setting<'_>,
 ) -> HostConfig {
+    let (task, spec) = (assignment.task_id, &assignment.template.spec.container);
     let options = &spec.options;
     let resolv_conf = setting.resolv_conf.as_deref();
     // A file of our own leaves nothing for the engine to decide.
@@ -122,7 +126,10 @@ fn host_config(
         readonly_rootfs: Some(spec.read_only),
         cap_add: some(spec.cap_add.clone()),
         cap_drop: some(spec.cap_drop.clone()),
-        security_opt: Some(vec!["no-new-privileges".to_owned()]),
+        security_opt: assignment
+            .no_new_privileges
+            .then(|| vec!["no-new-privileges".to_owned()]),
+        tmpfs: pairs(&spec.mounts.iter().filter_map(tmpfs_with_options).collect()),
         ulimits: some(ulimits.collect()),
         mounts: some(mounts(spec, resolv_conf, (setting.files, task))),
         sysctls: pairs(&options.sysctls),
@@ -130,7 +137,11 @@ fn host_config(
         group_add: some(options.groups.clone()),
         oom_score_adj: Some(options.oom_score_adj.into()).filter(|score| *score != 0),
         extra_hosts: some(spec.hosts.clone()),
-        dns: dns.and_then(|dns| some(dns.servers.iter().map(ToString::to_string).collect())),
+        dns: match assignment.networks.first() {
+            // The engine's own server at 127.0.0.11 forwards to it.
+            Some(network) => Some(vec![network.gateway.to_string()]),
+            None => some(spec.dns.servers.iter().map(ToString::to_string).collect()),
+        },
         dns_search: texts(|dns| &dns.search),
         dns_options: texts(|dns| &dns.options),
         port_bindings: Some(host_ports),
@@ -211,7 +222,11 @@ fn mounts(
     (files, task): (&Path, TaskId),
 ) -> Vec<EngineMount> {
     const RESOLV_CONF: &str = "/etc/resolv.conf";
-    let own = spec.mounts.iter().map(mount);
+    let own = spec
+        .mounts
+        .iter()
+        .filter(|own| tmpfs_with_options(own).is_none())
+        .map(mount);
     let stored = spec.files.iter();
     let stored = stored.map(|file| own_file(&files::source(files, task, file), file.path()));
     let mut mounts: Vec<EngineMount> = own.chain(stored).collect();
@@ -221,6 +236,23 @@ fn mounts(
     let ours = resolv_conf.filter(|_| !is_there);
     mounts.extend(ours.map(|path| own_file(path, RESOLV_CONF.to_owned())));
     mounts
+}
+
+/// Returns the target and the options of a tmpfs that the engine's list of mounts cannot express.
+fn tmpfs_with_options(mount: &Mount) -> Option<(String, String)> {
+    let MountSource::Tmpfs {
+        size_bytes,
+        mode,
+        options,
+    } = &mount.source
+    else {
+        return None;
+    };
+    let mut all = options.clone();
+    all.extend(limit(*size_bytes).map(|bytes| format!("size={bytes}")));
+    all.extend(mode.map(|mode| format!("mode={mode:o}")));
+    all.extend(mount.read_only.then(|| "ro".to_owned()));
+    (!options.is_empty()).then(|| (mount.target.clone(), all.join(",")))
 }
 
 fn mount(mount: &Mount) -> EngineMount {
@@ -246,7 +278,11 @@ fn mount(mount: &Mount) -> EngineMount {
             }),
             ..base
         },
-        MountSource::Tmpfs { size_bytes, mode } => EngineMount {
+        MountSource::Tmpfs {
+            size_bytes,
+            mode,
+            options: _,
+        } => EngineMount {
             typ: Some(MountType::TMPFS),
             tmpfs_options: Some(MountTmpfsOptions {
                 size_bytes: limit(*size_bytes),

@@ -2,11 +2,11 @@
 //! the engine's error messages.
 
 use bollard::errors::Error;
-use muster_types::{pin::Unresolved, registry::Registry, task::TaskStatus};
+use muster_types::{pin::Unresolved, task::TaskStatus};
 
-use super::{login::Access, reference::Reference};
+use super::reference::Reference;
 use crate::{
-    executor::{ExecutorError, lines},
+    executor::{Access, ExecutorError, lines},
     words::cut,
 };
 
@@ -141,7 +141,7 @@ pub(super) fn of_pull(image: &str, access: Access<'_>, error: Error) -> Executor
     let text = said(error);
     let answer = answer(&text, image);
     if answer == RegistryAnswer::Denied {
-        return denied(image, access, &text);
+        return access.denied(image, &text);
     }
     if contains_any(&without_name(&text, image), &PULL_REFUSALS) {
         let next = match answer {
@@ -156,24 +156,9 @@ pub(super) fn of_pull(image: &str, access: Access<'_>, error: Error) -> Executor
     }
 }
 
-/// Converts the refusal of a registry. Registries also refuse images that they do not have.
-fn denied(image: &str, access: Access<'_>, text: &str) -> ExecutorError {
-    let registry = Registry::of_image(image);
-    let next = match access {
-        Access::Anonymous => {
-            format!("log in with `muster registry login {registry}`, and check the image's name")
-        }
-        Access::As(login) => format!(
-            "check the image's name and the rights of {}, or log in again with `muster registry login {registry}`",
-            login.user()
-        ),
-        Access::Unknown(why) => {
-            return ExecutorError::Failed(format!(
-                "image {image} could not be pulled: {text}; the login for {registry} is unknown here, because {why}"
-            ));
-        }
-    };
-    ExecutorError::Refused(format!("image {image} cannot be pulled: {text}; {next}"))
+/// Returns whether the registry has refused the credentials of a pull.
+pub(super) fn is_denied(image: &str, error: &Error) -> bool {
+    !is_unavailable(error) && answer(&error.to_string(), image) == RegistryAnswer::Denied
 }
 
 /// Returns true if the text of an error says that the registry refuses a login.

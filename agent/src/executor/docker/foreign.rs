@@ -40,7 +40,7 @@ impl Docker {
             // It is left over from an earlier membership of this host.
             disconnect(&client, container, &name).await?;
         }
-        networks::ensure(&client, identity, std::slice::from_ref(network)).await?;
+        networks::ensure(self, &client, std::slice::from_ref(network)).await?;
         let node = (OPTION_NODE.to_owned(), identity.node_id.to_string());
         let request = NetworkConnectRequest {
             container: container.to_owned(),

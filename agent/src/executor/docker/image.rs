@@ -8,21 +8,23 @@ use bollard::{
     models::{CreateImageInfo, ImageInspect},
     query_parameters::CreateImageOptions,
 };
-use futures_util::StreamExt;
+use futures_util::TryStreamExt;
 use muster_types::{
     container::ContainerSpec,
-    pin::{ImagePin, Unresolved},
+    pin::{ImagePin, Resolution, Unresolved},
     registry::Login,
 };
 use tokio::time::timeout;
 
 use super::{
-    failure,
-    login::{self, Access},
+    Access, failure, login,
     origin::{Origin, origin},
     reference::Reference,
 };
-use crate::executor::{ExecutorError, Result};
+use crate::executor::{
+    ExecutorError, Result,
+    images::{PLATFORMS_MAX, platforms},
+};
 
 /// Maximum time for a registry to return a digest. A slower registry is treated as unreachable,
 /// because a person waits for the answer.
@@ -44,10 +46,17 @@ pub(super) async fn resolve(
     client: &Client,
     image: &str,
     login: Option<&Login>,
-) -> std::result::Result<ImagePin, Unresolved> {
+) -> std::result::Result<Resolution, Unresolved> {
     let reference = Reference::parse(image);
     if let Some(digest) = reference.digest {
-        return Ok(ImagePin::Digest(digest.to_owned()));
+        let at = reference.at(digest);
+        let asked = timeout(PLATFORMS_MAX, ask_registry(client, &reference, &at, login)).await;
+        let found = asked.ok().and_then(std::result::Result::ok);
+        let platforms = found.map(|found| found.platforms).unwrap_or_default();
+        return Ok(Resolution {
+            platforms,
+            ..ImagePin::Digest(digest.to_owned()).into()
+        });
     }
     let held = inspect(client, image)
         .await
@@ -55,30 +64,29 @@ pub(super) async fn resolve(
     let held = held.and_then(|found| origin(&reference, found, client.client_version()));
     // No registry can know more about an image that was built or loaded on this host.
     if let Some(Origin::Host(id)) = held {
-        return Ok(ImagePin::LocalId(id));
+        return Ok(ImagePin::LocalId(id).into());
     }
     match (
         ask_registry(client, &reference, &reference.tagged(), login).await,
         held,
     ) {
-        (Ok(digest), Some(Origin::Unclear(here)))
-            if digest != here && !reference.names_registry() =>
+        (Ok(there), Some(Origin::Unclear(here)))
+            if there.pin.to_string() != here && !reference.names_registry() =>
         {
-            Ok(newer_or_foreign(client, &reference, (digest, here), login).await)
+            Ok(newer_or_foreign(client, &reference, (there, here), login).await)
         }
-        (Ok(digest), _) => Ok(ImagePin::Digest(digest)),
-        (Err(Unresolved::Missing(_)), Some(Origin::Unclear(id))) => Ok(ImagePin::LocalId(id)),
-        (
-            Err(why),
-            Some(Origin::Host(digest) | Origin::Registry(digest) | Origin::Unclear(digest)),
-        ) => {
-            tracing::info!(
-                image,
-                ?why,
-                "the registry gave no digest, using the one known on this host"
-            );
-            Ok(ImagePin::Digest(digest))
+        (Ok(there), _) => Ok(there),
+        (Err(Unresolved::Missing(_)), Some(Origin::Unclear(id))) => {
+            Ok(ImagePin::LocalId(id).into())
         }
+        // An image that was built here can have such an origin too, so it gets no warning.
+        (Err(_), Some(Origin::Host(digest) | Origin::Unclear(digest))) => {
+            Ok(ImagePin::Digest(digest).into())
+        }
+        (Err(why), Some(Origin::Registry(digest))) => Ok(Resolution {
+            stale: Some(why),
+            ..ImagePin::Digest(digest).into()
+        }),
         (Err(why), None) => Err(why),
     }
 }
@@ -89,23 +97,23 @@ pub(super) async fn resolve(
 async fn newer_or_foreign(
     client: &Client,
     reference: &Reference<'_>,
-    (there, here): (String, String),
+    (there, here): (Resolution, String),
     login: Option<&Login>,
-) -> ImagePin {
+) -> Resolution {
     match ask_registry(client, reference, &reference.at(&here), login).await {
-        Ok(_) => ImagePin::Digest(there),
-        Err(Unresolved::Missing(_) | Unresolved::Denied(_)) => ImagePin::LocalId(here),
-        Err(Unresolved::Unreachable(_) | Unresolved::Unknown(_)) => ImagePin::Digest(here),
+        Ok(_) => there,
+        Err(Unresolved::Missing(_) | Unresolved::Denied(_)) => ImagePin::LocalId(here).into(),
+        Err(Unresolved::Unreachable(_) | Unresolved::Unknown(_)) => ImagePin::Digest(here).into(),
     }
 }
 
-/// Returns the digest of `image`, which is the reference with a tag or a digest.
+/// Returns the digest and the platforms of `image`, which is the reference with a tag or a digest.
 async fn ask_registry(
     client: &Client,
     reference: &Reference<'_>,
     image: &str,
     login: Option<&Login>,
-) -> std::result::Result<String, Unresolved> {
+) -> std::result::Result<Resolution, Unresolved> {
     match timeout(
         REGISTRY_ANSWER_MAX,
         client.inspect_registry_image(image, login.map(login::credentials)),
@@ -117,10 +125,23 @@ async fn ask_registry(
             REGISTRY_ANSWER_MAX.as_secs()
         ))),
         Ok(Err(error)) => Err(failure::of_registry(reference.name, error)),
-        Ok(Ok(found)) => found
-            .descriptor
-            .digest
-            .ok_or_else(|| Unresolved::Unknown("it named no digest".to_owned())),
+        Ok(Ok(found)) => {
+            let digest = found
+                .descriptor
+                .digest
+                .ok_or_else(|| Unresolved::Unknown("it named no digest".to_owned()))?;
+            let listed = found.platforms.into_iter();
+            let listed = listed.map(|one| {
+                (
+                    one.os.unwrap_or_default(),
+                    one.architecture.unwrap_or_default(),
+                )
+            });
+            Ok(Resolution {
+                platforms: platforms(listed),
+                ..ImagePin::Digest(digest).into()
+            })
+        }
     }
 }
 
@@ -154,7 +175,7 @@ pub(super) async fn held(client: &Client, spec: &ContainerSpec) -> Result<Option
 pub(super) async fn ensure(
     client: &Client,
     spec: &ContainerSpec,
-    access: Access<'_>,
+    attempts: &[Access<'_>],
     progress: Progress<'_>,
 ) -> Result<Local> {
     if let Some(local) = held(client, spec).await? {
@@ -173,7 +194,8 @@ pub(super) async fn ensure(
         None => reference.digest.unwrap_or(reference.tag_or_default()),
     };
     let source = (reference.name, version);
-    pull(client, &spec.image, source, access, progress).await?;
+    pull(client, &spec.image, source, attempts, progress).await?;
+
     held(client, spec).await?.ok_or_else(|| {
         let image = &spec.image;
         ExecutorError::Failed(format!(
@@ -182,29 +204,42 @@ pub(super) async fn ensure(
     })
 }
 
-/// Pulls an image. `source` is its name and its tag or digest, in the engine's format.
+/// Pulls an image. `source` is its name and its tag or digest, in the engine's format. Makes one attempt after
+/// the other, as long as the registry denies the image.
 pub(super) async fn pull(
     client: &Client,
     shown: &str,
     source: (&str, &str),
-    access: Access<'_>,
+    attempts: &[Access<'_>],
     progress: Progress<'_>,
 ) -> Result<()> {
     progress(format!("pulling {shown}"));
-    let options = CreateImageOptions {
-        from_image: Some(source.0.to_owned()),
-        tag: Some(source.1.to_owned()),
-        ..CreateImageOptions::default()
-    };
-    let mut answers = client.create_image(Some(options), None, access.credentials());
-    let mut layers = Layers::default();
-    while let Some(answer) = answers.next().await {
-        let step = answer.map_err(|error| failure::of_pull(shown, access, error))?;
-        if let Some(percent) = layers.take(&step) {
-            progress(format!("pulling {shown} ({percent} %)"));
+    let mut denied = None;
+    for access in attempts {
+        let options = CreateImageOptions {
+            from_image: Some(source.0.to_owned()),
+            tag: Some(source.1.to_owned()),
+            ..CreateImageOptions::default()
+        };
+        let mut layers = Layers::default();
+        let steps =
+            client.create_image(Some(options), None, access.login().map(login::credentials));
+        let pulled = steps.try_for_each(|step| {
+            if let Some(percent) = layers.take(&step) {
+                progress(format!("pulling {shown} ({percent} %)"));
+            }
+            std::future::ready(Ok(()))
+        });
+        let Err(error) = pulled.await else {
+            return Ok(());
+        };
+        let is_denied = failure::is_denied(shown, &error);
+        denied.get_or_insert(failure::of_pull(shown, *access, error));
+        if !is_denied {
+            break;
         }
     }
-    Ok(())
+    denied.map_or(Ok(()), Err)
 }
 
 /// Progress of a pull: downloaded and total bytes of the layers reported so far.

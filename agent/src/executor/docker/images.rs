@@ -3,13 +3,14 @@
 use std::{
     collections::{BTreeSet, HashMap},
     io,
+    path::PathBuf,
     time::Duration,
 };
 
 use async_trait::async_trait;
 use bollard::{
     Docker as Client,
-    models::{BuildInfo, ImageDeleteResponseItem},
+    models::{BuildInfo, ContainerSummary, ContainerSummaryStateEnum, ImageDeleteResponseItem},
     query_parameters::{
         ImportImageOptions, ListContainersOptions, ListImagesOptions, PruneImagesOptions,
         RemoveImageOptions,
@@ -17,17 +18,14 @@ use bollard::{
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
-use muster_types::{pin::Unresolved, registry::Login};
+use muster_types::{container::ContainerSpec, pin::Unresolved, registry::Login};
 use tokio::{fs::File, io::AsyncReadExt, time::timeout};
 
-use super::{
-    Docker, failure, image,
-    login::{self, Access},
-    reference::Reference,
-};
+use super::{Access, Docker, failure, image, login, reference::Reference};
 use crate::executor::{
     ExecutorError, Result,
     images::{ImagePlatform, ImageStore, ImageSummary, Progress, Pruned, RemoteImage},
+    labels,
 };
 
 /// Maximum time for work on whole images. The engine answers some requests only at the end.
@@ -47,6 +45,17 @@ const NO_IMAGE: [&str; 3] = ["manifest.json", "repositories", "invalid tar heade
 impl ImageStore for Docker {
     async fn images(&self) -> Result<Vec<ImageSummary>> {
         images(&self.client().await?).await
+    }
+
+    async fn held(&self, spec: &ContainerSpec) -> Result<Option<String>> {
+        let held = image::held(&self.client().await?, spec).await?;
+        Ok(held.and_then(|local| local.inspected.id))
+    }
+
+    async fn directory(&self) -> Result<PathBuf> {
+        let info = self.client().await?.info().await;
+        let directory = info.map_err(failure::of_engine)?.docker_root_dir;
+        Ok(directory.unwrap_or_default().into())
     }
 
     async fn load(&self, archive: File, progress: Progress<'_>) -> Result<Vec<String>> {
@@ -76,7 +85,7 @@ impl ImageStore for Docker {
         let version = reference.digest.unwrap_or(reference.tag_or_default());
         let access = login.map_or(Access::Anonymous, Access::As);
         let source = (reference.name, version);
-        image::pull(&client, image, source, access, progress).await?;
+        image::pull(&client, image, source, &[access], progress).await?;
         let pulled = client.inspect_image(&reference.tagged()).await;
         let pulled = pulled.map_err(of_image)?;
         Ok(pulled.id.unwrap_or_default())
@@ -128,7 +137,11 @@ impl ImageStore for Docker {
         }
         let mut removed = Vec::new();
         for name in &names {
-            let options = None::<RemoveImageOptions>;
+            // Only containers of ended tasks are left, which never run again.
+            let options = Some(RemoveImageOptions {
+                force: true,
+                ..RemoveImageOptions::default()
+            });
             let answer = client.remove_image(name, options, None).await;
             removed.extend(shown(answer.map_err(of_image)?, &id));
         }
@@ -181,7 +194,7 @@ async fn images(client: &Client) -> Result<Vec<ImageSummary>> {
     Ok(summaries.collect())
 }
 
-/// Returns the ids of the images that containers use, running or not.
+/// Returns the ids of the images that containers use, except those of tasks that have ended.
 async fn containers(client: &Client) -> Result<BTreeSet<String>> {
     let options = ListContainersOptions {
         all: true,
@@ -189,7 +202,15 @@ async fn containers(client: &Client) -> Result<BTreeSet<String>> {
     };
     let listed = client.list_containers(Some(options)).await;
     let listed = listed.map_err(failure::of_engine)?;
-    Ok(listed.into_iter().filter_map(|one| one.image_id).collect())
+    let is_over = |one: &ContainerSummary| {
+        let is_task = one
+            .labels
+            .as_ref()
+            .is_some_and(|all| all.contains_key(labels::CLUSTER));
+        is_task && one.state == Some(ContainerSummaryStateEnum::EXITED)
+    };
+    let used = listed.into_iter().filter(|one| !is_over(one));
+    Ok(used.filter_map(|one| one.image_id).collect())
 }
 
 /// Returns the names and the image among the answers of a removal. The engine also lists the

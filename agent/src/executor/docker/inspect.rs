@@ -23,7 +23,13 @@ pub(super) fn address(networks: Option<HashMap<String, EndpointSettings>>) -> Op
         return Some(Ipv4Addr::LOCALHOST.into());
     }
     let mut networks: Vec<_> = networks.into_iter().collect();
-    networks.sort_by(|a, b| a.0.cmp(&b.0));
+    // Responses to clients outside leave through the default route, which the engine gives to the first network
+    // by name that is not internal.
+    let is_internal = |endpoint: &EndpointSettings| {
+        let options = endpoint.driver_opts.as_ref();
+        options.is_some_and(|options| options.contains_key(super::networks::INTERNAL))
+    };
+    networks.sort_by(|a, b| (is_internal(&a.1), &a.0).cmp(&(is_internal(&b.1), &b.0)));
     networks
         .into_iter()
         .find_map(|(_, endpoint)| endpoint.ip_address?.parse().ok())

@@ -14,25 +14,6 @@ use super::{client, failure};
 /// Maximum time for a registry to answer. A person waits for it.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-/// The login for a request to a registry.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Access<'a> {
-    /// The cluster has no login for the registry.
-    Anonymous,
-    As(&'a Login),
-    /// The login is not known here. The text says why.
-    Unknown(&'a str),
-}
-
-impl Access<'_> {
-    pub(super) fn credentials(self) -> Option<DockerCredentials> {
-        match self {
-            Access::As(login) => Some(credentials(login)),
-            Access::Anonymous | Access::Unknown(_) => None,
-        }
-    }
-}
-
 pub(super) fn credentials(login: &Login) -> DockerCredentials {
     let (password, identitytoken) = match login.secret.clone() {
         LoginSecret::Password(password) => (Some(password), None),

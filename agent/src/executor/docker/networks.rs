@@ -4,6 +4,7 @@
 //! Names and addresses are the managers' choice. Containers never get a name from the engine, because
 //! it would stand for the container of this host alone.
 
+use super::Docker;
 use std::{
     collections::{BTreeSet, HashMap},
     net::Ipv4Addr,
@@ -30,6 +31,8 @@ use crate::executor::{Connection, ExecutorError, Identity, Result, labels};
 /// for their logs and need no network.
 const ATTACHED: [&str; 4] = ["created", "restarting", "running", "paused"];
 const LABEL_NETWORK: &str = "muster.network";
+/// Marks a container's endpoint in an internal network. The bridge driver ignores it.
+pub(super) const INTERNAL: &str = "muster.internal";
 
 /// Name of the engine's network. It is the same for all nodes that share an engine.
 pub(super) fn name(network: &AssignedNetwork) -> String {
@@ -38,11 +41,13 @@ pub(super) fn name(network: &AssignedNetwork) -> String {
 
 /// Makes the engine's networks for containers, if they do not exist.
 pub(super) async fn ensure(
+    docker: &Docker,
     client: &Client,
-    identity: &Identity,
     networks: &[AssignedNetwork],
 ) -> Result<()> {
+    let identity = &docker.options.identity;
     for network in networks {
+        let _making = docker.making_networks.lock().await;
         match found(client, network).await? {
             Some(found) if !is_outdated(&found) => continue,
             Some(_)
@@ -150,6 +155,9 @@ pub(super) fn endpoint(network: &AssignedNetwork) -> EndpointSettings {
         }),
         // Engines before 25 ignore it, and choose the same one by themselves.
         mac_address: Some(mac.join(":")),
+        driver_opts: network
+            .internal
+            .then(|| HashMap::from([(INTERNAL.to_owned(), "true".to_owned())])),
         ..EndpointSettings::default()
     }
 }

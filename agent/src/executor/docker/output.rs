@@ -11,17 +11,18 @@ use futures_util::{Stream, StreamExt};
 use muster_types::task::Evidence;
 use tokio::time::timeout;
 
-use super::failure;
-use crate::executor::{ContainerId, ExecOutput, ExecutorError, Result};
+use super::{attach::Process, failure};
+use crate::executor::{ContainerId, ExecOutput, ExecutorError, Result, command::CommandProcess};
 
-/// Runs a command in the container. The engine cannot stop such a command, so a command that takes
-/// longer than `limit` keeps running.
+/// Runs a command in the container. The engine cannot stop a command, so one that takes longer than `limit`
+/// is killed from this host.
 pub(super) async fn exec(
     client: &Client,
     container: &ContainerId,
     argv: &[String],
     limit: Duration,
 ) -> Result<ExecOutput> {
+    let mut created = None;
     let run = async {
         let options = CreateExecOptions {
             attach_stdout: Some(true),
@@ -34,6 +35,7 @@ pub(super) async fn exec(
             .await
             .map_err(failure::of_container)?
             .id;
+        created = Some(id.clone());
         let text = match client
             .start_exec(&id, None)
             .await
@@ -54,13 +56,24 @@ pub(super) async fn exec(
         })?;
         Ok(ExecOutput { code, text })
     };
-    timeout(limit, run).await.unwrap_or_else(|_| {
-        Err(ExecutorError::Failed(format!(
-            "the command {} took longer than {} ms",
-            argv.join(" "),
-            limit.as_millis()
-        )))
-    })
+    if let Ok(output) = timeout(limit, run).await {
+        return output;
+    }
+    if let Some(id) = created {
+        let (client, container) = (client.clone(), container.clone());
+        // The result of the check must not wait for an engine that is slow.
+        tokio::spawn(async move {
+            let process = Process::find(client, id, &container).await;
+            if let Err(error) = process.signal(nix::libc::SIGKILL) {
+                tracing::debug!(%error, "cannot kill a command after its timeout");
+            }
+        });
+    }
+    Err(ExecutorError::Failed(format!(
+        "the command {} took longer than {} ms",
+        argv.join(" "),
+        limit.as_millis()
+    )))
 }
 
 /// Reads the output to its end but keeps only the beginning.

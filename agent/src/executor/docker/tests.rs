@@ -5,6 +5,7 @@ mod harness;
 mod logins;
 mod versions;
 
+use muster_require::require;
 use std::{
     io::{Read, Write},
     net::{Ipv4Addr, TcpListener},
@@ -15,6 +16,7 @@ use muster_types::{
     container::Ulimit,
     id::{ClusterId, NodeId},
     mount::{Mount, MountSource},
+    pin::ImagePin,
     resources::NANO_CPUS_PER_CORE,
     time::Timestamp,
 };
@@ -42,9 +44,7 @@ async fn until_port_listens(address: IpAddr, port: u16) {
 
 #[tokio::test]
 async fn a_container_in_the_network_of_the_host_listens_there() {
-    let Some(bench) = Bench::new(&[]).await else {
-        return;
-    };
+    let bench = require!(Bench::new(&[]).await);
     let free = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).expect("a free port");
     let port = free.local_addr().expect("its address").port();
     drop(free);
@@ -60,9 +60,7 @@ async fn a_container_in_the_network_of_the_host_listens_there() {
 
 #[tokio::test]
 async fn a_container_lives_and_goes() {
-    let Some(bench) = Bench::new(&[]).await else {
-        return;
-    };
+    let bench = require!(Bench::new(&[]).await);
     let docker = &bench.docker;
     let task = bench.assignment(1, |_, _| {});
     let container = bench.prepared(&task).await;
@@ -160,9 +158,7 @@ async fn a_container_lives_and_goes() {
 
 #[tokio::test]
 async fn exits_are_told_apart() {
-    let Some(bench) = Bench::new(&[]).await else {
-        return;
-    };
+    let bench = require!(Bench::new(&[]).await);
     let exit = bench
         .exit_of(&bench.assignment(1, |container, _| container.args = strings(&["exit", "3"])))
         .await;
@@ -207,10 +203,8 @@ async fn exits_are_told_apart() {
 
 #[tokio::test]
 async fn the_engine_gets_all_settings_of_a_container() {
-    let Some(bench) = Bench::new(&["HEALTHCHECK --interval=2s CMD [\"/app\", \"check\"]"]).await
-    else {
-        return;
-    };
+    let bench =
+        require!(Bench::new(&["HEALTHCHECK --interval=2s CMD [\"/app\", \"check\"]"]).await);
     let task = bench.assignment(1, |container, limits| {
         container.labels = labels(&[("tier", "front"), ("muster.node", "forged")]);
         container.hostname = Some("webhost".to_owned());
@@ -229,6 +223,7 @@ async fn the_engine_gets_all_settings_of_a_container() {
         let source = MountSource::Tmpfs {
             size_bytes: 1 << 20,
             mode: Some(0o1777),
+            options: Vec::new(),
         };
         container.mounts = vec![Mount {
             source,
@@ -283,7 +278,7 @@ async fn the_engine_gets_all_settings_of_a_container() {
     );
     assert_eq!(host.memory_swap, host.memory);
     assert_eq!(host.readonly_rootfs, Some(true));
-    assert_eq!(host.security_opt, Some(strings(&["no-new-privileges"])));
+    assert_eq!(host.security_opt, None, "setuid programs work, as in Swarm");
     assert_eq!(host.cap_add, Some(strings(&["NET_ADMIN"])));
     assert_eq!(host.cap_drop, Some(strings(&["MKNOD"])));
     assert_eq!(host.ulimits.map(|list| list.len()), Some(1));
@@ -292,9 +287,7 @@ async fn the_engine_gets_all_settings_of_a_container() {
 
 #[tokio::test]
 async fn logs_come_by_stream_tail_and_time() {
-    let Some(bench) = Bench::new(&[]).await else {
-        return;
-    };
+    let bench = require!(Bench::new(&[]).await);
     let task = bench.assignment(1, |_, _| {});
     let container = bench.prepared(&task).await;
     let address = bench
@@ -387,9 +380,7 @@ async fn logs_come_by_stream_tail_and_time() {
 
 #[tokio::test]
 async fn a_second_try_adopts_what_the_first_made() {
-    let Some(bench) = Bench::new(&[]).await else {
-        return;
-    };
+    let bench = require!(Bench::new(&[]).await);
     let task = bench.assignment(1, |_, _| {});
     let container = bench.prepared(&task).await;
     assert_eq!(bench.prepared(&task).await, container);
@@ -406,9 +397,7 @@ async fn a_second_try_adopts_what_the_first_made() {
 
 #[tokio::test]
 async fn a_creation_that_was_broken_off_is_in_the_next_list() {
-    let Some(bench) = Bench::new(&[]).await else {
-        return;
-    };
+    let bench = require!(Bench::new(&[]).await);
     let task = bench.assignment(1, |_, _| {});
     let begun = tokio::sync::Notify::new();
     let progress = |message: String| {
@@ -435,9 +424,7 @@ async fn a_creation_that_was_broken_off_is_in_the_next_list() {
 
 #[tokio::test]
 async fn a_container_that_can_never_run_is_refused() {
-    let Some(bench) = Bench::new(&[]).await else {
-        return;
-    };
+    let bench = require!(Bench::new(&[]).await);
     let absent = bench.assignment(1, |container, _| container.entrypoint = strings(&["/nope"]));
     let container = bench.prepared(&absent).await;
     let refusal = bench
@@ -484,9 +471,7 @@ async fn a_container_that_can_never_run_is_refused() {
 
 #[tokio::test]
 async fn a_host_port_that_is_taken_fails_with_a_sentence() {
-    let Some(bench) = Bench::new(&[]).await else {
-        return;
-    };
+    let bench = require!(Bench::new(&[]).await);
     let taken = TcpListener::bind("0.0.0.0:0").expect("a port");
     let port = taken.local_addr().expect("bound").port();
     let task = bench.assignment_on_host_ports(1, &[port]);
@@ -527,9 +512,7 @@ async fn a_host_port_that_is_taken_fails_with_a_sentence() {
 
 #[tokio::test]
 async fn each_host_port_of_one_container_port_opens() {
-    let Some(bench) = Bench::new(&[]).await else {
-        return;
-    };
+    let bench = require!(Bench::new(&[]).await);
     let free = [(); 2].map(|()| TcpListener::bind("0.0.0.0:0").expect("a port"));
     let ports = free.map(|listener| listener.local_addr().expect("bound").port());
     let container = bench
@@ -547,9 +530,7 @@ async fn each_host_port_of_one_container_port_opens() {
 
 #[tokio::test]
 async fn a_cpu_limit_above_the_hosts_cores_limits_nothing() {
-    let Some(bench) = Bench::new(&[]).await else {
-        return;
-    };
+    let bench = require!(Bench::new(&[]).await);
     let host = bench.docker.describe().await.resources.nano_cpus;
     for asked in [host + 1, host * 100, host, host / 2] {
         let container = bench
@@ -596,12 +577,10 @@ fn empty_registry() -> u16 {
 
 #[tokio::test]
 async fn an_image_no_registry_has_is_refused_and_a_registry_that_is_away_is_not_final() {
-    let Some(bench) = Bench::new(&[]).await else {
-        return;
-    };
+    let bench = require!(Bench::new(&[]).await);
     assert_eq!(
         bench.docker.resolve(&bench.tag, None).await.expect("local"),
-        ImagePin::LocalId(bench.image_id.clone())
+        ImagePin::LocalId(bench.image_id.clone()).into()
     );
     let pinned = format!("web@sha256:{}", "a".repeat(64));
     let digest = ImagePin::Digest(format!("sha256:{}", "a".repeat(64)));
@@ -611,7 +590,7 @@ async fn an_image_no_registry_has_is_refused_and_a_registry_that_is_away_is_not_
             .resolve(&pinned, None)
             .await
             .expect("already said"),
-        digest
+        digest.into()
     );
 
     let unknown = format!("127.0.0.1:{}/web:1", empty_registry());
@@ -661,9 +640,7 @@ async fn an_image_no_registry_has_is_refused_and_a_registry_that_is_away_is_not_
 
 #[tokio::test]
 async fn the_engine_describes_itself() {
-    let Some(bench) = Bench::new(&[]).await else {
-        return;
-    };
+    let bench = require!(Bench::new(&[]).await);
     let description = bench.docker.describe().await;
     assert_eq!(
         (description.name, &description.health),

@@ -1,9 +1,16 @@
-//! Volumes with a driver or with options.
+//! Named volumes of Docker Engine.
 //!
 //! The engine creates a volume for the first container that uses it. If a later container names
 //! other options, the engine ignores them without a word, and the program would write to the old
 //! place (moby `daemon/volume/service/store.go`, `create`). Such a task is refused here.
 
+use super::Docker;
+use crate::executor::volumes::{NamedVolume, VolumeStore};
+use async_trait::async_trait;
+use bollard::{
+    models::VolumeCreateRequest,
+    query_parameters::{ListVolumesOptions, RemoveVolumeOptions},
+};
 use std::collections::HashMap;
 
 use bollard::{
@@ -17,6 +24,75 @@ use muster_types::{
 
 use super::failure;
 use crate::executor::{ExecutorError, Result};
+
+#[async_trait]
+impl VolumeStore for Docker {
+    async fn list(&self) -> Result<Vec<NamedVolume>> {
+        let listed = self
+            .client()
+            .await?
+            .list_volumes(None::<ListVolumesOptions>)
+            .await;
+        let volumes = listed
+            .map_err(failure::of_engine)?
+            .volumes
+            .unwrap_or_default();
+        // The engine gives such names to volumes that have none.
+        let is_anonymous =
+            |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+        Ok(volumes
+            .into_iter()
+            .filter(|volume| !is_anonymous(&volume.name))
+            .map(named)
+            .collect())
+    }
+
+    async fn find(&self, name: &str) -> Result<Option<NamedVolume>> {
+        match self.client().await?.inspect_volume(name).await {
+            Ok(volume) => Ok(Some(named(volume))),
+            Err(error) if failure::is_not_found(&error) => Ok(None),
+            Err(error) => Err(failure::of_engine(error)),
+        }
+    }
+
+    async fn create(&self, name: &str, options: &VolumeOptions) -> Result<NamedVolume> {
+        let request = VolumeCreateRequest {
+            name: Some(name.to_owned()),
+            labels: Some(options.labels.clone().into_iter().collect()),
+            ..VolumeCreateRequest::default()
+        };
+        self.client()
+            .await?
+            .create_volume(request)
+            .await
+            .map(named)
+            .map_err(failure::of_engine)
+    }
+
+    async fn remove(&self, name: &str) -> Result<()> {
+        match self
+            .client()
+            .await?
+            .remove_volume(name, None::<RemoveVolumeOptions>)
+            .await
+        {
+            Ok(()) => Ok(()),
+            Err(error) if failure::is_not_found(&error) => Ok(()),
+            Err(error) if failure::is_conflict(&error) => Err(ExecutorError::Refused(format!(
+                "a container has it; find the container there with `docker ps --all --filter volume={name}`, and remove it"
+            ))),
+            Err(error) => Err(failure::of_engine(error)),
+        }
+    }
+}
+
+fn named(volume: Volume) -> NamedVolume {
+    let is_local = volume.driver == VolumeOptions::LOCAL && volume.options.is_empty();
+    NamedVolume {
+        name: volume.name,
+        data: is_local.then(|| volume.mountpoint.into()),
+    }
+}
 
 /// Refuses a container whose volumes exist on this node in another form.
 pub(super) async fn check(client: &Client, spec: &ContainerSpec) -> Result<()> {

@@ -46,6 +46,7 @@ impl Embedded {
         &self,
         container: &ContainerId,
         spec: CommandSpec,
+        timeout: Option<Duration>,
     ) -> Result<Attached> {
         let size = |size: TerminalSize| muster_engine::TerminalSize {
             rows: size.rows,
@@ -59,6 +60,7 @@ impl Embedded {
             terminal: spec.terminal.map(size),
             is_detached: spec.is_detached,
             is_privileged: spec.is_privileged,
+            timeout,
         };
         // Says whether the container runs.
         self.running(container).await?;
@@ -117,7 +119,7 @@ impl Embedded {
             ..CommandSpec::default()
         };
         let run = async {
-            let attached = match self.command(container, spec).await {
+            let attached = match self.command(container, spec, Some(limit)).await {
                 // As if a shell had tried to run it.
                 Err(ExecutorError::Refused(text)) => {
                     return Ok(ExecOutput {
@@ -133,10 +135,9 @@ impl Embedded {
             else {
                 return Err(interrupted());
             };
-            // A command that takes too long is dropped here, which ends it.
-            let process = Killed(process);
+
             let text = collect(output).await?;
-            let code = process.0.exit_code().await?;
+            let code = process.exit_code().await?;
             Ok(ExecOutput {
                 code: code.into(),
                 text,
@@ -149,16 +150,6 @@ impl Embedded {
                 limit.as_millis()
             )))
         })
-    }
-}
-
-/// Kills a command that nobody waits for any more.
-struct Killed(Box<dyn CommandProcess>);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        // It has usually ended.
-        let _ = self.0.signal(nix::libc::SIGKILL);
     }
 }
 

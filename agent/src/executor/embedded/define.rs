@@ -44,7 +44,7 @@ const CAPABILITIES: [&str; 14] = [
 /// Open files. Servers need more than the kernel's 1024, and some programs visit each possible number.
 const FILES: (i64, i64) = (65_536, 524_288);
 
-/// Length of the end of a task's id in names of interfaces and hosts.
+/// Length of the end of a task's id in names of interfaces.
 const NAME_CHARS: usize = 11;
 
 pub(super) fn refused(why: impl Into<String>) -> ExecutorError {
@@ -60,11 +60,12 @@ pub(super) fn definition(
 ) -> Result<Definition> {
     let spec = &assignment.template.spec.container;
     let (config, id) = (&image.config, assignment.task_id.to_string());
+    let by_default = || ContainerSpec::default_hostname(assignment.task_id);
     let hostname = match (&spec.hostname, spec.options.host_network) {
         (Some(own), _) => own.clone(),
         (None, true) => nix::unistd::gethostname()
-            .map_or_else(|_| short(&id), |name| name.to_string_lossy().into_owned()),
-        (None, false) => short(&id),
+            .map_or_else(|_| by_default(), |name| name.to_string_lossy().into_owned()),
+        (None, false) => by_default(),
     };
     let network = match spec.options.host_network {
         true => Network::Host,
@@ -100,6 +101,8 @@ pub(super) fn definition(
         stop_signal: stop_signal(spec, config)?,
         read_only: spec.read_only,
         capabilities: capabilities(spec)?,
+        allows_new_privileges: !assignment.no_new_privileges,
+        dns_gateway: assignment.networks.first().map(|network| network.gateway),
         limits: Limits {
             memory_bytes: assignment.limits.memory_bytes,
             nano_cpus: assignment.limits.nano_cpus,
@@ -120,11 +123,33 @@ pub(super) fn definition(
     })
 }
 
-/// Returns the address at which this host reaches the container.
+/// Returns the image as the service names it. Containers of earlier versions have only its id.
+pub(super) fn image_name(definition: &Definition) -> String {
+    let label = |name: &str| {
+        definition
+            .labels
+            .get(name)
+            .filter(|value| !value.is_empty())
+    };
+    label(IMAGE_NAME)
+        .or(label(IMAGE))
+        .cloned()
+        .unwrap_or_default()
+}
+
+/// Returns the address at which this host reaches the container. It is that of the interface with the default
+/// route, because responses to clients outside leave there.
 pub(super) fn address(definition: &Definition) -> Option<IpAddr> {
     match &definition.network {
         Network::Host => Some(std::net::Ipv4Addr::LOCALHOST.into()),
-        Network::Own(interfaces) => interfaces.first().map(|first| first.address.into()),
+        Network::Own(interfaces) => {
+            let to_outside = interfaces
+                .iter()
+                .find(|interface| interface.gateway.is_some());
+            to_outside
+                .or(interfaces.first())
+                .map(|interface| interface.address.into())
+        }
     }
 }
 
@@ -159,6 +184,9 @@ fn interfaces(assignment: &Assignment, outside: Option<Interface>) -> Vec<Interf
 fn args(spec: &ContainerSpec, config: &Config) -> Vec<String> {
     // A new entry point makes the image's arguments meaningless.
     let (entrypoint, cmd) = match spec.entrypoint.as_slice() {
+        // One empty string removes the entry point, in an image as in a spec.
+        _ if spec.clears_entrypoint() => (&[][..], config.cmd.as_slice()),
+        [] if config.entrypoint == [""] => (&[][..], config.cmd.as_slice()),
         [] => (config.entrypoint.as_slice(), config.cmd.as_slice()),
         own => (own, &[][..]),
     };
@@ -311,7 +339,7 @@ fn log(driver: &LogDriver) -> Result<LogLimits> {
     let mut limits = LogLimits::default();
     match driver.name.as_str() {
         "" | "json-file" | "local" => {}
-        "none" => limits.files = 0,
+        "none" => return Ok(LogLimits { files: 0, ..limits }),
         other => {
             return Err(refused(format!(
                 "the embedded engine has no log driver {other}; use json-file, or run the service on nodes with Docker Engine"

@@ -1,33 +1,34 @@
 //! Images of tasks: their versions, and their way onto this host.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use async_trait::async_trait;
+use muster_engine::State;
 use muster_images::{
     ContentError, Credentials, Healthcheck, Image, PullError, RegistryError, Secret, Store,
 };
 use muster_types::{
     container::ContainerSpec,
     health::{HealthCheck, Probe},
-    pin::{ImagePin, Unresolved},
-    registry::{Login, LoginSecret, Registry, Unconfirmed},
+    pin::{ImagePin, Resolution, Unresolved},
+    registry::{Login, LoginSecret, Unconfirmed},
 };
 use tokio::time::timeout;
 
 use super::{Embedded, Inner, define, of_disk};
 use crate::{
     executor::{
-        ExecutorError, Result,
-        images::{ImagePlatform, ImageStore, ImageSummary, Progress, Pruned, RemoteImage},
+        Access, ExecutorError, Result,
+        images::{
+            ImagePlatform, ImageStore, ImageSummary, PLATFORMS_MAX, Progress, Pruned, RemoteImage,
+            is_nearly_full, platforms,
+        },
     },
     health::{DOCKER_INTERVAL, DOCKER_TIMEOUT},
 };
 
 /// Maximum time for a registry to answer a question of a person.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-
-/// Part of the disk that is free when unused images begin to be removed.
-const FREE_PERCENT_MIN: u64 = 15;
 
 /// Time after which an image without a container counts as unused.
 const UNUSED_MIN: Duration = Duration::from_secs(60 * 60);
@@ -51,6 +52,10 @@ fn unresolved(error: RegistryError) -> Unresolved {
         RegistryError::Denied(why) => Unresolved::Denied(why),
         RegistryError::Unreachable(why) => Unresolved::Unreachable(why),
         RegistryError::Unknown(why) => Unresolved::Unknown(why),
+        error
+        @ (RegistryError::Tls(_) | RegistryError::NoHostRoots | RegistryError::Limited(_)) => {
+            Unresolved::Unknown(error.to_string())
+        }
     }
 }
 
@@ -72,10 +77,27 @@ pub(super) async fn resolve(
     images: &Store,
     image: &str,
     login: Option<&Login>,
-) -> std::result::Result<ImagePin, Unresolved> {
+) -> std::result::Result<Resolution, Unresolved> {
     let (name, digest) = parts(image);
+    let login = login.map(credentials);
+    let pinned = async |digest: String| {
+        let at = format!("{name}@{digest}");
+        let described = timeout(PLATFORMS_MAX, images.describe(&at, login.as_ref())).await;
+        let listed = described
+            .ok()
+            .and_then(std::result::Result::ok)
+            .map(|found| found.platforms);
+        let listed = listed
+            .into_iter()
+            .flatten()
+            .map(|one| (one.os, one.architecture));
+        Resolution {
+            platforms: platforms(listed),
+            ..ImagePin::Digest(digest).into()
+        }
+    };
     if let Some(digest) = digest {
-        return Ok(ImagePin::Digest(digest.to_owned()));
+        return Ok(pinned(digest.to_owned()).await);
     }
     let held = images.find(image);
     let from_registry = held.as_ref().and_then(|held| {
@@ -89,9 +111,8 @@ pub(super) async fn resolve(
     });
     // No registry can know more about an image that was loaded on this host.
     if let (Some(held), None) = (&held, &from_registry) {
-        return Ok(ImagePin::LocalId(held.id.clone()));
+        return Ok(ImagePin::LocalId(held.id.clone()).into());
     }
-    let login = login.map(credentials);
     let asked = timeout(ANSWER_MAX, images.resolve(image, login.as_ref())).await;
     let answer = asked.unwrap_or_else(|_| {
         Err(RegistryError::Unreachable(format!(
@@ -100,11 +121,11 @@ pub(super) async fn resolve(
         )))
     });
     match (answer, from_registry) {
-        (Ok(digest), _) => Ok(ImagePin::Digest(digest)),
-        (Err(error), Some(known)) => {
-            tracing::info!(image, %error, "the registry gave no digest, using the one known on this host");
-            Ok(ImagePin::Digest(known))
-        }
+        (Ok(digest), _) => Ok(pinned(digest).await),
+        (Err(error), Some(known)) => Ok(Resolution {
+            stale: Some(unresolved(error)),
+            ..ImagePin::Digest(known).into()
+        }),
         (Err(error), None) => Err(unresolved(error)),
     }
 }
@@ -127,6 +148,10 @@ pub(super) async fn check_login(
             | RegistryError::Unreachable(why)
             | RegistryError::Unknown(why),
         )) => Err(Unconfirmed::Unknown(why)),
+        Ok(Err(
+            error
+            @ (RegistryError::Tls(_) | RegistryError::NoHostRoots | RegistryError::Limited(_)),
+        )) => Err(Unconfirmed::Unknown(error.to_string())),
     }
 }
 
@@ -153,11 +178,11 @@ pub(super) fn vanished(spec: &ContainerSpec) -> ExecutorError {
     ))
 }
 
-/// `login` says why it is unknown, if it is.
+/// Makes one attempt after the other, as long as the registry denies the image.
 pub(super) async fn pull(
     images: &Store,
     spec: &ContainerSpec,
-    login: &std::result::Result<Option<Login>, String>,
+    attempts: &[Access<'_>],
     progress: Progress<'_>,
 ) -> Result<()> {
     let image = &spec.image;
@@ -167,55 +192,45 @@ pub(super) async fn pull(
              here with `muster image load`"
         )));
     }
-    let access = login.as_ref().ok().and_then(Option::as_ref);
-    let credentials = access.map(credentials);
     // People know the image by the name that they wrote.
     let named = |text: String| progress(text.replace(&wanted(spec), image));
-    let pulled = images
-        .pull(&wanted(spec), credentials.as_ref(), &named)
-        .await;
-    match pulled {
-        Ok(_) => Ok(()),
-        Err(PullError::Registry(RegistryError::Denied(why))) => Err(denied(image, login, &why)),
-        Err(error) => Err(of_pull(image, &error)),
+    let mut denied = None;
+    for access in attempts {
+        match images
+            .pull(
+                &wanted(spec),
+                access.login().map(credentials).as_ref(),
+                &named,
+            )
+            .await
+        {
+            Ok(_) => return Ok(()),
+            Err(PullError::Registry(RegistryError::Denied(why))) => {
+                _ = denied.get_or_insert(access.denied(image, &why))
+            }
+            Err(error) => return Err(denied.unwrap_or_else(|| of_pull(image, &error))),
+        }
     }
+    denied.map_or(Ok(()), Err)
 }
 
 fn of_pull(image: &str, error: &PullError) -> ExecutorError {
     let refused = || ExecutorError::Refused(format!("image {image} cannot be pulled: {error}"));
     match error {
         PullError::Name(_)
-        | PullError::Registry(RegistryError::Missing(_) | RegistryError::Denied(_))
-        | PullError::Content(ContentError::Platform { .. }) => refused(),
+        | PullError::Registry(
+            RegistryError::Missing(_)
+            | RegistryError::Denied(_)
+            | RegistryError::Tls(_)
+            | RegistryError::NoHostRoots
+            | RegistryError::Limited(_),
+        )
+        | PullError::Content(ContentError::Platform { .. } | ContentError::Damaged(_)) => refused(),
         PullError::Registry(RegistryError::Unreachable(_) | RegistryError::Unknown(_))
         | PullError::Content(_) => {
             ExecutorError::Failed(format!("image {image} could not be pulled: {error}"))
         }
     }
-}
-
-/// Converts the refusal of a registry. Registries also refuse images that they do not have.
-fn denied(
-    image: &str,
-    login: &std::result::Result<Option<Login>, String>,
-    said: &str,
-) -> ExecutorError {
-    let registry = Registry::of_image(image);
-    let next = match login {
-        Ok(None) => {
-            format!("log in with `muster registry login {registry}`, and check the image's name")
-        }
-        Ok(Some(login)) => format!(
-            "check the image's name and the rights of {}, or log in again with `muster registry login {registry}`",
-            login.user()
-        ),
-        Err(why) => {
-            return ExecutorError::Failed(format!(
-                "image {image} could not be pulled: {said}; the login for {registry} is unknown here, because {why}"
-            ));
-        }
-    };
-    ExecutorError::Refused(format!("image {image} cannot be pulled: {said}; {next}"))
 }
 
 /// Converts the health check of an image.
@@ -230,10 +245,13 @@ pub(super) fn health(check: &Healthcheck) -> Option<HealthCheck> {
 }
 
 impl Inner {
-    /// Returns the ids of images that containers use.
-    fn used_images(&self) -> Result<BTreeSet<String>> {
+    /// Returns the ids of images that containers use. One that has exited never runs again.
+    pub(super) fn used_images(&self) -> Result<BTreeSet<String>> {
         let mut used = BTreeSet::new();
         for id in self.containers.ids().map_err(of_disk)? {
+            if let Ok(State::Exited(_)) = self.containers.state(&id) {
+                continue;
+            }
             let definition = self.containers.definition(&id).map_err(of_disk)?;
             used.extend(
                 definition.and_then(|mut definition| definition.labels.remove(define::IMAGE)),
@@ -248,9 +266,7 @@ impl Embedded {
     /// stay, because somebody has loaded them, or pulled them by hand.
     pub(super) async fn make_space(&self) -> Result<()> {
         let pruned = self.blocking(|inner| {
-            let disk = rustix::fs::statvfs(inner.images.layers())
-                .map_err(|error| of_disk(error.into()))?;
-            if disk.f_bavail.saturating_mul(100) > disk.f_blocks.saturating_mul(FREE_PERCENT_MIN) {
+            if !is_nearly_full(&inner.images.layers()).map_err(of_disk)? {
                 return Ok(Default::default());
             }
             let mut used = inner.used_images()?;
@@ -289,6 +305,14 @@ impl ImageStore for Embedded {
         listed.await?
     }
 
+    async fn held(&self, spec: &ContainerSpec) -> Result<Option<String>> {
+        Ok(held(&self.0.images, spec).map(|image| image.id))
+    }
+
+    async fn directory(&self) -> Result<PathBuf> {
+        Ok(self.0.images.layers())
+    }
+
     async fn load(&self, archive: tokio::fs::File, progress: Progress<'_>) -> Result<Vec<String>> {
         let archive = archive.into_std().await;
         let loaded = self.0.images.load(archive, progress).await;
@@ -314,9 +338,9 @@ impl ImageStore for Embedded {
         let pulled = self.0.images.pull(image, credentials.as_ref(), progress);
         match pulled.await {
             Ok(pulled) => Ok(pulled.id),
-            Err(PullError::Registry(RegistryError::Denied(why))) => {
-                Err(denied(image, &Ok(login.cloned()), &why))
-            }
+            Err(PullError::Registry(RegistryError::Denied(why))) => Err(login
+                .map_or(Access::Anonymous, Access::As)
+                .denied(image, &why)),
             Err(error) => Err(of_pull(image, &error)),
         }
     }

@@ -1,17 +1,22 @@
 //! The engine's containers, volumes and images as users of this host see them.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::PoisonError,
+};
 
 use async_trait::async_trait;
+use futures_util::stream::BoxStream;
 use muster_engine::{Definition, Mount, MountSource, Network, PortReservation, Protocol, State};
-use muster_types::endpoint;
+use muster_types::{endpoint, mount::VolumeOptions};
 
-use super::{Embedded, Inner, commands::Terminal, define, of_disk, of_engine, told};
+use super::{Embedded, Inner, commands::Terminal, define, of_disk, of_engine, told, volumes};
 use crate::executor::{
     ContainerId, ExecutorError, Result,
+    images::Pruned,
     inventory::{
-        ContainerDetails, Input, InterfaceDetails, Inventory, MountDetails, MountKind, PortDetails,
-        VolumeDetails,
+        ContainerDetails, ContainerEvent, HealthDetails, Input, InterfaceDetails, Inventory,
+        MountDetails, MountKind, PortDetails, VolumeDetails,
     },
     labels,
 };
@@ -27,12 +32,64 @@ impl Inventory for Embedded {
         listed.await?
     }
 
-    async fn volumes(&self) -> Result<Vec<VolumeDetails>> {
-        let listed = self.blocking(|inner| {
+    fn set_health(&self, container: &ContainerId, health: HealthDetails) {
+        self.0.journal.set_health(&container.0, health);
+    }
+
+    fn events(&self) -> (Vec<ContainerEvent>, BoxStream<'static, ContainerEvent>) {
+        self.0.journal.events()
+    }
+
+    async fn create_volume(&self, name: &str, options: VolumeOptions) -> Result<()> {
+        let name = name.to_owned();
+        let created = self.blocking(move |inner| {
+            let _volumes = inner
+                .volume_users
+                .read()
+                .unwrap_or_else(PoisonError::into_inner);
+            inner.volumes.create(&name, &options).map(drop)
+        });
+        created.await?
+    }
+
+    async fn remove_volume(&self, name: &str) -> Result<u64> {
+        let name = name.to_owned();
+        let removed = self.blocking(move |inner| {
+        let users = inner.volume_users.write().unwrap_or_else(PoisonError::into_inner);
+        if let Some(container) = inner.used_volumes()?.get(&name) {
+            return Err(ExecutorError::Refused(format!(
+                "volume is in use by container {container}; remove its service, or the container if it has exited"
+            )));
+        }
+        let detached = inner.volumes.detach(&name)?;
+        drop(users);
+        volumes::delete(&detached).map_err(of_disk)
+    });
+        removed.await?
+    }
+
+    async fn remove_images(&self, ids: BTreeSet<String>, all: bool) -> Result<Pruned> {
+        let pruned = self.blocking(move |inner| {
+            let used = inner.used_images()?;
+            let pruned = inner
+                .images
+                .prune_if(|id, has_tag| (all || !has_tag) && ids.contains(id) && !used.contains(id))
+                .map_err(of_disk)?;
+            Ok(Pruned {
+                images: pruned.images,
+                bytes: pruned.bytes,
+            })
+        });
+        pruned.await?
+    }
+
+    async fn volumes(&self, with_sizes: bool) -> Result<Vec<VolumeDetails>> {
+        let listed = self.blocking(move |inner| {
             let used = inner.used_volumes()?;
             let mut volumes = inner.volumes.list().map_err(of_disk)?;
             for volume in &mut volumes {
-                volume.is_used = used.contains(&volume.name);
+                volume.is_used = used.contains_key(&volume.name);
+                volume.size_bytes = with_sizes.then(|| volumes::size(&volume.folder));
             }
             Ok(volumes)
         });
@@ -78,16 +135,15 @@ impl Inner {
             State::Created | State::Starting | State::Exited(_) => (0, Vec::new()),
         };
         let label = |name: &str| definition.labels.get(name).cloned().unwrap_or_default();
-        let image_id = label(define::IMAGE);
-        // Containers of earlier versions do not have the name.
-        let image = Some(label(define::IMAGE_NAME)).filter(|name| !name.is_empty());
+
         let mounts = definition.mounts.iter();
         let mounts = mounts.map(|mount| self.mount(mount));
         Ok(Some(ContainerDetails {
             id: found.container,
             name: labels::name_in(&definition.labels),
-            image: image.unwrap_or_else(|| image_id.clone()),
-            image_id,
+            image: define::image_name(&definition),
+            image_id: label(define::IMAGE),
+            health: self.journal.health(id),
             state: told(state, define::address(&definition)),
             process,
             created_ms: times.created,
@@ -116,7 +172,12 @@ impl Inner {
                 let name = self.volumes.name_of(folder);
                 (MountKind::Volume, name, folder.clone())
             }
-            MountSource::Device { device, .. } => (MountKind::Volume, None, device.into()),
+            MountSource::Device { device, volume, .. } => {
+                let name = volume
+                    .as_ref()
+                    .and_then(|volume| self.volumes.name_of(volume));
+                (MountKind::Volume, name, device.into())
+            }
             MountSource::Tmpfs { .. } => (MountKind::Tmpfs, None, Default::default()),
         };
         MountDetails {
@@ -128,20 +189,16 @@ impl Inner {
         }
     }
 
-    fn used_volumes(&self) -> Result<BTreeSet<String>> {
-        let mut used = BTreeSet::new();
+    /// Returns the names of the volumes that containers use, each with one of these containers.
+    fn used_volumes(&self) -> Result<BTreeMap<String, String>> {
+        let mut used = BTreeMap::new();
         for id in self.containers.ids().map_err(of_disk)? {
             let definition = self.containers.definition(&id).map_err(of_disk)?;
-            let mounts = definition.map(|definition| definition.mounts);
-            used.extend(mounts.iter().flatten().filter_map(|mount| {
-                let folder: Option<&Path> = match &mount.source {
-                    MountSource::Volume { folder, .. } => Some(folder),
-                    MountSource::Bind { .. }
-                    | MountSource::Device { .. }
-                    | MountSource::Tmpfs { .. } => None,
-                };
-                self.volumes.name_of(folder?)
-            }));
+            let mounts = definition.iter().flat_map(|definition| &definition.mounts);
+            let names = mounts
+                .map(|mount| self.mount(mount).name)
+                .filter(|name| !name.is_empty());
+            used.extend(names.map(|name| (name, id.clone())));
         }
         Ok(used)
     }

@@ -10,7 +10,10 @@ use muster_types::{
 };
 
 use super::{Inner, define::refused, volumes::Volumes};
-use crate::{executor::Result, files};
+use crate::{
+    executor::{Result, anonymous_volumes},
+    files,
+};
 
 pub(super) fn all(inner: &Inner, assignment: &Assignment, config: &Config) -> Result<Vec<Mount>> {
     let spec = &assignment.template.spec.container;
@@ -28,15 +31,14 @@ pub(super) fn all(inner: &Inner, assignment: &Assignment, config: &Config) -> Re
         });
     }
     // Folders that the image declares as volumes stay writable in a read-only container.
-    let is_mounted = |target: &str| spec.mounts.iter().any(|mount| mount.is_at(target));
-    let declared = config.volumes.iter().filter(|target| !is_mounted(target));
-    for (number, target) in declared.enumerate() {
+    let declared = anonymous_volumes(assignment, &config.volumes);
+    for (number, target) in declared.into_iter().enumerate() {
         mounts.push(Mount {
             source: MountSource::Volume {
                 folder: own.join(format!("image-volume-{number}")),
                 copies: true,
             },
-            target: target.clone(),
+            target,
             read_only: false,
         });
     }
@@ -94,9 +96,14 @@ fn source(volumes: &Volumes, wanted: &mount::MountSource, unnamed: &Path) -> Res
             }
         }
         mount::MountSource::Volume { name, options } => volumes.source(name, options)?,
-        mount::MountSource::Tmpfs { size_bytes, mode } => MountSource::Tmpfs {
+        mount::MountSource::Tmpfs {
+            size_bytes,
+            mode,
+            options,
+        } => MountSource::Tmpfs {
             size_bytes: *size_bytes,
             mode: *mode,
+            options: options.clone(),
         },
     })
 }

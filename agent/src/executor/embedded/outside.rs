@@ -52,6 +52,8 @@ struct Places {
     last: Option<Ipv4Addr>,
     /// Containers in networks of the cluster.
     joined: BTreeSet<String>,
+    /// An earlier daemon may have left rules.
+    has_rules: bool,
     /// Published ports of running containers.
     ports: BTreeMap<String, Vec<PublishedPort>>,
 }
@@ -79,6 +81,11 @@ impl Outside {
             };
             // Containers of an earlier membership are not the node's.
             if labels::owner(&self.0.identity, |name| definition.labels.get(name)).is_none() {
+                continue;
+            }
+            // The rules for its ports may still be there.
+            state.has_rules |= !definition.ports.is_empty();
+            if let Ok(State::Exited(_)) = containers.state(&id) {
                 continue;
             }
             if matches!(definition.network, Network::Own(_)) {
@@ -138,15 +145,20 @@ impl Outside {
         }))
     }
 
-    /// Takes the place back after the container was removed.
+    /// Takes the address and the ports back from a container that has exited or was removed.
     pub(super) async fn release(&self, id: &str) {
-        let mut state = self.0.state.lock().await;
-        state.taken.retain(|_, holder| holder != id);
-        state.joined.remove(id);
-        // Rules for its ports would lead to the next container with this address.
-        if state.ports.remove(id).is_some() {
-            self.0.settle(&mut state).await;
-        }
+        let (shared, id) = (Arc::clone(&self.0), id.to_owned());
+        // The rules must follow even if the caller is cancelled.
+        let released = tokio::spawn(async move {
+            let mut state = shared.state.lock().await;
+            state.taken.retain(|_, holder| *holder != id);
+            state.joined.remove(&id);
+            if state.ports.remove(&id).is_some() {
+                shared.settle(&mut state).await;
+            }
+        });
+        // It fails only when the daemon stops.
+        drop(released.await);
     }
 
     /// Makes the packet rules for the ports of a container that has started.
@@ -175,7 +187,10 @@ impl Outside {
         tokio::spawn(async move {
             while let Some(shared) = Weak::upgrade(&shared) {
                 let mut state = shared.state.lock().await;
-                if !state.taken.is_empty() || !state.joined.is_empty() {
+                if std::mem::take(&mut state.has_rules)
+                    || !state.taken.is_empty()
+                    || !state.joined.is_empty()
+                {
                     // Looks at the bridge again.
                     state.bridge = None;
                     shared.settle(&mut state).await;

@@ -7,11 +7,12 @@ use std::{
     os::fd::{AsFd, AsRawFd},
     path::Path,
     process::Stdio,
+    sync::PoisonError,
     time::Duration,
 };
 
 use muster_engine::{Containers, Report, State};
-use muster_types::assignment::Assignment;
+use muster_types::{assignment::Assignment, pin::ImagePin};
 use tokio::{
     io::{AsyncBufReadExt, BufReader, Interest, unix::AsyncFd},
     process::{Child, Command},
@@ -93,8 +94,21 @@ impl Embedded {
         let place = self.0.outside.place(assignment).await?;
         let (id, assignment) = (assignment.task_id.to_string(), assignment.clone());
         let created = self.blocking(move |inner| {
+            let _volumes = inner
+                .volume_users
+                .read()
+                .unwrap_or_else(PoisonError::into_inner);
             let definition = define::definition(inner, &assignment, &image, place)?;
-            inner.containers.create(&definition).map_err(of_disk)
+            let spec = &assignment.template.spec.container;
+            if let Some(ImagePin::Digest(_)) = spec.pin
+                && let Err(error) = inner.images.note_tag(&spec.image, &image.id)
+            {
+                tracing::debug!(%error, image = spec.image, "cannot note the tag of an image");
+            }
+            inner.containers.create(&definition).map_err(of_disk)?;
+            inner.journal.add(&definition, false);
+            inner.journal.record(&definition.id, "create");
+            Ok(())
         });
         let created = created.await.flatten();
         if created.is_err() {
@@ -129,6 +143,7 @@ impl Embedded {
         {
             self.0.outside.publish(&definition, &started).await;
         }
+        self.0.journal.record(&container.0, "start");
         Ok(address)
     }
 
@@ -147,7 +162,9 @@ impl Embedded {
         loop {
             match self.settled(container).await? {
                 State::Exited(exit) => {
+                    self.0.outside.release(&container.0).await;
                     let exit = exit_of(exit);
+                    self.0.journal.exited(&container.0, &exit);
                     return Ok(exit);
                 }
                 State::Created | State::Starting => {
@@ -187,17 +204,22 @@ impl Embedded {
         };
         match self.settled(container).await? {
             State::Running(_) => {}
-            State::Created | State::Starting | State::Exited(_) => return Ok(()),
+            State::Exited(_) => return ended().await,
+            State::Created | State::Starting => return Ok(()),
         }
         signal(false).await?.map_err(of_engine)?;
+        self.0.journal.record(&container.0, "kill");
         if let Ok(ended) = timeout(grace, ended()).await {
-            return ended;
+            ended?;
+        } else {
+            signal(true).await?.map_err(of_engine)?;
+            timeout(KILL_MAX, ended()).await.map_err(|_| {
+        ExecutorError::Failed(format!(
+            "the container does not end after SIGKILL; a process of it may wait for a disk ({container})"
+        ))
+    })??;
         }
-        signal(true).await?.map_err(of_engine)?;
-        timeout(KILL_MAX, ended()).await.unwrap_or_else(|_| {
-            Err(ExecutorError::Failed(format!(
-                "the container does not end after SIGKILL; a process of it may wait for a disk ({container})"
-            )))
-        })
+        self.0.journal.record(&container.0, "stop");
+        Ok(())
     }
 }

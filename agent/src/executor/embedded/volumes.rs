@@ -3,6 +3,12 @@
 //! The first container that uses a volume decides its options. A later one that names others is
 //! refused, because its program would write to another place than its user thinks.
 
+use super::Embedded;
+use crate::executor::{
+    inventory::Inventory,
+    volumes::{NamedVolume, VolumeStore},
+};
+use async_trait::async_trait;
 use std::{
     collections::BTreeSet,
     fs, io,
@@ -18,6 +24,8 @@ use crate::executor::{ExecutorError, Result, inventory::VolumeDetails};
 
 /// File with the options of a volume.
 const OPTIONS: &str = "options.json";
+/// Prefix of a volume's directory while it is deleted. No name of a volume begins like it.
+const DETACHED: &str = ".removed-";
 
 #[derive(Debug)]
 pub(super) struct Volumes {
@@ -30,12 +38,32 @@ impl Volumes {
         Ok(Self { folder })
     }
 
-    /// Returns the source of a mount. Creates the volume if it does not exist.
-    pub(super) fn source(&self, name: &str, options: &VolumeOptions) -> Result<MountSource> {
-        let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_.-".contains(letter);
-        if !name.starts_with(|first: char| first.is_ascii_alphanumeric())
-            || !name.chars().all(is_plain)
-        {
+    /// Takes a volume out of the list at once. Returns the directory that is left to [`delete`].
+    pub(super) fn detach(&self, name: &str) -> Result<PathBuf> {
+        let volume = self.folder.join(name);
+        if !is_name(name) || !volume.join(OPTIONS).exists() {
+            return Err(ExecutorError::Gone);
+        }
+        let detached = self
+            .folder
+            .join(format!("{DETACHED}{:016x}", rand::random::<u64>()));
+        fs::rename(volume, &detached).map_err(of_disk)?;
+        Ok(detached)
+    }
+
+    /// Completes the removals that a stop of the daemon has interrupted.
+    pub(super) fn sweep(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.folder)?.flatten() {
+            if entry.file_name().to_string_lossy().starts_with(DETACHED) {
+                std::thread::spawn(move || fs::remove_dir_all(entry.path()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the volume if it does not exist. Returns the options that it has.
+    pub(super) fn create(&self, name: &str, options: &VolumeOptions) -> Result<VolumeOptions> {
+        if !is_name(name) {
             return Err(ExecutorError::Refused(format!(
                 "a volume cannot have the name {name}; use letters, digits, and . _ - after the first letter"
             )));
@@ -46,8 +74,12 @@ impl Volumes {
                 options.driver
             )));
         }
-        let folder = self.folder.join(name);
-        let known = self.known(name, options).map_err(of_disk)?;
+        self.known(name, options).map_err(of_disk)
+    }
+
+    /// Returns the source of a mount. Creates the volume if it does not exist.
+    pub(super) fn source(&self, name: &str, options: &VolumeOptions) -> Result<MountSource> {
+        let (folder, known) = (self.folder.join(name), self.create(name, options)?);
         if !options.driver_options.is_empty() && known.driver_options != options.driver_options {
             let (before, now) = (&known.driver_options, &options.driver_options);
             // Options can contain passwords, so only their names are shown.
@@ -63,7 +95,7 @@ impl Volumes {
                 folder.display()
             )));
         }
-        Ok(match device(&known) {
+        Ok(match device(&known, folder, !options.no_copy) {
             Some(device) => device,
             None => MountSource::Volume {
                 folder: self.files(name),
@@ -82,6 +114,9 @@ impl Volumes {
             let (Ok(text), Ok(name)) = (fs::read(&record), entry.file_name().into_string()) else {
                 continue;
             };
+            if !is_name(&name) {
+                continue;
+            }
             let options: VolumeOptions = serde_json::from_slice(&text)?;
             let created = fs::metadata(&record)?.modified()?;
             let created = created.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -92,15 +127,34 @@ impl Volumes {
                 labels: options.labels,
                 options: options.driver_options.into_keys().collect(),
                 is_used: false,
+                size_bytes: None,
             });
         }
         volumes.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(volumes)
     }
 
-    /// Returns the name of the volume that has its files in the folder.
-    pub(super) fn name_of(&self, files: &Path) -> Option<String> {
-        let name = files.strip_prefix(&self.folder).ok()?.parent()?;
+    fn find(&self, name: &str) -> io::Result<Option<NamedVolume>> {
+        if !is_name(name) {
+            return Ok(None);
+        }
+        match fs::read(self.folder.join(name).join(OPTIONS)) {
+            Ok(text) => Ok(Some(self.named(name, &serde_json::from_slice(&text)?))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn named(&self, name: &str, options: &VolumeOptions) -> NamedVolume {
+        NamedVolume {
+            name: name.to_owned(),
+            data: options.is_local().then(|| self.files(name)),
+        }
+    }
+
+    /// Returns the name of the volume that the path belongs to.
+    pub(super) fn name_of(&self, path: &Path) -> Option<String> {
+        let name = path.strip_prefix(&self.folder).ok()?.iter().next()?;
         Some(name.to_str()?.to_owned())
     }
 
@@ -118,6 +172,7 @@ impl Volumes {
                 fs::create_dir_all(&folder)?;
                 let new = folder.join("options.new");
                 fs::write(&new, serde_json::to_vec(options)?)?;
+                fs::File::open(&new)?.sync_all()?;
                 fs::rename(new, record)?;
                 Ok(options.clone())
             }
@@ -126,8 +181,57 @@ impl Volumes {
     }
 }
 
+#[async_trait]
+impl VolumeStore for Embedded {
+    async fn list(&self) -> Result<Vec<NamedVolume>> {
+        let listed = self
+            .blocking(|inner| inner.volumes.list())
+            .await?
+            .map_err(of_disk)?;
+        let named = |volume: VolumeDetails| NamedVolume {
+            name: volume.name,
+            data: volume.options.is_empty().then_some(volume.folder),
+        };
+        Ok(listed.into_iter().map(named).collect())
+    }
+
+    async fn find(&self, name: &str) -> Result<Option<NamedVolume>> {
+        let name = name.to_owned();
+        self.blocking(move |inner| inner.volumes.find(&name))
+            .await?
+            .map_err(of_disk)
+    }
+
+    async fn create(&self, name: &str, options: &VolumeOptions) -> Result<NamedVolume> {
+        self.create_volume(name, options.clone()).await?;
+        self.find(name).await?.ok_or(ExecutorError::Gone)
+    }
+
+    async fn remove(&self, name: &str) -> Result<()> {
+        match self.remove_volume(name).await {
+            Ok(_) | Err(ExecutorError::Gone) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_.-".contains(letter);
+    name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.chars().all(is_plain)
+}
+
+/// Deletes a detached volume, and returns the size of its files.
+pub(super) fn delete(detached: &Path) -> io::Result<u64> {
+    let bytes = size(&detached.join("files"));
+    fs::remove_dir_all(detached).map(|()| bytes)
+}
+
+pub(super) fn size(directory: &Path) -> u64 {
+    crate::volumes::measure(directory, usize::MAX).map_or(0, |size| size.bytes)
+}
+
 /// Converts the options `type`, `device` and `o` of Docker's local driver.
-fn device(options: &VolumeOptions) -> Option<MountSource> {
+fn device(options: &VolumeOptions, volume: PathBuf, copies: bool) -> Option<MountSource> {
     let option = |name: &str| {
         options
             .driver_options
@@ -145,6 +249,8 @@ fn device(options: &VolumeOptions) -> Option<MountSource> {
         kind: option("type"),
         device,
         options: own.map(str::to_owned).collect(),
+        volume: Some(volume),
+        copies,
     })
 }
 
@@ -188,6 +294,8 @@ mod tests {
             kind: "nfs".to_owned(),
             device: ":/a".to_owned(),
             options: vec!["addr=10.0.0.1".to_owned(), "rw".to_owned()],
+            volume: Some(folder.path().join("volumes/data")),
+            copies: true,
         };
         assert_eq!(mounted, expected);
         assert_eq!(

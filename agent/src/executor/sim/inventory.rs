@@ -1,15 +1,23 @@
 //! Simulated containers as users of this host see them.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    collections::BTreeSet,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use async_trait::async_trait;
-use muster_types::network::ethernet_address;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use muster_types::{mount::VolumeOptions, network::ethernet_address};
 use tokio::time::Instant;
 
 use super::{Sim, container::Container};
 use crate::executor::{
     ContainerId, ContainerState, ExecutorError, Result, environment,
-    inventory::{ContainerDetails, Input, InterfaceDetails, Inventory, PortDetails, VolumeDetails},
+    images::Pruned,
+    inventory::{
+        ContainerDetails, ContainerEvent, HealthDetails, Input, InterfaceDetails, Inventory,
+        PortDetails, VolumeDetails,
+    },
     labels,
 };
 
@@ -24,8 +32,31 @@ impl Inventory for Sim {
             .collect())
     }
 
-    async fn volumes(&self) -> Result<Vec<VolumeDetails>> {
+    fn set_health(&self, _container: &ContainerId, _health: HealthDetails) {}
+
+    fn events(&self) -> (Vec<ContainerEvent>, BoxStream<'static, ContainerEvent>) {
+        (Vec::new(), stream::pending().boxed())
+    }
+
+    async fn volumes(&self, _with_sizes: bool) -> Result<Vec<VolumeDetails>> {
         Ok(Vec::new())
+    }
+
+    async fn create_volume(&self, _name: &str, _options: VolumeOptions) -> Result<()> {
+        Err(ExecutorError::Refused(
+            "simulated containers have no volumes".to_owned(),
+        ))
+    }
+
+    async fn remove_volume(&self, _name: &str) -> Result<u64> {
+        Err(ExecutorError::Gone)
+    }
+
+    async fn remove_images(&self, _ids: BTreeSet<String>, _all: bool) -> Result<Pruned> {
+        Ok(Pruned {
+            images: Vec::new(),
+            bytes: 0,
+        })
     }
 
     async fn image(&self, _image: &str) -> Result<(String, Vec<u8>)> {
@@ -95,6 +126,7 @@ impl Sim {
             mounts: Vec::new(),
             interfaces: interfaces.collect(),
             ports: ports.collect(),
+            health: None,
         }
     }
 }

@@ -73,7 +73,8 @@ impl Edge {
             node,
             dial: nodes.seen_from(node),
             ip: ip(network, 1),
-            shows_clients: false,
+            removed_nodes: tokio::sync::watch::Sender::default().subscribe(),
+            process: None,
         });
         let (handle, shutdown) = (ingress.handle(), CancellationToken::new());
         let running = tokio::spawn(ingress.run(shutdown.clone()));

@@ -13,17 +13,17 @@ async fn shows(edge: &Edge, expected: [u64; 4]) {
     let numbers = || {
         let ports = edge.handle.traffic();
         let is_tcp = |of: &&PortTraffic| of.protocol == super::Protocol::Tcp;
-        let of = ports.iter().find(is_tcp).expect("the port is open");
+        let of = ports.iter().find(is_tcp)?;
         assert_eq!(of.port, Some(PUBLISHED));
-        [
+        Some([
             of.accepted,
             of.open,
             of.failed,
             of.waits.classes.iter().sum(),
-        ]
+        ])
     };
     let settled = async {
-        while numbers() != expected {
+        while numbers() != Some(expected) {
             sleep(Duration::from_millis(1)).await;
         }
     };

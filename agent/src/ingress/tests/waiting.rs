@@ -17,14 +17,14 @@ async fn until(what: &str, reached: impl Fn() -> bool) {
 async fn clients_that_wait_take_half_of_the_permits_and_none_once_they_have_given_up() {
     let edge = Edge::start();
     edge.publish(&[]);
-    let shared = edge.handle.shared.clone();
+    let shared = edge.handle.proxy().expect("in this process").shared.clone();
     let room = shared.waiting_permits.available_permits();
     assert!(2 * room <= shared.permits.available_permits());
     let all_but_one = shared
         .waiting_permits
         .try_acquire_many(u32::try_from(room).expect("few") - 1)
         .expect("nobody waits");
-    let begin = Instant::now();
+
     let mut waits = edge.connect().await;
     waits.send("GET / HTTP/1.1\r\n\r\n").await;
     until("the client to wait", || {
@@ -37,15 +37,22 @@ async fn clients_that_wait_take_half_of_the_permits_and_none_once_they_have_give
         "one too many is refused"
     );
 
+    // Only this task advances the clock, and not far enough for the client's wait to time out.
+    tokio::time::pause();
     drop(waits);
-    until("the client's end to be seen", || {
-        shared.waiting_permits.available_permits() == 1
-    })
-    .await;
-    assert!(
-        begin.elapsed() < HOLD_MAX,
-        "it kept its place as if it were there"
-    );
+    let deadline = std::time::Instant::now() + DEADLINE;
+    let last = tokio::time::Instant::now() + HOLD_MAX / 2;
+    while shared.waiting_permits.available_permits() == 0 {
+        assert!(
+            std::time::Instant::now() < deadline,
+            "the closed connection keeps its permit"
+        );
+        tokio::time::advance(Duration::from_millis(u64::from(
+            tokio::time::Instant::now() < last,
+        )))
+        .await;
+    }
+    tokio::time::resume();
     let _server = edge.serve(11, Manners::Proper).await;
     let mut next = edge.connect().await;
     next.send("GET / HTTP/1.1\r\n\r\n").await;

@@ -4,7 +4,7 @@
 use std::{
     io::{self, IoSlice, IoSliceMut},
     net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
-    os::fd::AsRawFd,
+    os::fd::{AsRawFd, OwnedFd},
 };
 
 use nix::{
@@ -31,13 +31,18 @@ pub(in crate::ingress) struct Published(UdpSocket);
 pub(super) const DATAGRAM_BYTES_MAX: usize = 65_535;
 
 impl Published {
-    pub(in crate::ingress) fn bind(ip: IpAddr, port: u16) -> io::Result<Self> {
+    pub(in crate::ingress) fn bind(ip: IpAddr, port: u16) -> io::Result<OwnedFd> {
         let socket = std::net::UdpSocket::bind((ip, port))?;
         socket.set_nonblocking(true)?;
         if ip.is_ipv4() {
             setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?;
         }
-        UdpSocket::from_std(socket).map(Self)
+        Ok(socket.into())
+    }
+
+    /// Takes a socket of [`Published::bind`].
+    pub(in crate::ingress) fn new(socket: OwnedFd) -> io::Result<Self> {
+        UdpSocket::from_std(socket.into()).map(Self)
     }
 
     fn is_ipv4(&self) -> bool {

@@ -56,7 +56,11 @@ impl Dial for Clear {
         async move {
             let agent = agent.ok_or(io::ErrorKind::ConnectionRefused)?;
             let (near, far) = duplex(WIRE_BYTES);
-            agent.accept_relay(from, Box::new(far));
+            agent
+                .ingress()
+                .proxy()
+                .expect("in this process")
+                .accept_relay(from, Box::new(far));
             Ok(Box::new(near) as Stream)
         }
         .boxed()

@@ -363,7 +363,17 @@ impl Dispatcher for Service {
         &self,
         _request: Request<v1::FetchLoginRequest>,
     ) -> Result<Response<v1::FetchLoginResponse>, Status> {
-        Ok(Response::new(v1::FetchLoginResponse { login: None }))
+        Ok(Response::new(v1::FetchLoginResponse {
+            login: None,
+            fallbacks: Vec::new(),
+        }))
+    }
+
+    async fn fetch_cleanup(
+        &self,
+        _request: Request<v1::FetchCleanupRequest>,
+    ) -> Result<Response<v1::FetchCleanupResponse>, Status> {
+        Err(Status::unimplemented("this manager has no specs"))
     }
 }
 
@@ -381,6 +391,7 @@ async fn serve(
         lease_ms: if said.long_lease { 600_000 } else { 1_000 },
         orders: Some(ordered.clone()),
         incarnation: said.incarnation,
+        handles_shutdown: false,
     }));
     let mut told = 0;
     let mut log_open = false;
@@ -484,8 +495,10 @@ fn hear(message: v1::AgentMessage, heard: &mut Heard, silent: bool) -> Option<Me
             }
             (!silent).then_some(Message::HeartbeatAck(HeartbeatAck {
                 sequence: heartbeat.sequence,
+                may_shut_down: false,
             }))
         }
+        FromAgent::Volumes(_) => panic!("a response without a request"),
         FromAgent::Reports(_) if silent => None,
         FromAgent::Reports(reports) => {
             heard.messages += 1;
@@ -536,5 +549,8 @@ pub(crate) fn assignment(number: u128, env: &[&str]) -> Assignment {
         }),
         limits: Limits::default(),
         networks: Vec::new(),
+        no_new_privileges: false,
+        volumes: Vec::new(),
+        awaits_volumes: false,
     }
 }

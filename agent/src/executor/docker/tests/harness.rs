@@ -81,16 +81,10 @@ pub(super) struct Bench {
 }
 
 impl Bench {
-    /// Creates the image. Returns None and prints a message if there is no engine. Under CI, a
-    /// missing engine is a failure.
-    pub(super) async fn new(changes: &[&str]) -> Option<Self> {
+    /// Creates the image. Fails if there is no engine.
+    pub(super) async fn new(changes: &[&str]) -> std::result::Result<Self, &'static str> {
         if !Path::new(Docker::SOCKET).exists() {
-            assert!(
-                std::env::var("CI").as_deref() != Ok("true"),
-                "CI must have a Docker Engine"
-            );
-            println!("skipped: no Docker Engine");
-            return None;
+            return Err("it needs Docker Engine");
         }
         let unique = u128::from(std::process::id()) << 64
             | u128::from(BENCHES.fetch_add(1, Ordering::Relaxed));
@@ -131,7 +125,7 @@ impl Bench {
             .expect("it is there now")
             .id
             .expect("it has an id");
-        Some(Self {
+        Ok(Self {
             docker,
             identity,
             tag,
@@ -173,6 +167,9 @@ impl Bench {
             }),
             limits,
             networks: Vec::new(),
+            no_new_privileges: false,
+            volumes: Vec::new(),
+            awaits_volumes: false,
         }
     }
 

@@ -15,8 +15,8 @@ pub(super) struct NoLogin;
 
 #[async_trait::async_trait]
 impl Logins for NoLogin {
-    async fn login(&self) -> std::result::Result<Option<Login>, String> {
-        Ok(None)
+    async fn logins(&self) -> std::result::Result<Vec<Login>, String> {
+        Ok(Vec::new())
     }
 }
 
@@ -26,8 +26,8 @@ struct Known(std::result::Result<Login, String>);
 
 #[async_trait::async_trait]
 impl Logins for Known {
-    async fn login(&self) -> std::result::Result<Option<Login>, String> {
-        self.0.clone().map(Some)
+    async fn logins(&self) -> std::result::Result<Vec<Login>, String> {
+        self.0.clone().map(|login| vec![login])
     }
 }
 

@@ -53,7 +53,8 @@ async fn resolved(api_version: &'static str, pulled: bool) -> (ImagePin, bool) {
         fake.docker
             .resolve("app:1", None)
             .await
-            .expect("it is here"),
+            .expect("it is here")
+            .pin,
         fake.was_asked("/distribution/"),
     )
 }

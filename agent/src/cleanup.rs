@@ -1,0 +1,265 @@
+//! Removes the containers of old tasks and the images that no spec needs, periodically and on a manager's request.
+//!
+//! Each pass begins with a request to the leader, which knows the specs and the tasks. A node without a leader
+//! removes nothing. Tasks get their images through [`Cleanup::fetch`], which records them in the [`ledger`].
+
+mod ledger;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use muster_proto::v1;
+use muster_types::{assignment::Assignment, id::TaskId};
+use tokio::{
+    sync::Mutex,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+use tonic::Code;
+use tracing::{debug, info, warn};
+
+pub(crate) use self::ledger::ImageLedger;
+use self::ledger::Rule;
+use crate::{
+    executor::{
+        self, ContainerState, Executor, ExecutorError,
+        images::{ImageStore, ImageSummary, Progress, is_nearly_full},
+    },
+    files::Files,
+    store::kept::Kept,
+    task::Directory,
+};
+
+/// Interval between two periodic passes.
+const INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// Time for which old containers and unneeded images are kept. The logs of a Friday are there on Monday.
+const RETENTION: Duration = Duration::from_secs(3 * 24 * 60 * 60);
+/// The same on a disk that is nearly full.
+const SHORT_RETENTION: Duration = Duration::from_secs(60 * 60);
+/// Timeout of the request to the leader.
+const FETCH_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CleanupError {
+    #[error("it has no session with a manager; check its connection, then try again")]
+    NoSession,
+    #[error("the leader's muster is too old for this; upgrade all managers")]
+    OldLeader,
+    #[error("the leader did not list the images in use: {0}")]
+    Leader(String),
+    #[error(transparent)]
+    Engine(#[from] ExecutorError),
+}
+
+/// Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Cleanup(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    executor: Arc<dyn Executor>,
+    directory: Arc<Directory>,
+    /// Has the channel of the present session.
+    files: Files,
+    /// Held while an image is removed, so a task either prevents the removal or sees its result.
+    images: Mutex<Images>,
+    /// Held during a pass.
+    passing: Mutex<()>,
+}
+
+#[derive(Debug)]
+struct Images {
+    ledger: Kept<ImageLedger>,
+    /// Ids that tasks have used since the latest pass began. The leader's response may predate these tasks.
+    fresh: BTreeSet<String>,
+}
+
+impl Cleanup {
+    pub(crate) fn new(
+        executor: Arc<dyn Executor>,
+        directory: Arc<Directory>,
+        files: Files,
+        ledger: Kept<ImageLedger>,
+    ) -> Self {
+        let fresh = BTreeSet::new();
+        Self(Arc::new(Inner {
+            executor,
+            directory,
+            files,
+            images: Mutex::new(Images { ledger, fresh }),
+            passing: Mutex::default(),
+        }))
+    }
+
+    /// Pulls the image of a task if this host does not have it, and records its use.
+    pub(crate) async fn fetch(
+        &self,
+        assignment: &Assignment,
+        progress: Progress<'_>,
+    ) -> executor::Result<()> {
+        let (executor, spec) = (&self.0.executor, &assignment.template.spec.container);
+        let logins = self.0.files.logins(assignment.task_id);
+        let Some(store) = executor.images() else {
+            return executor.fetch(assignment, &logins, progress).await;
+        };
+        let mut held = store.held(spec).await?;
+        let is_pulled = held.is_none();
+        if is_pulled {
+            executor.fetch(assignment, &logins, progress).await?;
+            held = store.held(spec).await?;
+        }
+        if let Some(id) = held {
+            let mut images = self.0.images.lock().await;
+            let mut ledger = images.ledger.get();
+            ledger.record(&id, spec, is_pulled);
+            images.ledger.set(ledger);
+            images.fresh.insert(id);
+        }
+        Ok(())
+    }
+
+    /// Makes the periodic passes until `shutdown`.
+    pub(crate) async fn run(self, shutdown: CancellationToken) {
+        let passes = async {
+            loop {
+                sleep(INTERVAL).await;
+                let rule = Rule {
+                    unneeded_min: self.retention().await,
+                    includes_unpulled: false,
+                };
+                match self.pass(INTERVAL, rule).await {
+                    Ok(removed) => {
+                        for error in removed.errors {
+                            warn!("{error}");
+                        }
+                    }
+                    Err(error) => debug!(%error, "this node skips a clean-up"),
+                }
+            }
+        };
+        shutdown.run_until_cancelled(passes).await;
+    }
+
+    /// Makes a pass without any retention.
+    pub(crate) async fn now(&self, includes_unpulled: bool) -> Result<v1::CleanedUp, CleanupError> {
+        let rule = Rule {
+            unneeded_min: Duration::ZERO,
+            includes_unpulled,
+        };
+        self.pass(Duration::ZERO, rule).await
+    }
+
+    async fn retention(&self) -> Duration {
+        let Some(store) = self.0.executor.images() else {
+            return RETENTION;
+        };
+        let Ok(directory) = store.directory().await else {
+            return RETENTION;
+        };
+        match tokio::task::spawn_blocking(move || is_nearly_full(&directory)).await {
+            Ok(Ok(true)) => SHORT_RETENTION,
+            Ok(Ok(false) | Err(_)) | Err(_) => RETENTION,
+        }
+    }
+
+    async fn pass(&self, elapsed: Duration, rule: Rule) -> Result<v1::CleanedUp, CleanupError> {
+        let _passing = self.0.passing.lock().await;
+        self.0.images.lock().await.fresh.clear();
+        let orders = self.orders(rule.unneeded_min).await?;
+        let mut removed = v1::CleanedUp::default();
+        // Containers go first, because Docker Engine keeps the layers of an image for them.
+        for task in orders.old_task_ids.iter().filter_map(|id| id.parse().ok()) {
+            match self.remove_container(task).await {
+                Ok(was_there) => removed.containers += u32::from(was_there),
+                Err(error @ ExecutorError::Unavailable(_)) => return Err(error.into()),
+                Err(error) => removed
+                    .errors
+                    .push(format!("the container of task {task} remains: {error}")),
+            }
+        }
+        if let Some(store) = self.0.executor.images() {
+            let needed = orders.needed_images.into_iter().collect();
+            for image in self.expired(store, needed, elapsed, rule).await? {
+                self.remove_image(store, image, &mut removed).await;
+            }
+        }
+        if removed.containers > 0 || !removed.images.is_empty() {
+            info!(containers = removed.containers, images = ?removed.images, "removed old containers and images");
+        }
+        Ok(removed)
+    }
+
+    async fn orders(&self, retention: Duration) -> Result<v1::FetchCleanupResponse, CleanupError> {
+        let manager = self.0.files.manager().ok_or(CleanupError::NoSession)?;
+        let mut manager =
+            manager.max_decoding_message_size(muster_types::assignment::MANAGER_MESSAGE_BYTES_MAX);
+        let request = v1::FetchCleanupRequest {
+            retention_ms: u64::try_from(retention.as_millis()).unwrap_or(u64::MAX),
+        };
+        match timeout(FETCH_MAX, manager.fetch_cleanup(request)).await {
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => Err(CleanupError::OldLeader),
+            Ok(Err(status)) => Err(CleanupError::Leader(status.message().to_owned())),
+            Err(_elapsed) => Err(CleanupError::NoSession),
+        }
+    }
+
+    /// Returns whether there was a container to remove.
+    async fn remove_container(&self, task: TaskId) -> executor::Result<bool> {
+        let Some(container) = self.0.directory.get(task) else {
+            return Ok(false);
+        };
+        let was_there = match self.0.executor.inspect(&container).await {
+            // The managers give up tasks of a node that was away. The task's actor stops them in order.
+            Ok(ContainerState::Running { .. }) => return Ok(false),
+            Ok(ContainerState::Created | ContainerState::Exited(_)) => true,
+            Err(ExecutorError::Gone) => false,
+            Err(error) => return Err(error),
+        };
+        self.0.executor.remove(&container).await?;
+        self.0.directory.note_removal(task);
+        Ok(was_there)
+    }
+
+    async fn expired(
+        &self,
+        store: &dyn ImageStore,
+        mut needed: BTreeSet<String>,
+        elapsed: Duration,
+        rule: Rule,
+    ) -> executor::Result<Vec<ImageSummary>> {
+        if self.0.images.lock().await.ledger.get().is_empty() {
+            return Ok(Vec::new());
+        }
+        let present = store.images().await?;
+        let images = self.0.images.lock().await;
+        needed.extend(images.fresh.iter().cloned());
+        let mut ledger = images.ledger.get();
+        let expired = ledger.expire(present, &needed, elapsed, rule);
+        images.ledger.set(ledger);
+        Ok(expired)
+    }
+
+    async fn remove_image(
+        &self,
+        store: &dyn ImageStore,
+        image: ImageSummary,
+        removed: &mut v1::CleanedUp,
+    ) {
+        let images = self.0.images.lock().await;
+        if images.fresh.contains(&image.id) {
+            return;
+        }
+        let name = image.tags.first().or(image.digests.first());
+        let name = name.unwrap_or(&image.id).clone();
+        match store.remove(&image.id).await {
+            Ok(_) => {
+                removed.images.push(name);
+                removed.image_bytes += image.size_bytes;
+            }
+            Err(ExecutorError::Gone) => {}
+            Err(error) => removed
+                .errors
+                .push(format!("image {name} remains: {error}")),
+        }
+    }
+}

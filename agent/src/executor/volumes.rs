@@ -1,0 +1,30 @@
+//! Named volumes of an engine. Both engines keep the files of a volume in a directory whose parent belongs to this
+//! volume alone, and remove the parent with the volume.
+
+use std::path::PathBuf;
+
+use async_trait::async_trait;
+use muster_types::mount::VolumeOptions;
+
+use super::Result;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedVolume {
+    pub name: String,
+    /// The directory that containers mount. `None` for a volume with a driver or with options.
+    pub data: Option<PathBuf>,
+}
+
+#[async_trait]
+pub trait VolumeStore: Send + Sync {
+    /// Lists the volumes that have a name.
+    async fn list(&self) -> Result<Vec<NamedVolume>>;
+
+    async fn find(&self, name: &str) -> Result<Option<NamedVolume>>;
+
+    /// Changes nothing if the volume exists.
+    async fn create(&self, name: &str, options: &VolumeOptions) -> Result<NamedVolume>;
+
+    /// Refused while a container has the volume.
+    async fn remove(&self, name: &str) -> Result<()>;
+}

@@ -1,0 +1,246 @@
+//! The named volumes of this node as the managers see them: claims of pinned volumes, surveys and removals.
+
+mod directory;
+mod sizes;
+#[cfg(test)]
+mod tests;
+mod transfer;
+
+use std::{io, path::PathBuf, sync::Arc};
+
+use muster_proto::v1::{
+    self,
+    volume_request::{Remove, Request, Survey},
+};
+use muster_types::{
+    assignment::Assignment,
+    mount::{MountSource, VolumeOptions},
+    volume::{Claim, Content, VolumeCopy},
+};
+use tokio::sync::Mutex;
+
+pub(crate) use self::sizes::measure;
+pub use self::transfer::VolumeData;
+use self::{
+    directory::{Refusal, VolumeDirectory},
+    sizes::Sizes,
+};
+use crate::{
+    executor::{Executor, ExecutorError, Result, volumes::NamedVolume},
+    task::context::Directory,
+};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Volumes {
+    executor: Arc<dyn Executor>,
+    containers: Arc<Directory>,
+    /// Held during a claim.
+    claiming: Arc<Mutex<()>>,
+    sizes: Sizes,
+}
+
+impl Volumes {
+    pub(crate) fn new(executor: Arc<dyn Executor>, containers: Arc<Directory>) -> Self {
+        Self {
+            executor,
+            containers,
+            claiming: Arc::default(),
+            sizes: Sizes::default(),
+        }
+    }
+
+    /// Makes sure that the engine has the right data for each pinned volume of the task.
+    pub(crate) async fn claim_all(&self, assignment: &Assignment) -> Result<()> {
+        for claim in &assignment.volumes {
+            let mut mounts = assignment.template.spec.container.mounts.iter();
+            let options = mounts.find_map(|mount| match &mount.source {
+                MountSource::Volume { name, options } if *name == claim.name => {
+                    Some(options.clone())
+                }
+                MountSource::Volume { .. }
+                | MountSource::Bind { .. }
+                | MountSource::Tmpfs { .. } => None,
+            });
+            self.claim(claim, &options.unwrap_or_default()).await?;
+        }
+        Ok(())
+    }
+
+    async fn claim(&self, claim: &Claim, options: &VolumeOptions) -> Result<()> {
+        let Some(store) = self.executor.volumes() else {
+            return Ok(());
+        };
+        let claiming = Arc::clone(&self.claiming).lock_owned().await;
+        let (volume, is_new) = match store.find(&claim.name).await? {
+            Some(volume) => (volume, false),
+            None if claim.content.has_data() => return Err(refused(claim, Refusal::Missing)),
+            None => (store.create(&claim.name, options).await?, true),
+        };
+        let Some(data) = volume.data else {
+            // A first task may meet a volume that somebody has just created with a driver.
+            let is_first = matches!(claim.content, Content::New | Content::Existing);
+            return if is_first {
+                Ok(())
+            } else {
+                Err(refused(claim, Refusal::Missing))
+            };
+        };
+        let wanted = claim.clone();
+        let claimed = blocking(move || {
+            let _claiming = claiming;
+            VolumeDirectory::new(data).claim(&wanted, is_new)
+        });
+        claimed.await?.map_err(|refusal| refused(claim, refusal))
+    }
+
+    /// Carries out a request of the managers.
+    pub(crate) async fn respond(&self, request: v1::VolumeRequest) -> v1::VolumeResponse {
+        let result = match request.request {
+            Some(Request::Survey(survey)) => self.survey(survey).await,
+            Some(Request::Remove(remove)) => self.remove(remove).await.map(|()| Vec::new()),
+            None => Err(ExecutorError::Refused(
+                "its muster is too old for this; upgrade it".to_owned(),
+            )),
+        };
+        let error = result.as_ref().err().map(ToString::to_string);
+        v1::VolumeResponse {
+            sequence: request.sequence,
+            volumes: result.unwrap_or_default(),
+            error,
+        }
+    }
+
+    async fn survey(
+        &self,
+        Survey {
+            claims,
+            names,
+            with_sizes,
+        }: Survey,
+    ) -> Result<Vec<v1::NodeVolume>> {
+        let Some(store) = self.executor.volumes() else {
+            return Ok(Vec::new());
+        };
+        for claim in claims
+            .into_iter()
+            .filter_map(|claim| Claim::try_from(claim).ok())
+        {
+            // The task that needs the volume shows the same error to users.
+            if let Err(error) = self.claim(&claim, &VolumeOptions::default()).await {
+                tracing::debug!(volume = claim.name, %error, "a volume got no marker");
+            }
+        }
+        let is_complete = names.is_empty();
+        let mut volumes = if is_complete {
+            store.list().await?
+        } else {
+            Vec::new()
+        };
+        for name in names {
+            volumes.extend(store.find(&name).await?);
+        }
+        if with_sizes {
+            let paths = volumes.iter().filter_map(|volume| volume.data.clone());
+            self.sizes.refresh(paths.collect(), is_complete).await;
+        }
+        let sizes = with_sizes.then(|| self.sizes.clone());
+        blocking(move || {
+            volumes
+                .into_iter()
+                .filter_map(|volume| describe(volume, sizes.as_ref()))
+                .collect()
+        })
+        .await
+    }
+
+    async fn remove(
+        &self,
+        Remove {
+            name,
+            only_former,
+            task_ids,
+        }: Remove,
+    ) -> Result<()> {
+        let Some(store) = self.executor.volumes() else {
+            return Ok(());
+        };
+        if only_former {
+            let Some(data) = store.find(&name).await?.and_then(|volume| volume.data) else {
+                return Ok(());
+            };
+            return blocking(move || VolumeDirectory::new(data).remove_former())
+                .await?
+                .map_err(|error| of_disk(&error));
+        }
+        let tasks = task_ids.iter().filter_map(|task| task.parse().ok());
+        for container in tasks
+            .filter_map(|task| self.containers.get(task))
+            .collect::<Vec<_>>()
+        {
+            self.executor.remove(&container).await?;
+        }
+        store.remove(&name).await
+    }
+}
+
+/// Returns `None` for a volume without a data directory.
+fn describe(
+    NamedVolume { name, data }: NamedVolume,
+    sizes: Option<&Sizes>,
+) -> Option<v1::NodeVolume> {
+    let mut described = v1::NodeVolume {
+        name,
+        ..v1::NodeVolume::default()
+    };
+    let directory = data.clone().map(VolumeDirectory::new);
+    match directory
+        .as_ref()
+        .map_or(Some(VolumeCopy::Remote), VolumeDirectory::copy)?
+    {
+        VolumeCopy::Unmarked => {}
+        VolumeCopy::Marked(marker) => described.marker = Some(marker.into()),
+        VolumeCopy::Unreadable => described.is_unreadable = true,
+        VolumeCopy::Remote => described.is_remote = true,
+    }
+    if let (Some(sizes), Some(data), Some(directory)) = (sizes, data, directory) {
+        let text = |path: PathBuf| path.to_string_lossy().into_owned();
+        let size = sizes.latest(&data);
+        described.size_bytes = size.map(|size| size.bytes);
+        described.modified_at = size.map(|size| size.modified_ms);
+        described.former_paths = directory.former().into_iter().map(text).collect();
+        described.path = text(data);
+    }
+    Some(described)
+}
+
+fn refused(Claim { name, .. }: &Claim, refusal: Refusal) -> ExecutorError {
+    ExecutorError::Refused(match refusal {
+        Refusal::Missing => format!(
+            "volume {name} was removed or replaced on this node; load a copy with `muster volume import {name}`, choose one \
+             with `muster volume adopt {name}`, or start empty with `muster volume reset {name}`"
+        ),
+        Refusal::Newer => format!(
+            "this node has a newer generation of volume {name}, which the next task will use"
+        ),
+        Refusal::Disk(error) => format!("volume {name} cannot be prepared: {}", of_disk(&error)),
+    })
+}
+
+fn of_disk(error: &io::Error) -> ExecutorError {
+    let next = match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "make room on the node's disk",
+        io::ErrorKind::PermissionDenied
+        | io::ErrorKind::ReadOnlyFilesystem
+        | io::ErrorKind::NotFound => {
+            "run the node's daemon as root, with write access to the engine's volumes (see docs/volumes.md)"
+        }
+        _ => "check the node's disk",
+    };
+    ExecutorError::Failed(format!("{error}; {next}"))
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| ExecutorError::Failed(error.to_string()))
+}

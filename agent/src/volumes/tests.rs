@@ -1,0 +1,168 @@
+//! Claims against the files of a volume, also after a crash in the middle of one.
+
+use std::{fs, path::PathBuf};
+
+use muster_types::{
+    id::{UploadId, VolumeId},
+    volume::{Claim, Content, Marker, VolumeCopy},
+};
+use tempfile::TempDir;
+
+use super::{
+    directory::{Refusal, VolumeDirectory},
+    measure,
+};
+
+const UPLOAD: UploadId = UploadId::from_bits(7);
+
+fn claim(generation: u64, content: Content) -> Claim {
+    Claim {
+        name: "db".to_owned(),
+        marker: Marker {
+            id: VolumeId::from_bits(1),
+            generation,
+        },
+        content,
+    }
+}
+
+/// Returns a volume of generation 1 with the file `rows`.
+fn used() -> (TempDir, PathBuf, VolumeDirectory) {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let data = scratch.path().join("db/files");
+    let directory = VolumeDirectory::new(data.clone());
+    directory
+        .claim(&claim(1, Content::New), true)
+        .expect("claimed");
+    assert_eq!(
+        fs::read_dir(&data).expect("there").count(),
+        0,
+        "initdb needs an empty directory"
+    );
+    fs::write(data.join("rows"), "first").expect("written");
+    (scratch, data, directory)
+}
+
+fn former_rows(directory: &VolumeDirectory) -> Vec<String> {
+    directory
+        .former()
+        .iter()
+        .map(|former| fs::read_to_string(former.join("rows")).expect("there"))
+        .collect()
+}
+
+#[test]
+fn data_that_was_removed_or_created_again_is_refused() {
+    for removed in ["db", "db/files", "db/muster.json"] {
+        let (scratch, _, directory) = used();
+        let path = scratch.path().join(removed);
+        fs::remove_dir_all(&path)
+            .or_else(|_| fs::remove_file(&path))
+            .expect("removed");
+        assert!(
+            matches!(
+                directory.claim(&claim(1, Content::Marked), false),
+                Err(Refusal::Missing)
+            ),
+            "{removed}"
+        );
+        assert_ne!(
+            directory.copy(),
+            Some(VolumeCopy::Marked(claim(1, Content::Marked).marker))
+        );
+    }
+}
+
+#[test]
+fn another_generation_is_never_mounted() {
+    let (_scratch, _, directory) = used();
+    assert!(matches!(
+        directory.claim(&claim(2, Content::Marked), false),
+        Err(Refusal::Missing)
+    ));
+    directory
+        .claim(&claim(2, Content::Existing), false)
+        .expect("adopted");
+    for content in [
+        Content::New,
+        Content::Reset,
+        Content::Existing,
+        Content::Marked,
+    ] {
+        assert!(matches!(
+            directory.claim(&claim(1, content), false),
+            Err(Refusal::Newer)
+        ));
+    }
+}
+
+#[test]
+fn a_reset_sets_the_data_aside_once() {
+    let (_scratch, data, directory) = used();
+    directory
+        .claim(&claim(2, Content::Reset), false)
+        .expect("claimed");
+    assert!(!data.join("rows").exists());
+    fs::write(data.join("rows"), "second").expect("written");
+    directory
+        .claim(&claim(2, Content::Reset), false)
+        .expect("claimed again");
+    assert_eq!(
+        fs::read_to_string(data.join("rows")).expect("there"),
+        "second"
+    );
+    assert_eq!(former_rows(&directory), ["first"]);
+    directory.remove_former().expect("removed");
+    assert!(directory.former().is_empty() && data.join("rows").exists());
+}
+
+#[test]
+fn an_import_is_completed_after_a_crash_at_any_step() {
+    for steps in 0..=3 {
+        let (scratch, data, directory) = used();
+        let (parent, wanted) = (
+            scratch.path().join("db"),
+            claim(2, Content::Imported(UPLOAD)),
+        );
+        fs::create_dir(directory.upload(UPLOAD)).expect("created");
+        fs::write(directory.upload(UPLOAD).join("rows"), "imported").expect("written");
+        if steps >= 1 {
+            fs::rename(
+                directory.upload(UPLOAD),
+                parent.join(format!("next-{}-2", wanted.marker.id)),
+            )
+            .expect("renamed");
+        }
+        if steps >= 2 {
+            fs::write(
+                parent.join("muster.json"),
+                serde_json::to_vec(&wanted.marker).expect("JSON"),
+            )
+            .expect("written");
+        }
+        if steps >= 3 {
+            fs::rename(&data, parent.join("former-1")).expect("renamed");
+        }
+        // The managers may have seen the marker.
+        let content = if steps >= 2 {
+            Content::Marked
+        } else {
+            wanted.content
+        };
+        directory.claim(&claim(2, content), false).expect("claimed");
+        assert_eq!(
+            fs::read_to_string(data.join("rows")).expect("there"),
+            "imported"
+        );
+        assert_eq!(former_rows(&directory), ["first"]);
+    }
+}
+
+#[test]
+fn a_file_with_two_names_counts_once_and_links_are_not_followed() {
+    let (_scratch, data, _) = used();
+    fs::hard_link(data.join("rows"), data.join("twin")).expect("linked");
+    std::os::unix::fs::symlink("/", data.join("root")).expect("linked");
+    assert_eq!(measure(&data, 3).map(|size| size.bytes), Some(6));
+    assert_eq!(measure(&data, 2), None);
+}

@@ -1,0 +1,206 @@
+//! The data of this node's volumes as tar archives, for managers. The daemon serves the calls at its port.
+
+use std::{
+    fs,
+    io::{self, BufReader, BufWriter, ErrorKind, Read, Write},
+    path::Path,
+};
+
+use bytes::{Buf, Bytes};
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use muster_images::directory;
+use muster_proto::v1::{self, node_volume_data_server::NodeVolumeData};
+use muster_types::{id::UploadId, mount::VolumeOptions, validate};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{Volumes, blocking, directory::VolumeDirectory, of_disk};
+use crate::{
+    containers::{Containers, refused},
+    executor::volumes::VolumeStore,
+};
+
+/// Size of one message, and number of messages that wait for the connection or for the disk.
+const CHUNK_BYTES: usize = 256 << 10;
+const CHUNKS_MAX: usize = 4;
+
+#[derive(Clone, Debug)]
+pub struct VolumeData {
+    pub(crate) volumes: Volumes,
+    /// Knows the managers.
+    pub(crate) containers: Containers,
+}
+
+#[tonic::async_trait]
+impl NodeVolumeData for VolumeData {
+    type ExportStream = ReceiverStream<Result<v1::VolumeChunk, Status>>;
+    type UploadStream = BoxStream<'static, Result<v1::UploadVolumeResponse, Status>>;
+
+    async fn export(
+        &self,
+        request: Request<v1::ExportVolumeRequest>,
+    ) -> Result<Response<Self::ExportStream>, Status> {
+        self.containers.manager(&request)?;
+        let name = request.into_inner().name;
+        let found = self
+            .store(&name)?
+            .find(&name)
+            .await
+            .map_err(|error| refused(&error))?;
+        let found = found.ok_or_else(|| {
+            Status::not_found(format!("the node has no volume {name}; `muster volume inspect --pretty {name}` shows where it is"))
+        })?;
+        let data = found.data.ok_or_else(|| is_remote(&name))?;
+        let (chunks, stream) = mpsc::channel(CHUNKS_MAX);
+        std::thread::spawn(move || {
+            let output = BufWriter::with_capacity(CHUNK_BYTES, Sender(chunks.clone()));
+            if let Err(error) = directory::export(&data, output) {
+                let text = format!("volume {name} cannot be read: {}", of_disk(&error));
+                let _ = chunks.blocking_send(Err(Status::failed_precondition(text)));
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn upload(
+        &self,
+        request: Request<Streaming<v1::UploadVolumeRequest>>,
+    ) -> Result<Response<Self::UploadStream>, Status> {
+        self.containers.manager(&request)?;
+        // A task of its own cleans up also when the caller leaves.
+        let upload = tokio::spawn(self.clone().receive(request.into_inner()));
+        let response = async {
+            upload
+                .await
+                .map_err(|error| Status::internal(error.to_string()))?
+        };
+        Ok(Response::new(stream::once(response).boxed()))
+    }
+}
+
+impl VolumeData {
+    fn store(&self, name: &str) -> Result<&dyn VolumeStore, Status> {
+        validate::named_volume(name, &Default::default())
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.volumes.executor.volumes().ok_or_else(|| {
+            Status::failed_precondition(
+                "the node simulates its containers, and has no data; choose another node",
+            )
+        })
+    }
+
+    async fn receive(
+        self,
+        mut messages: Streaming<v1::UploadVolumeRequest>,
+    ) -> Result<v1::UploadVolumeResponse, Status> {
+        let v1::UploadVolumeRequest { name, bytes, .. } =
+            messages.message().await?.unwrap_or_default();
+        let store = self.store(&name)?;
+        let existed = store
+            .find(&name)
+            .await
+            .map_err(|error| refused(&error))?
+            .is_some();
+        let volume = store
+            .create(&name, &VolumeOptions::default())
+            .await
+            .map_err(|error| refused(&error))?;
+        let directory = VolumeDirectory::new(volume.data.ok_or_else(|| is_remote(&name))?);
+        let id = UploadId::from_bits(rand::random());
+
+        let (chunks, waiting) = mpsc::channel(CHUNKS_MAX);
+        let input = Receiver {
+            chunk: bytes.into(),
+            waiting,
+        };
+        let target = directory.upload(id);
+        let mut unpacked = std::pin::pin!(blocking(move || unpack(input, &target)));
+        // A broken connection ends the archive early, which fails the upload.
+        let forwarded = async move {
+            while let Ok(Some(message)) = messages.message().await
+                && chunks.send(message.bytes).await.is_ok()
+            {}
+        };
+        let unpacked = tokio::select! {
+            unpacked = &mut unpacked => unpacked,
+            () = forwarded => unpacked.await,
+        };
+        let Err(error) = unpacked.map_err(|error| refused(&error))? else {
+            return Ok(v1::UploadVolumeResponse {
+                upload_id: id.to_string(),
+            });
+        };
+        if !existed
+            && blocking(move || directory.is_unused())
+                .await
+                .unwrap_or_default()
+        {
+            let _ = store.remove(&name).await;
+        }
+        let text = match error.kind() {
+            ErrorKind::UnexpectedEof => {
+                "the archive ends early; check the file, or export it again".to_owned()
+            }
+            ErrorKind::InvalidData => format!(
+                "the archive is not usable: {error}; make one with `muster volume export`, or with `tar -c -C DIRECTORY .`"
+            ),
+            _ => format!("the archive cannot be unpacked: {}", of_disk(&error)),
+        };
+        Err(Status::failed_precondition(format!(
+            "volume {name} is unchanged, because {text}"
+        )))
+    }
+}
+
+fn unpack(input: Receiver, target: &Path) -> io::Result<()> {
+    let unpacked = directory::import(BufReader::new(input), target);
+    if unpacked.is_err() {
+        let _ = fs::remove_dir_all(target);
+    }
+    unpacked
+}
+
+fn is_remote(name: &str) -> Status {
+    Status::failed_precondition(format!(
+        "volume {name} has a driver or options; use the tools of its storage instead"
+    ))
+}
+
+struct Sender(mpsc::Sender<Result<v1::VolumeChunk, Status>>);
+
+impl Write for Sender {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let bytes = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        self.0
+            .blocking_send(Ok(v1::VolumeChunk {
+                bytes: bytes.to_vec(),
+            }))
+            .map_err(|_gone| ErrorKind::BrokenPipe)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+struct Receiver {
+    chunk: Bytes,
+    waiting: mpsc::Receiver<Vec<u8>>,
+}
+
+impl Read for Receiver {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.is_empty() {
+            match self.waiting.blocking_recv() {
+                Some(chunk) => self.chunk = chunk.into(),
+                None => return Ok(0),
+            }
+        }
+        (&mut self.chunk).reader().read(buffer)
+    }
+}
