@@ -33,8 +33,8 @@ pub enum Level {
     Error,
     /// The stack can be deployed, but behaves in another way than the file says.
     Warning,
-    /// The stack works as written. Production practice would change it.
-    Advice(Practice),
+    /// The stack works as written. Production practice would change it. Clusters can require the named practice.
+    Advice(Option<Practice>),
 }
 
 impl Level {
@@ -85,6 +85,8 @@ struct Entry {
     level: Level,
     key: String,
     text: String,
+    /// The file is valid, but has something that muster cannot deploy.
+    is_unsupported: bool,
 }
 
 /// Collects findings, and knows the names of the files that they are in.
@@ -128,6 +130,34 @@ impl Findings {
         self.add(location, Level::Error, key, text);
     }
 
+    /// Adds an error about something that is valid in a Compose file.
+    pub fn unsupported(&mut self, location: Location, key: &str, text: impl Into<String>) {
+        let before = self.entries.len();
+        self.error(location, key, text);
+        if let Some(entry) = self.entries.get_mut(before) {
+            entry.is_unsupported = true;
+        }
+    }
+
+    /// Returns an empty collection that knows the same files.
+    #[must_use]
+    pub fn like(other: &Self) -> Self {
+        Self {
+            folder: other.folder.clone(),
+            files: other.files.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Keeps only the errors that are mistakes in any Compose file.
+    #[must_use]
+    pub fn only_mistakes(mut self) -> Self {
+        self.entries
+            .retain(|entry| entry.level == Level::Error && !entry.is_unsupported);
+        (self.has_errors, self.left_out) = (!self.entries.is_empty(), 0);
+        self
+    }
+
     pub fn warning(&mut self, location: Location, key: &str, text: impl Into<String>) {
         self.add(location, Level::Warning, key, text);
     }
@@ -135,7 +165,7 @@ impl Findings {
     pub fn advice(
         &mut self,
         location: Location,
-        practice: Practice,
+        practice: Option<Practice>,
         key: &str,
         text: impl Into<String>,
     ) {
@@ -159,6 +189,7 @@ impl Findings {
             level,
             key: key.to_owned(),
             text,
+            is_unsupported: false,
         });
     }
 

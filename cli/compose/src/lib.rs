@@ -27,6 +27,7 @@ pub mod stack;
 #[cfg(test)]
 mod tests;
 pub mod variables;
+pub mod volumes;
 pub mod words;
 pub mod yaml;
 

@@ -4,7 +4,12 @@
 //! whose entries have an identity, such as the target of a mount. `extends` and `include` merge in
 //! the same way.
 
-use std::collections::HashMap;
+use std::{
+    collections::{HashMap, HashSet},
+    path::{Path, PathBuf},
+};
+
+use muster_types::file::{FileKind, FileMount};
 
 use crate::yaml::{Map, Mark, Node, Value};
 
@@ -16,6 +21,11 @@ pub enum Spot {
     Service,
     Healthcheck,
     Logging,
+    Deploy,
+    Placement,
+    /// The networks of a service, and one of them.
+    Attachments,
+    Attachment,
     /// The later value replaces the earlier one, also if both are lists.
     Replaced,
     /// A list whose entries have an identity.
@@ -28,7 +38,15 @@ pub enum Identity {
     Port,
     Target,
     /// The target of a secret or a config, which is its source by default.
-    File,
+    File(FileKind),
+    /// The text up to the first `:` or `=`, such as the path of a tmpfs.
+    Name,
+    /// The name of an extra host, which can have several entries in one file.
+    Host,
+    Capability,
+    /// The value of this key.
+    Field(&'static str),
+    /// The text without its spaces.
     Whole,
 }
 
@@ -44,12 +62,22 @@ impl Spot {
             (Spot::Service, "logging") => Spot::Logging,
             (Spot::Service, "ports") => Spot::Keyed(Identity::Port),
             (Spot::Service, "volumes") => Spot::Keyed(Identity::Target),
-            (Spot::Service, "secrets" | "configs") => Spot::Keyed(Identity::File),
+            (Spot::Service, "secrets") => Spot::Keyed(Identity::File(FileKind::Secret)),
+            (Spot::Service, "configs") => Spot::Keyed(Identity::File(FileKind::Config)),
+            (Spot::Service, "tmpfs" | "dns_opt" | "security_opt") => Spot::Keyed(Identity::Name),
+            (Spot::Service, "extra_hosts") => Spot::Keyed(Identity::Host),
+            (Spot::Service, "cap_add" | "cap_drop") => Spot::Keyed(Identity::Capability),
+            (Spot::Service, "deploy") => Spot::Deploy,
+            (Spot::Deploy, "placement") => Spot::Placement,
+            (Spot::Placement, "preferences") => Spot::Keyed(Identity::Field("spread")),
+            (Spot::Service, "networks") => Spot::Attachments,
+            (Spot::Attachments, _) => Spot::Attachment,
             (
                 Spot::Service,
-                "cap_add" | "cap_drop" | "dns" | "dns_search" | "dns_opt" | "tmpfs" | "profiles"
-                | "expose" | "extra_hosts",
-            ) => Spot::Keyed(Identity::Whole),
+                "dns" | "dns_search" | "profiles" | "expose" | "group_add" | "links",
+            )
+            | (Spot::Placement, "constraints")
+            | (Spot::Attachment, "aliases") => Spot::Keyed(Identity::Whole),
             _ => Spot::Other,
         }
     }
@@ -73,6 +101,7 @@ pub fn merge(base: Node, over: Node, spot: Spot) -> Node {
         (Value::Map(base), Value::Map(over)) => Value::Map(maps(base, over, spot)),
         (Value::List(base), Value::List(over)) => match spot {
             Spot::Replaced => Value::List(over),
+            Spot::Keyed(Identity::Host) => Value::List(hosts(base, over)),
             Spot::Keyed(identity) => Value::List(keyed(base, over, identity)),
             _ => Value::List(base.into_iter().chain(over).collect()),
         },
@@ -122,18 +151,46 @@ fn keyed(base: Vec<Node>, over: Vec<Node>, identity: Identity) -> Vec<Node> {
     list
 }
 
+/// A name of the later file loses all addresses that the earlier one gave it.
+fn hosts(mut base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
+    let named: HashSet<String> = over.iter().map(|node| key(node, Identity::Host)).collect();
+    base.retain(|node| !named.contains(&key(node, Identity::Host)));
+    base.extend(over);
+    base
+}
+
 fn key(node: &Node, identity: Identity) -> String {
     let part = |key: &str| node.text_of(key).unwrap_or_default();
+    let text = node.as_text().unwrap_or_default();
+    let name = text.split([':', '=']).next().unwrap_or_default().trim();
+    // `/data/` and `//data` are the same path.
+    let path = |text: &str| {
+        Path::new(text)
+            .components()
+            .collect::<PathBuf>()
+            .display()
+            .to_string()
+    };
     match identity {
         Identity::Port => ["host_ip", "published", "target", "protocol"]
             .map(part)
             .join(" "),
-        Identity::Target => part("target").trim_end_matches('/').to_owned(),
-        Identity::File => match part("target") {
-            "" => part("source").to_owned(),
-            target => target.to_owned(),
-        },
-        Identity::Whole => node.as_text().unwrap_or_default().to_owned(),
+        Identity::Target => path(part("target")),
+        Identity::File(kind) => {
+            let mut mount = FileMount::new(kind, part("source").to_owned());
+            if !part("target").is_empty() {
+                part("target").clone_into(&mut mount.target);
+            }
+            path(&mount.path())
+        }
+        Identity::Name => path(name),
+        Identity::Host => name.to_ascii_lowercase(),
+        Identity::Capability => text
+            .to_ascii_uppercase()
+            .trim_start_matches("CAP_")
+            .to_owned(),
+        Identity::Field(key) => part(key).to_owned(),
+        Identity::Whole => text.split_whitespace().collect(),
     }
 }
 

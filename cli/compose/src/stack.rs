@@ -7,7 +7,7 @@ use muster_types::{file::FileSpec, network::NetworkSpec, service::ServiceSpec};
 use crate::finding::Location;
 
 /// Label of all objects of a stack, as `docker stack` sets it.
-pub const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
+pub const NAMESPACE_LABEL: &str = muster_types::service::STACK_LABEL;
 /// Label of a service with the image as the file has it.
 pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 
@@ -30,6 +30,8 @@ pub struct StackService {
     /// Its name has the stack's prefix, and so have its networks and volumes.
     pub spec: ServiceSpec,
     pub depends_on: Vec<Dependency>,
+    /// The file names the number of replicas. Otherwise, a deployment keeps the service's scale.
+    pub has_replicas: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ mod public;
 mod services;
 mod typical;
 mod values;
+mod volumes;
 
 use std::{
     collections::BTreeMap,

@@ -37,7 +37,8 @@ pub fn text(
     let bytes = read(path, FILE_BYTES_MAX, location, outside, findings)?;
     let file = findings.file(path);
     match parse::decode(&bytes) {
-        Ok(text) => Some((file, text.replace("\r\n", "\n"))),
+        Ok(text) if text.contains('\n') => Some((file, text.replace("\r\n", "\n"))),
+        Ok(text) => Some((file, text.replace('\r', "\n"))),
         Err(error) => {
             let line = u32::try_from(error.line).unwrap_or(u32::MAX);
             let location = Location {

@@ -69,7 +69,7 @@ impl<'a> Fields<'a> {
                     &below(),
                     format!("this has no effect: {instead}"),
                 ),
-                Some(Support::Refused(why)) => findings.error(value.key, &below(), *why),
+                Some(Support::Refused(why)) => findings.unsupported(value.key, &below(), *why),
                 None if key.starts_with("x-") => {}
                 None => {
                     let advice = match nearest(key, keys.iter().map(|(known, _)| *known)) {

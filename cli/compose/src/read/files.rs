@@ -204,7 +204,7 @@ pub(super) fn mounts(
             target: fields.text("target", findings).unwrap_or(source).to_owned(),
             uid: fields.whole("uid", u32::MAX, findings).unwrap_or_default(),
             gid: fields.whole("gid", u32::MAX, findings).unwrap_or_default(),
-            mode: mode(&fields, findings).unwrap_or(FileMount::MODE),
+            mode: mode(&fields, FileMount::PERMISSIONS, findings).unwrap_or(FileMount::MODE),
             ..FileMount::new(kind, name)
         });
     }
@@ -212,8 +212,8 @@ pub(super) fn mounts(
 }
 
 /// Reads permission bits. Numbers with a leading zero and texts are octal. Other numbers are
-/// decimal, which nobody means.
-pub(super) fn mode(fields: &Fields<'_>, findings: &mut Findings) -> Option<u32> {
+/// decimal, which nobody means. Bits outside of `effective` are dropped.
+pub(super) fn mode(fields: &Fields<'_>, effective: u32, findings: &mut Findings) -> Option<u32> {
     let node = fields.get("mode")?;
     let Value::Text(text) = &node.value else {
         return fields.whole("mode", 0, findings);
@@ -226,6 +226,7 @@ pub(super) fn mode(fields: &Fields<'_>, findings: &mut Findings) -> Option<u32> 
         .filter(|mode| *mode <= 0o7777);
     match number {
         Some(mode) if is_decimal => {
+            let mode = mode & effective;
             let is_octal = digits.bytes().all(|b| (b'0'..=b'7').contains(&b));
             let meant = if is_octal {
                 format!("0{digits} if you mean that mode")
@@ -234,6 +235,13 @@ pub(super) fn mode(fields: &Fields<'_>, findings: &mut Findings) -> Option<u32> 
             };
             let text = format!(
                 "{digits} is a decimal number, and means the mode {mode:04o}; write {meant}"
+            );
+            findings.warning(node.at, &fields.path("mode"), text);
+        }
+        Some(mode) if mode & !effective != 0 => {
+            let text = format!(
+                "setuid, setgid and sticky bits have no effect here; write {:04o}",
+                mode & effective
             );
             findings.warning(node.at, &fields.path("mode"), text);
         }
@@ -246,5 +254,5 @@ pub(super) fn mode(fields: &Fields<'_>, findings: &mut Findings) -> Option<u32> 
             findings.error(node.at, &fields.path("mode"), text);
         }
     }
-    number
+    number.map(|mode| mode & effective)
 }

@@ -226,7 +226,10 @@ pub(super) const VOLUME: Keys = &[
     ("driver_opts", Read),
     ("labels", Read),
     ("external", Read),
+    ("x-muster", Read),
 ];
+
+pub(super) const VOLUME_MUSTER: Keys = &[("scope", Read)];
 
 pub(super) const FILE: Keys = &[
     ("file", Read),

@@ -1,9 +1,12 @@
 //! Named volumes, and the mounts of a service.
 
+use muster_types::volume::{SCOPE_CLUSTER, SCOPE_LABEL, SCOPE_NODE};
 use std::collections::BTreeMap;
 
 use muster_types::{
-    mount::{BindOptions, Mount, MountSource, VolumeOptions, plain_path},
+    mount::{
+        BindOptions, Mount, MountSource, TMPFS_OPTIONS, VolumeOptions, is_tmpfs_option, plain_path,
+    },
     parse,
 };
 
@@ -42,7 +45,7 @@ pub(super) fn volumes(
             (None, true) => key.to_owned(),
             (None, false) => known.scoped(key),
         };
-        let options = match (fields, is_external) {
+        let mut options = match (fields, is_external) {
             (Some(fields), true) => {
                 no_options(fields, findings);
                 VolumeOptions::default()
@@ -50,6 +53,10 @@ pub(super) fn volumes(
             (Some(fields), false) => options(fields, findings),
             (None, _) => VolumeOptions::default(),
         };
+        let scope = fields.and_then(|fields| scope(fields, findings));
+        options
+            .labels
+            .extend(scope.map(|scope| (SCOPE_LABEL.to_owned(), scope.to_owned())));
         let volume = Volume {
             name: name.clone(),
             options,
@@ -73,6 +80,20 @@ fn options(fields: &Fields<'_>, findings: &mut Findings) -> VolumeOptions {
         labels: fields.pairs("labels", findings),
         ..VolumeOptions::default()
     }
+}
+
+fn scope<'a>(volume: &Fields<'a>, findings: &mut Findings) -> Option<&'a str> {
+    let own = volume.below("x-muster", keys::VOLUME_MUSTER, findings)?;
+    let scope = own.text("scope", findings)?;
+    if [SCOPE_CLUSTER, SCOPE_NODE].contains(&scope) {
+        return Some(scope);
+    }
+    let text = format!(
+        "{} is not a scope; write cluster for one pinned volume, or node for one on each node",
+        parse::Quoted(scope)
+    );
+    findings.error(own.get("scope")?.at, &own.path("scope"), text);
+    None
 }
 
 /// Warns about options of a volume that somebody else creates.
@@ -101,6 +122,7 @@ pub(super) fn all(service: &Fields<'_>, known: &Known, findings: &mut Findings) 
             source: MountSource::Tmpfs {
                 size_bytes,
                 mode: Some(0o1777),
+                options: Vec::new(),
             },
             target: "/dev/shm".to_owned(),
             read_only: false,
@@ -195,10 +217,11 @@ fn in_memory(mount: &Fields<'_>, findings: &mut Findings) -> MountSource {
     let size = tmpfs
         .as_ref()
         .and_then(|tmpfs| tmpfs.parse("size", parse::memory, findings));
-    let mode = tmpfs.and_then(|tmpfs| files::mode(&tmpfs, findings));
+    let mode = tmpfs.and_then(|tmpfs| files::mode(&tmpfs, 0o7777, findings));
     MountSource::Tmpfs {
         size_bytes: size.unwrap_or_default(),
         mode,
+        options: Vec::new(),
     }
 }
 
@@ -206,6 +229,7 @@ fn in_memory(mount: &Fields<'_>, findings: &mut Findings) -> MountSource {
 fn tmpfs(text: &str, at: Location, path: &str, findings: &mut Findings) -> Mount {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     let (mut size_bytes, mut mode, mut read_only) = (0, None, false);
+    let mut others = Vec::new();
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option.split_once('=') {
             Some(("size", size)) => match parse::memory(size) {
@@ -222,15 +246,22 @@ fn tmpfs(text: &str, at: Location, path: &str, findings: &mut Findings) -> Mount
             },
             None if option == "ro" => read_only = true,
             None if option == "rw" => {}
+            _ if is_tmpfs_option(option) => others.push(option.to_owned()),
             _ => findings.warning(
                 at,
                 path,
-                format!("the option {option} has no effect; size, mode and ro have one"),
+                format!(
+                    "the option {option} has no effect; use size=N, mode=N, ro, {TMPFS_OPTIONS}"
+                ),
             ),
         }
     }
     Mount {
-        source: MountSource::Tmpfs { size_bytes, mode },
+        source: MountSource::Tmpfs {
+            size_bytes,
+            mode,
+            options: others,
+        },
         target: plain_path(target),
         read_only,
     }

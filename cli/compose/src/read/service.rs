@@ -66,6 +66,10 @@ pub(super) fn read(
         at: node.key,
         spec,
         depends_on: dependencies(&fields, findings),
+        has_replicas: node
+            .get("scale")
+            .or_else(|| node.get("deploy")?.get("replicas"))
+            .is_some_and(|node| !node.is_null()),
     })
 }
 
@@ -80,11 +84,11 @@ fn image<'a>(fields: &Fields<'a>, findings: &mut Findings) -> Option<&'a str> {
         }
         (None, Some(build)) => {
             let text = "muster builds no images; build and push it, then name it in image:";
-            findings.error(build.key, &fields.path("build"), text);
+            findings.unsupported(build.key, &fields.path("build"), text);
         }
         (None, None) => {
             let text = "the service has no image; name one, like image: nginx:1.29";
-            findings.error(fields.at, &fields.path, text);
+            findings.unsupported(fields.at, &fields.path, text);
         }
         (Some(_), None) => {}
     }
@@ -103,8 +107,9 @@ fn container(
             .map(str::to_owned)
     };
     let mut container = ContainerSpec {
-        entrypoint: program(fields, "entrypoint", findings),
-        args: program(fields, "command", findings),
+        entrypoint: entrypoint(fields, findings),
+        args: command(fields, findings),
+        no_new_privileges: no_new_privileges(fields, findings),
         env: environment(fields, findings),
         labels: fields.pairs("labels", findings),
         user: text("user", findings),
@@ -149,19 +154,47 @@ fn engine_options(fields: &Fields<'_>, findings: &mut Findings) -> EngineOptions
     }
 }
 
-/// Reads `entrypoint` or `command`. The engine takes those of the image for empty ones.
-fn program(fields: &Fields<'_>, key: &str, findings: &mut Findings) -> Vec<String> {
-    let words = fields.words(key, findings);
-    if let Some(node) = fields
-        .get(key)
-        .filter(|node| node.as_list().is_some_and(<[Node]>::is_empty))
-    {
-        let text = format!(
-            "this has no effect: the {key} of the image stays; write a program here to replace it"
-        );
-        findings.warning(node.key, &fields.path(key), text);
+fn is_empty_list(node: &&Node) -> bool {
+    node.as_list().is_some_and(<[Node]>::is_empty)
+}
+
+/// An empty entrypoint removes that of the image.
+fn entrypoint(fields: &Fields<'_>, findings: &mut Findings) -> Vec<String> {
+    match fields.get("entrypoint").filter(is_empty_list) {
+        Some(_) => vec![String::new()],
+        None => fields.words("entrypoint", findings),
     }
-    words
+}
+
+fn command(fields: &Fields<'_>, findings: &mut Findings) -> Vec<String> {
+    // With an entrypoint of its own, the service does not get the image's command.
+    if let Some(node) = fields.get("command").filter(is_empty_list)
+        && fields.get("entrypoint").is_none()
+    {
+        let text = "this has no effect: the command of the image stays; write a program here to replace it";
+        findings.warning(node.key, &fields.path("command"), text);
+    }
+    fields.words("command", findings)
+}
+
+fn no_new_privileges(fields: &Fields<'_>, findings: &mut Findings) -> Option<bool> {
+    let (path, mut choice) = (fields.path("security_opt"), None);
+    for (text, at) in fields.texts("security_opt", findings) {
+        match parse::no_new_privileges(text) {
+            Ok(value) => choice = value,
+            Err(error) if text.starts_with(parse::NO_NEW_PRIVILEGES) => {
+                findings.warning(at, &path, error.to_string())
+            }
+            Err(_) => {
+                let text = format!(
+                    "{} has no effect: containers have the engine's default profiles",
+                    Quoted(text)
+                );
+                findings.warning(at, &path, text);
+            }
+        }
+    }
+    choice
 }
 
 fn environment(fields: &Fields<'_>, findings: &mut Findings) -> Vec<String> {
@@ -362,5 +395,5 @@ fn check(fields: &Fields<'_>, spec: &ServiceSpec, findings: &mut Findings) {
         Some(node) => (node.key, fields.path(key)),
         None => (fields.at, fields.path.clone()),
     };
-    findings.error(at, &path, invalid.to_string());
+    findings.unsupported(at, &path, invalid.to_string());
 }

@@ -1,6 +1,7 @@
 //! Several files, `extends`, `include`, and the printed model.
 
 use expect_test::expect;
+use muster_types::mount::MountSource;
 
 use proptest::prelude::*;
 
@@ -301,4 +302,118 @@ proptest! {
         let text: String = text.into_iter().collect();
         Fake::of(&text).says();
     }
+}
+
+#[test]
+fn later_entries_replace_those_that_name_the_same_thing() {
+    let first = "
+services:
+  web:
+    image: app:1
+    tmpfs: ['/run:size=1m', /tmp]
+    extra_hosts: ['db:192.0.2.5', 'db:192.0.2.7', 'cache:192.0.2.9']
+    group_add: [audio]
+    cap_add: [net_admin]
+    dns_opt: ['ndots:1']
+    security_opt: [no-new-privileges]
+    secrets: [a]
+    deploy: {placement: {constraints: [node.role==worker], preferences: [{spread: node.labels.zone}]}}
+secrets: {a: {external: true}, b: {external: true}}
+";
+    let later = "
+services:
+  web:
+    tmpfs: ['/run/:size=2m,exec,uid=7']
+    extra_hosts: {db: [192.0.2.6, 192.0.2.8]}
+    group_add: [audio]
+    cap_add: [CAP_NET_ADMIN]
+    dns_opt: ['ndots:2']
+    security_opt: ['no-new-privileges:false']
+    secrets: [{source: b, target: /run/secrets/a}]
+    deploy: {placement: {constraints: [node.role == worker], preferences: [{spread: node.labels.zone}]}}
+";
+    let (stack, findings) = Fake::of(first)
+        .file("b.yml", later)
+        .stack_of(&["compose.yml", "b.yml"]);
+    assert_eq!(shown(&findings), "");
+    let task = &stack.services["web"].spec.task;
+    let (container, placement) = (&task.container, &task.placement);
+    let run = MountSource::Tmpfs {
+        size_bytes: 2 << 20,
+        mode: None,
+        options: vec!["exec".to_owned(), "uid=7".to_owned()],
+    };
+    assert_eq!(
+        (container.mounts.len(), &container.mounts[0].source),
+        (2, &run)
+    );
+    assert_eq!(
+        container.hosts,
+        ["cache:192.0.2.9", "db:192.0.2.6", "db:192.0.2.8"]
+    );
+    assert_eq!(
+        (&container.dns.options[..], container.no_new_privileges),
+        (&["ndots:2".to_owned()][..], Some(false))
+    );
+    assert_eq!(container.files[0].name, "b");
+    let lengths = [
+        container.options.groups.len(),
+        container.cap_add.len(),
+        container.files.len(),
+        placement.constraints.len(),
+        placement.preferences.len(),
+    ];
+    assert_eq!(lengths, [1; 5]);
+}
+
+#[test]
+fn env_files_may_end_their_lines_in_any_way() {
+    for end in ["\n", "\r\n", "\r"] {
+        let variables = format!("# versions{end}TAG=2{end}NAME=app{end}");
+        let fake = Fake::of("services: {web: {image: '${NAME}:${TAG}', env_file: .env}}")
+            .file(".env", &variables);
+        let (stack, findings) = fake.stack();
+        let container = &stack.services["web"].spec.task.container;
+        assert_eq!(
+            (
+                container.image.as_str(),
+                container.env.len(),
+                shown(&findings)
+            ),
+            ("app:2", 2, String::new()),
+            "{end:?}"
+        );
+    }
+}
+
+#[test]
+fn every_spelling_of_an_empty_entrypoint_clears_it() {
+    for spelling in ["[]", "''", "['']"] {
+        let (stack, findings) = Fake::of(&format!(
+            "services: {{web: {{image: 'app:1', entrypoint: {spelling}}}}}"
+        ))
+        .stack();
+        assert!(
+            stack.services["web"]
+                .spec
+                .task
+                .container
+                .clears_entrypoint(),
+            "{spelling}"
+        );
+        assert_eq!(shown(&findings), "");
+    }
+}
+
+#[test]
+fn wrong_values_are_mistakes_and_unsupported_keys_are_not() {
+    let mistakes = |service: &str| {
+        Fake::of(&format!("services: {{web: {service}}}"))
+            .stack()
+            .1
+            .only_mistakes()
+            .has_errors()
+    };
+    assert!(mistakes("{image: 'app:1', deploy: {mode: GLOBAL}}"));
+    assert!(!mistakes("{build: ., gpus: all}"));
 }

@@ -1,6 +1,7 @@
 //! Stacks that people have published. They are not part of the repository, and are read if they are
 //! beside it.
 
+use muster_require::require;
 use std::{fs, path::Path};
 
 use super::Fake;
@@ -9,9 +10,7 @@ use crate::Level;
 #[test]
 fn public_stacks_have_no_mistakes() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/stacks");
-    let Ok(entries) = fs::read_dir(folder) else {
-        return;
-    };
+    let entries = require!(fs::read_dir(folder).map_err(|_| "it needs ../shared/stacks"));
     for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
         if path.extension().is_none_or(|ending| ending != "yml") {
             continue;

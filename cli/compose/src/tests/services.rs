@@ -6,6 +6,7 @@ use muster_types::mount::{BindOptions, MountSource, Propagation, VolumeOptions};
 use super::{Fake, shown};
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn a_small_service_has_defaults() {
     let (stack, findings) = Fake::of("services:\n  web:\n    image: nginx:1.29\n").stack();
     assert!(findings.list().is_empty(), "{:?}", findings.list());
@@ -72,6 +73,7 @@ fn a_small_service_has_defaults() {
                                     oom_score_adj: 0,
                                     host_network: false,
                                 },
+                                no_new_privileges: None,
                             },
                             resources: ResourceRequirements {
                                 limits: Limits {
@@ -94,6 +96,7 @@ fn a_small_service_has_defaults() {
                                 constraints: [],
                                 preferences: [],
                                 max_replicas_per_node: None,
+                                platforms: [],
                             },
                             force_update: 0,
                             on_isolation: Keep,
@@ -136,8 +139,10 @@ fn a_small_service_has_defaults() {
                         as_written: AsWritten(
                             "",
                         ),
+                        credentials: None,
                     },
                     depends_on: [],
+                    has_replicas: false,
                 },
             },
             networks: {
@@ -240,6 +245,7 @@ volumes:
 "#;
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn every_key_reaches_the_spec() {
     let (stack, findings) = Fake::of(FULL).stack();
     assert!(findings.list().is_empty(), "{:?}", findings.list());
@@ -322,6 +328,7 @@ fn every_key_reaches_the_spec() {
                                             mode: Some(
                                                 448,
                                             ),
+                                            options: [],
                                         },
                                         target: "/cache",
                                         read_only: false,
@@ -332,6 +339,7 @@ fn every_key_reaches_the_spec() {
                                             mode: Some(
                                                 493,
                                             ),
+                                            options: [],
                                         },
                                         target: "/run",
                                         read_only: false,
@@ -342,6 +350,7 @@ fn every_key_reaches_the_spec() {
                                             mode: Some(
                                                 1023,
                                             ),
+                                            options: [],
                                         },
                                         target: "/dev/shm",
                                         read_only: false,
@@ -418,6 +427,7 @@ fn every_key_reaches_the_spec() {
                                     oom_score_adj: -5,
                                     host_network: false,
                                 },
+                                no_new_privileges: None,
                             },
                             resources: ResourceRequirements {
                                 limits: Limits {
@@ -470,6 +480,7 @@ fn every_key_reaches_the_spec() {
                                 max_replicas_per_node: Some(
                                     2,
                                 ),
+                                platforms: [],
                             },
                             force_update: 0,
                             on_isolation: Keep,
@@ -536,8 +547,10 @@ fn every_key_reaches_the_spec() {
                         as_written: AsWritten(
                             "",
                         ),
+                        credentials: None,
                     },
                     depends_on: [],
+                    has_replicas: true,
                 },
             },
             networks: {
@@ -805,9 +818,7 @@ services:
   a: {image: 'app:1', entrypoint: [], command: ''}
   b: {image: 'app:1', entrypoint: , command: run}
 ";
-    expect![[r#"
-        compose.yml:3:23: warning: services.a.entrypoint: this has no effect: the entrypoint of the image stays; write a program here to replace it
-        compose.yml:3:39: warning: services.a.command: this has no effect: the command of the image stays; write a program here to replace it"#]].assert_eq(&Fake::of(text).says());
+    expect![""].assert_eq(&Fake::of(text).says());
 }
 
 #[test]

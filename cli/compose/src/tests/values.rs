@@ -191,10 +191,9 @@ secrets: {a: {environment: PASSWORD}}
         /b 0440 0
         /etc/c 0440 0
         /d 0670 0
-        /e 1747 33
-        compose.yml:4:5: error: services.web: 1747 is not a mode of config "shop_a"; use an octal mode such as 0440
+        /e 0747 33
         compose.yml:9:38: warning: services.web.configs.mode: 440 is a decimal number, and means the mode 0670; write 0440 if you mean that mode
-        compose.yml:10:38: warning: services.web.configs.mode: 999 is a decimal number, and means the mode 1747; write 1747 to say so"#]].assert_eq(&format!(
+        compose.yml:10:38: warning: services.web.configs.mode: 999 is a decimal number, and means the mode 0747; write 0747 to say so"#]].assert_eq(&format!(
         "{}\n{}",
         files.join("\n"),
         super::shown(&findings)

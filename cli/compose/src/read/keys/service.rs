@@ -66,10 +66,7 @@ pub(in super::super) const SERVICE: Keys = &[
         "devices",
         NoEffect("containers have no devices of their node"),
     ),
-    (
-        "security_opt",
-        NoEffect("containers have the engine's default profile"),
-    ),
+    ("security_opt", Read),
     ("userns_mode", NoEffect("the engine's own setting applies")),
     ("ipc", NoEffect("each container has its own shared memory")),
     (
