@@ -8,6 +8,7 @@ pub(crate) mod docker;
 mod embedded;
 mod exec;
 pub(crate) mod frame;
+mod hijack;
 pub(crate) mod shared;
 #[cfg(test)]
 pub(crate) mod tests;

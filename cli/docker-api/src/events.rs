@@ -1,14 +1,15 @@
 //! Events of the cluster and of this host, as one stream.
 //!
-//! Events of the cluster come from this host's manager, which has those of all hosts. Events of containers,
-//! images and volumes come from Docker Engine, which knows only this host. Its own swarm is left out. A worker
+//! Events of the cluster come from this host's manager, which has those of all hosts. Events of containers
+//! come from the engine, which knows only this host. Docker Engine's own swarm is left out. A worker
 //! has no manager, and shows only the latter.
 
 mod cluster;
+mod embedded;
 mod host;
 mod message;
 mod order;
-mod period;
+pub(crate) mod period;
 #[cfg(test)]
 mod tests;
 

@@ -3,8 +3,10 @@
 //! An object has to pass every filter. It passes one if any of the filter's values fits, and `label` only if
 //! all of them fit.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::SystemTime};
 
+use chrono::DateTime;
+use muster_types::{parse, time::Timestamp};
 use serde::Deserialize;
 
 use crate::{call::Call, error::ApiError};
@@ -64,14 +66,74 @@ impl Filters {
         values.is_empty() || values.iter().any(|value| fits(value))
     }
 
+    /// Returns whether an object passes the filters `label` and `label!` of a prune.
+    pub(crate) fn selects_labels(&self, labels: &BTreeMap<String, String>) -> bool {
+        self.passes_labels("label", labels)
+            && !self
+                .values("label!")
+                .iter()
+                .any(|label| has_label(labels, label))
+    }
+
+    /// Reads the filter `until`: a time, or the duration since then.
+    pub(crate) fn until(&self) -> Result<Timestamp, ApiError> {
+        let text = match self.values("until") {
+            [] => return Ok(Timestamp::MAX),
+            [text] => text,
+            _ => {
+                return Err(ApiError::malformed(
+                    "invalid filter 'until': write one time",
+                ));
+            }
+        };
+        let seconds = text
+            .split_once('.')
+            .filter(|(_, fraction)| fraction.parse::<u64>().is_ok());
+        let times = [
+            text.clone(),
+            format!("{text}Z"),
+            format!("{text}T00:00:00Z"),
+        ];
+        let millis = if let Ok(seconds) = seconds
+            .map_or(text.as_str(), |(seconds, _)| seconds)
+            .parse::<u64>()
+        {
+            seconds.checked_mul(1_000)
+        } else if let Some(time) = times
+            .iter()
+            .find_map(|time| DateTime::parse_from_rfc3339(time).ok())
+        {
+            u64::try_from(time.timestamp_millis()).ok()
+        } else {
+            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            parse::duration(text)
+                .ok()
+                .and_then(|age| u64::try_from(now.saturating_sub(age).as_millis()).ok())
+        };
+        millis.map(Timestamp::from_millis).ok_or_else(|| {
+            ApiError::malformed(format!(
+                "invalid filter 'until'={text}: write a time, or a duration like 24h"
+            ))
+        })
+    }
+
+    /// Returns whether the filter is absent or asks for this value.
+    pub(crate) fn passes_flag(&self, name: &str, value: bool) -> bool {
+        self.passes(name, |wanted| matches!(wanted, "true" | "1") == value)
+    }
+
     /// Returns whether the labels have everything that the filter wants: `key` or `key=value`.
     pub(crate) fn passes_labels(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         self.values(name)
             .iter()
-            .all(|wanted| match wanted.split_once('=') {
-                Some((key, value)) => labels.get(key).is_some_and(|held| held == value),
-                None => labels.contains_key(wanted),
-            })
+            .all(|wanted| has_label(labels, wanted))
+    }
+}
+
+fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
+    match wanted.split_once('=') {
+        Some((key, value)) => labels.get(key).is_some_and(|held| held == value),
+        None => labels.contains_key(wanted),
     }
 }
 

@@ -84,7 +84,8 @@ fn reads(call: &Call) -> bool {
         | ["plugins"]
         | ["plugins", .., "json"]
         | ["system", "df"] => is_plain,
-        ["swarm", "unlockkey"] => false,
+        // The second one makes the daemon connect to a host that the client names.
+        ["swarm", "unlockkey"] | ["distribution", ..] => false,
         [first, ..] => OF_CLUSTER.contains(first),
         [] => false,
     };
@@ -178,7 +179,6 @@ mod tests {
             "/containers/json",
             "/containers/web/logs?stdout=1",
             "/images/registry:5000/a/b:1/json",
-            "/distribution/a/b:1/json",
         ];
         for uri in allowed {
             assert!(reads(Method::GET, uri), "{uri}");
@@ -195,6 +195,7 @@ mod tests {
             "/containers/web/attach/ws",
             "/images/web/get",
             "/images/get?names=web",
+            "/distribution/localhost:8080/a/json",
             "/swarm/unlockkey",
             "/",
         ];

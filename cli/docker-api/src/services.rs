@@ -7,17 +7,15 @@ pub(crate) mod shape;
 pub(crate) mod shown;
 pub(crate) mod templates;
 
-use http::{StatusCode, header::HeaderName};
+use http::StatusCode;
 use muster_core::state::State;
 use muster_proto::v1;
 use muster_types::{
-    registry::Registry,
+    registry::{Login, Registry},
     service::{Mode, Service, ServiceSpec},
     task::Settings,
-    validate,
     version::Version,
 };
-use prost::Message as _;
 use serde::Serialize;
 use tonic::{Code, Response, Status};
 
@@ -40,7 +38,6 @@ use crate::{
 
 /// Number of attempts to update a service while its rollout raises its version.
 const UPDATES_MAX: usize = 10;
-const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry-auth");
 
 pub(crate) async fn list(api: &Api, call: &Call) -> Outcome {
     let filters = Filters::of(call, &["id", "name", "label", "mode", "runtime"])?;
@@ -142,8 +139,8 @@ pub(crate) async fn create(api: &Api, call: &Call) -> Outcome {
         name_networks(api, &state, &mut written).await?;
         remembered(read::service_spec(written, None, &state)?, &state)?
     };
-    store_login(api, call, &spec).await?;
     let request = v1::CreateServiceRequest {
+        login: for_leader(api, call, &spec).await?,
         spec: Some((&spec).into()),
     };
     let created = api.control().create_service(request).await?.into_inner();
@@ -191,9 +188,17 @@ async fn name_networks(
 fn remembered(read: Read, state: &State) -> Result<(ServiceSpec, Vec<String>), ApiError> {
     let Read {
         mut spec,
-        written,
+        mut written,
         warnings,
     } = read;
+    // Responses have these defaults in any case.
+    let template = &mut written.task_template;
+    if template.container_spec.isolation == "default" {
+        template.container_spec.isolation.clear();
+    }
+    if let Some(policy) = &mut template.restart_policy {
+        policy.max_attempts.take_if(|attempts| *attempts == 0);
+    }
     let shown = to_value(&shown::service_spec(&spec, &Ids::of(state)))?;
     spec.as_written = as_written::difference(&shown, &to_value(&written)?);
     Ok((spec, warnings))
@@ -269,7 +274,7 @@ async fn try_update(
     if spec == *base {
         spec.as_written = as_written::written_again(&spec.as_written);
     }
-    store_login(api, call, &spec).await?;
+
     // Clients force an update with a plain tag to get its newest image. With a digest, or without force,
     // the service keeps its image.
     let is_same = spec.task.container.image == base.task.container.image;
@@ -279,6 +284,7 @@ async fn try_update(
         resolve_image: is_same && spec.task.force_update != base.task.force_update,
         spec: Some((&spec).into()),
         names_files: true,
+        login: for_leader(api, call, &spec).await?,
         settings: Settings::NEWEST.number(),
     };
     unless_overtaken(api.control().update_service(request).await, warnings)
@@ -314,25 +320,38 @@ fn check_identity(before: &ServiceSpec, after: &ServiceSpec) -> Result<(), ApiEr
     }
 }
 
-/// Keeps the login that the client sends for the image's registry, so that every node can pull with it. The
-/// spec has to be valid, because the login replaces the present one for all services.
-async fn store_login(api: &Api, call: &Call, spec: &ServiceSpec) -> Result<(), ApiError> {
-    if !call.headers.contains_key(REGISTRY_AUTH) {
-        return Ok(());
+/// Checks that the leader knows the spec's settings, and returns the credentials that the client sends for
+/// the image. An older leader has none for single services, and stores them for the whole registry.
+async fn for_leader(
+    api: &Api,
+    call: &Call,
+    spec: &ServiceSpec,
+) -> Result<Option<v1::Login>, ApiError> {
+    // Some clients leave the registry out.
+    let registry = Registry::of_image(&spec.task.container.image);
+    let login =
+        distribution::registry_auth(call)?.map(|login| (&Login { registry, ..login }).into());
+    let has_new_settings = spec.settings() >= Settings::Compatibility;
+    if login.is_none() && !has_new_settings {
+        return Ok(None);
     }
-    let Some(mut login) = distribution::registry_auth(call)? else {
-        return Ok(());
-    };
-    // Clients send the login for the image that they name. Some of them leave the registry out.
-    login.registry = Registry::of_image(&spec.task.container.image);
-    let bytes = v1::ServiceSpec::from(spec).encoded_len();
-    let valid = validate::service_spec(spec, bytes).and_then(|()| validate::login(&login));
-    valid.map_err(|invalid| ApiError::malformed(invalid.to_string()))?;
-    let request = v1::StoreLoginRequest {
-        login: Some((&login).into()),
-    };
-    api.control().store_login(request).await?;
-    Ok(())
+    let cluster = api
+        .control()
+        .get_cluster(v1::GetClusterRequest {})
+        .await?
+        .into_inner();
+    if Settings::known(cluster.settings) >= Settings::Compatibility {
+        return Ok(login);
+    }
+    if has_new_settings {
+        return Err(ApiError::not_implemented(
+            "the leader runs a version of muster that does not know all of these settings; upgrade the managers first",
+        ));
+    }
+    api.control()
+        .store_login(v1::StoreLoginRequest { login })
+        .await?;
+    Ok(None)
 }
 
 pub(crate) async fn remove(api: &Api, id: &str) -> Outcome {

@@ -19,7 +19,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use serde::{Deserialize, de::DeserializeOwned};
-use tokio::net::UnixStream;
+use tokio::{io::AsyncWriteExt, net::UnixStream};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
@@ -267,8 +267,9 @@ fn back(
 /// Copies in both directions. Each side can end its own direction first, as clients do with a command's
 /// input.
 async fn join(client: OnUpgrade, engine: OnUpgrade) -> io::Result<()> {
-    let (client, engine) = tokio::try_join!(client, engine).map_err(io::Error::other)?;
-    let (mut client, mut engine) = (TokioIo::new(client), TokioIo::new(engine));
+    let mut engine = TokioIo::new(engine.await.map_err(io::Error::other)?);
+    let (mut client, received) = super::hijack::take(client).await?;
+    engine.write_all(&received).await?;
     let copied = tokio::io::copy_bidirectional(&mut client, &mut engine).await;
     copied.map(drop)
 }

@@ -6,6 +6,7 @@
 mod attach;
 mod commands;
 mod containers;
+mod disk_use;
 mod images;
 mod raw;
 mod shape;
@@ -17,6 +18,7 @@ use hyper::{
     body::Incoming,
     upgrade::{self, OnUpgrade},
 };
+use serde_json::json;
 
 use crate::{
     answer::{self, Outcome},
@@ -31,6 +33,9 @@ pub(super) async fn answer(api: &Api, mut call: Call, mut request: Request<Incom
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
     if (call.method.as_str(), path.as_slice()) == ("POST", &["images", "load"]) {
         return images::load(api, request.into_body()).await;
+    }
+    if (call.method.as_str(), path.as_slice()) == ("POST", &["build", "prune"]) {
+        return answer::ok(&json!({"CachesDeleted": [], "SpaceReclaimed": 0}));
     }
     // Their bodies can be larger than those that are read here.
     if let ["build" | "session" | "grpc" | "commit", ..] = path.as_slice() {
@@ -54,13 +59,13 @@ pub(super) async fn answer(api: &Api, mut call: Call, mut request: Request<Incom
         ["volumes", rest @ ..] => match (call.method.as_str(), rest) {
             ("GET", []) => volumes::list(api, &call).await,
             ("GET", [name]) => volumes::inspect(api, name).await,
-            _ => Err(instead(
-                "change volumes",
-                "services create their volumes on each node; remove the files there by hand",
-            )),
+            ("POST", ["create"]) => volumes::create(api, &call).await,
+            ("POST", ["prune"]) => volumes::prune(api, &call).await,
+            ("DELETE", [name]) => volumes::remove(api, &call, name).await,
+            _ => Err(no_such_page()),
         },
         ["plugins"] if call.method == Method::GET => answer::ok(&[(); 0]),
-        ["system", "df"] => volumes::disk_use(api, &call).await,
+        ["system", "df"] => disk_use::show(api, &call).await,
         _ => Err(no_such_page()),
     }
 }
@@ -92,7 +97,9 @@ async fn of_containers(
             "copy a container's files",
             "use `docker exec CONTAINER tar`, or a volume",
         )),
-        ("POST", _) | ("DELETE", [_]) => Err(instead(
+        ("POST", ["prune"]) => containers::prune(api, call).await,
+        ("DELETE", [id]) => containers::remove(api, call, id).await,
+        ("POST", _) => Err(instead(
             "change single containers, because they belong to services",
             "use `docker service update`, `scale` or `rm`",
         )),

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Pause before the engine is asked again after its stream has ended, for example because it restarts.
-const PAUSE: Duration = Duration::from_secs(1);
+pub(super) const PAUSE: Duration = Duration::from_secs(1);
 /// Maximum time for the engine to begin its answer.
 const ENGINE_MAX: Duration = Duration::from_secs(5);
 
@@ -29,7 +29,7 @@ struct Follower {
     rest: BytesMut,
 }
 
-/// Returns None if the engine of this host has no events. An engine that does not answer is asked again until
+/// An engine that does not answer is asked again until
 /// it does, so that its absence does not hide the events of the cluster.
 pub(super) async fn events(
     api: &Api,
@@ -38,7 +38,7 @@ pub(super) async fn events(
     filters: &Filters,
 ) -> Option<Lines> {
     let Engine::Docker(socket) = api.daemon.engine().await else {
-        return None;
+        return Some(super::embedded::events(api, period, filters).await);
     };
     let version = api.engine.docker_version(&socket, call.version);
     let version = timeout(ENGINE_MAX, version).await.ok().and_then(Result::ok);

@@ -32,7 +32,7 @@ struct Actor<'a> {
 
 /// Filters for the id or the name of the object that an event is about. An event has to pass all of them,
 /// whatever its own type is.
-const OF_OBJECTS: [&str; 10] = [
+pub(super) const OF_OBJECTS: [&str; 10] = [
     "config",
     "container",
     "daemon",

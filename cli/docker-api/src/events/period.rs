@@ -37,7 +37,7 @@ impl Period {
     }
 }
 
-pub(super) fn now() -> Duration {
+pub(crate) fn now() -> Duration {
     // Only a clock before 1970 has no value.
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -45,7 +45,7 @@ pub(super) fn now() -> Duration {
 }
 
 /// Reads seconds with up to nine decimals.
-pub(super) fn time(call: &Call, name: &str) -> Result<Option<Duration>, ApiError> {
+pub(crate) fn time(call: &Call, name: &str) -> Result<Option<Duration>, ApiError> {
     let text = call.value(name).unwrap_or_default();
     if text.is_empty() {
         return Ok(None);

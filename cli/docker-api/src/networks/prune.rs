@@ -1,11 +1,9 @@
 //! Removal of all networks that nobody uses.
 
 use bytes::Bytes;
-use chrono::DateTime;
 use http::{Method, StatusCode};
-use muster_core::state::State;
 use muster_proto::v1;
-use muster_types::{network::Network, parse, time::Timestamp};
+use muster_types::network::Network;
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -32,28 +30,10 @@ async fn of_cluster(api: &Api, filters: &Filters) -> Result<Vec<String>, ApiErro
     let Some(state) = found::state(api).await? else {
         return Ok(Vec::new());
     };
-    let until = match filters.values("until") {
-        [] => Timestamp::MAX,
-        [text] => until(&state, text)?,
-        _ => {
-            return Err(ApiError::malformed(
-                "invalid filter 'until': write one time",
-            ));
-        }
-    };
+    let until = filters.until()?;
     let mut removed = Vec::new();
     for network in state.networks() {
-        let labels = &network.spec.labels;
-        let has_unwanted =
-            filters
-                .values("label!")
-                .iter()
-                .any(|label| match label.split_once('=') {
-                    Some((key, value)) => labels.get(key).is_some_and(|held| held == value),
-                    None => labels.contains_key(label),
-                });
-        let is_wanted = filters.passes_labels("label", labels) && !has_unwanted;
-        if !is_wanted
+        if !filters.selects_labels(&network.spec.labels)
             || network.created_at > until
             || usage::is_used(&state, network)
             || is_ingress(network)
@@ -76,24 +56,6 @@ async fn of_cluster(api: &Api, filters: &Filters) -> Result<Vec<String>, ApiErro
 /// Networks for published ports are never in use, and stay.
 fn is_ingress(network: &Network) -> bool {
     shown::network(network)["Ingress"] == true
-}
-
-/// Reads a time, or the duration since then: `24h`, `1700000000` or `2026-11-22T00:00:00Z`.
-fn until(state: &State, text: &str) -> Result<Timestamp, ApiError> {
-    let millis = if let Ok(seconds) = text.parse::<u64>() {
-        seconds.checked_mul(1_000)
-    } else if let Ok(time) = DateTime::parse_from_rfc3339(text) {
-        u64::try_from(time.timestamp_millis()).ok()
-    } else {
-        let age = parse::duration(text).ok();
-        age.and_then(|age| u64::try_from(age.as_millis()).ok())
-            .map(|age| state.stamped().millis().saturating_sub(age))
-    };
-    millis.map(Timestamp::from_millis).ok_or_else(|| {
-        ApiError::malformed(format!(
-            "invalid filter 'until'={text}: write a time, or a duration like 24h"
-        ))
-    })
 }
 
 async fn of_host(api: &Api, filters: &Filters) -> Result<Vec<String>, ApiError> {

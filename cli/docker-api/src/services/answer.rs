@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, PoisonError};
 
-use muster_core::state::State;
+use muster_core::{progress::global_slots, state::State};
 use muster_types::{
     rollout::Rollout,
     service::{Mode, Service, ServiceSpec},
@@ -12,7 +12,7 @@ use muster_types::{
 };
 use serde::Serialize;
 use serde_json::{
-    Value,
+    Value, json,
     value::{RawValue, to_raw_value},
 };
 
@@ -137,7 +137,10 @@ impl<'a> Specs<'a> {
 
     pub(super) fn spec(&self, spec: &ServiceSpec, left_out: LeftOut) -> Result<Value, ApiError> {
         let mut shown = to_value(&shown::service_spec(spec, &self.ids))?;
+        let mode = shown["Mode"].clone();
         as_written::apply_except(&spec.as_written, &mut shown, left_out);
+        fill_in(&mut shown["Mode"], mode);
+        fill_in_template(&mut shown["TaskTemplate"]);
         if self.version < NETWORKS_IN_TEMPLATE
             && let Some(networks) = shown.pointer("/TaskTemplate/Networks").cloned()
         {
@@ -168,6 +171,7 @@ impl<'a> Specs<'a> {
                 let mut shown = Value::Null;
                 shown["TaskTemplate"] = to_value(&template)?;
                 as_written::apply(&spec.as_written, &mut shown);
+                fill_in_template(&mut shown["TaskTemplate"]);
                 to_raw_value(&shown["TaskTemplate"].take())
             }
             None => {
@@ -185,6 +189,27 @@ impl<'a> Specs<'a> {
         }
         known.insert(key, (updated_at, self.named, Arc::clone(&written)));
         Ok(written)
+    }
+}
+
+/// Adds the fields of `defaults` that a client has left out.
+fn fill_in(shown: &mut Value, defaults: Value) {
+    match (shown, defaults) {
+        (Value::Object(shown), Value::Object(defaults)) => {
+            for (name, default) in defaults {
+                fill_in(shown.entry(name).or_insert(Value::Null), default);
+            }
+        }
+        (shown @ Value::Null, default) => *shown = default,
+        _ => {}
+    }
+}
+
+/// Adds what Swarm shows whether or not the client wrote it. Clients rely on these fields, as on the mode.
+fn fill_in_template(template: &mut Value) {
+    fill_in(template, json!({"ContainerSpec": {"Isolation": "default"}}));
+    if let Some(policy) = template.get_mut("RestartPolicy") {
+        fill_in(policy, json!({"MaxAttempts": 0}));
     }
 }
 
@@ -281,7 +306,8 @@ pub(super) fn status(service: &Service, state: &State) -> ServiceStatus {
         .unwrap_or_default();
     status.desired_tasks = match service.spec.mode {
         Mode::Replicated { replicas } => replicas.into(),
-        Mode::Global | Mode::GlobalJob => wanted,
+        Mode::Global => global_slots(state, service).len() as u64,
+        Mode::GlobalJob => wanted,
         Mode::ReplicatedJob {
             completions,
             max_concurrent,

@@ -256,7 +256,9 @@ fn container(spec: &container::ContainerSpec, ids: &Ids<'_>) -> shape::Container
         dir: spec.workdir.clone().unwrap_or_default(),
         user: spec.user.clone().unwrap_or_default(),
         groups: options.groups.clone(),
-        privileges: None,
+        privileges: spec
+            .no_new_privileges
+            .map(|is_on| serde_json::json!({"NoNewPrivileges": is_on})),
         init: spec.init.then_some(true),
         stop_signal: spec.stop_signal.clone().unwrap_or_default(),
         tty: options.tty,
@@ -346,12 +348,21 @@ fn mount(mount: &Mount) -> shape::Mount {
             }),
             ..nothing
         },
-        MountSource::Tmpfs { size_bytes, mode } => shape::Mount {
+        MountSource::Tmpfs {
+            size_bytes,
+            mode,
+            options,
+        } => shape::Mount {
             r#type: "tmpfs".to_owned(),
-            tmpfs_options: (*size_bytes != 0 || mode.is_some()).then(|| shape::TmpfsOptions {
-                size_bytes: amount(*size_bytes),
-                mode: mode.unwrap_or_default(),
-                options: Vec::new(),
+            tmpfs_options: (*size_bytes != 0 || mode.is_some() || !options.is_empty()).then(|| {
+                shape::TmpfsOptions {
+                    size_bytes: amount(*size_bytes),
+                    mode: mode.unwrap_or_default(),
+                    options: options
+                        .iter()
+                        .map(|option| option.splitn(2, '=').map(str::to_owned).collect())
+                        .collect(),
+                }
             }),
             ..nothing
         },
@@ -376,7 +387,7 @@ fn healthcheck(policy: &HealthPolicy, timing: HealthTiming) -> Option<shape::Hea
     }
 }
 
-fn own_check(check: &HealthCheck) -> shape::Healthcheck {
+pub(crate) fn own_check(check: &HealthCheck) -> shape::Healthcheck {
     let test = match &check.probe {
         Probe::Command { argv, shell } => {
             let kind = if *shell { "CMD-SHELL" } else { "CMD" };

@@ -118,6 +118,7 @@ fn with_own_settings() -> ServiceSpec {
         source: MountSource::Tmpfs {
             size_bytes: 0,
             mode: Some(0),
+            options: Vec::new(),
         },
         target: "/tmp".to_owned(),
         read_only: false,
@@ -202,10 +203,56 @@ fn clients_read_what_they_wrote() {
             }
         }),
     ];
-    for written in specs {
+    for mut written in specs {
         let (spec, warnings) = created(written.clone()).expect("a spec");
         assert_eq!(warnings, Vec::<String>::new());
+        written["TaskTemplate"]["ContainerSpec"]["Isolation"] = json!("default");
         assert_eq!(read_by_client(&state(spec)), written);
+    }
+}
+
+#[test]
+fn fields_that_swarm_always_shows_are_always_there() {
+    let one_job = json!({"ReplicatedJob": {"MaxConcurrent": 1, "TotalCompletions": 1}});
+    for (written, shown) in [
+        (json!({}), json!({"Replicated": {"Replicas": 1}})),
+        (json!({"ReplicatedJob": {}}), one_job),
+        (
+            json!({"ReplicatedJob": {"MaxConcurrent": 2}}),
+            json!({"ReplicatedJob": {"MaxConcurrent": 2, "TotalCompletions": 2}}),
+        ),
+        (
+            json!({"ReplicatedJob": {"TotalCompletions": 5}}),
+            json!({"ReplicatedJob": {"MaxConcurrent": 1, "TotalCompletions": 5}}),
+        ),
+    ] {
+        let template = json!({"ContainerSpec": {"Image": "web:1"}, "RestartPolicy": {}});
+        let (spec, _) = created(json!({"Name": "web", "Mode": written, "TaskTemplate": template}))
+            .expect("a spec");
+        let read = read_by_client(&state(spec));
+        assert_eq!(read["Mode"], shown);
+        assert_eq!(read["TaskTemplate"]["RestartPolicy"]["MaxAttempts"], 0);
+    }
+}
+
+#[test]
+fn no_new_privileges_is_a_choice_unless_the_client_always_sends_it() {
+    let of_go = |is_on: bool| json!({"CredentialSpec": null, "SELinuxContext": null, "NoNewPrivileges": is_on});
+    for (privileges, choice) in [
+        (json!(null), None),
+        (json!({"NoNewPrivileges": true}), Some(true)),
+        (json!({"NoNewPrivileges": false}), Some(false)),
+        (of_go(true), Some(true)),
+        (of_go(false), None),
+    ] {
+        let container = json!({"Image": "web:1", "Privileges": privileges});
+        let (spec, warnings) =
+            created(json!({"Name": "web", "TaskTemplate": {"ContainerSpec": container}}))
+                .expect("a spec");
+        assert_eq!(
+            (spec.task.container.no_new_privileges, warnings),
+            (choice, Vec::new())
+        );
     }
 }
 
@@ -233,7 +280,7 @@ fn wrong_settings_are_refused_and_those_without_effect_reported() {
     };
     assert_eq!(try_container(json!({"Image": "web:1"})), Ok(0));
     assert_eq!(
-        try_container(json!({"Image": "web:1", "Privileges": {"NoNewPrivileges": true}})),
+        try_container(json!({"Image": "web:1", "Privileges": {"Seccomp": {"Mode": "unconfined"}}})),
         Ok(1)
     );
     assert_eq!(

@@ -1,15 +1,19 @@
 //! The output of containers, their input, signals, and their end.
 
-use std::io;
+use std::{
+    io,
+    time::{Duration, SystemTime},
+};
 
 use bytes::Bytes;
+use chrono::DateTime;
 use futures_util::{Stream, StreamExt, future::ready, stream};
 use http::StatusCode;
 use hyper::upgrade::OnUpgrade;
 use muster_proto::v1;
 use muster_types::parse;
 use serde_json::json;
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::sleep};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
@@ -21,17 +25,20 @@ use crate::{
     api::Api,
     call::Call,
     engine::frame,
-    error::{ApiError, instead},
+    error::ApiError,
+    events::period,
     logs::{self, Wanted},
 };
 
 pub(super) async fn logs(api: &Api, call: &Call, id: &str) -> Outcome {
-    let wanted = Wanted::read(call)?;
-    if !matches!(call.value("until").unwrap_or_default(), "" | "0") {
-        return Err(instead("logs until a certain time", "leave `--until` out"));
-    }
+    let mut wanted = Wanted::read(call)?;
+    let until = period::time(call, "until")?.filter(|until| !until.is_zero());
+    let left = until.map_or(Duration::MAX, |until| until.saturating_sub(period::now()));
+    wanted.follow &= !left.is_zero();
     let container = containers::find(api, id).await?;
-    let lines = lines(api, &container, wanted).await?;
+    // A followed log also ends at that time if the container is silent.
+    let end = sleep(if wanted.follow { left } else { Duration::MAX });
+    let lines = lines(api, &container, wanted, until).await?.take_until(end);
     let content_type = frame::content_type(call.version, container.terminal);
     Ok(answer::stream(content_type, lines))
 }
@@ -40,6 +47,7 @@ async fn lines(
     api: &Api,
     container: &v1::HostContainer,
     wanted: Wanted,
+    until: Option<Duration>,
 ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + 'static, ApiError> {
     let request = v1::HostLogsRequest {
         id: container.id.clone(),
@@ -49,6 +57,16 @@ async fn lines(
     };
     let has_terminal = container.terminal;
     let lines = api.host_engine().logs(request).await?.into_inner();
+    let is_later = move |line: &v1::LogLine| {
+        let Some(until) = until else { return false };
+        let at = DateTime::parse_from_rfc3339(&line.timestamp);
+        at.is_ok_and(|at| {
+            SystemTime::from(at)
+                .duration_since(SystemTime::UNIX_EPOCH)
+                .is_ok_and(|at| at > until)
+        })
+    };
+    let lines = lines.take_while(move |line| ready(!line.as_ref().is_ok_and(is_later)));
     Ok(lines.filter_map(move |line| {
         ready(match line {
             Ok(line)
@@ -93,7 +111,7 @@ pub(super) async fn attach(
         since: None,
         tail: (!past).then_some(0),
     };
-    let lines = lines(api, &container, wanted).await?;
+    let lines = lines(api, &container, wanted, None).await?;
     let takes_input = follow && container.input && call.flag("stdin");
     let content_type = frame::content_type(call.version, container.terminal);
     let raw = connection.map(|connection| Raw {

@@ -1,7 +1,8 @@
 //! Containers of this host.
 
 use muster_proto::v1;
-use serde_json::Value;
+use serde_json::{Value, json};
+use tonic::Code;
 
 use super::shape;
 use crate::{
@@ -13,9 +14,24 @@ use crate::{
     reference,
 };
 
-const KNOWN: [&str; 8] = [
-    "id", "name", "label", "status", "exited", "ancestor", "network", "volume",
+const KNOWN: &[&str] = &[
+    "id",
+    "name",
+    "label",
+    "status",
+    "exited",
+    "ancestor",
+    "network",
+    "volume",
+    "health",
+    "is-task",
+    "before",
+    "since",
+    "publish",
+    "expose",
+    "isolation",
 ];
+const HEALTH: [&str; 4] = ["starting", "healthy", "unhealthy", "none"];
 
 /// Returns the containers of this node's tasks, newest first.
 pub(super) async fn all(api: &Api) -> Result<Vec<v1::HostContainer>, ApiError> {
@@ -69,7 +85,17 @@ pub(super) fn not_running(container: &v1::HostContainer) -> ApiError {
 }
 
 pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
-    let filters = Filters::of(call, &KNOWN)?;
+    let filters = Filters::of(call, KNOWN)?;
+    if let Some(other) = filters
+        .values("health")
+        .iter()
+        .find(|value| !HEALTH.contains(&value.as_str()))
+    {
+        return Err(ApiError::malformed(format!(
+            "invalid filter 'health={other}'; write one of {}",
+            HEALTH.join(", ")
+        )));
+    }
     let limit = match call.value("limit").unwrap_or_default() {
         "" | "0" | "-1" => None,
         _ => Some(call.number::<usize>("limit")?),
@@ -79,7 +105,18 @@ pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
         || !filters.values("status").is_empty()
         || !filters.values("exited").is_empty();
     let containers = all(api).await?;
-    let wanted = containers.iter().filter(|container| {
+    let place = |name: &str| -> Result<Option<usize>, ApiError> {
+        let Some(wanted) = filters.values(name).first() else {
+            return Ok(None);
+        };
+        let id = &choose(&containers, wanted)?.id;
+        Ok(containers.iter().position(|container| container.id == *id))
+    };
+    let (first, end) = (
+        place("before")?.map_or(0, |at| at + 1),
+        place("since")?.unwrap_or(containers.len()),
+    );
+    let wanted = containers.iter().take(end).skip(first).filter(|container| {
         (shows_ended || container.process.is_some()) && passes(&filters, container)
     });
     let wanted = wanted.take(limit.unwrap_or(usize::MAX));
@@ -89,6 +126,54 @@ pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
 
 pub(super) async fn inspect(api: &Api, id: &str) -> Outcome {
     answer::ok(&shape::inspected(&find(api, id).await?))
+}
+
+pub(super) async fn remove(api: &Api, call: &Call, id: &str) -> Outcome {
+    let container = find(api, id).await?;
+    if container.exit.is_none() && !call.flag("force") {
+        let message =
+            format!("container {id} is running; scale its service down, or force the removal");
+        return Err(ApiError::new(http::StatusCode::CONFLICT, message));
+    }
+    remove_one(api, container.id).await?;
+    Ok(answer::empty(http::StatusCode::NO_CONTENT))
+}
+
+/// The agent may remove the container at the same time.
+async fn remove_one(api: &Api, id: String) -> Result<(), ApiError> {
+    match api
+        .host_engine()
+        .remove(v1::HostContainerRequest { id })
+        .await
+    {
+        Err(error) if error.code() != Code::NotFound => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Removes the containers that have exited.
+pub(super) async fn prune(api: &Api, call: &Call) -> Outcome {
+    let filters = Filters::of(call, &["until", "label", "label!"])?;
+    let (until, mut removed) = (filters.until()?, Vec::new());
+    for container in all(api).await? {
+        if container.exit.is_some()
+            && container.created_at <= until.millis()
+            && filters.selects_labels(&container.labels)
+        {
+            remove_one(api, container.id.clone()).await?;
+            removed.push(container.id);
+        }
+    }
+    answer::ok(&json!({"ContainersDeleted": removed, "SpaceReclaimed": 0}))
+}
+
+/// Returns whether a filter like `80`, `53/udp` or `8000-8080/tcp` names the port.
+fn is_port(wanted: &str, number: u32, protocol: &str) -> bool {
+    let (range, wanted_protocol) = wanted.split_once('/').unwrap_or((wanted, "tcp"));
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
+    let range = first.parse().ok().zip(last.parse().ok());
+    wanted_protocol == protocol
+        && range.is_some_and(|(first, last)| (first..=last).contains(&number))
 }
 
 fn passes(filters: &Filters, container: &v1::HostContainer) -> bool {
@@ -127,6 +212,27 @@ fn passes(filters: &Filters, container: &v1::HostContainer) -> bool {
             mounts.any(|mount| mount.name == volume || mount.target == volume)
         })
         && filters.passes_labels("label", &container.labels)
+        && filters.passes("health", |wanted| {
+            wanted
+                == container
+                    .health
+                    .as_ref()
+                    .map_or("none", |health| &health.status)
+        })
+        && filters.passes_flag("is-task", true)
+        && filters.passes("isolation", |wanted| wanted == "default")
+        && filters.passes("publish", |wanted| {
+            container
+                .ports
+                .iter()
+                .any(|port| is_port(wanted, port.published, &port.protocol))
+        })
+        && filters.passes("expose", |wanted| {
+            container
+                .ports
+                .iter()
+                .any(|port| is_port(wanted, port.target, &port.protocol))
+        })
 }
 
 /// Clients name a part of the name, and mark its beginning with `^` or `^/`, and its end with `$`.

@@ -1,5 +1,7 @@
 //! Images of this host.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures_util::{StreamExt, future::ready, stream};
 use http::StatusCode;
@@ -7,6 +9,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use muster_proto::v1;
 use muster_types::time::Timestamp;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tonic::{Code, Status};
 
@@ -38,26 +41,51 @@ pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
         call,
         &["reference", "dangling", "label", "before", "since", "until"],
     )?;
-    let mut images = all(api).await?;
-    images.retain(|image| {
-        filters.passes("reference", |wanted| {
-            image.tags.iter().any(|tag| is_named(tag, wanted))
-        }) && filters.passes("dangling", |is| {
-            matches!(is, "true" | "1") == image.tags.is_empty()
-        })
-    });
-    for name in ["label", "before", "since", "until"] {
-        if !filters.values(name).is_empty() {
-            return Err(ApiError::not_implemented(format!(
-                "this host's engine cannot filter images by {name}"
-            )));
+    let mut created = [0, u64::MAX];
+    for (name, limit) in ["since", "before"].into_iter().zip(&mut created) {
+        if let Some(other) = filters.values(name).first() {
+            *limit = config(api, other).await?.0.created_at.unwrap_or_default();
         }
     }
-    let shown: Vec<Value> = images
-        .iter()
-        .map(|image| listed(image, call.version))
-        .collect();
+    let mut shown = Vec::new();
+    for (image, labels) in selected(api, &filters).await? {
+        let at = image.created_at.unwrap_or_default();
+        if filters.passes("reference", |wanted| {
+            image.tags.iter().any(|tag| is_named(tag, wanted))
+        }) && filters.passes_flag("dangling", image.tags.is_empty())
+            && filters.passes("since", |_| at > created[0])
+            && at < created[1]
+        {
+            let mut one = listed(&image, call.version);
+            one["Labels"] = json!(labels);
+            shown.push(one);
+        }
+    }
     answer::ok(&shown)
+}
+
+/// Returns the images that pass the filters for labels and age, with their labels.
+async fn selected(
+    api: &Api,
+    filters: &Filters,
+) -> Result<Vec<(v1::Image, BTreeMap<String, String>)>, ApiError> {
+    let (until, mut selected) = (filters.until()?, Vec::new());
+    for image in all(api).await? {
+        // The image may have been removed meanwhile.
+        let config = config(api, &image.id)
+            .await
+            .map(|(_, config)| config)
+            .unwrap_or_default();
+        let labels = config.get("config").and_then(|config| config.get("Labels"));
+        let labels = labels
+            .and_then(|labels| BTreeMap::deserialize(labels).ok())
+            .unwrap_or_default();
+        if filters.selects_labels(&labels) && image.created_at.unwrap_or_default() <= until.millis()
+        {
+            selected.push((image, labels));
+        }
+    }
+    Ok(selected)
 }
 
 /// Returns whether an image's name fits. A name without a tag stands for all tags, and `*` for any part.
@@ -97,14 +125,19 @@ pub(super) fn listed(image: &v1::Image, version: ApiVersion) -> Value {
     shown
 }
 
-pub(super) async fn inspect(api: &Api, name: &str) -> Outcome {
+/// Returns an image with its configuration.
+async fn config(api: &Api, name: &str) -> Result<(v1::Image, Map<String, Value>), ApiError> {
     let request = v1::InspectImageRequest {
         image: name.to_owned(),
     };
     let found = api.host_engine().inspect_image(request).await?.into_inner();
     let config: Map<String, Value> = serde_json::from_slice(&found.config)
         .map_err(|error| ApiError::internal(format!("image {name} is damaged: {error}")))?;
-    let image = found.image.unwrap_or_default();
+    Ok((found.image.unwrap_or_default(), config))
+}
+
+pub(super) async fn inspect(api: &Api, name: &str) -> Outcome {
+    let (image, config) = config(api, name).await?;
     let of = |key: &str| config.get(key).cloned().unwrap_or_default();
     let created = image
         .created_at
@@ -226,11 +259,26 @@ fn removed_lines(names: &[String]) -> Vec<Value> {
 }
 
 pub(super) async fn prune(api: &Api, call: &Call) -> Outcome {
-    let filters = Filters::of(call, &["dangling"])?;
-    let all = !filters.passes("dangling", |is| matches!(is, "true" | "1"));
-    let request = v1::PruneImagesRequest { all };
-    let mut answers = api.images().prune(request).await?.into_inner();
-    let pruned = answers.message().await?.unwrap_or_default();
+    let filters = Filters::of(call, &["dangling", "until", "label", "label!"])?;
+    let all = !filters.passes_flag("dangling", true);
+    let pruned = if filters.all().all(|(name, _)| name == "dangling") {
+        let mut responses = api
+            .images()
+            .prune(v1::PruneImagesRequest { all })
+            .await?
+            .into_inner();
+        responses.message().await?.unwrap_or_default()
+    } else {
+        let ids = selected(api, &filters)
+            .await?
+            .into_iter()
+            .map(|(image, _)| image.id)
+            .collect();
+        api.host_engine()
+            .remove_images(v1::RemoveImagesRequest { ids, all })
+            .await?
+            .into_inner()
+    };
     answer::ok(&json!({
         "ImagesDeleted": removed_lines(&pruned.images),
         "SpaceReclaimed": pruned.bytes,

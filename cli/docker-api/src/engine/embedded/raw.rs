@@ -10,7 +10,6 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
 use http::{HeaderValue, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest},
     net::UnixStream,
@@ -18,7 +17,10 @@ use tokio::{
     time::sleep,
 };
 
-use crate::answer::{self, Answer, empty};
+use crate::{
+    answer::{self, Answer, empty},
+    engine::hijack,
+};
 
 /// Maximum pieces of input that wait for a container. The client then waits, too.
 pub(super) const PIECES_MAX: usize = 8;
@@ -46,15 +48,11 @@ pub(super) fn output(
         return answer::stream(content_type, pieces);
     };
     tokio::spawn(async move {
-        match raw.connection.await {
-            Ok(connection) => {
-                let Ok(parts) = connection.downcast::<TokioIo<UnixStream>>() else {
-                    return tracing::warn!("a Docker client has an unknown kind of connection");
-                };
-                let stream = parts.io.into_inner();
+        match hijack::take(raw.connection).await {
+            Ok((stream, received)) => {
                 let left = left(stream.as_fd().try_clone_to_owned());
                 let (reader, writer) = stream.into_split();
-                let reader = Cursor::new(parts.read_buf).chain(reader);
+                let reader = Cursor::new(received).chain(reader);
                 tokio::select! {
                     () = write(writer, pieces) => {}
                     () = read(reader, raw.input, raw.is_interactive) => {}

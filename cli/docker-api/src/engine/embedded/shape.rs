@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use muster_proto::v1;
-use muster_types::time::Timestamp;
+use muster_types::{health::HealthCheck, time::Timestamp};
 use serde_json::{Map, Value, json};
 
-use crate::{cluster::NO_TIME, value};
+use crate::{cluster::NO_TIME, services::shown, value};
 
 fn time(at: Option<u64>) -> String {
     at.map_or_else(
@@ -36,7 +36,7 @@ pub(super) fn listed(container: &v1::HostContainer) -> Value {
         }
         shown
     });
-    json!({
+    let mut shown = json!({
         "Id": container.id,
         "Names": [format!("/{}", container.name)],
         "Image": container.image,
@@ -50,7 +50,11 @@ pub(super) fn listed(container: &v1::HostContainer) -> Value {
         "HostConfig": {"NetworkMode": network_mode(container)},
         "NetworkSettings": {"Networks": networks(container)},
         "Mounts": mounts(container),
-    })
+    });
+    if let Some(health) = &container.health {
+        shown["Health"] = json!({"Status": health.status, "FailingStreak": health.failures});
+    }
+    shown
 }
 
 /// Returns the form of a single container.
@@ -69,7 +73,7 @@ pub(super) fn inspected(container: &v1::HostContainer) -> Value {
             bindings.push(bound);
         }
     }
-    json!({
+    let mut shown = json!({
         "Id": container.id,
         "Created": time(Some(container.created_at)),
         "Path": path,
@@ -122,7 +126,26 @@ pub(super) fn inspected(container: &v1::HostContainer) -> Value {
             "MacAddress": first.ethernet,
             "Networks": networks(container),
         },
-    })
+    });
+    if let Some(health) = &container.health {
+        shown["State"]["Health"] = health_state(health);
+        let check = health
+            .check
+            .clone()
+            .and_then(|check| HealthCheck::try_from(check).ok());
+        shown["Config"]["Healthcheck"] = json!(check.as_ref().map(shown::own_check));
+    }
+    shown
+}
+
+/// The log has only the last probe.
+fn health_state(health: &v1::HostHealth) -> Value {
+    let has_passed = health.status == "healthy" && health.failures == 0;
+    let log = health.probed_at.iter().map(|at| {
+        let at = time(Some(*at));
+        json!({"Start": at, "End": at, "ExitCode": i32::from(!has_passed), "Output": health.output})
+    });
+    json!({"Status": health.status, "FailingStreak": health.failures, "Log": log.collect::<Vec<_>>()})
 }
 
 fn network_mode(container: &v1::HostContainer) -> &str {
@@ -177,7 +200,18 @@ fn status(container: &v1::HostContainer, now: u64) -> String {
     let since =
         |at: Option<u64>| words(Duration::from_millis(now.saturating_sub(at.unwrap_or(now))));
     match (&container.process, &container.exit) {
-        (Some(_), _) => format!("Up {}", since(container.started_at)),
+        (Some(_), _) => {
+            let health = match container
+                .health
+                .as_ref()
+                .map(|health| health.status.as_str())
+            {
+                None => String::new(),
+                Some("starting") => " (health: starting)".to_owned(),
+                Some(status) => format!(" ({status})"),
+            };
+            format!("Up {}{health}", since(container.started_at))
+        }
         (None, Some(exit)) => format!("Exited ({}) {} ago", exit.code, since(container.ended_at)),
         (None, None) => "Created".to_owned(),
     }

@@ -1,10 +1,14 @@
-//! Volumes of this host, and the disk that the engine uses.
+//! Volumes of this host.
 
+use std::collections::BTreeMap;
+
+use http::StatusCode;
 use muster_proto::v1;
 use muster_types::time::Timestamp;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use tonic::Code;
 
-use super::{containers, images, shape};
 use crate::{
     answer::{self, Outcome},
     api::Api,
@@ -12,23 +16,38 @@ use crate::{
     error::ApiError,
     filters::Filters,
     value,
+    version::ApiVersion,
 };
 
-async fn all(api: &Api) -> Result<Vec<v1::HostVolume>, ApiError> {
+/// First version in which a prune removes named volumes only on request.
+const PRUNES_ANONYMOUS: ApiVersion = ApiVersion::new(42);
+/// Label of a volume that was created without a name.
+const ANONYMOUS: &str = "com.docker.volume.anonymous";
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Create {
+    name: Option<String>,
+    driver: Option<String>,
+    driver_opts: Option<BTreeMap<String, String>>,
+    labels: Option<BTreeMap<String, String>>,
+}
+
+pub(super) async fn all(api: &Api, sizes: bool) -> Result<Vec<v1::HostVolume>, ApiError> {
     let answer = api
         .host_engine()
-        .list_volumes(v1::ListVolumesRequest {})
+        .list_volumes(v1::ListVolumesRequest { sizes })
         .await?;
     Ok(answer.into_inner().volumes)
 }
 
 pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
     let filters = Filters::of(call, &["name", "label", "driver", "dangling"])?;
-    let volumes = all(api).await?;
+    let volumes = all(api, false).await?;
     let wanted = volumes.iter().filter(|volume| {
         filters.passes("name", |name| volume.name.contains(name))
             && filters.passes("driver", |driver| driver == "local")
-            && filters.passes("dangling", |is| matches!(is, "true" | "1") != volume.used)
+            && filters.passes_flag("dangling", !volume.used)
             && filters.passes_labels("label", &volume.labels)
     });
     let shown: Vec<Value> = wanted.map(shown).collect();
@@ -36,17 +55,93 @@ pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
 }
 
 pub(super) async fn inspect(api: &Api, name: &str) -> Outcome {
-    let volumes = all(api).await?;
-    match volumes.iter().find(|volume| volume.name == name) {
-        Some(found) => answer::ok(&shown(found)),
-        None => Err(ApiError::new(
-            http::StatusCode::NOT_FOUND,
-            format!("get {name}: no such volume"),
-        )),
-    }
+    answer::ok(&shown(&find(api, name).await?))
 }
 
-fn shown(volume: &v1::HostVolume) -> Value {
+async fn find(api: &Api, name: &str) -> Result<v1::HostVolume, ApiError> {
+    let mut volumes = all(api, false).await?.into_iter();
+    volumes
+        .find(|volume| volume.name == name)
+        .ok_or_else(|| missing(name))
+}
+
+fn missing(name: &str) -> ApiError {
+    ApiError::new(StatusCode::NOT_FOUND, format!("get {name}: no such volume"))
+}
+
+pub(super) async fn create(api: &Api, call: &Call) -> Outcome {
+    let wanted: Create = call.json()?;
+    let mut labels = wanted.labels.unwrap_or_default();
+    let name = wanted
+        .name
+        .filter(|name| !name.is_empty())
+        .unwrap_or_else(|| {
+            labels.insert(ANONYMOUS.to_owned(), String::new());
+            format!(
+                "{:032x}{:032x}",
+                rand::random::<u128>(),
+                rand::random::<u128>()
+            )
+        });
+    let request = v1::CreateVolumeRequest {
+        name: name.clone(),
+        driver: wanted.driver.unwrap_or_default(),
+        options: wanted.driver_opts.unwrap_or_default(),
+        labels,
+    };
+    api.host_engine().create_volume(request).await?;
+    answer::json(StatusCode::CREATED, &shown(&find(api, &name).await?))
+}
+
+pub(super) async fn remove(api: &Api, call: &Call, name: &str) -> Outcome {
+    let request = v1::RemoveVolumeRequest {
+        name: name.to_owned(),
+    };
+    match api.host_engine().remove_volume(request).await {
+        Ok(_) => {}
+        Err(error) => match error.code() {
+            Code::NotFound if call.flag("force") => {}
+            Code::NotFound => return Err(missing(name)),
+            Code::FailedPrecondition => {
+                return Err(ApiError::new(
+                    StatusCode::CONFLICT,
+                    format!("remove {name}: {}", error.message()),
+                ));
+            }
+            _ => return Err(error.into()),
+        },
+    }
+    Ok(answer::empty(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn prune(api: &Api, call: &Call) -> Outcome {
+    let filters = Filters::of(call, &["label", "label!", "all"])?;
+    let takes_named = call.version < PRUNES_ANONYMOUS || !filters.passes_flag("all", false);
+    let (mut removed, mut bytes) = (Vec::new(), 0);
+    for volume in all(api, false).await? {
+        // As in Docker, a volume with options stays. Its files are somewhere else.
+        let is_selected = (takes_named || volume.labels.contains_key(ANONYMOUS))
+            && filters.selects_labels(&volume.labels);
+        if volume.used || !volume.options.is_empty() || !is_selected {
+            continue;
+        }
+        let request = v1::RemoveVolumeRequest {
+            name: volume.name.clone(),
+        };
+        match api.host_engine().remove_volume(request).await {
+            Ok(response) => {
+                removed.push(volume.name);
+                bytes += response.into_inner().bytes;
+            }
+            // A container has begun to use it, or somebody has removed it.
+            Err(error) if matches!(error.code(), Code::FailedPrecondition | Code::NotFound) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    answer::ok(&json!({"VolumesDeleted": removed, "SpaceReclaimed": bytes}))
+}
+
+pub(super) fn shown(volume: &v1::HostVolume) -> Value {
     // Values can be passwords.
     let options = volume.options.iter().map(|name| (name.clone(), "…".into()));
     json!({
@@ -58,27 +153,4 @@ fn shown(volume: &v1::HostVolume) -> Value {
         "Scope": "local",
         "Options": options.collect::<Map<_, _>>(),
     })
-}
-
-pub(super) async fn disk_use(api: &Api, call: &Call) -> Outcome {
-    let images = images::all(api).await?;
-    let size: u64 = images.iter().map(|image| image.size_bytes).sum();
-    let images = images
-        .iter()
-        .map(|image| images::listed(image, call.version));
-    let containers = containers::all(api).await?;
-    let volumes = all(api).await?;
-    // Sizes of volumes are not known without reading all of their files.
-    let volumes = volumes.iter().map(|volume| {
-        let mut shown = shown(volume);
-        shown["UsageData"] = json!({"Size": -1, "RefCount": i32::from(volume.used)});
-        shown
-    });
-    answer::ok(&json!({
-        "LayersSize": size,
-        "Images": images.collect::<Vec<_>>(),
-        "Containers": containers.iter().map(shape::listed).collect::<Vec<_>>(),
-        "Volumes": volumes.collect::<Vec<_>>(),
-        "BuildCache": [],
-    }))
 }

@@ -76,6 +76,46 @@ impl HostEngine for Fake {
     type ExecStream = BoxStream<'static, Result<v1::ExecOutput, Status>>;
     type LogsStream = BoxStream<'static, Result<v1::LogLine, Status>>;
 
+    type EventsStream = BoxStream<'static, Result<v1::HostEvent, Status>>;
+
+    async fn remove(
+        &self,
+        _: Request<v1::HostContainerRequest>,
+    ) -> Result<Response<v1::HostRemoveResponse>, Status> {
+        Ok(Response::new(v1::HostRemoveResponse::default()))
+    }
+
+    async fn events(
+        &self,
+        _: Request<v1::HostEventsRequest>,
+    ) -> Result<Response<Self::EventsStream>, Status> {
+        Ok(Response::new(stream::empty().boxed()))
+    }
+
+    async fn create_volume(
+        &self,
+        _: Request<v1::CreateVolumeRequest>,
+    ) -> Result<Response<v1::CreateVolumeResponse>, Status> {
+        Err(Status::invalid_argument("a volume cannot have this name"))
+    }
+
+    async fn remove_volume(
+        &self,
+        _: Request<v1::RemoveVolumeRequest>,
+    ) -> Result<Response<v1::HostRemoveResponse>, Status> {
+        Err(Status::failed_precondition("volume is in use"))
+    }
+
+    async fn remove_images(
+        &self,
+        request: Request<v1::RemoveImagesRequest>,
+    ) -> Result<Response<v1::PruneImagesResponse>, Status> {
+        Ok(Response::new(v1::PruneImagesResponse {
+            images: request.into_inner().ids,
+            bytes: 0,
+        }))
+    }
+
     async fn list(
         &self,
         _: Request<v1::ListHostContainersRequest>,
@@ -411,9 +451,7 @@ async fn what_the_engine_cannot_do_is_refused_with_the_next_step() {
     for (method, path) in [
         (Method::POST, "/containers/create"),
         (Method::POST, "/containers/c1/stop"),
-        (Method::DELETE, "/containers/c1"),
         (Method::POST, "/build"),
-        (Method::POST, "/volumes/create"),
         (Method::GET, "/images/shop/web/history"),
     ] {
         let (status, told) = site.json(method.clone(), path, "").await;

@@ -7,7 +7,7 @@ use muster_types::{
     engine_options::EngineOptions,
     file::{FileKind, FileMount},
     health::{HealthCheck, HealthPolicy, HealthTiming, Probe},
-    mount::{BindOptions, Mount, MountSource, VolumeOptions},
+    mount::{BindOptions, Mount, MountSource, VolumeOptions, is_tmpfs_option},
     parse,
 };
 use serde_json::Value;
@@ -43,6 +43,8 @@ pub(super) fn container(
     )?;
     spec.read_only = written.read_only;
     spec.init = written.init.unwrap_or_default();
+    spec.no_new_privileges =
+        no_new_privileges(written, now.and_then(|(_, kept)| kept.no_new_privileges));
     spec.cap_add.clone_from(&written.capability_add);
     spec.cap_drop.clone_from(&written.capability_drop);
     spec.ulimits = written.ulimits.iter().map(ulimit).collect();
@@ -120,12 +122,30 @@ fn read_surroundings(
     Ok(())
 }
 
+/// Clients in Go write all fields of `Privileges`, including a false that their user has not chosen. It counts
+/// only as a change of an earlier choice. Older ones drop the field.
+fn no_new_privileges(written: &shape::ContainerSpec, before: Option<bool>) -> Option<bool> {
+    let privileges = written.privileges.as_ref()?;
+    let has_all_fields = privileges.get("CredentialSpec").is_some();
+    match privileges["NoNewPrivileges"].as_bool() {
+        Some(false) if has_all_fields => before.and(Some(false)),
+        None if has_all_fields => before,
+        choice => choice,
+    }
+}
+
 fn without_effect(written: &shape::ContainerSpec, warnings: &mut Vec<String>) {
-    if written.privileges.as_ref().is_some_and(says_something) {
-        warnings.push(
-            "Privileges have no effect; containers run with the usual restrictions of the engine"
-                .to_owned(),
-        );
+    let privileges = written
+        .privileges
+        .iter()
+        .filter_map(Value::as_object)
+        .flatten();
+    for (name, _) in
+        privileges.filter(|(name, value)| *name != "NoNewPrivileges" && says_something(value))
+    {
+        warnings.push(format!(
+            "Privileges.{name} has no effect; containers have the engine's default profiles"
+        ));
     }
     if !matches!(written.isolation.as_str(), "" | "default") {
         warnings.push("Isolation has no effect on Linux".to_owned());
@@ -221,7 +241,7 @@ fn files(written: &shape::ContainerSpec) -> Result<Vec<FileMount>, ApiError> {
             if !target.name.is_empty() {
                 mount.target.clone_from(&target.name);
             }
-            mount.mode = target.mode;
+            mount.mode = target.mode & FileMount::PERMISSIONS;
         }
         Ok(mount)
     });
@@ -275,13 +295,17 @@ fn mount(written: &shape::Mount, warnings: &mut Vec<String>) -> Result<Mount, Ap
         "bind" => bind(written, warnings)?,
         "tmpfs" => {
             let options = written.tmpfs_options.clone().unwrap_or_default();
-            if !options.options.is_empty() {
+            let others = options.options.iter().map(|option| option.join("="));
+            let (others, unknown): (Vec<_>, Vec<_>) =
+                others.partition(|option| is_tmpfs_option(option));
+            for option in unknown {
                 warnings.push(format!(
-                    "the options of the tmpfs at {} have no effect",
+                    "the option {option:?} of the tmpfs at {} has no effect",
                     written.target
                 ));
             }
             MountSource::Tmpfs {
+                options: others,
                 size_bytes: amount("TmpfsOptions.SizeBytes", options.size_bytes)?,
                 mode: (options.mode != 0).then_some(options.mode),
             }
@@ -320,10 +344,9 @@ fn volume(written: &shape::Mount) -> Result<MountSource, ApiError> {
 
 fn bind(written: &shape::Mount, warnings: &mut Vec<String>) -> Result<MountSource, ApiError> {
     let options = written.bind_options.clone().unwrap_or_default();
-    if options.non_recursive || options.read_only_non_recursive || options.read_only_force_recursive
-    {
+    if options.non_recursive || options.read_only_non_recursive {
         warnings.push(format!(
-            "NonRecursive, ReadOnlyNonRecursive and ReadOnlyForceRecursive have no effect on the mount at {}",
+            "NonRecursive and ReadOnlyNonRecursive have no effect on the mount at {}",
             written.target
         ));
     }

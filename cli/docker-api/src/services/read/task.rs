@@ -3,7 +3,7 @@
 use muster_types::{
     network::NetworkAttachment,
     parse,
-    placement::Placement,
+    placement::{Placement, Platform},
     resources::{Limits, ResourceRequirements, Resources},
     restart::RestartPolicy,
     task::TaskSpec,
@@ -152,7 +152,17 @@ fn placement(wanted: &shape::Placement, warnings: &mut Vec<String>) -> Result<Pl
             })
             .ok()
     });
+    // Registries list attestations with the platform unknown/unknown.
+    let platforms = wanted
+        .platforms
+        .iter()
+        .filter(|platform| platform.os != "unknown");
+    let platforms = platforms.map(|platform| Platform {
+        os: platform.os.clone(),
+        architecture: platform.architecture.clone(),
+    });
     Ok(Placement {
+        platforms: platforms.collect(),
         constraints: constraints.collect::<Result<_, _>>()?,
         preferences: preferences.collect(),
         max_replicas_per_node: match wanted.max_replicas {
