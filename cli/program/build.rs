@@ -14,7 +14,10 @@ fn main() {
         env::var(name).unwrap_or_else(|_| panic!("cargo sets {name} for build scripts"))
     };
     let output = Path::new(&variable("OUT_DIR")).join("demo-app");
+    // Set in a build for another architecture.
+    let linker = env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}"));
     let status = Command::new(variable("RUSTC"))
+        .args(linker.ok())
         .args([
             "--edition",
             "2024",

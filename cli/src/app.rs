@@ -1,5 +1,6 @@
 //! Parses the whole command line and passes each command to its module.
 
+use crate::volume;
 use std::ffi::OsString;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
@@ -70,6 +71,9 @@ enum Command {
     /// Manage networks
     #[command(subcommand)]
     Network(network::Command),
+    /// Manage volumes
+    #[command(subcommand)]
+    Volume(volume::Command),
     /// Manage the images of this host
     #[command(subcommand)]
     Image(image::Command),
@@ -100,8 +104,19 @@ enum Command {
     Restore(backup::restore::Args),
     Recover(local::recover::Args),
     Info(local::info::Args),
+    Doctor(local::doctor::Args),
     Version(local::version::Args),
     Daemon(programs::daemon::Args),
+    /// Move and stop this host's tasks before the host shuts down; run by muster-shutdown.service
+    #[command(
+        hide = true,
+        after_help = "Examples:
+  muster prepare-shutdown
+  muster prepare-shutdown --data-dir /srv/muster
+
+It takes the options of this host's daemon. The node takes tasks again when its daemon restarts."
+    )]
+    PrepareShutdown(programs::daemon::Args),
     Guard(programs::guard::Args),
     NetworkProcess(programs::network_process::Args),
     Demo(programs::demo::Args),
@@ -201,6 +216,10 @@ impl App {
             Command::Daemon(_) if given.is_some() => Err(Error::Usage(
                 "`muster daemon` takes no --host; choose its socket with --socket".to_owned(),
             )),
+            Command::PrepareShutdown(_) if given.is_some() => Err(Error::Usage(
+                "`muster prepare-shutdown` takes no --host; name the daemon's socket with --socket"
+                    .to_owned(),
+            )),
             Command::Guard(_)
             | Command::NetworkProcess(_)
             | Command::Demo(_)
@@ -212,6 +231,7 @@ impl App {
                 ))
             }
             Command::Daemon(_)
+            | Command::PrepareShutdown(_)
             | Command::Guard(_)
             | Command::NetworkProcess(_)
             | Command::Demo(_)
@@ -220,6 +240,7 @@ impl App {
             | Command::Stack(_)
             | Command::Node(_)
             | Command::Network(_)
+            | Command::Volume(_)
             | Command::Image(_)
             | Command::Secret(_)
             | Command::Config(_)
@@ -240,6 +261,7 @@ impl App {
             | Command::Restore(_)
             | Command::Recover(_)
             | Command::Info(_)
+            | Command::Doctor(_)
             | Command::Version(_) => Host::choose(given, surroundings),
         }
     }
@@ -261,6 +283,11 @@ fn execute(
     // command.
     let work = match command {
         Command::Daemon(args) => return programs.daemon(args),
+        Command::PrepareShutdown(args) => {
+            let count = programs.prepare_shutdown(args)?;
+            let tasks = if count == 1 { "task" } else { "tasks" };
+            return context.out.line(format!("stopped {count} {tasks}"));
+        }
         Command::Guard(args) => return programs.guard(args),
         Command::NetworkProcess(args) => return programs.network_process(args),
         Command::Demo(args) => {
@@ -272,6 +299,7 @@ fn execute(
         Command::Stack(command) => stack::run(command, &mut context).boxed_local(),
         Command::Node(command) => node::run(command, &mut context).boxed_local(),
         Command::Network(command) => network::run(command, &mut context).boxed_local(),
+        Command::Volume(command) => volume::run(command, &mut context).boxed_local(),
         Command::Image(command) => image::run(command, &mut context).boxed_local(),
         Command::Secret(command) => file::run_secret(command, &mut context).boxed_local(),
         Command::Config(command) => file::run_config(command, &mut context).boxed_local(),
@@ -291,8 +319,11 @@ fn execute(
         Command::Backup(args) => backup::create::run(args, &mut context).boxed_local(),
         Command::Restore(args) => backup::restore::run(args, &mut context).boxed_local(),
         Command::Recover(args) => local::recover::run(args, &mut context).boxed_local(),
+        Command::Doctor(args) => local::doctor::run(args, programs, &mut context).boxed_local(),
         Command::Info(args) => local::info::run(args, &mut context).boxed_local(),
-        Command::Version(args) => local::version::run(args, &mut context).boxed_local(),
+        Command::Version(args) => {
+            local::version::run(args, programs.commit(), &mut context).boxed_local()
+        }
     };
     runtime()?.block_on(work)
 }

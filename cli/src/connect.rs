@@ -4,11 +4,13 @@
 mod dial;
 mod patient;
 
+use muster_proto::v1::{volume_data_client::VolumeDataClient, volumes_client::VolumesClient};
 use std::{error::Error as StdError, fmt, io, path::PathBuf, str::FromStr, time::Duration};
 
 use muster_proto::v1::{
     containers_client::ContainersClient, control_client::ControlClient,
-    events_client::EventsClient, images_client::ImagesClient, local_client::LocalClient,
+    doctor_client::DoctorClient, events_client::EventsClient, images_client::ImagesClient,
+    local_client::LocalClient,
 };
 use muster_types::parse;
 use tonic::{
@@ -149,6 +151,19 @@ impl Daemon {
         ContainersClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
 
+    /// Returns a client for the volumes of the cluster.
+    #[must_use]
+    pub fn volumes(&self) -> VolumesClient<Patient> {
+        VolumesClient::new(Patient(self.channel.clone()))
+            .max_decoding_message_size(ANSWER_BYTES_MAX)
+    }
+
+    /// Returns a client for the data of volumes. Its calls are not repeated.
+    #[must_use]
+    pub fn volume_data(&self) -> VolumeDataClient<Channel> {
+        VolumeDataClient::new(self.channel.clone())
+    }
+
     /// Returns a client for the events of the cluster.
     #[must_use]
     pub fn events(&self) -> EventsClient<Patient> {
@@ -159,6 +174,12 @@ impl Daemon {
     #[must_use]
     pub fn images(&self) -> ImagesClient<Channel> {
         ImagesClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+    }
+
+    /// Returns a client for the checks of this host.
+    #[must_use]
+    pub fn doctor(&self) -> DoctorClient<Channel> {
+        DoctorClient::new(self.channel.clone())
     }
 
     /// Returns a client for requests about this host.

@@ -28,7 +28,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(500);
 
 const FILTERS: &[&str] = &[
-    "type", "event", "service", "node", "task", "network", "secret", "config", "label",
+    "type", "event", "service", "node", "task", "network", "secret", "config", "volume", "label",
 ];
 
 /// Show what happens in the cluster, and why
@@ -44,7 +44,7 @@ const FILTERS: &[&str] = &[
   muster events --filter label=com.docker.stack.namespace=shop
   muster events --format '{{.Time}} {{.Name}} {{.Action}}'
 
-Filters: type, event, service, node, task, network, secret, config, label.")]
+Filters: type, event, service, node, task, network, secret, config, volume, label.")]
 pub struct Args {
     /// Begin with the events after a time like 2026-01-02T15:04:05, or an age like 10m
     ///
@@ -135,6 +135,10 @@ async fn reopen(
 }
 
 fn passes(filters: &Filters, event: &v1::Event) -> bool {
+    // The missing events may be the ones that the filters select.
+    if event.action == Action::Gap.as_str() {
+        return true;
+    }
     let named = |(id, name): (&str, &str), wanted: &str| {
         !wanted.is_empty() && (name == wanted || id.starts_with(wanted))
     };
@@ -158,6 +162,7 @@ fn passes(filters: &Filters, event: &v1::Event) -> bool {
         && of("network", own(&["network"]))
         && of("secret", own(&["secret"]))
         && of("config", own(&["config"]))
+        && of("volume", own(&["volume"]))
         && filters.all("label", |asked| filter::label(&event.labels, asked))
 }
 

@@ -1,8 +1,8 @@
-//! `muster image …`: images of this host's container engine. The other nodes are not asked.
+//! `muster image …`: images of this host's container engine. Only `prune --cluster` reaches other nodes.
 
 pub mod load;
 pub mod ls;
-mod progress;
+pub(crate) mod progress;
 pub mod prune;
 pub mod pull;
 pub mod rm;

@@ -35,6 +35,7 @@ pub mod programs;
 pub mod rebalance;
 pub mod registry;
 mod retry;
+mod sending;
 pub mod service;
 pub mod spec;
 pub mod stack;
@@ -47,6 +48,7 @@ mod testing;
 pub mod unlock_key;
 mod usage;
 pub mod view;
+pub mod volume;
 pub mod wait;
 
 pub use app::run;

@@ -1,5 +1,6 @@
 //! Commands about this host and its daemon.
 
+pub mod doctor;
 pub(crate) mod engine;
 pub mod info;
 pub mod init;

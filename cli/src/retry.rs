@@ -30,17 +30,18 @@ pub(crate) async fn when_overtaken<T>(
     attempt().await
 }
 
-/// Removes an object once its last tasks have stopped. `object` names it in the notice.
+/// Removes or replaces an object once its last tasks have stopped. `object` names it in the notice.
 pub(crate) async fn when_tasks_have_stopped<T>(
     object: &str,
     out: &mut Out,
     mut remove: impl AsyncFnMut() -> Result<T, Status>,
-) -> Result<(), Error> {
+) -> Result<T, Error> {
     let end = Instant::now() + STOPPED_WITHIN;
     let mut is_told = false;
     loop {
-        let Err(status) = remove().await else {
-            return Ok(());
+        let status = match remove().await {
+            Ok(response) => return Ok(response),
+            Err(status) => status,
         };
         if Reason::of(&status) != Some(Reason::TasksStopping) || Instant::now() >= end {
             return Err(status.into());

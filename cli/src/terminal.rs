@@ -3,6 +3,7 @@
 //! Secrets are typed without echo. The terminal gets its previous settings back however the input
 //! ends, because Ctrl-C is read like any other key.
 
+use crate::surroundings::Surroundings;
 use std::{
     fs::{File, OpenOptions},
     io::{self, Read, Write},
@@ -143,6 +144,26 @@ fn erase_last(line: &mut Vec<u8>) {
         .pop()
         .is_some_and(|byte| byte & 0b1100_0000 == 0b1000_0000)
     {}
+}
+
+/// Asks before a prune. `objects` names what `--force` would remove.
+pub(crate) fn confirm(
+    question: &str,
+    objects: &str,
+    surroundings: &dyn Surroundings,
+) -> Result<(), Error> {
+    match surroundings.ask(question, Echo::Shown) {
+        Ok(Some(answer)) if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) => Ok(()),
+        Ok(Some(_)) => Err(Error::Failed(
+            "not confirmed, nothing was removed".to_owned(),
+        )),
+        Ok(None) => Err(Error::Usage(format!(
+            "there is no terminal to confirm on; repeat with --force to remove {objects}"
+        ))),
+        Err(error) => Err(Error::Failed(format!(
+            "cannot read the answer: {error}; use --force instead"
+        ))),
+    }
 }
 
 #[cfg(test)]

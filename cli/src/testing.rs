@@ -131,12 +131,20 @@ impl Surroundings for Fixed {
 pub(crate) struct NoPrograms;
 
 impl Programs for NoPrograms {
+    fn commit(&self) -> Option<&'static str> {
+        Some("9c71e8340d5f")
+    }
+
     fn daemon(&self, _: programs::daemon::Args) -> Result<(), Error> {
         Err(Error::Failed("a test runs no daemon".to_owned()))
     }
 
     fn network_process(&self, _: programs::network_process::Args) -> Result<(), Error> {
         Err(Error::Failed("a test has no networks".to_owned()))
+    }
+
+    fn prepare_shutdown(&self, _: programs::daemon::Args) -> Result<u32, Error> {
+        Err(Error::Failed("a test has no tasks".to_owned()))
     }
 
     fn guard(&self, _: programs::guard::Args) -> Result<(), Error> {

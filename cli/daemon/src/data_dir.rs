@@ -24,8 +24,14 @@ const STATE_DIRECTORY: &str = "/var/lib/muster";
 #[derive(Debug)]
 pub(super) struct DataDir {
     path: PathBuf,
-    /// Holds the lock for as long as the file is open.
-    _lock: File,
+    lock: File,
+}
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        // A child process that has not reached `execve` has the file open too.
+        let _ = self.lock.unlock();
+    }
 }
 
 impl DataDir {
@@ -57,7 +63,7 @@ impl DataDir {
         }
         Ok(Self {
             path: path.to_owned(),
-            _lock: lock,
+            lock,
         })
     }
 

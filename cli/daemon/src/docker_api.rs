@@ -1,12 +1,6 @@
-//! Sockets for programs that speak Docker's API.
-//!
-//! The usual one is beside the daemon's own socket. A daemon whose socket is in the folder of Docker Engine's
-//! uses another name there, so that it never takes the place of Docker's.
+//! Serves Docker's API on the sockets of [`crate::api_sockets`].
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::Path, sync::Arc};
 
 use async_trait::async_trait;
 use hyper_util::rt::TokioIo;
@@ -20,7 +14,6 @@ use muster_types::{
     id::{RequestId, TaskId},
     node::Role,
 };
-use nix::unistd::Gid;
 use tokio::net::UnixStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{
@@ -33,11 +26,9 @@ use crate::{
     engine::Kind,
     host::Host,
     metrics::{self, Exporter},
-    settings::Settings,
-    socket,
+    socket::Listener,
 };
 
-const NAME: &str = "docker.sock";
 /// Maximum length shown of a program's path. Managers accept 256 bytes.
 const PROGRAM_CHARS_MAX: usize = 64;
 
@@ -133,36 +124,20 @@ impl Daemon for ThisDaemon {
     }
 }
 
-/// Opens the sockets and serves them until `shutdown`. A socket that the user has named must be free. The
-/// usual one is only missed by those who want to use it.
+/// Serves the sockets until `shutdown`.
 pub(super) fn start(
     host: &Arc<Host>,
-    group: Option<Gid>,
+    sockets: Vec<(Listener, Access)>,
     shutdown: &CancellationToken,
 ) -> anyhow::Result<TaskTracker> {
     let settings = host.settings();
     let tasks = TaskTracker::new();
-    let usual = usual_path(settings);
-    let full = match &settings.docker_api_socket {
-        Some(named) => Some(socket::bind(named, group)?),
-        None => socket::bind(&usual, group)
-            .inspect_err(|error| {
-                tracing::warn!("programs for Docker cannot use this daemon: {error:#}");
-            })
-            .ok(),
-    };
-    let read_only = settings.docker_api_read_only_socket.as_deref();
-    let read_only = read_only
-        .map(|path| socket::bind(path, group))
-        .transpose()?;
-    let sockets = [(full, Access::Full), (read_only, Access::ReadOnly)];
     let daemon: Arc<dyn Daemon> = Arc::new(ThisDaemon {
         host: Arc::clone(host),
         channel: channel(&settings.socket),
         metrics: metrics::start(host, &tasks, shutdown)?,
     });
     for (listener, access) in sockets {
-        let Some(listener) = listener else { continue };
         let (incoming, daemon) = (listener.listener()?, Arc::clone(&daemon));
         let shutdown = shutdown.clone();
         tasks.spawn(async move {
@@ -181,44 +156,4 @@ pub(super) fn channel(socket: &Path) -> Channel {
         let socket = socket.clone();
         async move { UnixStream::connect(socket).await.map(TokioIo::new) }
     }))
-}
-
-/// Returns the path of the socket that needs no flag.
-fn usual_path(settings: &Settings) -> PathBuf {
-    let path = settings.socket.with_file_name(NAME);
-    let folder = |path: &Path| path.parent().and_then(|folder| folder.canonicalize().ok());
-    if folder(&path) != folder(&settings.docker_socket) {
-        return path;
-    }
-    let own = settings.socket.file_stem().unwrap_or_default();
-    let own = own.to_string_lossy();
-    settings.socket.with_file_name(format!("{own}-{NAME}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_socket_of_docker_engine_is_never_taken() {
-        let folder = tempfile::tempdir().unwrap();
-        let beside = |docker: &Path| {
-            let settings = Settings {
-                socket: folder.path().join("muster.sock"),
-                docker_socket: docker.to_owned(),
-                ..Settings::for_tests(folder.path(), "127.0.0.1:1")
-            };
-            usual_path(&settings)
-        };
-        let elsewhere = tempfile::tempdir().unwrap();
-        assert_eq!(
-            beside(&elsewhere.path().join(NAME)),
-            folder.path().join(NAME)
-        );
-        let link = elsewhere.path().join("link");
-        std::os::unix::fs::symlink(folder.path(), &link).unwrap();
-        for docker in [folder.path().join(NAME), link.join(NAME)] {
-            assert_eq!(beside(&docker), folder.path().join("muster-docker.sock"));
-        }
-    }
 }

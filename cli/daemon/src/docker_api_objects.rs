@@ -210,6 +210,7 @@ async fn a_secret_keeps_its_id_over_new_revisions() {
     spec.task.container.files = vec![FileMount::new(FileKind::Secret, "db")];
     let request = v1::CreateServiceRequest {
         spec: Some((&spec).into()),
+        login: None,
     };
     daemon.control().create_service(request).await.unwrap();
     let (_, before) = daemon.get(&format!("/secrets/{id}")).await;

@@ -21,8 +21,8 @@ use muster_types::{id::NodeId, node::EngineHealth, resources::Resources};
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
-pub(super) use choice::{Choice, Kind, Reason, choose, recorded, resume};
-pub(super) use processes::{guard, network};
+pub(super) use choice::{Choice, Kind, Reason, choose, named, recorded, resume};
+pub(super) use processes::{guard, ingress, network};
 
 use super::{data_dir, settings::Settings};
 

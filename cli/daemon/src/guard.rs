@@ -22,6 +22,7 @@ pub struct Settings {
 
 /// Runs until there is nothing left to guard.
 pub fn run(settings: &Settings) -> anyhow::Result<()> {
+    muster_agent::detach(c"muster-guard");
     tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .with_ansi(false)

@@ -13,6 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
+use muster_agent::ingress::{Sockets, process};
 use muster_manager::{
     Start as Beginning, api::leaderless::Leaderless, membership::recovery::Recovered,
     replica::digest::StateDigest,
@@ -58,6 +59,8 @@ const STOPPING: &str = "this host's daemon is stopping; repeat the command once 
 #[derive(Debug)]
 pub(super) struct Host {
     settings: Settings,
+    /// The daemon's Unix sockets.
+    sockets: Sockets,
     data_dir: Arc<DataDir>,
     proxy: ManagerProxy,
     engine: engine::Shared,
@@ -89,12 +92,13 @@ pub(super) struct Left {
 
 impl Host {
     /// Opens the data folder and continues where its last daemon stopped.
-    pub(super) async fn open(settings: Settings) -> anyhow::Result<Self> {
+    pub(super) async fn open(settings: Settings, sockets: Sockets) -> anyhow::Result<Self> {
         let data_dir = Arc::new(DataDir::open(&settings.data_dir)?);
         let (sender, receiver) = mpsc::channel(FAILURES_MAX);
         let host = Self {
             engine: engine::Shared::new(&settings),
             settings,
+            sockets,
             data_dir,
             proxy: ManagerProxy::default(),
             member: Mutex::new(None),
@@ -149,7 +153,8 @@ impl Host {
 
     async fn resume_member(&self, record: Record) -> anyhow::Result<Member> {
         let record = self.with_engine(recover::finish(&self.data_dir, record)?)?;
-        let listener = join::listen(self.settings.listen_addr).await?;
+        let listener =
+            crate::port::listen_again(self.settings.listen_addr, self.data_dir.agent()).await?;
         let record = self.with_present_address(record, &listener).await?;
         self.start(record, Beginning::Again, listener).await
     }
@@ -173,6 +178,8 @@ impl Host {
             return Ok(record);
         }
         if record.raft_id.is_some() {
+            // The ingress process would accept the connection of the check.
+            process::stop_all(&self.data_dir.agent());
             advertise::check_patiently(&address, listener).await?;
         } else if let Err(error) = advertise::check(&address, listener).await {
             // Only a warning for a worker: the managers connect to this address, and a router may
@@ -230,6 +237,7 @@ impl Host {
         let surroundings = Surroundings {
             executor: self.executor(&record).await?,
             settings: self.settings.clone(),
+            sockets: self.sockets.clone(),
             data_dir: Arc::clone(&self.data_dir),
             proxy: self.proxy.clone(),
             failures: self.failures.0.clone(),

@@ -1,6 +1,9 @@
 //! The HostEngine service: containers, volumes and images of an engine that has no API of its own.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use futures_util::{
     StreamExt,
@@ -12,7 +15,7 @@ use muster_agent::executor::{
     inventory::{self, Inventory, MountKind},
 };
 use muster_proto::v1::{self, host_engine_server::HostEngine};
-use muster_types::endpoint::Protocol;
+use muster_types::{endpoint::Protocol, mount::VolumeOptions};
 use tokio::io::AsyncWriteExt;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -56,6 +59,7 @@ fn refused(error: &ExecutorError) -> Status {
 #[tonic::async_trait]
 impl HostEngine for Service {
     type ExecStream = muster_agent::ExecStream;
+    type EventsStream = BoxStream<'static, Result<v1::HostEvent, Status>>;
     type LogsStream = BoxStream<'static, Result<v1::LogLine, Status>>;
 
     async fn list(
@@ -175,12 +179,106 @@ impl HostEngine for Service {
         }
     }
 
+    async fn remove(
+        &self,
+        request: Request<v1::HostContainerRequest>,
+    ) -> RpcResult<v1::HostRemoveResponse> {
+        let container = ContainerId(request.into_inner().id);
+        let executor = self.executor().await?;
+        inventory(&*executor)?;
+        let removed = async {
+            // This also makes sure that the container is one of this node.
+            executor.inspect(&container).await?;
+            executor.stop(&container, Duration::ZERO).await?;
+            executor.remove(&container).await
+        };
+        removed.await.map_err(|error| refused(&error))?;
+        Ok(Response::new(v1::HostRemoveResponse::default()))
+    }
+
+    async fn events(
+        &self,
+        request: Request<v1::HostEventsRequest>,
+    ) -> RpcResult<Self::EventsStream> {
+        let v1::HostEventsRequest { since, until } = request.into_inner();
+        let (mut past, later) = inventory(&*self.executor().await?)?.events();
+        let [since, until] =
+            [since, until].map(|time| time.map_or(Duration::MAX, Duration::from_nanos));
+        past.retain(|event| (since..=until).contains(&event.at));
+        let left = until.saturating_sub(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+        let events = stream::iter(past).chain(later.take_until(tokio::time::sleep(left)));
+        let events = events.map(|event| {
+            Ok(v1::HostEvent {
+                action: event.action,
+                id: event.container.0,
+                at: u64::try_from(event.at.as_nanos()).unwrap_or(u64::MAX),
+                attributes: event.attributes,
+            })
+        });
+        Ok(Response::new(events.boxed()))
+    }
+
+    async fn create_volume(
+        &self,
+        request: Request<v1::CreateVolumeRequest>,
+    ) -> RpcResult<v1::CreateVolumeResponse> {
+        let v1::CreateVolumeRequest {
+            name,
+            driver,
+            options,
+            labels,
+        } = request.into_inner();
+        let options = VolumeOptions {
+            driver,
+            driver_options: options,
+            labels,
+            no_copy: false,
+        };
+        let created = inventory(&*self.executor().await?)?
+            .create_volume(&name, options)
+            .await;
+        created.map_err(|error| match error {
+            ExecutorError::Refused(why) => Status::invalid_argument(why),
+            error => refused(&error),
+        })?;
+        Ok(Response::new(v1::CreateVolumeResponse {}))
+    }
+
+    async fn remove_volume(
+        &self,
+        request: Request<v1::RemoveVolumeRequest>,
+    ) -> RpcResult<v1::HostRemoveResponse> {
+        let removed = inventory(&*self.executor().await?)?
+            .remove_volume(&request.into_inner().name)
+            .await;
+        Ok(Response::new(v1::HostRemoveResponse {
+            bytes: removed.map_err(|error| refused(&error))?,
+        }))
+    }
+
+    async fn remove_images(
+        &self,
+        request: Request<v1::RemoveImagesRequest>,
+    ) -> RpcResult<v1::PruneImagesResponse> {
+        let v1::RemoveImagesRequest { ids, all } = request.into_inner();
+        let pruned = inventory(&*self.executor().await?)?
+            .remove_images(ids.into_iter().collect(), all)
+            .await;
+        let pruned = pruned.map_err(|error| refused(&error))?;
+        Ok(Response::new(v1::PruneImagesResponse {
+            images: pruned.images,
+            bytes: pruned.bytes,
+        }))
+    }
+
     async fn list_volumes(
         &self,
-        _: Request<v1::ListVolumesRequest>,
+        request: Request<v1::ListVolumesRequest>,
     ) -> RpcResult<v1::ListVolumesResponse> {
         let executor = self.executor().await?;
-        let volumes = inventory(&*executor)?.volumes().await;
+        let volumes = inventory(&*executor)?
+            .volumes(request.into_inner().sizes)
+            .await;
         let volumes = volumes.map_err(|error| refused(&error))?;
         let volumes = volumes.into_iter().map(|volume| v1::HostVolume {
             name: volume.name,
@@ -189,6 +287,7 @@ impl HostEngine for Service {
             labels: volume.labels,
             options: volume.options,
             used: volume.is_used,
+            size_bytes: volume.size_bytes,
         });
         Ok(Response::new(v1::ListVolumesResponse {
             volumes: volumes.collect(),
@@ -256,6 +355,13 @@ fn container(container: inventory::ContainerDetails) -> v1::HostContainer {
         mounts: container.mounts.into_iter().map(mount).collect(),
         interfaces: container.interfaces.iter().map(interface).collect(),
         ports: container.ports.iter().map(port).collect(),
+        health: container.health.map(|health| v1::HostHealth {
+            check: Some((&health.check).into()),
+            status: health.status.name().to_owned(),
+            failures: health.failures,
+            output: health.output,
+            probed_at: health.probed_ms,
+        }),
     }
 }
 

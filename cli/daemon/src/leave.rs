@@ -100,6 +100,11 @@ async fn ask(managers: &Managers, record: &Record, force: Force) -> anyhow::Resu
 
 /// Names the safe way first, and then the cost of `--force`.
 fn refusal(why: &AskError, id: NodeId, role: Role) -> String {
+    if let AskError::Refused { .. } = why
+        && why.to_string().contains("--force")
+    {
+        return why.to_string();
+    }
     match (why, role) {
         (AskError::Refused { .. }, Role::Manager) => format!(
             "the cluster refused to remove this node: {why}; if that is impossible, leave with --force, but the remaining \
@@ -172,6 +177,15 @@ fn ends_the_cluster(member: &Member) -> String {
     });
     let (services, tasks, others) = counts.unwrap_or_default();
     let (services, tasks) = (counted(services, "service"), counted(tasks, "task"));
+    let volumes = member.manager().and_then(|manager| {
+        manager
+            .replica()
+            .read(|state| muster_manager::stranded_volumes(state, member.record().node_id))
+    });
+    let tasks = match volumes {
+        Some(volumes) => format!("{tasks} (the data of {volumes} stays on this host)"),
+        None => tasks,
+    };
     match others {
         0 => format!(
             "this node is the cluster's only manager: leaving ends the cluster and stops {services} with {tasks}; repeat \
@@ -252,7 +266,7 @@ mod tests {
     };
     use muster_types::{
         assignment::Assignment,
-        pin::{ImagePin, Unresolved},
+        pin::{Resolution, Unresolved},
         registry::{Login, Unconfirmed},
     };
 
@@ -284,7 +298,7 @@ mod tests {
             &self,
             _: &str,
             _: Option<&Login>,
-        ) -> std::result::Result<ImagePin, Unresolved> {
+        ) -> std::result::Result<Resolution, Unresolved> {
             Err(Unresolved::Missing(String::new()))
         }
 

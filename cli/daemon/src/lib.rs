@@ -5,6 +5,7 @@
 //! where their files are. The behavior of each part is in its own module.
 
 mod advertise;
+mod api_sockets;
 mod clock;
 mod component;
 mod containers;
@@ -15,6 +16,7 @@ mod docker_api;
 mod docker_api_cluster;
 #[cfg(test)]
 mod docker_api_objects;
+pub mod doctor;
 mod engine;
 mod files;
 mod force;
@@ -22,6 +24,7 @@ pub mod guard;
 mod host;
 mod host_engine;
 mod images;
+pub mod ingress;
 mod join;
 mod leave;
 mod local;
@@ -43,14 +46,17 @@ mod renewal;
 mod restore;
 mod router;
 pub mod settings;
+pub mod shutdown;
 mod socket;
+mod stored_identity;
 
+use muster_proto::v1::{volume_data_server::VolumeDataServer, volumes_server::VolumesServer};
 use std::sync::Arc;
 
 use anyhow::Context;
 use muster_manager::api::authorization::Authorize;
 use muster_proto::v1::{
-    containers_server::ContainersServer, events_server::EventsServer,
+    containers_server::ContainersServer, doctor_server::DoctorServer, events_server::EventsServer,
     host_engine_server::HostEngineServer, images_server::ImagesServer, local_server::LocalServer,
 };
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -93,9 +99,12 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
 
     let group = socket::group(settings.socket_group.as_deref())?;
-    let listener = socket::bind(&settings.socket, group)?;
+    let listener = socket::open(&settings, &settings.socket, group)?;
+    let api_sockets = api_sockets::bind(&settings, group)?;
+    let listeners = api_sockets.iter().map(|(listener, _)| listener);
+    let sockets = socket::share(listeners.chain([&listener]))?;
     let host = tokio::select! {
-        opened = Host::open(settings) => Arc::new(opened?),
+        opened = Host::open(settings, sockets) => Arc::new(opened?),
         // An engine or a disk that does not answer must not prevent the daemon from stopping. The
         // next start finds what was begun.
         _ = terminate.recv() => return Ok(()),
@@ -107,18 +116,23 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
         Server::builder()
             .layer(Authorize::at_socket())
             .add_service(LocalServer::new(commands))
+            .add_service(DoctorServer::new(doctor::Service(Arc::clone(&host))))
             .add_service(ImagesServer::new(images::Service::new(Arc::clone(&host))))
             .add_service(HostEngineServer::new(host_engine::Service::new(
                 Arc::clone(&host),
             )))
             .add_service(host.proxy())
+            .add_service(proxy::ServiceProxy::<VolumesServer<()>>::new(host.proxy()))
+            .add_service(proxy::ServiceProxy::<VolumeDataServer<()>>::new(
+                host.proxy(),
+            ))
             .add_service(proxy::ServiceProxy::<ContainersServer<()>>::new(
                 host.proxy(),
             ))
             .add_service(proxy::ServiceProxy::<EventsServer<()>>::new(host.proxy()))
             .serve_with_incoming_shutdown(listener.incoming()?, shutdown.clone().cancelled_owned()),
     );
-    let docker_api = docker_api::start(&host, group, &shutdown)?;
+    let docker_api = docker_api::start(&host, api_sockets, &shutdown)?;
     let renewing = CancellationToken::new();
     let renewed = tokio::spawn(renewal::run(Arc::clone(&host), renewing.clone()));
     let locking = tokio::spawn(host::locking::follow(Arc::clone(&host), renewing.clone()));

@@ -172,6 +172,7 @@ impl Local for Service {
         };
         Ok(Response::new(v1::InfoResponse {
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            commit: settings.commit.map(str::to_owned),
             hostname: hostname(),
             data_dir: settings.data_dir.display().to_string(),
             listen_addr: settings.listen_addr.to_string(),
@@ -269,6 +270,19 @@ impl Local for Service {
             .change(|host| async move { host.containers().await?.connect(request).await })
             .await?;
         Ok(Response::new(v1::ConnectContainerResponse { address }))
+    }
+
+    async fn prepare_shutdown(
+        &self,
+        _: Request<v1::PrepareShutdownRequest>,
+    ) -> Result<Response<v1::PrepareShutdownResponse>, Status> {
+        let stopped = self
+            .change(|host| async move { host.prepare_shutdown().await })
+            .await?;
+        Ok(Response::new(v1::PrepareShutdownResponse {
+            stopped_tasks: stopped.tasks,
+            remaining_tasks: stopped.remaining,
+        }))
     }
 
     async fn disconnect_container(

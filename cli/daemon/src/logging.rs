@@ -9,8 +9,9 @@ pub(super) fn init(settings: &Settings) -> anyhow::Result<()> {
     let filter = match (&settings.log_level, std::env::var("RUST_LOG")) {
         (Some(filter), _) => filter.clone(),
         (None, Ok(filter)) if !filter.is_empty() => filter,
-        // openraft logs every vote and every entry at its info level.
-        (None, _) => "info,openraft=warn".to_owned(),
+        // openraft warns of ordinary elections and membership changes, and calls each late heartbeat an error.
+        // The manager logs the failures that matter.
+        (None, _) => "info,openraft=off".to_owned(),
     };
     let filter = EnvFilter::try_new(&filter).with_context(|| {
         format!(

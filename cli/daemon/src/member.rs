@@ -29,7 +29,7 @@ use super::{
     advertise,
     data_dir::{DataDir, remove},
     managers::Managers,
-    port::{self, Port},
+    port::{self, Hops, Port},
     preflight::LocalHost,
     record::{Lock, Record},
     recover,
@@ -94,7 +94,8 @@ impl Member {
             Some(manager) => heal(&surroundings, record, &keeper, &manager.handle()).await?,
             None => record,
         };
-        let (agent, containers) = agent::open(&surroundings, &record, &keeper, executor).await?;
+        let (agent, containers) =
+            agent::open(&surroundings, &record, &keeper, executor, &listener).await?;
         let handle = agent.handle();
         preflight.attach(handle.ingress());
         surroundings.proxy.heed(handle.removed());
@@ -329,6 +330,7 @@ impl Member {
             services(&handle, &self.keeper),
             Arc::new(handle.replica().clone()),
         );
+        self.surroundings.proxy.share(handle.replica().clone());
         self.manager = Some(ManagerPart { handle, part });
     }
 
@@ -387,18 +389,29 @@ fn port_options(
     proxy: &ManagerProxy,
     agent: &muster_agent::Handle,
 ) -> port::Options {
-    let (agent, carrier) = (agent.clone(), agent.clone());
+    let (ingress, carrier) = (agent.ingress(), agent.clone());
+    let hops = match ingress.proxy().cloned() {
+        Some(proxy) => Hops::Serve(Arc::new(move |node, stream| {
+            proxy.accept_relay(node, stream)
+        })),
+        None => Hops::Pass(Arc::new(move |stream| ingress.pass_hop(stream))),
+    };
     port::Options {
         keeper: keeper.clone(),
         roll: Arc::new(proxy.clone()),
-        services: BoxCloneSyncService::new(Router::new(proxy.clone(), agent.clone())),
-        relay: Arc::new(move |node, stream| agent.accept_relay(node, stream)),
+        services: Some(BoxCloneSyncService::new(Router::new(
+            proxy.clone(),
+            agent.clone(),
+            keeper.clone(),
+        ))),
+        hops,
         network: Arc::new(move |stream| carrier.accept_network(&stream)),
     }
 }
 
 /// Removes everything on disk that belongs to a membership.
 pub(super) fn erase(data_dir: &DataDir) -> anyhow::Result<()> {
+    muster_agent::ingress::process::stop_all(&data_dir.agent());
     recovery::erase(data_dir.path())?;
     // The record is removed last. As long as it exists, the next start detects an interrupted
     // removal and finishes it.

@@ -1,29 +1,19 @@
 //! `muster network-process`: a process that the daemon starts beside itself, which carries the
 //! node's networks. Users never need to start it.
-//!
-//! It shows the node's identity to other nodes. The daemon renews the certificate in its data folder, so
-//! this process reads it again after each change. The node's key never changes, and may be locked in
-//! that folder. The daemon passes it at the start.
 
-use std::{
-    fmt, io,
-    num::NonZeroUsize,
-    path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
-    time::SystemTime,
-};
+use std::{io, num::NonZeroUsize, path::PathBuf, sync::Arc};
 
 use anyhow::Context;
 use futures_util::{FutureExt, future::BoxFuture};
 use muster_manager::{
-    ca::{Alpn, DialError, Keeper, NETWORK_PREFACE, Presented},
+    ca::{Alpn, DialError, NETWORK_PREFACE, Presented},
     platform::clock::{Clock, WallClock},
 };
 use muster_network::{Connect, Secure, Secured};
 use muster_types::id::NodeId;
 use tokio::{io::AsyncReadExt, net::TcpStream};
 
-use super::{data_dir, record::Record};
+use super::{data_dir, stored_identity::StoredIdentity};
 
 /// Maximum number of threads.
 const THREADS_MAX: usize = 4;
@@ -36,12 +26,12 @@ pub struct Settings {
 
 /// Runs until the node needs no networks.
 pub fn run(settings: &Settings) -> anyhow::Result<()> {
+    muster_agent::detach(c"muster-network");
     tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .with_ansi(false)
         .init();
-    let key = io::read_to_string(io::stdin()).context("the daemon passed no key")?;
-    let identity = Identity::read(data_dir::member(&settings.data_dir), key)?;
+    let identity = StoredIdentity::of_child(&settings.data_dir)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads())
         .enable_all()
@@ -51,7 +41,7 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
         // The networks must survive the terminal that the daemon was started from.
         let _hangup = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())?;
         let settings = muster_network::Settings {
-            node: identity.keeper.node(),
+            node: identity.present().node(),
             folder: data_dir::agent(&settings.data_dir),
             secure: Arc::new(identity),
         };
@@ -68,55 +58,7 @@ fn threads() -> usize {
     (processors / 2).clamp(1, THREADS_MAX)
 }
 
-/// The node's identity as last read from disk.
-#[derive(Clone)]
-struct Identity {
-    keeper: Keeper,
-    /// In PEM. Secret.
-    key: String,
-    folder: PathBuf,
-    read_at: Arc<Mutex<Option<SystemTime>>>,
-}
-
-/// Omits the key.
-impl fmt::Debug for Identity {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Identity")
-            .field("keeper", &self.keeper)
-            .finish_non_exhaustive()
-    }
-}
-
-impl Identity {
-    fn read(folder: PathBuf, key: String) -> anyhow::Result<Self> {
-        let record = Record::read(&folder)?.context("this host is in no cluster")?;
-        Ok(Self {
-            keeper: Keeper::new(record.credentials_with(&key)?)?,
-            key,
-            read_at: Arc::new(Mutex::new(Record::changed_at(&folder))),
-            folder,
-        })
-    }
-
-    /// Returns the keeper with the present identity. A record that cannot be read leaves the last
-    /// one in use.
-    fn present(&self) -> Keeper {
-        let changed = Record::changed_at(&self.folder);
-        let mut read_at = self.read_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if *read_at != changed
-            && let Ok(Some(record)) = Record::read(&self.folder)
-            && let Ok(credentials) = record.credentials_with(&self.key)
-        {
-            match self.keeper.replace(credentials) {
-                Ok(()) => *read_at = changed,
-                Err(error) => tracing::warn!(%error, "the node's new certificate cannot be used"),
-            }
-        }
-        self.keeper.clone()
-    }
-}
-
-impl Connect for Identity {
+impl Connect for StoredIdentity {
     fn connect(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Secured>> {
         let (keeper, address) = (self.present(), address.to_owned());
         async move {
@@ -131,7 +73,7 @@ impl Connect for Identity {
     }
 }
 
-impl Secure for Identity {
+impl Secure for StoredIdentity {
     fn accept(&self, mut stream: TcpStream) -> BoxFuture<'static, io::Result<(NodeId, Secured)>> {
         let keeper = self.present();
         async move {

@@ -6,11 +6,12 @@
 //! time and only the rights of an unauthenticated caller (`unauthenticated`). Connections of
 //! members are kept by node, so that a removed node is disconnected immediately (`connections`).
 //! Every call passes [`Authorize`]. Bytes that are no handshake end their connection, and the log
-//! reports such connections at most once a minute. The daemon's member runs this module, which
-//! deliberately does not know the services behind it.
+//! reports such connections at most once a minute. The daemon's member runs this module, and so does
+//! the ingress process for hops. It deliberately does not know the services behind it.
 
 mod connection;
 mod connections;
+mod peek;
 pub(crate) mod probe;
 mod refusal_log;
 mod secure;
@@ -21,11 +22,16 @@ mod unauthenticated;
 use std::{
     fmt, io,
     net::SocketAddr,
+    path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
-use muster_agent::dial::Stream;
+use futures_util::{StreamExt, stream::BoxStream};
+use muster_agent::{
+    dial::Stream,
+    ingress::{SocketName, process},
+};
 use muster_manager::{
     api::authorization::{Authorize, Roll},
     ca::{Keeper, Presented},
@@ -38,6 +44,7 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
+use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
 use tower::Layer;
 use unauthenticated::Unauthenticated;
@@ -54,19 +61,27 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// period is reviewed immediately.
 const REVIEW_PAUSE: Duration = Duration::from_millis(100);
 
-/// Receives the connections that other nodes' agents relay to this node.
-pub(super) type Relay = Arc<dyn Fn(NodeId, Stream) + Send + Sync>;
+/// Takes a connection before its handshake, for another process.
+type Pass = Arc<dyn Fn(TcpStream) + Send + Sync>;
+
+/// The destination of the connections that other nodes' proxies relay to this node.
+#[derive(Clone)]
+pub(super) enum Hops {
+    /// The proxy runs in this process.
+    Serve(Arc<dyn Fn(NodeId, Stream) + Send + Sync>),
+    Pass(Pass),
+}
 
 #[derive(Clone)]
 pub(super) struct Options {
     pub(super) keeper: Keeper,
     /// The members that this host knows.
     pub(super) roll: Arc<dyn Roll>,
-    /// All gRPC services of this port.
-    pub(super) services: Inner,
-    pub(super) relay: Relay,
-    /// Takes unopened connections for the networks of containers.
-    pub(super) network: Arc<dyn Fn(TcpStream) + Send + Sync>,
+    /// All gRPC services of this port. Without them, connections for calls are closed.
+    pub(super) services: Option<Inner>,
+    pub(super) hops: Hops,
+    /// Takes connections for the networks of containers.
+    pub(super) network: Pass,
 }
 
 impl fmt::Debug for Options {
@@ -78,17 +93,16 @@ impl fmt::Debug for Options {
     }
 }
 
-#[derive(Debug)]
 pub(super) struct Port {
     options: Options,
-    listener: TcpListener,
+    incoming: BoxStream<'static, io::Result<TcpStream>>,
 }
 
 /// State that the tasks of all connections share.
 struct Shared {
     options: Options,
     /// The services behind the authorization table.
-    authorized: Inner,
+    authorized: Option<Inner>,
     unauthenticated: Unauthenticated,
     calls: Connections,
     relays: Connections,
@@ -98,16 +112,29 @@ struct Shared {
 
 impl Port {
     pub(super) fn new(options: Options, listener: TcpListener) -> Self {
-        Self { options, listener }
+        Self::of_connections(options, TcpListenerStream::new(listener).boxed())
+    }
+
+    pub(super) fn of_connections(
+        options: Options,
+        incoming: BoxStream<'static, io::Result<TcpStream>>,
+    ) -> Self {
+        Self { options, incoming }
     }
 
     /// Runs until `shutdown`. Open calls then have [`STOP_GRACE`] to end.
     pub(super) async fn run(self, shutdown: CancellationToken) -> anyhow::Result<()> {
-        let Self { options, listener } = self;
+        let Self {
+            options,
+            mut incoming,
+        } = self;
         let authorize = Authorize::at_port(Arc::clone(&options.roll), Arc::new(WallClock));
-        let authorized = authorize.layer(options.services.clone());
+        let authorized = options
+            .services
+            .clone()
+            .map(|services| Inner::new(authorize.layer(services)));
         let shared = Arc::new(Shared {
-            authorized: Inner::new(authorized),
+            authorized,
             options,
             unauthenticated: Unauthenticated::default(),
             calls: Connections::new(Purpose::Calls),
@@ -127,9 +154,9 @@ impl Port {
             tokio::select! {
                 () = shutdown.cancelled() => break,
                 Some(_ended) = tasks.join_next() => {}
-                accepted = listener.accept() => match accepted {
-                    Ok((stream, from)) => {
-                        tasks.spawn(serve(Arc::clone(&shared), stream, from));
+                Some(accepted) = incoming.next() => match accepted {
+                    Ok(stream) => {
+                        tasks.spawn(serve(Arc::clone(&shared), stream));
                     }
                     Err(error) => {
                         shared.refused(&format!("this host cannot accept connections: {error}"));
@@ -138,7 +165,7 @@ impl Port {
                 },
             }
         }
-        drop(listener);
+        drop(incoming);
         let ended = async { while tasks.join_next().await.is_some() {} };
         if timeout(STOP_GRACE, ended).await.is_err() {
             tasks.shutdown().await;
@@ -151,7 +178,31 @@ impl Port {
     }
 }
 
-async fn serve(shared: Arc<Shared>, stream: TcpStream, from: SocketAddr) {
+/// Returns the listener of a member's port. The ingress process may have held it since the last daemon.
+pub(super) async fn listen_again(
+    address: SocketAddr,
+    agent_dir: PathBuf,
+) -> anyhow::Result<TcpListener> {
+    if let Ok(listener) = TcpListener::bind(address).await {
+        return Ok(listener);
+    }
+    let inherit = move || {
+        let held = process::inherit(&agent_dir, &SocketName::NodePort(address));
+        if held.is_none() {
+            // The process may hold the port at the previous listen address.
+            process::stop_all(&agent_dir);
+        }
+        held
+    };
+    match tokio::task::spawn_blocking(inherit).await? {
+        Some(socket) => Ok(TcpListener::from_std(socket.into())?),
+        None => crate::join::listen(address).await,
+    }
+}
+
+async fn serve(shared: Arc<Shared>, stream: TcpStream) {
+    // A connection without a peer has been reset.
+    let Ok(from) = stream.peer_addr() else { return };
     if let Err(why) = secure::serve(&shared, stream, from).await {
         shared.refused(&format!("the connection from {} {why}", from.ip()));
     }

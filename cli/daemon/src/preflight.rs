@@ -8,7 +8,7 @@ use muster_agent::executor::Executor;
 use muster_manager::platform::preflight::Preflight;
 use muster_types::{
     endpoint::Protocol,
-    pin::{ImagePin, Unresolved},
+    pin::{Resolution, Unresolved},
     registry::{Login, Unconfirmed},
 };
 
@@ -39,7 +39,7 @@ impl Preflight for LocalHost {
         &self,
         image: &str,
         login: Option<&Login>,
-    ) -> Result<ImagePin, Unresolved> {
+    ) -> Result<Resolution, Unresolved> {
         self.executor.resolve(image, login).await
     }
 

@@ -13,6 +13,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use muster_manager::api::authorization::{NodeMembership, Roll};
+use muster_manager::replica::Replica;
 use muster_proto::{
     metadata::{NEXT_MANAGER_METADATA, NO_MANAGER_METADATA, UNTOUCHED_METADATA},
     refusal::Reason,
@@ -52,6 +53,8 @@ pub(super) struct ManagerProxy {
     behind: watch::Sender<Behind>,
     /// Ids of the removed nodes, as the managers have reported them to this host's agent.
     removed: watch::Sender<Removed>,
+    /// The state of the manager behind the proxy.
+    replica: watch::Sender<Option<Replica>>,
 }
 
 type Removed = watch::Receiver<BTreeSet<NodeId>>;
@@ -62,6 +65,7 @@ impl Default for ManagerProxy {
         Self {
             behind: watch::Sender::new(Behind::Closed(NO_CLUSTER.into(), None)),
             removed: watch::Sender::new(nobody),
+            replica: watch::Sender::new(None),
         }
     }
 }
@@ -105,7 +109,17 @@ impl ManagerProxy {
         self.removed.send_replace(removed);
     }
 
+    /// Makes the state of the open manager available to this node's other services, until it stops.
+    pub(super) fn share(&self, replica: Replica) {
+        self.replica.send_replace(Some(replica));
+    }
+
+    pub(super) fn replica(&self) -> Option<Replica> {
+        self.replica.borrow().clone()
+    }
+
     fn put(&self, behind: Behind) {
+        self.replica.send_replace(None);
         self.behind.send_replace(behind);
     }
 }

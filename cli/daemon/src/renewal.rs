@@ -205,9 +205,9 @@ mod tests {
     use muster_types::id::ClusterId;
 
     use super::*;
-    use crate::{managers::Managers, record::Record};
     use crate::{
-        record::{Identity, Lock, Phase, Store},
+        managers::Managers,
+        record::{Identity, Lock, Phase, Record, Store},
         settings::Settings,
     };
     use muster_manager::ca::Credentials;
@@ -272,9 +272,12 @@ mod tests {
     #[tokio::test]
     async fn a_stopping_node_does_not_wait_for_a_manager() {
         let folder = tempfile::tempdir().unwrap();
-        let host = Host::open(Settings::for_tests(folder.path(), "127.0.0.1:7377"))
-            .await
-            .unwrap();
+        let host = Host::open(
+            Settings::for_tests(folder.path(), "127.0.0.1:7377"),
+            muster_agent::ingress::Sockets::new(),
+        )
+        .await
+        .unwrap();
         // Accepts connections and sends nothing.
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (membership, ..) = membership(vec![silent.local_addr().unwrap().to_string()]);

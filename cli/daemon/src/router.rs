@@ -1,6 +1,8 @@
 //! Services that other nodes reach at this node's port: those of its manager while it has one, and
 //! those that every node offers.
 
+use muster_agent::VolumeData;
+use muster_proto::v1::node_volume_data_server::NodeVolumeDataServer;
 use std::{
     convert::Infallible,
     task::{Context, Poll},
@@ -8,16 +10,17 @@ use std::{
 
 use futures_util::future::{BoxFuture, FutureExt};
 use muster_agent::{Caller, Containers};
-use muster_manager::ca::PeerIdentity;
+use muster_manager::ca::{Keeper, PeerIdentity};
 use muster_proto::v1::{
     self,
     node_containers_server::NodeContainersServer,
+    node_doctor_server::NodeDoctorServer,
     whereabouts_server::{Whereabouts, WhereaboutsServer},
 };
 use tonic::{Request, Response, Status, body::Body, server::NamedService};
 use tower::Service;
 
-use crate::proxy::ManagerProxy;
+use crate::{doctor::probe::Responder, proxy::ManagerProxy};
 
 /// Maximum number of managers in one call, and maximum length of each address. Muster's own calls
 /// stay within both limits.
@@ -29,6 +32,8 @@ pub(super) struct Router {
     proxy: ManagerProxy,
     everywhere: WhereaboutsServer<Told>,
     containers: NodeContainersServer<Containers>,
+    volumes: NodeVolumeDataServer<VolumeData>,
+    doctor: NodeDoctorServer<Responder>,
 }
 
 /// Receives the managers' addresses from a manager and passes them on to the agent.
@@ -38,10 +43,15 @@ struct Told {
 }
 
 impl Router {
-    pub(super) fn new(proxy: ManagerProxy, agent: muster_agent::Handle) -> Self {
+    pub(super) fn new(proxy: ManagerProxy, agent: muster_agent::Handle, keeper: Keeper) -> Self {
         Self {
+            doctor: NodeDoctorServer::new(Responder {
+                keeper,
+                proxy: proxy.clone(),
+            }),
             proxy,
             containers: NodeContainersServer::new(agent.containers()),
+            volumes: NodeVolumeDataServer::new(agent.containers().volume_data()),
             everywhere: WhereaboutsServer::new(Told { agent }),
         }
     }
@@ -57,14 +67,18 @@ impl Service<http::Request<Body>> for Router {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        if let Some(peer) = request.extensions().get::<PeerIdentity>().copied() {
+            request.extensions_mut().insert(Caller(peer.node_id));
+        }
         let service = request.uri().path().split('/').nth(1);
         if service == Some(WhereaboutsServer::<Told>::NAME) {
             self.everywhere.call(request).boxed()
         } else if service == Some(NodeContainersServer::<Containers>::NAME) {
-            if let Some(peer) = request.extensions().get::<PeerIdentity>().copied() {
-                request.extensions_mut().insert(Caller(peer.node_id));
-            }
             self.containers.call(request).boxed()
+        } else if service == Some(NodeVolumeDataServer::<VolumeData>::NAME) {
+            self.volumes.call(request).boxed()
+        } else if service == Some(NodeDoctorServer::<Responder>::NAME) {
+            self.doctor.call(request).boxed()
         } else {
             self.proxy.call(request)
         }

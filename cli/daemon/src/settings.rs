@@ -40,13 +40,15 @@ pub struct Settings {
     pub docker_socket: PathBuf,
     /// Socket for programs that speak Docker's API. The default is beside `socket`.
     pub docker_api_socket: Option<PathBuf>,
-    /// Socket for programs that only read through Docker's API.
+    /// Socket for programs that only read through Docker's API. The default is in a directory beside `socket`.
     pub docker_api_read_only_socket: Option<PathBuf>,
     /// Address at which Prometheus reads metrics.
     pub metrics_addr: Option<SocketAddr>,
     pub log_format: LogFormat,
     /// Filter of the log. The default is `RUST_LOG`, or else the level info.
     pub log_level: Option<String>,
+    /// Commit that the binary was built from.
+    pub commit: Option<&'static str>,
 }
 
 impl Settings {
@@ -67,6 +69,7 @@ impl Settings {
             metrics_addr: None,
             log_format: LogFormat::Text,
             log_level: None,
+            commit: None,
         }
     }
 

@@ -2,19 +2,23 @@
 
 use std::{
     fs::{self, File},
-    io::ErrorKind,
+    io::{self, ErrorKind},
     os::unix::{
         fs::{MetadataExt, PermissionsExt},
         net::UnixStream as StdUnixStream,
     },
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use anyhow::{Context, bail};
+use muster_agent::ingress::{SocketName, Sockets, process};
 use nix::unistd::{Gid, Group};
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
+
+use crate::{data_dir, settings::Settings};
 
 /// Maximum time that connected clients may delay the stop of the daemon.
 pub(super) const CLOSE_GRACE: Duration = Duration::from_secs(1);
@@ -32,6 +36,8 @@ pub(super) struct Listener {
     /// Identifies the socket file, so that another daemon's socket at the same path is not removed.
     inode: u64,
     listener: std::os::unix::net::UnixListener,
+    /// The agent directory of the ingress processes that may hold the socket.
+    agent_dir: Option<PathBuf>,
 }
 
 /// Returns the group whose members may use the sockets. Without a name, it is the group `muster`, if this host
@@ -43,10 +49,70 @@ pub(super) fn group(named: Option<&str>) -> anyhow::Result<Option<Gid>> {
     match (found, named) {
         (Some(group), _) => Ok(Some(group.gid)),
         (None, None) => Ok(None),
-        (None, Some(name)) => bail!(
-            "there is no group {name}; create it with `groupadd --system {name}`, or name another with --socket-group"
-        ),
+        (None, Some(name)) => match group_from_getent(name) {
+            Some(gid) => Ok(Some(gid)),
+            None => bail!(
+                "there is no group {name}; create it with `groupadd --system {name}`, or name another with --socket-group"
+            ),
+        },
     }
+}
+
+/// A static binary reads only `/etc/group`. `getent` also finds the groups of LDAP and other sources.
+fn group_from_getent(name: &str) -> Option<Gid> {
+    let output = std::process::Command::new("getent")
+        .args(["group", "--", name])
+        .output()
+        .ok()?;
+    let entry = String::from_utf8(output.stdout).ok()?;
+    entry.split(':').nth(2)?.parse().ok().map(Gid::from_raw)
+}
+
+/// Like [`bind`], but continues with a socket that the ingress process has held since the last daemon. A
+/// container that has mounted the file cannot reach a new one.
+pub(super) fn open(
+    settings: &Settings,
+    path: &Path,
+    group: Option<Gid>,
+) -> anyhow::Result<Listener> {
+    let agent_dir = data_dir::agent(&settings.data_dir);
+    let held = (fs::metadata(path).ok())
+        .and_then(|file| Some((file.ino(), process::inherit(&agent_dir, &name(path))?)));
+    let mut listener = match held {
+        Some((inode, socket)) => {
+            set_access(path, group)?;
+            Listener {
+                path: path.to_owned(),
+                inode,
+                listener: socket.into(),
+                agent_dir: None,
+            }
+        }
+        None => bind(path, group)?,
+    };
+    listener.agent_dir = Some(agent_dir);
+    Ok(listener)
+}
+
+/// Returns further descriptors of the listeners, for the ingress process.
+pub(super) fn share<'a>(listeners: impl Iterator<Item = &'a Listener>) -> io::Result<Sockets> {
+    let share = |it: &Listener| Ok((name(&it.path), Arc::new(it.listener.try_clone()?.into())));
+    listeners.map(share).collect()
+}
+
+fn name(path: &Path) -> SocketName {
+    SocketName::Unix(std::path::absolute(path).unwrap_or_else(|_| path.to_owned()))
+}
+
+fn set_access(path: &Path, group: Option<Gid>) -> anyhow::Result<()> {
+    let shown = path.display();
+    fs::set_permissions(path, fs::Permissions::from_mode(MODE))
+        .with_context(|| format!("cannot protect {shown}"))?;
+    if let Some(group) = group {
+        std::os::unix::fs::chown(path, None, Some(group.as_raw()))
+            .with_context(|| format!("cannot give {shown} to its group"))?;
+    }
+    Ok(())
 }
 
 /// Opens a socket. Without a group, it belongs to the one of this process.
@@ -84,12 +150,7 @@ pub(super) fn bind(path: &Path, group: Option<Gid>) -> anyhow::Result<Listener> 
     let listener = std::os::unix::net::UnixListener::bind(path).with_context(|| {
         format!("cannot listen on the socket {shown}; run as root, or name another with --socket")
     })?;
-    fs::set_permissions(path, fs::Permissions::from_mode(MODE))
-        .with_context(|| format!("cannot protect {shown}"))?;
-    if let Some(group) = group {
-        std::os::unix::fs::chown(path, None, Some(group.as_raw()))
-            .with_context(|| format!("cannot give {shown} to its group"))?;
-    }
+    set_access(path, group)?;
     listener
         .set_nonblocking(true)
         .context("cannot use the socket without blocking")?;
@@ -100,6 +161,7 @@ pub(super) fn bind(path: &Path, group: Option<Gid>) -> anyhow::Result<Listener> 
         path: path.to_owned(),
         inode,
         listener,
+        agent_dir: None,
     })
 }
 
@@ -121,8 +183,11 @@ impl Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
+        let is_held = |agent_dir| process::inherit(agent_dir, &name(&self.path)).is_some();
         // A missing socket is fine.
-        if fs::metadata(&self.path).is_ok_and(|file| file.ino() == self.inode) {
+        if fs::metadata(&self.path).is_ok_and(|file| file.ino() == self.inode)
+            && !self.agent_dir.as_deref().is_some_and(is_held)
+        {
             drop(fs::remove_file(&self.path));
         }
     }
@@ -155,6 +220,7 @@ mod tests {
             .expect("this process has a group");
         let group = group(Some(&own.name)).unwrap();
         assert_eq!(group, Some(own.gid));
+        assert_eq!(group_from_getent(&own.name), group);
         let path = folder.path().join("muster.sock");
         let _socket = bind(&path, group).unwrap();
         let file = fs::metadata(&path).unwrap();

@@ -2,42 +2,76 @@
 //! the demo.
 
 pub mod demo;
+mod name_service;
 
 use std::process::ExitCode;
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use muster_cli::{
     connect::Host,
     error::Error,
+    local::doctor::DaemonOptions,
     out::Out,
-    programs::{self, Programs},
+    programs::{self, Programs, daemon::EngineChoice},
     surroundings::Process,
 };
 use muster_daemon::{
-    guard, network,
+    doctor, guard, network,
     settings::{Engine, LogFormat, Settings},
 };
+use muster_proto::v1;
+use muster_types::node::PORT_DEFAULT;
 
-/// Runs the command line of this process and returns its exit code.
+/// Runs the command line of this process and returns its exit code. `commit` is the one that the
+/// binary was built from.
 #[must_use]
-pub fn main() -> ExitCode {
+pub fn main(commit: Option<&'static str>) -> ExitCode {
+    name_service::use_built_in_sources();
     // These processes are small and many, so they start before anything else is set up.
     let mut args = std::env::args_os().skip(1);
     match args.next().as_deref().and_then(|word| word.to_str()) {
         Some(muster_engine::PROCESS) => return muster_engine::main(args),
         Some(muster_images::PROCESS) => return muster_images::main(args),
+        Some(muster_daemon::ingress::PROCESS) => return muster_daemon::ingress::main(args),
         Some(_) | None => {}
     }
-    let code = muster_cli::run(std::env::args_os(), &mut Out::process(), &Process, &Built);
+    let built = Built { commit };
+    let code = muster_cli::run(std::env::args_os(), &mut Out::process(), &Process, &built);
     ExitCode::from(code)
 }
 
 /// The programs that are built into this binary.
-struct Built;
+struct Built {
+    commit: Option<&'static str>,
+}
 
 impl Programs for Built {
+    fn commit(&self) -> Option<&'static str> {
+        self.commit
+    }
+
     fn daemon(&self, args: programs::daemon::Args) -> Result<(), Error> {
-        muster_daemon::run(settings(args)).map_err(failed)
+        muster_daemon::run(settings(args, self.commit)).map_err(failed)
+    }
+
+    fn prepare_shutdown(&self, args: programs::daemon::Args) -> Result<u32, Error> {
+        muster_daemon::shutdown::run(&settings(args, self.commit)).map_err(failed)
+    }
+
+    fn examine(
+        &self,
+        given: DaemonOptions,
+        request: v1::ExamineRequest,
+    ) -> Option<BoxFuture<'static, Vec<v1::Finding>>> {
+        use programs::daemon::{DATA_DIR, DOCKER_SOCKET};
+        let everywhere = ([0; 4], PORT_DEFAULT).into();
+        let options = doctor::Options {
+            data_dir: given.data_dir.unwrap_or_else(|| DATA_DIR.into()),
+            listen_addr: given.listen_addr.unwrap_or(everywhere),
+            engine: given.engine.map_or(Engine::Auto, engine),
+            docker_socket: given.docker_socket.unwrap_or_else(|| DOCKER_SOCKET.into()),
+        };
+        Some(doctor::examine_without_daemon(options, request).boxed())
     }
 
     fn guard(&self, args: programs::guard::Args) -> Result<(), Error> {
@@ -70,20 +104,15 @@ impl Programs for Built {
     }
 }
 
-fn settings(args: programs::daemon::Args) -> Settings {
-    use programs::daemon::{EngineChoice, LogFormat as Format};
+fn settings(args: programs::daemon::Args, commit: Option<&'static str>) -> Settings {
+    use programs::daemon::LogFormat as Format;
     Settings {
         data_dir: args.data_dir,
         listen_addr: args.listen_addr,
         advertise_addr: args.advertise_addr,
         socket: args.socket,
         socket_group: args.socket_group,
-        engine: match args.engine {
-            EngineChoice::Auto => Engine::Auto,
-            EngineChoice::Embedded => Engine::Embedded,
-            EngineChoice::Docker => Engine::Docker,
-            EngineChoice::Sim => Engine::Sim,
-        },
+        engine: engine(args.engine),
         docker_socket: args.docker_socket,
         docker_api_socket: args.api_socket,
         docker_api_read_only_socket: args.api_read_only_socket,
@@ -93,6 +122,16 @@ fn settings(args: programs::daemon::Args) -> Settings {
             Format::Json => LogFormat::Json,
         },
         log_level: args.log_level,
+        commit,
+    }
+}
+
+fn engine(choice: EngineChoice) -> Engine {
+    match choice {
+        EngineChoice::Auto => Engine::Auto,
+        EngineChoice::Embedded => Engine::Embedded,
+        EngineChoice::Docker => Engine::Docker,
+        EngineChoice::Sim => Engine::Sim,
     }
 }
 

@@ -66,6 +66,10 @@ fn pretty(cluster: &Cluster) -> String {
         limit(spec.default_pids_limit, |pids| pids.to_string()),
     );
     lines.under(
+        "No new privileges",
+        if spec.no_new_privileges { "on" } else { "off" },
+    );
+    lines.under(
         "Certificates for",
         show::duration(spec.certificate_validity),
     );

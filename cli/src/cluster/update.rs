@@ -26,7 +26,7 @@ use crate::{context::Context, error::Error, flags::whole, retry, spec::managers,
 /// heartbeats per lease, or one per --heartbeat if that is more often, so --heartbeat matters only
 /// if the lease is longer than ten heartbeats. The lease must be at least two heartbeats long.
 ///
-/// The default limits apply to services that set none. Running tasks keep their limits until they
+/// The defaults apply to services that set nothing else. Running tasks keep their settings until they
 /// are replaced. A new certificate validity applies to each node from its next renewal.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
@@ -53,6 +53,9 @@ pub struct Args {
     /// Process limit for tasks of services without one; 0 means no limit
     #[arg(long, value_name = "N", value_parser = whole(0..=PIDS_MAX))]
     pub default_pids_limit: Option<u64>,
+    /// Keep sudo and setuid programs from gaining privileges in services without --security-opt: true or false
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    pub default_no_new_privileges: Option<bool>,
     /// Validity of node certificates, which are renewed well before they expire
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, visible_alias = "certificate-validity")]
     pub cert_expiry: Option<Duration>,
@@ -110,6 +113,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let id = retry::when_overtaken(async || {
         let before = daemon.cluster().await?;
         let spec = args.changed(before.spec)?;
+        if args.default_no_new_privileges == Some(false) {
+            managers::check_settings(&daemon, Settings::Compatibility).await?;
+        }
         if !spec.required.is_empty() {
             managers::check_settings(&daemon, Settings::Applications).await?;
         }
@@ -141,6 +147,7 @@ impl Args {
             || self.default_memory_limit.is_some()
             || self.default_pids_limit.is_some()
             || self.cert_expiry.is_some()
+            || self.default_no_new_privileges.is_some()
             || self.auto_rebalance.is_some()
             || self.autolock.is_some()
             || self.address_pool.is_some()
@@ -171,6 +178,9 @@ impl Args {
                 None => before.required,
             },
             as_written: before.as_written,
+            no_new_privileges: self
+                .default_no_new_privileges
+                .unwrap_or(before.no_new_privileges),
         };
         validate::cluster_spec(&spec).map_err(|invalid| Error::Usage(invalid.to_string()))?;
         Ok(spec)

@@ -84,7 +84,9 @@ fn each_event_is_a_line_with_its_reason() {
 fn filters_find_an_object_and_what_belongs_to_it() {
     let names = |filter: &str| {
         let line = format!("events --since 1h --format '{{{{.Action}}}}' {filter}");
-        ran(&line).stdout.replace('\n', " ")
+        let actions = ran(&line).stdout;
+        assert!(actions.contains("gap\n"), "{filter} hides the gap");
+        actions.replace("gap\n", "").replace('\n', " ")
     };
     assert_eq!(names("--filter service=web"), "update create fail ");
     assert_eq!(
@@ -111,6 +113,7 @@ fn json_has_the_fields_that_are_set() {
     let told = ran("events --since 1h --format json --filter event=create").stdout;
     expect![[r#"
         {"Time":"2026-11-22T00:00:00.002Z","Type":"task","Action":"create","ID":"2xxxxxxxxxxxxxxxxxxxxxxxx","Name":"web.1","Service":"web","ServiceID":"1xxxxxxxxxxxxxxxxxxxxxxxx","Node":"host1","NodeID":"n1","Attributes":{"image":"app:2","replaces":"1234567890123"},"Reason":"the service has a new version"}
+        {"Time":"2026-11-22T00:00:00.004Z","Type":"cluster","Action":"gap"}
     "#]]
     .assert_eq(&told);
 }

@@ -43,7 +43,11 @@ pub(crate) async fn remove(
         file: name.to_owned(),
     };
     retry::when_tasks_have_stopped(&format!("{kind} {name}"), out, async || {
-        daemon.control().remove_file(request.clone()).await
+        daemon
+            .control()
+            .remove_file(request.clone())
+            .await
+            .map(drop)
     })
     .await
 }

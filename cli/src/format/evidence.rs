@@ -12,9 +12,13 @@ pub struct UnnamedCode(i32);
 impl UnnamedCode {
     /// Returns the exit code of a failure with an error, unless the exit itself is that error.
     #[must_use]
-    pub fn of_error(exit_code: Option<i32>, evidence: Option<&Evidence>) -> Option<Self> {
-        let code = exit_code?;
-        evidence?.has_cause().then_some(Self(code))
+    pub fn of_error(
+        error: &str,
+        exit_code: Option<i32>,
+        evidence: Option<&Evidence>,
+    ) -> Option<Self> {
+        let code = Self(exit_code?);
+        (evidence?.has_cause() && !error.starts_with(&exit(code))).then_some(code)
     }
 
     /// Returns the exit code of a task, unless its error names it.
@@ -22,7 +26,7 @@ impl UnnamedCode {
     pub fn of_task(status: &TaskStatus) -> Option<Self> {
         match status.error.as_deref() {
             None | Some("") => status.exit_code.map(Self),
-            Some(_) => Self::of_error(status.exit_code, status.evidence.as_deref()),
+            Some(error) => Self::of_error(error, status.exit_code, status.evidence.as_deref()),
         }
     }
 }
@@ -82,7 +86,10 @@ mod tests {
             health: health.map(str::to_owned),
             oom_killed,
         };
-        error(text, UnnamedCode::of_error(Some(code), Some(&evidence)))
+        error(
+            text,
+            UnnamedCode::of_error(text, Some(code), Some(&evidence)),
+        )
     }
 
     #[test]
@@ -101,8 +108,10 @@ mod tests {
             told("unhealthy: exit code 1", 1, Some("exit code 1"), false),
             "unhealthy: exit code 1 (exit code 1)"
         );
+        let of_child = "exit code 1; one of its processes ran out of memory";
+        assert_eq!(told(of_child, 1, None, true), of_child);
         assert_eq!(error("", Some(UnnamedCode(1))), "exit code 1");
-        assert_eq!(UnnamedCode::of_error(None, None), None);
+        assert_eq!(UnnamedCode::of_error("", None, None), None);
     }
 
     #[test]

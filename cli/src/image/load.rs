@@ -1,33 +1,22 @@
 //! `muster image load`.
 
 use std::{
-    io::{self, Read},
+    io,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    thread,
-    time::Duration,
 };
 
 use muster_proto::v1::{self, load_images_response::Message};
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::{Instant, MissedTickBehavior, interval_at},
-};
-use tokio_stream::wrappers::ReceiverStream;
 
 use super::{progress::Progress, pull::broken_off};
 use crate::{
-    connect::Daemon, context::Context, error::Error, format::text::one_line, out::Out,
+    connect::Daemon,
+    context::Context,
+    error::Error,
+    format::text::one_line,
+    out::Out,
+    sending::{self, Sending},
     surroundings::Source,
 };
-
-/// Size of the parts in which the file is sent, and number of parts that wait for the daemon.
-const PART_BYTES: usize = 256 << 10;
-const PARTS_MAX: usize = 8;
-const SHOWN_EVERY: Duration = Duration::from_millis(200);
 
 /// Load images from an archive into this host's engine
 ///
@@ -40,13 +29,16 @@ const SHOWN_EVERY: Duration = Duration::from_millis(200);
   docker save myapp:1.0.0 | muster image load -
   ssh host1 docker save myapp:1.0.0 | muster image load -")]
 pub struct Args {
-    /// File with the images; - reads standard input
+    /// Read the images from this file, like FILE
+    #[arg(short, long, value_name = "FILE", conflicts_with = "file")]
+    pub input: Option<PathBuf>,
+    /// File with the images (default: standard input, which - names too)
     #[arg(value_name = "FILE")]
-    pub file: PathBuf,
+    pub file: Option<PathBuf>,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let file = args.file;
+    let file = args.input.or(args.file).unwrap_or_else(|| "-".into());
     let source = context
         .surroundings
         .open(&file)
@@ -65,73 +57,6 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// A file on its way to the daemon.
-struct Sending {
-    sent: Arc<AtomicU64>,
-    length: Option<u64>,
-    /// Receives the error if the file cannot be read. The queue comes with it, because its end would
-    /// tell the daemon that the archive is complete.
-    failed: oneshot::Receiver<(io::Error, mpsc::Sender<v1::LoadImagesRequest>)>,
-}
-
-impl Sending {
-    /// Sends the file from a thread of its own. Nobody waits for it, because a read from a pipe can
-    /// take for ever.
-    fn begin(source: Source) -> (Self, ReceiverStream<v1::LoadImagesRequest>) {
-        let (queue, messages) = mpsc::channel(PARTS_MAX);
-        let (fail, failed) = oneshot::channel();
-        let sent = Arc::new(AtomicU64::new(0));
-        let sending = Self {
-            sent: Arc::clone(&sent),
-            length: source.length,
-            failed,
-        };
-        thread::spawn(move || {
-            if let Err(error) = send(source.reader, &queue, &sent) {
-                drop(fail.send((error, queue)));
-            }
-        });
-        (sending, ReceiverStream::new(messages))
-    }
-
-    fn show(&self, file: &Path, progress: &mut Progress, out: &mut Out) {
-        let sent = self.sent.load(Ordering::Relaxed);
-        let percent = self
-            .length
-            .and_then(|length| (sent * 100).checked_div(length));
-        let shown = percent.map_or_else(String::new, |percent| format!(" ({percent} %)"));
-        progress.show(&format!("sending {}{shown}", file.display()), out);
-    }
-
-    fn is_complete(&self) -> bool {
-        self.length
-            .is_some_and(|length| self.sent.load(Ordering::Relaxed) >= length)
-    }
-}
-
-/// Returns without an error if the daemon takes no more.
-fn send(
-    mut reader: Box<dyn Read + Send>,
-    queue: &mpsc::Sender<v1::LoadImagesRequest>,
-    sent: &AtomicU64,
-) -> io::Result<()> {
-    loop {
-        let mut bytes = Vec::with_capacity(PART_BYTES);
-        let mut part = (&mut *reader).take(PART_BYTES as u64);
-        if part.read_to_end(&mut bytes)? == 0 {
-            return Ok(());
-        }
-        let length = bytes.len() as u64;
-        if queue
-            .blocking_send(v1::LoadImagesRequest { bytes })
-            .is_err()
-        {
-            return Ok(());
-        }
-        sent.fetch_add(length, Ordering::Relaxed);
-    }
-}
-
 impl Daemon {
     /// Loads an archive into the engine of this host, and returns the names of its images.
     pub async fn load_images(
@@ -140,12 +65,11 @@ impl Daemon {
         source: Source,
         out: &mut Out,
     ) -> Result<Vec<String>, Error> {
-        let (mut sending, messages) = Sending::begin(source);
+        let (mut sending, messages) =
+            Sending::begin(source, |bytes| v1::LoadImagesRequest { bytes });
         let mut answers = self.images().load(messages).await?.into_inner();
         let mut progress = Progress::default();
-        // Small files are sent before anybody could read a message about them.
-        let mut looks = interval_at(Instant::now() + SHOWN_EVERY, SHOWN_EVERY);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut looks = sending::looks();
         let outcome = loop {
             tokio::select! {
                 Ok((error, _queue)) = &mut sending.failed, if !sending.failed.is_terminated() => {

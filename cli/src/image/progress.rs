@@ -1,4 +1,4 @@
-//! Status messages of long work on images. A terminal shows the latest one. Files get one line for
+//! Status messages of long work on images and volumes. A terminal shows the latest one. Files get one line for
 //! each step, without percentages.
 
 use crate::{
@@ -7,13 +7,13 @@ use crate::{
 };
 
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     step: String,
 }
 
 impl Progress {
     /// Shows a message such as `pulling web:1 (40 %)`.
-    pub(super) fn show(&mut self, message: &str, out: &mut Out) {
+    pub(crate) fn show(&mut self, message: &str, out: &mut Out) {
         let message = one_line(message);
         match out.screen {
             Screen::Terminal => out.show_live(&[message]),
@@ -31,7 +31,7 @@ impl Progress {
     }
 
     /// Removes the latest message from a terminal.
-    pub(super) fn end(self, out: &mut Out) {
+    pub(crate) fn end(self, out: &mut Out) {
         if out.screen == Screen::Terminal {
             out.show_live(&[]);
         }

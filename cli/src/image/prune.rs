@@ -1,5 +1,7 @@
 //! `muster image prune`.
 
+mod cluster;
+
 use muster_proto::v1;
 use muster_types::show::{self, counted};
 
@@ -18,20 +20,32 @@ const NAMED_MAX: usize = 5;
 /// Remove images without a name that no container uses
 ///
 /// Nodes pull images by their digest, so the images of removed services often have no name.
+///
+/// With --cluster, every node removes at once what it would remove by itself within three days: the
+/// containers of replaced tasks, and the images that it has pulled and that no present or previous
+/// spec needs.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster image prune
-  muster image prune --all --force")]
+  muster image prune --all --force
+  muster image prune --cluster")]
 pub struct Args {
-    /// Remove every image that no container uses, also those with a name
+    /// Remove every image that no container uses, also those with a name; with --cluster, also loaded
+    /// images that tasks have used and no spec needs
     #[arg(short, long)]
     pub all: bool,
+    /// Clean up all nodes: old containers, and images that no present or previous spec needs
+    #[arg(long)]
+    pub cluster: bool,
     /// Do not ask for confirmation
     #[arg(short, long)]
     pub force: bool,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    if args.cluster {
+        return cluster::run(&args, context).await;
+    }
     let daemon = context.connect().await?;
     let mut unused = daemon.listed_images().await?;
     unused.retain(|image| !image.used && (args.all || image.tags.is_empty()));
@@ -40,7 +54,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     if !args.force {
-        confirm(&unused, context.surroundings)?;
+        confirm(&described(&unused), context.surroundings)?;
     }
     let request = v1::PruneImagesRequest { all: args.all };
     let mut answers = daemon.images().prune(request).await?.into_inner();
@@ -56,17 +70,21 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn confirm(unused: &[v1::Image], surroundings: &dyn Surroundings) -> Result<(), Error> {
+fn described(unused: &[v1::Image]) -> String {
     let named = |image: &v1::Image| match image.tags.first() {
         Some(name) => one_line(name),
         None => short(&image.id),
     };
     let names: Vec<String> = unused.iter().map(named).collect();
-    let question = format!(
-        "This removes {} that no container uses: {}. Continue? [y/N] ",
+    format!(
+        "{} that no container uses: {}",
         counted(names.len(), "image"),
         listed(&names, NAMED_MAX)
-    );
+    )
+}
+
+fn confirm(removed: &str, surroundings: &dyn Surroundings) -> Result<(), Error> {
+    let question = format!("This removes {removed}. Continue? [y/N] ");
     match surroundings.ask(&question, Echo::Shown) {
         Ok(Some(answer)) if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) => Ok(()),
         Ok(Some(_)) => Err(Error::Failed(

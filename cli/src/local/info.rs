@@ -179,6 +179,7 @@ fn cluster_view(cluster: &v1::GetClusterResponse, nodes: &[Node]) -> Value {
         "LeaseMillis": cluster.lease_ms,
         "DefaultMemoryLimitBytes": cluster.default_memory_limit_bytes,
         "DefaultPidsLimit": cluster.default_pids_limit,
+        "DefaultNoNewPrivileges": no_new_privileges(cluster),
         "RequiredPractices": required(cluster),
         "Term": cluster.term,
         "AppliedIndex": cluster.applied_index,
@@ -193,12 +194,22 @@ fn required(cluster: &v1::GetClusterResponse) -> Vec<&'static str> {
     required.into_iter().map(Practice::name).collect()
 }
 
+/// Earlier managers do not send the setting, and have it on.
+fn no_new_privileges(cluster: &v1::GetClusterResponse) -> bool {
+    cluster
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.no_new_privileges)
+        .unwrap_or(true)
+}
+
 fn expiry(membership: &v1::Member) -> Option<Timestamp> {
     membership
         .certificate_expires_at
         .map(Timestamp::from_millis)
 }
 
+#[expect(clippy::too_many_lines, reason = "a list of lines")]
 fn people(host: &v1::InfoResponse, cluster: &Cluster) -> String {
     let mut lines = Lines::new();
     lines
@@ -290,6 +301,14 @@ fn people(host: &v1::InfoResponse, cluster: &Cluster) -> String {
         lines.under(
             "Default pids",
             limit(cluster.default_pids_limit, |pids| pids.to_string()),
+        );
+        lines.under(
+            "No new privileges",
+            if no_new_privileges(cluster) {
+                "on"
+            } else {
+                "off"
+            },
         );
         let raft = format_args!("term {}, applied {}", cluster.term, cluster.applied_index);
         lines

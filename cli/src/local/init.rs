@@ -3,7 +3,7 @@
 use muster_proto::v1;
 use muster_types::node::Role;
 
-use super::engine;
+use super::doctor;
 use crate::{context::Context, error::Error, join_token, unlock_key};
 
 /// Start a cluster with this host as its first manager
@@ -46,7 +46,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     if let Some(key) = &answer.unlock_key {
         unlock_key::tell(key, context)?;
     }
-    engine::warn(&daemon, context).await;
+    doctor::warn(&daemon, &[], context).await;
     join_token::tell(&daemon, Role::Worker, context).await?;
     context.out.line(
         "to add a manager, run `muster join-token manager` here and follow its instructions\n\nstart a service \

@@ -2,14 +2,14 @@
 
 use muster_proto::{
     join_token::{InvalidToken, JoinToken},
-    v1,
+    v1::{self, HostCheck},
 };
 use muster_types::{
     node::{Availability, Role},
     parse,
 };
 
-use super::engine;
+use super::doctor;
 use crate::{context::Context, error::Error, flags::reason};
 
 /// Join this host to a cluster
@@ -46,7 +46,7 @@ fn token(text: &str) -> Result<String, InvalidToken> {
 }
 
 /// Returns the address as typed. The daemon adds the default port if there is none.
-fn address(text: &str) -> Result<String, String> {
+pub(super) fn address(text: &str) -> Result<String, String> {
     match parse::address(text) {
         Ok(address) if address.port == Some(0) => {
             Err("no daemon listens on port 0; write the port of the manager's daemon, which is 7377 by default"
@@ -65,17 +65,31 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         advertise_addr: args.advertise_addr.unwrap_or_default(),
         availability: v1::Availability::from(args.availability).into(),
     };
-    let joined = daemon.local().join(request).await?.into_inner();
+    let joined = daemon.local().join(request).await;
+    if joined.is_err() {
+        // These are frequent causes, and their remedies are more precise than that of the error.
+        doctor::warn(&daemon, &[HostCheck::Firewall, HostCheck::Clock], context).await;
+    }
+    let joined = joined?.into_inner();
     let role = Role::try_from(joined.role())
         .map_err(|why| crate::object::unreadable("the role of this node", why))?;
     context.out.line(format_args!(
         "this node ({}) has joined cluster {} as a {role}, at {}",
         joined.node_id, joined.cluster_id, joined.advertise_addr
     ))?;
-    // A manager that runs no tasks needs no engine.
-    if args.availability != Availability::Drain {
-        engine::warn(&daemon, context).await;
-    }
+    let checks: &[HostCheck] = match args.availability {
+        Availability::Active | Availability::Pause => &[],
+        // A manager that runs no tasks needs no engine.
+        Availability::Drain => &[
+            HostCheck::Firewall,
+            HostCheck::Ports,
+            HostCheck::Nodes,
+            HostCheck::Mtu,
+            HostCheck::Clock,
+            HostCheck::Disk,
+        ],
+    };
+    doctor::warn(&daemon, checks, context).await;
     match role {
         Role::Worker => {}
         Role::Manager => {

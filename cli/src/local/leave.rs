@@ -11,8 +11,8 @@ use crate::{context::Context, error::Error};
 ///
 /// The command is refused if the other managers would have no quorum: start those that are down, or
 /// promote another node first. It is also refused on the last manager, because the whole cluster
-/// with its services would end: promote another node first to keep it. --force leaves in both
-/// cases.
+/// with its services would end: promote another node first to keep it. And it is refused on a node
+/// with pinned volumes, whose tasks would wait. --force leaves in all these cases.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster leave

@@ -27,13 +27,15 @@ pub struct Args {
 }
 
 /// Prints the client's version even if the daemon does not answer, followed by the error.
-pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+pub async fn run(args: Args, commit: Option<&str>, context: &mut Context<'_>) -> Result<(), Error> {
     let server = ask(context).await;
-    let view = view(server.as_ref().ok());
+    let view = view(commit, server.as_ref().ok());
     match &args.format {
         Format::Json => context.out.line(object::compact(view))?,
         Format::Template(template) => context.out.line(object::rendered(template, &view)?)?,
-        Format::Table => context.out.bytes(people(server.as_ref().ok()).as_bytes())?,
+        Format::Table => context
+            .out
+            .bytes(people(commit, server.as_ref().ok()).as_bytes())?,
         Format::TableOf(_) => return Err(flag::no_table("version")),
     }
     server.map(drop)
@@ -49,26 +51,34 @@ async fn ask(context: &mut Context<'_>) -> Result<v1::InfoResponse, Error> {
         .into_inner())
 }
 
-fn view(server: Option<&v1::InfoResponse>) -> Value {
+fn view(commit: Option<&str>, server: Option<&v1::InfoResponse>) -> Value {
     json!({
-        "Client": {"Version": CLIENT, "Os": std::env::consts::OS, "Arch": std::env::consts::ARCH},
+        "Client": {
+            "Version": CLIENT,
+            "GitCommit": commit.unwrap_or_default(),
+            "Os": std::env::consts::OS,
+            "Arch": std::env::consts::ARCH,
+        },
         "Server": server.map(|server| json!({
             "Version": server.version,
+            "GitCommit": server.commit(),
             "Engine": server.engine,
             "EngineVersion": server.engine_version,
         })),
     })
 }
 
-fn people(server: Option<&v1::InfoResponse>) -> String {
+fn people(commit: Option<&str>, server: Option<&v1::InfoResponse>) -> String {
     let mut lines = Lines::new();
     lines.heading("Client").under("Version", CLIENT);
+    lines.under("Git commit", commit.unwrap_or("unknown"));
     lines.under(
         "OS/Arch",
         format_args!("{}/{}", std::env::consts::OS, std::env::consts::ARCH),
     );
     if let Some(server) = server {
         lines.heading("Server").under("Version", &server.version);
+        lines.under("Git commit", server.commit.as_deref().unwrap_or("unknown"));
         lines.under(
             "Engine",
             format_args!("{} {}", server.engine, server.engine_version),

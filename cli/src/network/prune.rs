@@ -13,7 +13,7 @@ use crate::{
     filter::{self, Filter, Filters},
     object::{Network, Service},
     surroundings::Surroundings,
-    terminal::Echo,
+    terminal,
 };
 
 /// Remove all networks that no service uses
@@ -99,17 +99,5 @@ fn confirm(names: &[&str], surroundings: &dyn Surroundings) -> Result<(), Error>
         counted(names.len(), "network"),
         names.join(", ")
     );
-    match surroundings.ask(&question, Echo::Shown) {
-        Ok(Some(answer)) if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) => Ok(()),
-        Ok(Some(_)) => Err(Error::Failed(
-            "not confirmed, nothing was removed".to_owned(),
-        )),
-        Ok(None) => Err(Error::Usage(
-            "there is no terminal to confirm on; repeat with --force to remove the networks that no service uses"
-                .to_owned(),
-        )),
-        Err(error) => Err(Error::Failed(format!(
-            "cannot read the answer: {error}; use --force instead"
-        ))),
-    }
+    terminal::confirm(&question, "the networks that no service uses", surroundings)
 }

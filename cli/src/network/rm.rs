@@ -49,7 +49,11 @@ pub(crate) async fn remove(daemon: &Daemon, network: &str, out: &mut Out) -> Res
     };
     let object = format!("network {network}");
     retry::when_tasks_have_stopped(&object, out, async || {
-        daemon.control().remove_network(request.clone()).await
+        daemon
+            .control()
+            .remove_network(request.clone())
+            .await
+            .map(drop)
     })
     .await
 }

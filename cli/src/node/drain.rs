@@ -177,7 +177,7 @@ fn reasons(tasks: &[v1::TaskProgress]) -> String {
 
 fn stuck(wait: &Wait<'_>, tasks: &[v1::TaskProgress]) -> String {
     format!(
-        "node {node} is not drained: {} on it{}\nrunning tasks stay until they are replaced; add a node or make room, \
+        "node {node} is not drained: {} on it{}\nrunning tasks stay until they are replaced; remove the cause, \
          and the drain continues, or end it with `muster node update --availability active {node}`",
         counted_are(tasks.len()),
         reasons(tasks),

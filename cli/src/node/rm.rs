@@ -22,7 +22,7 @@ use crate::{
   muster node rm host3
   muster node rm --force host3          even if it is up or a manager")]
 pub struct Args {
-    /// Also remove nodes that are up, and managers that cannot be demoted first
+    /// Also remove nodes that are up or have pinned volumes, and managers that cannot be demoted first
     #[arg(short, long)]
     pub force: bool,
     /// Hostnames, addresses or ids of nodes

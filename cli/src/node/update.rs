@@ -17,7 +17,7 @@ use crate::{connect::Daemon, context::Context, error::Error, object::Node, spec:
 /// Availability: an active node takes tasks. A paused node keeps its tasks and gets no new ones. A
 /// drained node gets no new tasks, and its tasks move to other nodes. A task runs until its
 /// replacement is ready, except where two cannot run at once because of a host port or a writable
-/// volume: such a task stops first. The update parallelism of the service limits how many of its
+/// volume: such a task stops first. A task with a pinned volume stays. The update parallelism of the service limits how many of its
 /// tasks move at once. `muster service ps` shows what a replacement waits for.
 ///
 /// Tasks that fit on no other node keep running until one can take them. The command lists them.

@@ -137,6 +137,13 @@ impl Task {
         told.or_else(|| self.trouble().map(str::to_owned))
     }
 
+    /// Returns what the node has to say about a task that runs well.
+    #[must_use]
+    pub fn warning(&self) -> Option<&str> {
+        let message = self.status.message.as_str();
+        message.starts_with(TaskStatus::WARNING).then_some(message)
+    }
+
     fn error(&self) -> Option<&str> {
         self.status
             .error

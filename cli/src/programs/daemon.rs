@@ -8,6 +8,10 @@ use std::{
 use clap::ValueEnum;
 use muster_types::{node::PORT_DEFAULT, parse};
 
+/// Defaults of `--data-dir` and `--docker-socket`.
+pub const DATA_DIR: &str = "/var/lib/muster";
+pub const DOCKER_SOCKET: &str = "/var/run/docker.sock";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
     Text,
@@ -40,7 +44,7 @@ pub struct Args {
     #[arg(
         long,
         value_name = "DIR",
-        default_value = "/var/lib/muster",
+        default_value = DATA_DIR,
         env = "MUSTER_DATA_DIR"
     )]
     pub data_dir: PathBuf,
@@ -67,7 +71,7 @@ pub struct Args {
     pub engine: EngineChoice,
 
     /// Socket of Docker Engine
-    #[arg(long, value_name = "PATH", default_value = "/var/run/docker.sock")]
+    #[arg(long, value_name = "PATH", default_value = DOCKER_SOCKET)]
     pub docker_socket: PathBuf,
 
     /// Socket for the docker command and other programs that speak Docker's API [default: docker.sock
@@ -75,7 +79,8 @@ pub struct Args {
     #[arg(long, value_name = "PATH")]
     pub api_socket: Option<PathBuf>,
 
-    /// Another such socket, for programs that only read, such as Traefik
+    /// Another such socket, for programs that only read, such as Traefik [default:
+    /// read-only/docker.sock beside --socket]
     #[arg(long, value_name = "PATH")]
     pub api_read_only_socket: Option<PathBuf>,
 
@@ -95,7 +100,7 @@ pub struct Args {
 
 /// Parses a listen address such as `10.0.0.1:7377`. The port defaults to [`PORT_DEFAULT`], the IP
 /// to every address of the host.
-fn listen_addr(text: &str) -> Result<SocketAddr, String> {
+pub(crate) fn listen_addr(text: &str) -> Result<SocketAddr, String> {
     let refuse = |wrong: &str| {
         Err(format!(
             "{wrong}; write it like 0.0.0.0:7377, 10.0.0.1 or :7377"

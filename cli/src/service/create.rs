@@ -46,10 +46,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     context.out.warn(&warnings);
     let daemon = context.connect().await?;
     managers::check(&daemon, &spec.task).await?;
-    let images = [spec.task.container.image.as_str()];
-    args.auth.send(images, &daemon, context).await?;
+    let image = spec.task.container.image.as_str();
+    let credentials = args.auth.credentials([image], &daemon, context).await?;
     let request = v1::CreateServiceRequest {
         spec: Some((&spec).into()),
+        login: credentials.of_image(image),
     };
     let created = daemon.control().create_service(request).await?.into_inner();
     context.out.warn(&created.warnings);

@@ -1,5 +1,5 @@
-//! Notes below the table of `service ps`: errors and reasons that the table cuts, and output of
-//! failed tasks. The notes cover the last failure and the present task of each slot, and the
+//! Notes below the table of `service ps`: errors and reasons that the table cuts, output of
+//! failed tasks, and warnings about running ones. The notes cover the last failure and the present task of each slot, and the
 //! failures of a rollout, whose rows may be gone. Pure functions.
 
 use std::{
@@ -100,7 +100,9 @@ fn of_failed<'a>(task: &'a Task, layout: &Layout) -> Option<Note<'a>> {
 }
 
 fn of_waiting<'a>(task: &'a Task, layout: &Layout) -> Option<Note<'a>> {
-    let text = layout.cut_error(task)?;
+    let text = layout
+        .cut_error(task)
+        .or_else(|| task.warning().map(str::to_owned))?;
     Some(Note {
         name: task.name(),
         task_id: &task.id,
@@ -123,7 +125,7 @@ fn of_rollout<'a>(service: &Service, failure: &'a Failure) -> Option<Note<'a>> {
         at: failure.at,
         text: one_line(&failure.error),
         left: evidence::lines(
-            UnnamedCode::of_error(failure.exit_code, Some(evidence)),
+            UnnamedCode::of_error(&failure.error, failure.exit_code, Some(evidence)),
             Some(evidence),
         ),
     })

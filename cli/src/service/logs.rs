@@ -1,13 +1,11 @@
 //! `muster service logs`.
 
-mod seen;
 mod since;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use muster_proto::v1;
+use muster_proto::{log_cursor::LogCursor, v1};
 use muster_types::parse;
-use seen::Seen;
 pub(crate) use since::Since;
 use tokio::time::Instant;
 use tonic::{Code, Streaming};
@@ -140,7 +138,7 @@ async fn show(
     prefix: &Prefix,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
-    let mut seen = Seen::default();
+    let mut seen = LogCursor::default();
     let mut stream = daemon
         .control()
         .service_logs(request.clone())

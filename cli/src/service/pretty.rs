@@ -202,7 +202,8 @@ fn update_status(lines: &mut Lines, service: &str, rollout: &Rollout, now: Times
     );
     lines.under("Message", rollout.reason(service));
     for failure in &rollout.failures {
-        let code = UnnamedCode::of_error(failure.exit_code, failure.evidence.as_ref());
+        let code =
+            UnnamedCode::of_error(&failure.error, failure.exit_code, failure.evidence.as_ref());
         let error = evidence::error(&failure.error, code);
         lines.under("Failed", format!("slot {}: {error}", failure.slot));
         for line in failure.evidence.iter().flat_map(evidence::left) {
@@ -271,6 +272,13 @@ fn container(lines: &mut Lines, container: &ContainerSpec) {
         lines.under(name, joined(&files.map(file).collect::<Vec<_>>()));
     }
     lines.under("Read-only", if container.read_only { "true" } else { "" });
+    lines.under(
+        "No new privileges",
+        container
+            .no_new_privileges
+            .map(|is_on| is_on.to_string())
+            .unwrap_or_default(),
+    );
     lines.under("Init", if container.init { "true" } else { "" });
     lines.under("Caps added", container.cap_add.join(", "));
     lines.under("Caps dropped", container.cap_drop.join(", "));
@@ -314,7 +322,10 @@ fn mount(mount: &Mount) -> String {
             notes.extend(options.propagation.map(|it| it.to_string()));
             format!("bind {path}")
         }
-        MountSource::Tmpfs { .. } => "tmpfs".to_owned(),
+        MountSource::Tmpfs { options, .. } => {
+            notes.extend(options.iter().cloned());
+            "tmpfs".to_owned()
+        }
     };
     notes.extend(mount.read_only.then(|| "read-only".to_owned()));
     let notes = match notes.as_slice() {

@@ -44,7 +44,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut changed = Vec::new();
     for (service, replicas) in &args.services {
         match scale(&daemon, service, *replicas).await {
-            Ok((before, version)) => {
+            Ok((before, v1::UpdateServiceResponse { version, warnings })) => {
+                context.out.warn(&warnings);
                 context
                     .out
                     .line(format_args!("{service} scaled to {replicas}"))?;
@@ -63,16 +64,26 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     each.outcome()
 }
 
-/// Returns the service as it was before, and its new version. Sends nothing if the number of
+/// Returns the service as it was before, and the response. Sends nothing if the number of
 /// replicas is unchanged, because an update without changes would resume a paused rollout.
-async fn scale(daemon: &Daemon, service: &str, replicas: u32) -> Result<(Service, u64), Error> {
+async fn scale(
+    daemon: &Daemon,
+    service: &str,
+    replicas: u32,
+) -> Result<(Service, v1::UpdateServiceResponse), Error> {
     retry::when_overtaken(async || {
         let before = daemon.service(service).await?;
         let mut spec = before.spec.clone();
         spec.mode = scaled(&spec, replicas)?;
         if spec.mode == before.spec.mode {
             let version = before.version;
-            return Ok((before, version));
+            return Ok((
+                before,
+                v1::UpdateServiceResponse {
+                    version,
+                    warnings: Vec::new(),
+                },
+            ));
         }
         let request = v1::UpdateServiceRequest {
             id: before.id.clone(),
@@ -81,9 +92,10 @@ async fn scale(daemon: &Daemon, service: &str, replicas: u32) -> Result<(Service
             resolve_image: false,
             names_files: true,
             settings: Settings::NEWEST.number(),
+            login: None,
         };
         let answer = daemon.control().update_service(request).await?;
-        Ok((before, answer.into_inner().version))
+        Ok((before, answer.into_inner()))
     })
     .await
 }

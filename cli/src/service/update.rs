@@ -12,7 +12,7 @@ use crate::{
     context::Context,
     error::Error,
     object::Service,
-    registry::auth_flag::AuthFlag,
+    registry::auth_flag::{AuthFlag, Credentials},
     retry,
     spec::{
         change::{self, ChangeFlags},
@@ -70,6 +70,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         (false, _) => {}
     }
     let daemon = context.connect().await?;
+    let mut credentials = Credentials::default();
     if args.auth.with_registry_auth {
         let image = match &args.flags.image {
             Some(image) => image.clone(),
@@ -83,12 +84,16 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                     .image
             }
         };
-        args.auth.send([image.as_str()], &daemon, context).await?;
+        credentials = args
+            .auth
+            .credentials([image.as_str()], &daemon, context)
+            .await?;
     }
     let (before, answer) = change(
         &daemon,
         &args.service,
         &args.flags,
+        &credentials,
         context.surroundings,
         context.out,
     )
@@ -104,6 +109,7 @@ async fn change(
     daemon: &Daemon,
     service: &str,
     flags: &ChangeFlags,
+    credentials: &Credentials,
     surroundings: &dyn Surroundings,
     out: &mut crate::out::Out,
 ) -> Result<(Service, v1::UpdateServiceResponse), Error> {
@@ -113,7 +119,8 @@ async fn change(
         let warnings = change::apply(flags, &mut spec, surroundings)?;
         // Like `service scale`, do not resume a paused rollout if the number of replicas is
         // unchanged.
-        if flags.only_scale() && spec == before.spec {
+        let login = credentials.of_image(&spec.task.container.image);
+        if flags.only_scale() && login.is_none() && spec == before.spec {
             let answer = v1::UpdateServiceResponse {
                 version: before.version,
                 warnings: Vec::new(),
@@ -127,6 +134,7 @@ async fn change(
             spec: Some((&spec).into()),
             resolve_image: flags.image.is_some(),
             names_files: true,
+            login,
             settings: Settings::NEWEST.number(),
         };
         let answer = daemon.control().update_service(request).await?;

@@ -80,8 +80,9 @@ pub struct CreateFlags {
     /// Add a mount: type=volume|bind|tmpfs,source=…,target=…[,readonly]
     ///
     /// Volumes can have volume-driver=…, volume-opt=KEY=VALUE, volume-label=KEY=VALUE and
-    /// volume-nocopy. Folders of the host can have bind-propagation=rslave and bind-create-src, which
-    /// creates a missing folder.
+    /// volume-nocopy. Bind mounts can have bind-propagation=rslave and bind-create-src, which
+    /// creates a missing directory. A tmpfs can have tmpfs-size=…, tmpfs-mode=…, tmpfs-uid=…, tmpfs-gid=… and
+    /// tmpfs-exec.
     #[arg(long, value_name = "MOUNT", value_parser = parse::mount, help_heading = "Container")]
     pub mount: Vec<Mount>,
     /// Add a Linux capability to the small default set
@@ -156,7 +157,7 @@ pub fn spec(
     let placement = Placement {
         constraints: flags.constraint.clone(),
         preferences: flags.placement_pref.clone(),
-        max_replicas_per_node: None,
+        ..Placement::default()
     };
     let mode = mode(flags)?;
     let mut spec = ServiceSpec {
@@ -181,6 +182,9 @@ pub fn spec(
     flags.network.apply(&mut spec);
     flags.files.apply(&mut spec.task.container);
     warnings.extend(flags.common.apply(&mut spec)?);
+    if flags.common.container.has_empty_entrypoint() {
+        spec.task.container.entrypoint = vec![String::new()];
+    }
     check(&spec)?;
     warnings.extend(mounts::nameless(&flags.mount));
     warnings.extend(order::warnings(&spec, Kind::ALL));

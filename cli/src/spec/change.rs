@@ -45,7 +45,8 @@ pub struct ChangeFlags {
     pub publish_add: Vec<Published>,
     /// Stop publishing this port of the container
     ///
-    /// 53 stands for every protocol, 53/udp only for one. Ports are removed before others are added.
+    /// 53 stands for every protocol, 53/udp only for one. The forms of --publish-add work too. Ports are
+    /// removed before others are added.
     #[arg(long, value_name = "TARGET-PORT", value_parser = TargetPort::parse)]
     pub publish_rm: Vec<TargetPort>,
     /// Set an environment variable: KEY=value, or KEY to pass on your own value
@@ -154,6 +155,13 @@ pub fn apply(
     placement(flags, &mut spec.task.placement, &mut warnings)?;
     flags.network.apply(spec, &mut warnings)?;
     flags.files.apply(&mut spec.task.container, &mut warnings);
+    if flags.common.container.has_empty_entrypoint() && spec.task.container.entrypoint.is_empty() {
+        warnings.push(
+        "--entrypoint '' returns to the image's entrypoint, which the service has already; write --entrypoint '\"\"' to \
+         run without one"
+            .to_owned(),
+    );
+    }
     warnings.extend(flags.common.apply(spec)?);
     check(spec)?;
     let kinds: Vec<Kind> = Kind::ALL

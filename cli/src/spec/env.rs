@@ -274,9 +274,9 @@ mod tests {
             1: cannot read the env file missing.env: entity not found; name a file that exists"#]].assert_eq(&["bad.env", "latin1.env", "key.env", "missing.env"].map(said).join("\n"));
         let error = check(&[], &["A={{.Task.Foo}}"]).unwrap_err();
         assert!(
-            error
-                .to_string()
-                .starts_with("there is no placeholder \"{{.Task.Foo}}\"; use {{.Service.ID}}"),
+            error.to_string().starts_with(
+                "muster cannot fill in the placeholder \"{{.Task.Foo}}\"; use {{.Service.ID}}"
+            ),
             "{error}"
         );
     }

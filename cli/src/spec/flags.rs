@@ -75,6 +75,9 @@ pub struct ContainerFlags {
     #[arg(long, value_name = "NAME")]
     pub hostname: Option<String>,
     /// Command that replaces the image's ENTRYPOINT, split into words like in a shell
+    ///
+    /// An empty value creates a service without an entrypoint. In an update it returns to the image's
+    /// entrypoint, and '""' removes that.
     #[arg(long, value_name = "COMMAND", value_parser = Words::parse)]
     pub entrypoint: Option<Words>,
     /// Mount the container's root filesystem read-only
@@ -83,12 +86,17 @@ pub struct ContainerFlags {
     /// Run an init as PID 1 that forwards signals and reaps processes
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub init: Option<bool>,
+    /// Keep sudo and setuid programs from gaining privileges: no-new-privileges[=true|false|default]
+    ///
+    /// `muster info` shows the cluster's default.
+    #[arg(long, value_name = "OPTION", value_parser = SecurityOption::parse)]
+    pub security_opt: Option<SecurityOption>,
     /// Signal that asks the container to stop (default: the image's, else SIGTERM)
     #[arg(long, value_name = "SIGNAL", value_parser = SignalFlag::parse)]
     pub stop_signal: Option<SignalFlag>,
     /// Time from the stop signal to SIGKILL (default 10s)
     ///
-    /// Connections drain within this time too.
+    /// Before the signal, open requests get up to 10s to finish.
     #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     pub stop_grace_period: Option<Duration>,
 }
@@ -104,6 +112,16 @@ impl Words {
     }
 }
 
+/// The choice of no-new-privileges, or `None` for the cluster's default.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SecurityOption(Option<bool>);
+
+impl SecurityOption {
+    fn parse(text: &str) -> Result<Self, parse::ParseError> {
+        parse::no_new_privileges(text).map(Self)
+    }
+}
+
 /// The ports of one `--publish`. A range contains several ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Published(pub Vec<PortConfig>);
@@ -114,39 +132,49 @@ impl Published {
     }
 }
 
-/// A port of the container, like `53` or `53/udp`. Without a protocol, it stands for all of them.
+/// The ports that a `--publish-rm` names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TargetPort {
-    port: u16,
-    protocol: Option<Protocol>,
+pub enum TargetPort {
+    /// A port of the container, like `53` or `53/udp`. Without a protocol, it stands for all of them.
+    Number(u16, Option<Protocol>),
+    /// Ports as `--publish-add` takes them, with their text.
+    Published(Vec<PortConfig>, String),
 }
 
 impl TargetPort {
     pub fn parse(text: &str) -> Result<Self, parse::ParseError> {
+        if text.contains([':', '=', '-']) {
+            return Ok(Self::Published(parse::port(text)?, text.to_owned()));
+        }
         let (port, protocol) = match text.split_once('/') {
             Some((port, name)) => (port, Some(parse::protocol(name)?)),
             None => (text, None),
         };
-        Ok(Self {
-            port: parse::whole(port, 1..=u16::MAX)?,
-            protocol,
-        })
+        Ok(Self::Number(parse::whole(port, 1..=u16::MAX)?, protocol))
     }
 
     #[must_use]
     pub fn matches(&self, port: &PortConfig) -> bool {
-        port.target == self.port
-            && self
-                .protocol
-                .is_none_or(|protocol| protocol == port.protocol)
+        match self {
+            Self::Number(target, protocol) => {
+                port.target == *target && protocol.is_none_or(|protocol| protocol == port.protocol)
+            }
+            Self::Published(named, _) => named.iter().any(|named| {
+                (named.target, named.protocol, named.mode)
+                    == (port.target, port.protocol, port.mode)
+                    && (named.published == 0 || named.published == port.published)
+                    && named.host_ip.is_none_or(|ip| port.host_ip == Some(ip))
+            }),
+        }
     }
 }
 
 impl fmt::Display for TargetPort {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.protocol {
-            Some(protocol) => write!(out, "{}/{protocol}", self.port),
-            None => write!(out, "{}", self.port),
+        match self {
+            Self::Number(port, Some(protocol)) => write!(out, "{port}/{protocol}"),
+            Self::Number(port, None) => write!(out, "{port}"),
+            Self::Published(_, text) => out.write_str(text),
         }
     }
 }
@@ -272,6 +300,12 @@ impl CommonFlags {
 }
 
 impl ContainerFlags {
+    pub fn has_empty_entrypoint(&self) -> bool {
+        self.entrypoint
+            .as_ref()
+            .is_some_and(|words| words.0.is_empty())
+    }
+
     fn apply(&self, container: &mut ContainerSpec) {
         set_text(&mut container.user, self.user.as_ref());
         set_text(&mut container.workdir, self.workdir.as_ref());
@@ -282,6 +316,10 @@ impl ContainerFlags {
         );
         set(&mut container.read_only, self.read_only.as_ref());
         set(&mut container.init, self.init.as_ref());
+        set(
+            &mut container.no_new_privileges,
+            self.security_opt.as_ref().map(|option| &option.0),
+        );
         set(
             &mut container.stop_signal,
             self.stop_signal.as_ref().map(|signal| &signal.0),

@@ -40,7 +40,7 @@ pub fn nameless(mounts: &[Mount]) -> impl Iterator<Item = String> {
     let is_nameless = |mount: &&Mount| matches!(&mount.source, MountSource::Volume { name, .. } if name.is_empty());
     mounts.iter().filter(is_nameless).map(|mount| {
         format!(
-            "the volume at {} has no name, so that its files are removed with each task; give it one with source=NAME to keep them",
+            "the volume at {} is anonymous, so its data is deleted with each task; name it with source=NAME to keep the data",
             mount.target
         )
     })

@@ -1,7 +1,8 @@
 //! `muster stack check`.
 
 use clap::ValueEnum;
-use muster_compose::{Finding, Findings, Level, advice, finding, read};
+use muster_compose::{Finding, Findings, Level, advice, finding, read, volumes};
+use muster_types::practice::Practice;
 use serde_json::json;
 
 use super::files::{self, Caller, FileFlags};
@@ -18,8 +19,8 @@ pub enum Layout {
 
 /// Check Compose files without a cluster
 ///
-/// Lists errors, keys that have another effect than the file says, and advice for production. The
-/// command exits with 1 if there are errors.
+/// Lists errors, keys that have another effect than the file says, and advice for production, and
+/// says which volumes are pinned. The command exits with 1 if there are errors.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster stack check -c compose.yml
@@ -45,6 +46,9 @@ pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
                 .iter()
                 .try_for_each(|finding| context.out.line(finding))?;
             if !findings.has_errors() {
+                for (name, is_pinned) in volumes::pinned(&stack) {
+                    context.out.note(volumes::describe(name, is_pinned));
+                }
                 context.out.note(files::summary(&list));
             }
         }
@@ -61,7 +65,7 @@ pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
 
 fn object(finding: &Finding) -> serde_json::Value {
     let practice = match finding.level {
-        Level::Advice(practice) => Some(practice.name()),
+        Level::Advice(practice) => practice.map(Practice::name),
         Level::Error | Level::Warning => None,
     };
     json!({

@@ -35,6 +35,10 @@ pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut findings = Findings::default();
     let project = args.files.load(None, context.surroundings, &mut findings);
     files::usable(&findings, context.out)?;
+    // A file with a wrong value is no Compose file. One that only muster cannot deploy is printed.
+    let mut of_values = Findings::like(&findings);
+    drop(project.stack("stack", &mut of_values));
+    files::usable(&of_values.only_mistakes(), context.out)?;
     let text = match args.format {
         Language::Yaml => project.yaml(),
         Language::Json => project.json(),

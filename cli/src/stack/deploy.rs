@@ -65,14 +65,16 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let services = stack.services.values();
     let mut settings = services.map(|service| service.spec.task.settings()).max();
     if stack.files.iter().any(|file| file.spec.has_placeholders) {
-        settings = Some(Settings::Applications);
+        settings = settings.max(Some(Settings::Applications));
     }
     managers::check_settings(&daemon, settings.unwrap_or_default()).await?;
     let wishes = Wishes {
         prunes: args.prune,
         resolves: args.resolve_image,
     };
-    let plan = plan::plan(&stack, &cluster, wishes).map_err(refused)?;
+    let mut plan = plan::plan(&stack, &cluster, wishes).map_err(refused)?;
+    plan.notes
+        .extend(plan::volumes::notes(&stack, &daemon).await?);
     if args.dry_run {
         return plan
             .lines()
@@ -84,8 +86,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     let specs = plan.services.iter().map(|step| &step.spec);
     let images = specs.map(|spec| spec.task.container.image.as_str());
-    args.auth.send(images, &daemon, context).await?;
-    carry_out::run(plan, &args, &daemon, context).await
+    let credentials = args.auth.credentials(images, &daemon, context).await?;
+    carry_out::run(plan, &args, &credentials, &daemon, context).await
 }
 
 /// Reads the files without a look at the cluster.
@@ -97,6 +99,7 @@ fn read(args: &Args, context: &mut Context<'_>) -> Result<Stack, Error> {
         .load(Some(&args.stack), context.surroundings, &mut findings);
     let mut stack = project.stack(&args.stack, &mut findings);
     stack.read_files(&Caller(context.surroundings), &mut findings);
+    muster_compose::volumes::warn(&stack, &mut findings);
     usable(&findings, context.out)?;
     Ok(stack)
 }

@@ -9,19 +9,20 @@ mod ports;
 mod refusals;
 mod show;
 
+pub(super) mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::ValueEnum;
 use muster_compose::{
     Stack,
-    stack::{Content, Dependency, NAMESPACE_LABEL, StackNetwork},
+    stack::{Content, Dependency, NAMESPACE_LABEL, StackNetwork, StackService},
 };
 use muster_proto::v1;
 use muster_types::{
     file::{FileKind, FileSpec},
     network::NetworkSpec,
     practice::Practice,
-    service::ServiceSpec,
+    service::{Mode, ServiceSpec},
 };
 
 use crate::{
@@ -48,14 +49,14 @@ pub struct Plan {
     /// Secrets and configs of the file.
     pub files: Vec<FileStep>,
     pub networks: Vec<NetworkSpec>,
-    /// Services that the file does not have any more, and whose ports others take. They are removed
+    /// Services that the file does not have any more, and whose ports or volumes others take. They are removed
     /// before any service is created or changed.
     pub removed_first: Vec<Removal>,
     /// In the order of their dependencies, and of the ports that move between them.
     pub services: Vec<Step>,
     /// Objects that the file does not have any more. They are removed last.
     pub removed: Vec<Removal>,
-    /// Objects that stay although the file does not have them, or has them in another form.
+    /// Objects that stay although the file does not have them, or has them in another form, and the places of volumes.
     pub notes: Vec<String>,
 }
 
@@ -184,8 +185,8 @@ pub fn plan(stack: &Stack, cluster: &Cluster, wishes: Wishes) -> Result<Plan, Ve
     for key in order.services {
         let service = &stack.services[key];
         let existing = existing.get(service.spec.name.as_str()).copied();
-        let (spec, change) = change(&service.spec, existing, wishes.resolves)
-            .map_err(|error| vec![error.to_string()])?;
+        let (spec, change) =
+            change(service, existing, wishes.resolves).map_err(|error| vec![error.to_string()])?;
         if let Change::None(existing) = &change
             && existing
                 .rollout
@@ -205,7 +206,15 @@ pub fn plan(stack: &Stack, cluster: &Cluster, wishes: Wishes) -> Result<Plan, Ve
         });
     }
     let mut removed = surplus(stack, cluster);
+    let shared_volume = |name: &str| volumes::taken_over(stack, &existing.get(name)?.spec);
     if !wishes.prunes && !removed.is_empty() {
+        for removal in &removed {
+            if let Removal::Service { name, .. } = removal
+                && let Some(volume) = shared_volume(name)
+            {
+                notes.push(format!("service {name} goes on writing to volume {volume} beside the services of the file; --prune removes it first"));
+            }
+        }
         let names: Vec<String> = removed
             .drain(..)
             .map(|removal| removal.name().to_owned())
@@ -216,7 +225,7 @@ pub fn plan(stack: &Stack, cluster: &Cluster, wishes: Wishes) -> Result<Plan, Ve
         ));
     }
     let (removed_first, removed) = removed.into_iter().partition(|removal| {
-        matches!(removal, Removal::Service { name, .. } if order.removed_first.contains(name.as_str()))
+        matches!(removal, Removal::Service { name, .. } if order.removed_first.contains(name.as_str()) || shared_volume(name).is_some())
     });
     Ok(Plan {
         stack: stack.name.clone(),
@@ -271,12 +280,12 @@ fn networks(stack: &Stack, cluster: &Cluster, notes: &mut Vec<String>) -> Vec<Ne
 
 /// Returns the spec as the cluster will have it, and the way to it.
 fn change(
-    wanted: &ServiceSpec,
+    service: &StackService,
     existing: Option<&Service>,
     resolves: ResolveImage,
 ) -> Result<(ServiceSpec, Change), Error> {
     // Messages may write a value in another form. The existing spec has gone through one, too.
-    let mut wanted = sent(wanted)?;
+    let mut wanted = sent(&service.spec)?;
     let Some(existing) = existing else {
         return Ok((wanted, Change::Create));
     };
@@ -288,6 +297,16 @@ fn change(
             .container
             .pin
             .clone_from(&before.task.container.pin);
+        wanted
+            .task
+            .placement
+            .platforms
+            .clone_from(&before.task.placement.platforms);
+    }
+    if let (Mode::Replicated { .. }, Mode::Replicated { .. }) = (wanted.mode, before.mode)
+        && !service.has_replicas
+    {
+        wanted.mode = before.mode;
     }
     files::take_pins(&mut wanted, before);
     wanted.task.force_update = before.task.force_update;

@@ -84,6 +84,8 @@ pub(crate) struct World {
     pub(crate) output: Vec<v1::exec_output::Message>,
     /// Use of each task, for each question in turn.
     pub(crate) usage: VecDeque<v1::StatsResponse>,
+    /// Each node's response to a clean-up.
+    pub(crate) cleanups: Vec<v1::NodeCleanup>,
     /// Answers of a stream of events that come after the position in the request.
     pub(crate) events: Vec<v1::WatchEventsResponse>,
     pub(crate) events_asked: Vec<v1::WatchEventsRequest>,
@@ -336,6 +338,7 @@ type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 #[tonic::async_trait]
 impl Containers for Fake {
     type ExecStream = Answers<v1::ExecOutput>;
+    type CleanUpStream = Answers<v1::NodeCleanup>;
 
     async fn exec(
         &self,
@@ -361,6 +364,11 @@ impl Containers for Fake {
     async fn stats(&self, _: Request<v1::StatsRequest>) -> RpcResult<v1::StatsResponse> {
         let next = self.world().usage.pop_front();
         Ok(Response::new(next.unwrap_or_default()))
+    }
+
+    async fn clean_up(&self, _: Request<v1::CleanUpRequest>) -> RpcResult<Self::CleanUpStream> {
+        let nodes = std::mem::take(&mut self.world().cleanups).into_iter();
+        Ok(Response::new(Box::pin(tokio_stream::iter(nodes.map(Ok)))))
     }
 }
 
@@ -1202,6 +1210,13 @@ impl Local for Fake {
         Ok(Response::new(v1::ConnectContainerResponse { address }))
     }
 
+    async fn prepare_shutdown(
+        &self,
+        _: Request<v1::PrepareShutdownRequest>,
+    ) -> RpcResult<v1::PrepareShutdownResponse> {
+        Err(Status::unimplemented("the command line does not call it"))
+    }
+
     async fn disconnect_container(
         &self,
         request: Request<v1::DisconnectContainerRequest>,
@@ -1229,6 +1244,7 @@ impl Local for Fake {
         let world = self.world();
         Ok(Response::new(v1::InfoResponse {
             version: "0.1.0".to_owned(),
+            commit: Some("e5a6e3031b2c".to_owned()),
             hostname: "host1".to_owned(),
             data_dir: "/var/lib/muster".to_owned(),
             listen_addr: "0.0.0.0:7377".to_owned(),

@@ -16,7 +16,10 @@ pub(super) enum Here {
 }
 
 const ENGINE: Here = Missing(
-    "use docker on the task's node, which `muster service ps` shows; `muster exec` runs commands in containers of any node",
+    "containers belong to services; use `muster service ps`, `logs` and `update`, or `muster exec` for a command in a container",
+);
+const COPY: Here = Missing(
+    "copy with `muster exec SERVICE tar -C DIRECTORY -c . | tar -x`, or `tar -c . | muster exec -i SERVICE tar -C DIRECTORY -x`",
 );
 const IMAGES: Here = Missing(
     "use docker for this; `muster image load` and `muster image pull` bring images to a host",
@@ -43,16 +46,17 @@ pub(super) const COMMANDS: &[(&str, Here)] = &[
     ("commit", IMAGES),
     ("compose", STACKS),
     ("container", ENGINE),
+    ("container cp", COPY),
     ("container exec", Command("exec")),
     ("container stats", Command("stats")),
     (
         "context",
         Missing("name the daemon's socket with `--host` or MUSTER_HOST"),
     ),
-    ("cp", ENGINE),
+    ("cp", COPY),
     ("create", Command("service create")),
     ("diff", ENGINE),
-    ("export", ENGINE),
+    ("export", COPY),
     ("history", IMAGES),
     ("image build", IMAGES),
     ("image history", IMAGES),
@@ -110,19 +114,16 @@ pub(super) const COMMANDS: &[(&str, Here)] = &[
     ("swarm unlock-key", Command("unlock-key")),
     ("swarm update", Command("cluster update")),
     ("system", Command("info")),
-    ("system df", ENGINE),
+    ("system df", Command("image ls")),
     ("system events", Command("events")),
-    ("system prune", ENGINE),
+    ("system prune", Command("image prune")),
     ("tag", IMAGES),
-    ("top", ENGINE),
+    (
+        "top",
+        Missing("use `muster exec SERVICE ps`, or `muster stats`"),
+    ),
     ("unpause", ENGINE),
     ("update", Command("service update")),
-    (
-        "volume",
-        Missing(
-            "volumes belong to each node's engine; mount them with `muster service create --mount`",
-        ),
-    ),
     ("wait", ENGINE),
 ];
 
@@ -316,7 +317,6 @@ const RUN: Flags = &[
     ("pull", BY_ITSELF),
     ("restart", Flag("restart-condition")),
     ("rm", BY_ITSELF),
-    ("security-opt", NOT_YET),
     ("shm-size", NOT_YET),
     ("stop-timeout", Flag("stop-grace-period")),
     ("tmpfs", Flag("mount")),

@@ -178,7 +178,7 @@ mod tests {
                 "service update | --args:Flag -x:Value --limit-memory:Flag -1:Value web:Argument",
             ),
             ("help node ls", "node ls | "),
-            ("volume ls", " | volume:Argument ls:Argument"),
+            ("plugin ls", " | plugin:Argument ls:Argument"),
             ("service logs ls", "service logs | ls:Argument"),
         ];
         for (line, parts) in expected {

@@ -23,6 +23,7 @@ pub fn cluster(cluster: &Cluster) -> Value {
             "TaskDefaults": {
                 "MemoryBytes": spec.default_memory_limit_bytes,
                 "Pids": spec.default_pids_limit,
+                "NoNewPrivileges": spec.no_new_privileges,
             },
             "EncryptionConfig": {"AutoLockManagers": cluster.locks_managers},
             "RequiredPractices": spec.required.iter().map(|it| it.name()).collect::<Vec<_>>(),

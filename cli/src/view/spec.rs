@@ -100,6 +100,7 @@ fn container(container: &ContainerSpec) -> Value {
         "User": container.user,
         "ReadOnly": set(container.read_only),
         "Init": set(container.init),
+        "Privileges": container.no_new_privileges.map(|is_on| json!({"NoNewPrivileges": is_on})),
         "StopSignal": container.stop_signal,
         "StopGracePeriod": nanos(container.stop_grace_period),
         "Mounts": set(container.mounts.iter().map(mount).collect::<Vec<_>>()),
@@ -189,9 +190,19 @@ fn mount(mount: &Mount) -> Value {
                 });
             }
         }
-        MountSource::Tmpfs { size_bytes, mode } => {
+        MountSource::Tmpfs {
+            size_bytes,
+            mode,
+            options,
+        } => {
             shown["Type"] = json!("tmpfs");
             shown["TmpfsOptions"] = json!({"SizeBytes": set(*size_bytes), "Mode": mode});
+            if !options.is_empty() {
+                let options = options
+                    .iter()
+                    .map(|option| option.splitn(2, '=').collect::<Vec<_>>());
+                shown["TmpfsOptions"]["Options"] = options.collect();
+            }
         }
     }
     shown
@@ -294,10 +305,13 @@ fn placement(placement: &Placement) -> Value {
         .iter()
         .map(|preference| json!({"Spread": {"SpreadDescriptor": preference.0.to_string()}}))
         .collect();
+    let platforms = placement.platforms.iter();
+    let platforms = platforms.map(|one| json!({"OS": one.os, "Architecture": one.architecture}));
     json!({
         "Constraints": set(constraints),
         "Preferences": set(preferences),
         "MaxReplicas": placement.max_replicas_per_node,
+        "Platforms": set(platforms.collect::<Vec<_>>()),
     })
 }
 

@@ -133,7 +133,7 @@ fn failed_task(name: &str, failure: &Failure) -> Trouble {
         detail: format!(" (task {})", Truncate::Short.id(&failure.task_id)),
         text: failure.error.clone(),
         left: evidence::lines(
-            UnnamedCode::of_error(failure.exit_code, failure.evidence.as_ref()),
+            UnnamedCode::of_error(&failure.error, failure.exit_code, failure.evidence.as_ref()),
             failure.evidence.as_ref(),
         ),
     }

@@ -78,7 +78,7 @@ impl Choice {
 }
 
 /// Returns the engine that the flag names. None means that the daemon chooses.
-fn named(asked: Engine) -> Option<Kind> {
+pub(crate) fn named(asked: Engine) -> Option<Kind> {
     match asked {
         Engine::Auto => None,
         Engine::Docker => Some(Kind::Docker),

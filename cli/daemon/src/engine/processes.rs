@@ -24,6 +24,15 @@ pub(crate) fn network(kind: Kind, data_dir: &Path, key: &str) -> Option<NetworkC
     }
 }
 
+/// Returns the command that starts the ingress process. Simulated containers exit with the daemon, so their
+/// ports need not outlive it.
+pub(crate) fn ingress(kind: Kind, data_dir: &Path, key: &str) -> Option<NetworkCommand> {
+    network(kind, data_dir, key).map(|command| NetworkCommand {
+        args: vec![crate::ingress::PROCESS.into(), data_dir.into()],
+        ..command
+    })
+}
+
 /// Returns the command that starts the guard. Simulated containers end with the daemon and need no
 /// guard.
 pub(crate) fn guard(kind: Kind, place: &HostSetup, identity: Identity) -> Option<GuardCommand> {

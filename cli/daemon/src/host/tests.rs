@@ -27,7 +27,9 @@ use crate::{
 const DEADLINE: Duration = Duration::from_secs(60);
 
 async fn host(folder: &Path) -> Host {
-    Host::open(settings(folder)).await.unwrap()
+    Host::open(settings(folder), muster_agent::ingress::Sockets::new())
+        .await
+        .unwrap()
 }
 
 /// Returns the flags of a daemon at an address that no other test uses.
@@ -152,11 +154,18 @@ async fn a_login_is_known_during_a_change_of_the_membership() {
 /// Returns a manager that was started again and waits for its key, and its record with the key.
 async fn locked(folder: &Path) -> (Host, Record) {
     let place = settings(folder);
-    let begun = Host::open(place.clone()).await.unwrap();
+    let begun = Host::open(place.clone(), muster_agent::ingress::Sockets::new())
+        .await
+        .unwrap();
     let record = begun.init("", true).await.unwrap();
     drop(begun.stop().await);
     drop(begun);
-    (Host::open(place).await.unwrap(), record)
+    (
+        Host::open(place, muster_agent::ingress::Sockets::new())
+            .await
+            .unwrap(),
+        record,
+    )
 }
 
 #[tokio::test]
@@ -298,7 +307,12 @@ async fn a_daemon_with_another_engine_leaves_the_membership_alone() {
         ..record
     };
     has_containers.write(&path).unwrap();
-    let refused = Host::open(settings(folder.path())).await.unwrap_err();
+    let refused = Host::open(
+        settings(folder.path()),
+        muster_agent::ingress::Sockets::new(),
+    )
+    .await
+    .unwrap_err();
     assert!(
         refused.to_string().contains("run `muster leave`"),
         "{refused}"
@@ -364,10 +378,13 @@ async fn a_node_that_others_know_is_not_recovered_at_an_address_of_its_own_host(
         ..record
     };
     known.write(&folder.path().join("member")).unwrap();
-    let host = Host::open(Settings {
-        advertise_addr: None,
-        ..settings(folder.path())
-    })
+    let host = Host::open(
+        Settings {
+            advertise_addr: None,
+            ..settings(folder.path())
+        },
+        muster_agent::ingress::Sockets::new(),
+    )
     .await
     .unwrap();
     let refused = host
@@ -435,13 +452,18 @@ async fn a_manager_refuses_a_new_address_that_does_not_lead_to_it() {
         listen_addr: place.listen_addr,
         ..elsewhere.clone()
     };
-    let said = Host::open(moved).await.unwrap_err().to_string();
+    let said = Host::open(moved, muster_agent::ingress::Sockets::new())
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(said.contains("does not lead to this host"), "{said}");
     assert_eq!(
         Record::read(&folder.path().join("member")).unwrap(),
         Some(record)
     );
-    let host = Host::open(elsewhere.clone()).await.unwrap();
+    let host = Host::open(elsewhere.clone(), muster_agent::ingress::Sockets::new())
+        .await
+        .unwrap();
     let told = host.describe().await.unwrap().0.unwrap().record;
     assert_eq!(Some(told.advertise_addr), elsewhere.advertise_addr);
     host.stop().await;
@@ -521,7 +543,9 @@ async fn a_new_node_is_shown_by_its_name_at_once() {
 async fn a_worker_accepts_a_new_address_that_it_cannot_reach_itself() {
     let folder = tempfile::tempdir().unwrap();
     let (place, elsewhere) = (settings(folder.path()), settings(folder.path()));
-    let begun = Host::open(place.clone()).await.unwrap();
+    let begun = Host::open(place.clone(), muster_agent::ingress::Sockets::new())
+        .await
+        .unwrap();
     let record = begun.init("", false).await.unwrap();
     drop(begun.stop().await);
     drop(begun);
@@ -532,10 +556,13 @@ async fn a_worker_accepts_a_new_address_that_it_cannot_reach_itself() {
         ..record
     };
     worker.write(&folder.path().join("member")).unwrap();
-    let host = Host::open(Settings {
-        listen_addr: place.listen_addr,
-        ..elsewhere.clone()
-    })
+    let host = Host::open(
+        Settings {
+            listen_addr: place.listen_addr,
+            ..elsewhere.clone()
+        },
+        muster_agent::ingress::Sockets::new(),
+    )
     .await
     .unwrap();
     let told = host.describe().await.unwrap().0.unwrap().record;

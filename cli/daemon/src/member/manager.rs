@@ -90,7 +90,9 @@ pub(super) fn services(manager: &muster_manager::Handle, keeper: &Keeper) -> Inn
     let connect: Arc<dyn Connect> = Arc::new(Secured::new(keeper.clone()));
     let routes = Routes::new(manager.forward(Arc::clone(&connect), manager.control()))
         .add_service(manager.forward(Arc::clone(&connect), manager.membership()))
+        .add_service(manager.forward(Arc::clone(&connect), manager.volumes()))
         .add_service(manager.containers(Arc::clone(&connect)))
+        .add_service(manager.volume_data(Arc::clone(&connect)))
         .add_service(manager.events(connect))
         .add_service(manager.dispatcher())
         .add_service(manager.raft());

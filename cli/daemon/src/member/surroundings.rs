@@ -11,6 +11,8 @@ use crate::{data_dir::DataDir, proxy::ManagerProxy, settings::Settings};
 #[derive(Clone, Debug)]
 pub(crate) struct Surroundings {
     pub(crate) settings: Settings,
+    /// The daemon's Unix sockets.
+    pub(crate) sockets: muster_agent::ingress::Sockets,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) data_dir: Arc<DataDir>,
     pub(crate) proxy: ManagerProxy,

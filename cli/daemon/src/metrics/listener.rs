@@ -93,7 +93,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let settings = Settings::for_tests(folder.path(), "127.0.0.1:1");
         let exporter = Exporter {
-            host: Arc::new(Host::open(settings).await.unwrap()),
+            host: Arc::new(
+                Host::open(settings, muster_agent::ingress::Sockets::new())
+                    .await
+                    .unwrap(),
+            ),
             tally: Tally::default(),
         };
         let listener = listen(([127, 0, 0, 1], 0).into()).unwrap();

@@ -253,6 +253,7 @@ mod tests {
             },
             placement: Ok(NodeId::from_bits(1)),
             grants: Vec::new(),
+            volumes: Vec::new(),
         };
         let (term, actions) = (Term(1), vec![next]);
         run(state, Command::Execute { term, actions });

@@ -99,6 +99,7 @@ fn create(state: &mut State, number: usize) {
         restarts: RestartRecord::default(),
         placement: Ok(NodeId::from_bits(slot.into())),
         grants: Vec::new(),
+        volumes: Vec::new(),
     };
     run(
         state,

@@ -6,7 +6,7 @@ use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use muster_manager::{
     api::authorization::{self, Caller},
-    ca::{Alpn, NETWORK_PREFACE, PeerIdentity, Presented},
+    ca::{Alpn, PeerIdentity, Presented},
     platform::clock::{Clock, WallClock},
 };
 use muster_types::node::Role;
@@ -17,7 +17,7 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tonic::{body::Body, transport::server::TcpConnectInfo};
 use tower::Service;
 
-use super::{Refused, Shared, connection::Connection};
+use super::{Hops, Refused, Shared, connection::Connection, peek};
 use crate::{port::connection::PeerPermit, relayed::Relayed};
 
 /// Maximum time for a handshake, during which the connection holds an unauthenticated permit.
@@ -61,12 +61,8 @@ pub(super) async fn serve(
         () = place.taken.cancelled() => return Err(Refused::Crowded),
         () = shared.shutdown.cancelled() => return Ok(()),
     };
-    let secured = match secured {
-        Opened::Secured(secured) => secured,
-        Opened::Network(stream) => {
-            (shared.options.network)(stream);
-            return Ok(());
-        }
+    let Some(secured) = secured else {
+        return Ok(());
     };
     let session = secured.get_ref().1;
     let alpn = Alpn::of(session.alpn_protocol()).ok_or(Refused::Protocol)?;
@@ -109,9 +105,11 @@ pub(super) async fn serve(
         Alpn::Network => return Err(Refused::Protocol),
         Alpn::Relay => {
             authorization::decide(authorization::RELAY, caller).map_err(Refused::Relay)?;
-            if let Presented::Certificate(identity) = presented {
+            if let (Presented::Certificate(identity), Hops::Serve(relay)) =
+                (presented, &shared.options.hops)
+            {
                 let relayed = Relayed::new(connection).map_err(Refused::Handshake)?;
-                (shared.options.relay)(identity.node_id, Box::new(relayed));
+                relay(identity.node_id, Box::new(relayed));
             }
         }
     }
@@ -128,17 +126,11 @@ fn owned(certificates: Option<&[CertificateDer<'_>]>) -> Vec<CertificateDer<'sta
         .collect()
 }
 
-#[expect(
-    clippy::large_enum_variant,
-    reason = "one at a time, and moved on at once"
-)]
-enum Opened {
-    Secured(TlsStream<TcpStream>),
-    /// A connection for the network process, which makes the handshake itself.
-    Network(TcpStream),
-}
-
-async fn handshake(shared: &Shared, stream: TcpStream) -> Result<Opened, Refused> {
+/// Returns `None` if the connection is not for this process.
+async fn handshake(
+    shared: &Shared,
+    stream: TcpStream,
+) -> Result<Option<TlsStream<TcpStream>>, Refused> {
     // A heartbeat must not wait for the acknowledgement of the previous message.
     stream.set_nodelay(true).map_err(Refused::Handshake)?;
     let socket = SockRef::from(&stream);
@@ -151,22 +143,26 @@ async fn handshake(shared: &Shared, stream: TcpStream) -> Result<Opened, Refused
     socket
         .set_tcp_user_timeout(Some(TCP_UNANSWERED_MAX))
         .map_err(Refused::Handshake)?;
-    let mut first = [0; 1];
-    let length = stream.peek(&mut first).await.map_err(Refused::Handshake)?;
-    if length == 1 && first[0] == NETWORK_PREFACE {
-        return Ok(Opened::Network(stream));
+    let options = &shared.options;
+    let protocol = peek::protocol(&stream).await.map_err(Refused::Handshake)?;
+    match (protocol, &options.hops) {
+        (Some(Alpn::Network), _) => (options.network)(stream),
+        (Some(Alpn::Relay), Hops::Pass(pass)) => pass(stream),
+        (Some(Alpn::Grpc) | None, _) if shared.authorized.is_none() => {}
+        (Some(Alpn::Grpc | Alpn::Relay) | None, _) => {
+            let accepted = TlsAcceptor::from(options.keeper.server_config()).accept(stream);
+            return accepted.await.map(Some).map_err(Refused::Handshake);
+        }
     }
-    TlsAcceptor::from(shared.options.keeper.server_config())
-        .accept(stream)
-        .await
-        .map(Opened::Secured)
-        .map_err(Refused::Handshake)
+    Ok(None)
 }
 
 /// Serves calls until the peer disconnects, the connection is cut, or the port stops and the open
 /// calls have ended.
 async fn calls(shared: &Shared, presented: Presented, from: SocketAddr, connection: Connection) {
-    let authorized = shared.authorized.clone();
+    let Some(authorized) = shared.authorized.clone() else {
+        return;
+    };
     let address = TcpConnectInfo {
         local_addr: None,
         remote_addr: Some(from),

@@ -119,7 +119,7 @@ impl Cluster {
 
     /// Makes an image and loads it into the engine of each daemon.
     async fn load_image(&self, reference: &str) -> anyhow::Result<()> {
-        let archive = image::Image::new(&image::version(reference)?)?.archive(reference)?;
+        let archive = image::Image::new(reference)?.archive(reference)?;
         let file = self.folder().join("image.tar");
         std::fs::write(&file, archive).context("cannot write the image to a file")?;
         for node in &self.nodes {

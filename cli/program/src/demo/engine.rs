@@ -98,7 +98,7 @@ impl ImageStore {
         match self {
             ImageStore::Docker(docker) => image::build(docker, reference).await,
             ImageStore::Daemon(daemon) => {
-                let image = image::Image::new(&image::version(reference)?)?;
+                let image = image::Image::new(reference)?;
                 load(daemon, image.archive(reference)?).await?;
                 Ok(image.id())
             }

@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use bollard::{Docker, query_parameters::ImportImageOptions};
 use futures_util::TryStreamExt;
 use muster_agent::executor::{ExecutorError, docker};
-use muster_types::{parse, time::Timestamp};
+use muster_types::parse;
 use ring::digest::{SHA256, digest};
 use serde_json::json;
 
@@ -43,18 +43,19 @@ pub struct Image {
 }
 
 impl Image {
-    /// Creates an image whose app reports `version`. Each image is new, also if the version is not.
-    pub fn new(version: &str) -> anyhow::Result<Self> {
+    /// Creates the image `NAME:TAG`, whose app reports the tag as its version. Its id is the same on every host
+    /// with the same binary, so hosts can run each other's tasks without a registry.
+    pub fn new(reference: &str) -> anyhow::Result<Self> {
+        let version = version(reference)?;
         let layer = archive(&[("demo-app", program())])?;
-        let since_epoch = std::time::SystemTime::now()
-            .duration_since(std::time::SystemTime::UNIX_EPOCH)
-            .unwrap_or_default();
+
         let config = json!({
-            "created": (Timestamp::EPOCH + since_epoch).to_string(),
+
             "architecture": ARCHITECTURE,
             "os": "linux",
             "config": {
                 "Entrypoint": ["/demo-app"],
+                "Labels": {"name": reference},
                 "Env": [format!("VERSION={version}")],
                 "ExposedPorts": {format!("{PORT}/tcp"): {}},
             },
@@ -98,7 +99,8 @@ fn archive(files: &[(&str, &[u8])]) -> anyhow::Result<Vec<u8>> {
 }
 
 /// Returns the digest of the bytes, `sha256:…`.
-fn digest_of(bytes: &[u8]) -> String {
+#[must_use]
+pub fn digest_of(bytes: &[u8]) -> String {
     let digest = digest(&SHA256, bytes);
     let digits = digest.as_ref().iter().map(|byte| format!("{byte:02x}"));
     format!("sha256:{}", digits.collect::<String>())
@@ -121,7 +123,7 @@ pub async fn connect(socket: &Path) -> Result<Docker, ExecutorError> {
 
 /// Creates the image `NAME:TAG` in Docker Engine. Returns the image's id.
 pub async fn build(docker: &Docker, reference: &str) -> anyhow::Result<String> {
-    let archive = Image::new(&version(reference)?)?.archive(reference)?;
+    let archive = Image::new(reference)?.archive(reference)?;
     let options = ImportImageOptions::default();
     let steps: Vec<_> = docker
         .import_image(options, bollard::body_full(archive.into()), None)

@@ -258,7 +258,7 @@ fn values_that_slipped() {
     check_create(
         "--name web --hostname '{{.Node.Hostnam}}' app:1",
         expect![[r#"
-            exit code 2: there is no placeholder "{{.Node.Hostnam}}"; use {{.Service.ID}}, {{.Service.Name}}, {{.Service.Labels}}, {{index .Service.Labels "KEY"}}, {{.Node.ID}}, {{.Node.Hostname}}, {{.Node.Platform.OS}}, {{.Node.Platform.Architecture}}, {{.Task.ID}}, {{.Task.Name}} or {{.Task.Slot}}, and {{"{{"}} for literal braces
+            exit code 2: muster cannot fill in the placeholder "{{.Node.Hostnam}}"; use {{.Service.ID}}, {{.Service.Name}}, {{.Service.Labels}}, {{index .Service.Labels "KEY"}}, {{.Node.ID}}, {{.Node.Hostname}}, {{.Node.Platform.OS}}, {{.Node.Platform.Architecture}}, {{.Task.ID}}, {{.Task.Name}} or {{.Task.Slot}}, also with if … else … end, eq, ne, and, or, not, printf and join; write {{"{{"}} for literal braces
         "#]],
     );
     check_create(

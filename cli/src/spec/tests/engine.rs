@@ -56,7 +56,7 @@ fn options_of_a_new_service() {
             + "Type": "volume"
             + "Target": "/new"
             + ]
-            warning: the volume at /new has no name, so that its files are removed with each task; give it one with source=NAME to keep them
+            warning: the volume at /new is anonymous, so its data is deleted with each task; name it with source=NAME to keep the data
         "#]],
     );
     check_create(

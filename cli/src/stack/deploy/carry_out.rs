@@ -17,6 +17,7 @@ use crate::{
     error::Error,
     file, network,
     object::Service,
+    registry::auth_flag::Credentials,
     retry,
     service::wait_flags::{self, Accepted, WaitFlags},
 };
@@ -35,12 +36,13 @@ struct Sent {
 pub(super) async fn run(
     plan: Plan,
     args: &Args,
+    credentials: &Credentials,
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
     let mut done = Vec::new();
     let stack = plan.stack.clone();
-    let work = steps(plan, args, daemon, context, &mut done);
+    let work = steps(plan, args, credentials, daemon, context, &mut done);
     // The signal comes first, so that no further step begins after it.
     let ended = tokio::select! {
         biased;
@@ -64,6 +66,7 @@ pub(super) async fn run(
 async fn steps(
     plan: Plan,
     args: &Args,
+    credentials: &Credentials,
     daemon: &Daemon,
     context: &mut Context<'_>,
     done: &mut Vec<String>,
@@ -102,7 +105,8 @@ async fn steps(
                 wait(dependency, args.quiet, context).await?;
             }
         }
-        sent.push(send(step, &changed, daemon, context, done).await?);
+        let login = credentials.of_image(&step.spec.task.container.image);
+        sent.push(send(step, login, &changed, daemon, context, done).await?);
     }
     // The rollout of a changed service still uses what is removed below.
     let is_awaited = |service: &&Sent| {
@@ -122,12 +126,23 @@ async fn steps(
 /// Creates or changes a service.
 async fn send(
     step: Step,
+    login: Option<v1::Login>,
     changed: &Changed,
     daemon: &Daemon,
     context: &mut Context<'_>,
     done: &mut Vec<String>,
 ) -> Result<Sent, Error> {
     let name = step.spec.name.clone();
+    // An unchanged service gets new credentials too, unless the update would resume its paused rollout.
+    if let (Change::None(existing), Some(_)) = (&step.change, &login)
+        && !existing
+            .rollout
+            .as_ref()
+            .is_some_and(|rollout| rollout.state.is_held())
+    {
+        let (_, response) = update(&step.spec, existing, false, login.as_ref(), daemon).await?;
+        context.out.warn(&response.warnings);
+    }
     let (id, version, before, is_changed) = match step.change {
         Change::None(existing) => match changed.get(&existing.id) {
             // New content of its secrets or configs replaces its tasks.
@@ -137,6 +152,7 @@ async fn send(
         Change::Create => {
             let request = v1::CreateServiceRequest {
                 spec: Some((&step.spec).into()),
+                login,
             };
             let created = daemon.control().create_service(request).await?.into_inner();
             context.out.warn(&created.warnings);
@@ -148,7 +164,8 @@ async fn send(
             resolves_image,
             ..
         } => {
-            let (now, answer) = update(&step.spec, &before, resolves_image, daemon).await?;
+            let (now, answer) =
+                update(&step.spec, &before, resolves_image, login.as_ref(), daemon).await?;
             context.out.warn(&answer.warnings);
             done.push(format!("changed service {name}"));
             (now.id.clone(), answer.version, Some(Box::new(now)), true)
@@ -170,6 +187,7 @@ async fn update(
     spec: &ServiceSpec,
     planned: &Service,
     resolve_image: bool,
+    login: Option<&v1::Login>,
     daemon: &Daemon,
 ) -> Result<(Service, v1::UpdateServiceResponse), Error> {
     retry::when_overtaken(async || {
@@ -191,6 +209,7 @@ async fn update(
             spec: Some((&spec).into()),
             resolve_image,
             names_files: true,
+            login: login.cloned(),
             settings: Settings::NEWEST.number(),
         };
         let answer = daemon.control().update_service(request).await?;

@@ -123,6 +123,7 @@ fn walk(value: &Value, path: &str, found: &mut BTreeMap<String, String>) {
                     "TaskTemplate" | "ContainerSpec" if path.is_empty() => String::new(),
                     "ImageDigest" | "ImageID" if path.is_empty() => continue,
                     "Ports" if path == "EndpointSpec" => continue,
+                    "Platforms" if path == "Placement" => continue,
                     muster_compose::stack::IMAGE_LABEL => continue,
                     _ if path.is_empty() => name.clone(),
                     _ => format!("{path}.{name}"),

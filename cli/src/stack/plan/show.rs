@@ -20,7 +20,7 @@ impl Plan {
         lines.extend(self.networks.iter().map(network));
         let first = self.removed_first.iter().map(Removal::name);
         lines.extend(first.map(|name| {
-            format!("remove service {name} first, because another one takes its port")
+            format!("remove service {name} first, because another one takes its port or its volume")
         }));
         for step in &self.services {
             let name = &step.spec.name;

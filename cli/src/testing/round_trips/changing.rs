@@ -4,11 +4,13 @@ use expect_test::{Expect, expect};
 
 use muster_proto::v1;
 
-use super::super::{
-    fake::{World, run},
-    objects::id,
+use super::{
+    super::{
+        fake::{World, run},
+        objects::id,
+    },
+    check, shown, world,
 };
-use super::{check, shown, world};
 
 #[test]
 fn create_prints_the_id_alone_on_stdout() {

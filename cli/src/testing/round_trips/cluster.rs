@@ -36,7 +36,8 @@ fn the_settings_are_shown() {
                   },
                   "TaskDefaults": {
                     "MemoryBytes": 1073741824,
-                    "Pids": 4096
+                    "Pids": 4096,
+                    "NoNewPrivileges": false
                   },
                   "EncryptionConfig": {
                     "AutoLockManagers": false
@@ -73,6 +74,7 @@ fn the_settings_are_shown() {
              Lease:             3s
              Default memory:    1GiB
              Default pids:      4096
+             No new privileges: off
              Certificates for:  2160h
              Auto rebalance:    off
              Autolock:          off
@@ -137,6 +139,7 @@ fn only_named_settings_are_changed() {
             ],
         }),
         as_written: Some(String::new()),
+        no_new_privileges: Some(false),
     };
     assert_eq!(ran.world.settings, Some(expected));
 }

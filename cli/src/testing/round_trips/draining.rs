@@ -3,11 +3,13 @@
 use expect_test::expect;
 use muster_proto::v1::{self, ProgressState};
 
-use super::super::{
-    fake::{World, run},
-    objects::{id, node},
+use super::{
+    super::{
+        fake::{World, run},
+        objects::{id, node},
+    },
+    shown,
 };
-use super::shown;
 
 /// Returns a world where `host1` leads and has tasks. `drained` tells the progress of its drain.
 fn world(drained: Vec<v1::WatchNodeResponse>) -> World {
@@ -78,7 +80,7 @@ fn a_drain_that_is_stuck_ends_the_wait() {
         stderr: host1: 1 task left
         stderr: muster: node host1 is not drained: 1 task is still on it
         stderr:   web.1: no node fits: both are drained
-        stderr: running tasks stay until they are replaced; add a node or make room, and the drain continues, or end it with `muster node update --availability active host1`
+        stderr: running tasks stay until they are replaced; remove the cause, and the drain continues, or end it with `muster node update --availability active host1`
         exit code 1
     "#]]
     .assert_eq(&shown(&ran));

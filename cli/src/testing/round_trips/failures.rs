@@ -3,11 +3,13 @@
 use expect_test::{Expect, expect};
 use muster_proto::v1;
 
-use super::super::{
-    fake::{World, run},
-    objects::{failed, id, rollout},
+use super::{
+    super::{
+        fake::{World, run},
+        objects::{failed, id, rollout},
+    },
+    shown, world,
 };
-use super::{shown, world};
 
 /// Returns a world with a failed update and a slot that crashed twice. The update failed in two
 /// slots, and only one of them still has its failed task.

@@ -3,11 +3,13 @@
 use expect_test::expect;
 use muster_proto::v1;
 
-use super::super::{
-    fake::{World, run},
-    objects::node,
+use super::{
+    super::{
+        fake::{World, run},
+        objects::node,
+    },
+    check, shown, world,
 };
-use super::{check, shown, world};
 
 #[test]
 fn this_host() {
@@ -40,6 +42,7 @@ fn this_host() {
              Lease:             3s
              Default memory:    1GiB
              Default pids:      4096
+             No new privileges: off
              Raft:              term 1, applied 42
             exit code 0
         "#]],
@@ -97,6 +100,13 @@ fn this_host() {
         exit code 0
     "#]],
     );
+    check(
+        "version --format '{{.Client.GitCommit}} {{.Server.GitCommit}}'",
+        expect![[r#"
+        9c71e8340d5f e5a6e3031b2c
+        exit code 0
+    "#]],
+    );
 }
 
 #[test]
@@ -120,6 +130,7 @@ fn a_host_in_no_cluster() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn managers_in_every_state() {
     let with =
         |name: &str, hostname: &str, role: v1::Role, manager: Option<(bool, bool)>| v1::Node {
@@ -271,6 +282,7 @@ fn managers_in_every_state() {
          Lease:             3s
          Default memory:    1GiB
          Default pids:      4096
+         No new privileges: off
          Raft:              term 1, applied 42
         exit code 0
     "#]]

@@ -234,3 +234,42 @@ fn a_clean_up_names_what_it_removes() {
     "#]]
     .assert_eq(&shown(&ran));
 }
+
+#[test]
+fn a_clean_up_of_the_cluster_reports_each_node() {
+    use v1::node_cleanup::Outcome;
+    let node = |name: &str, outcome: Outcome, errors: &[&str]| v1::NodeCleanup {
+        node_name: name.to_owned(),
+        outcome: outcome.into(),
+        removed: (outcome == Outcome::Done).then(|| v1::CleanedUp {
+            containers: 3,
+            images: vec!["web:1".to_owned()],
+            image_bytes: 5 << 20,
+            errors: errors.iter().map(|error| (*error).to_owned()).collect(),
+        }),
+        ..v1::NodeCleanup::default()
+    };
+    let world = || World {
+        cleanups: vec![
+            node("d", Outcome::TooOld, &[]),
+            node("c", Outcome::Unreachable, &[]),
+            node("b", Outcome::Done, &["image db:1 remains: busy"]),
+            node("a", Outcome::Done, &[]),
+        ],
+        ..World::default()
+    };
+    let declined = Fixed::default().answers(&["n"]);
+    let ran = run_within(&declined, world(), "image prune --cluster");
+    assert_eq!(ran.world.cleanups.len(), 4, "no request was sent");
+    let ran = run_within(&Fixed::default(), world(), "image prune --cluster --force");
+    expect![[r#"
+        NODE      CONTAINERS   IMAGES    IMAGE SIZE   RESULT
+        a         3            1         5MiB         done
+        b         3            1         5MiB         image db:1 remains: busy
+        c         -            -         -            unreachable; it cleans up by itself once it is back
+        d         -            -         -            its muster is too old for this; upgrade it
+        stderr: muster: the clean-up is incomplete on 3 nodes; repair what the table shows, then repeat the command
+        exit code 1
+    "#]]
+    .assert_eq(&shown(&ran));
+}

@@ -3,11 +3,13 @@
 use expect_test::expect;
 use muster_proto::v1::{self, TaskState};
 
-use super::super::{
-    fake::{World, run},
-    objects::{service, task},
+use super::{
+    super::{
+        fake::{World, run},
+        objects::{service, task},
+    },
+    shown, world,
 };
-use super::{shown, world};
 
 fn job() -> v1::Service {
     service("--name job --mode replicated-job --replicas 3 --max-concurrent 2 app:1.0")

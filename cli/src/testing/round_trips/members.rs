@@ -1,8 +1,9 @@
 //! Commands that turn hosts into nodes, managers and workers, and that remove them.
 
 use expect_test::expect;
-use muster_proto::digest::digest_of;
-use muster_proto::{join_token::JoinToken, refusal::Reason, unlock_key::UnlockKey, v1};
+use muster_proto::{
+    digest::digest_of, join_token::JoinToken, refusal::Reason, unlock_key::UnlockKey, v1,
+};
 use muster_types::id::NodeId;
 use tonic::Status;
 

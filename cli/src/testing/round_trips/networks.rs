@@ -42,6 +42,10 @@ fn with_networks() -> World {
         node_id: id("n1"),
         address: address.to_owned(),
         is_ready,
+        is_node_down: false,
+        is_stopping: false,
+        is_member: false,
+        names: Vec::new(),
     };
     let mut world = world();
     world.services.push(db);
@@ -58,6 +62,7 @@ fn with_networks() -> World {
             task("t5", "10.64.0.3", true),
             task("t6", "10.64.0.4", false),
         ],
+        stack: String::new(),
     }];
     world
 }

@@ -3,11 +3,13 @@
 use expect_test::expect;
 use muster_proto::v1::{self, ProgressState, TaskState, rebalance_response as wire};
 
-use super::super::{
-    fake::{World, run},
-    objects::{id, node, service, task},
+use super::{
+    super::{
+        fake::{World, run},
+        objects::{id, node, service, task},
+    },
+    shown,
 };
-use super::shown;
 
 fn one_move(service: &v1::Service, task: &v1::Task) -> wire::Move {
     wire::Move {

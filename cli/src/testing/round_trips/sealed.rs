@@ -6,11 +6,13 @@ use expect_test::expect;
 use muster_proto::v1;
 use ring::digest::{SHA256, digest};
 
-use super::super::{
-    Fixed,
-    fake::{Ran, World, run, run_within},
+use super::{
+    super::{
+        Fixed,
+        fake::{Ran, World, run, run_within},
+    },
+    shown, world,
 };
-use super::{shown, world};
 
 /// Returns content that passes for a complete backup until somebody restores it.
 fn content() -> Vec<u8> {

@@ -3,11 +3,13 @@
 use expect_test::expect;
 use muster_proto::v1;
 
-use super::super::{
-    fake::{World, run},
-    objects::{id, rollout, service, task, waiting},
+use super::{
+    super::{
+        fake::{World, run},
+        objects::{id, rollout, service, task, waiting},
+    },
+    check, shown, world,
 };
-use super::{check, shown, world};
 
 #[test]
 fn lists_of_services() {
@@ -163,10 +165,10 @@ fn tasks() {
     check(
         "node ps --filter name=web.1",
         expect![[r#"
-        ID             NAME      IMAGE         NODE      DESIRED STATE   CURRENT STATE           ERROR     PORTS
-        t10000000000   web.1     myapp:1.0.0   host1     Running         Running 5 seconds ago
-        exit code 0
-    "#]],
+            ID             NAME      IMAGE         NODE      DESIRED STATE   CURRENT STATE           ERROR     PORTS
+            t10000000000   web.1     myapp:1.0.0   host1     Running         Running 5 seconds ago
+            exit code 0
+        "#]],
     );
 }
 
@@ -248,6 +250,7 @@ fn nodes() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn services_in_full() {
     check(
         "service inspect web",

@@ -121,7 +121,9 @@ fn files_are_checked_without_a_cluster() {
             compose.yml:3:3: advice: services.web: there is no memory limit, so that the cluster's default applies; set deploy.resources.limits.memory
             compose.yml:3:3: advice: services.web.environment: everyone who can inspect the service can read PASSWORD; put the values into secrets, and let the program read their files
             compose.yml:8:5: warning: services.web.privileged: this has no effect: containers run without these rights; name the capabilities that the program needs in cap_add
-            stderr: 1 warning and 3 pieces of advice
+            compose.yml:9:3: warning: services.db.volumes: the data in /var/lib/postgresql is in no volume, and is lost with each task; mount a named volume there
+            stderr: volume stack_data is pinned to the node of its first task
+            stderr: 2 warnings and 3 pieces of advice
             exit code 0
         "#]],
     );
@@ -211,6 +213,7 @@ fn converging() -> World {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn a_stack_is_deployed_in_order_and_only_once() {
     let line = "stack deploy -c compose.yml shop";
     let dry = run(world(), &format!("{line} --dry-run"));
@@ -218,7 +221,9 @@ fn a_stack_is_deployed_in_order_and_only_once() {
         create network shop_default
         create service shop_db (postgres:17)
         create service shop_web (myapp:1.0)
+        note: volumes are not pinned until all managers are upgraded
         stderr: compose.yml:8:5: warning: services.web.privileged: this has no effect: containers run without these rights; name the capabilities that the program needs in cap_add
+        stderr: compose.yml:9:3: warning: services.db.volumes: the data in /var/lib/postgresql is in no volume, and is lost with each task; mount a named volume there
         exit code 0
     "#]]
     .assert_eq(&shown(&dry));
@@ -227,9 +232,11 @@ fn a_stack_is_deployed_in_order_and_only_once() {
     let first = run(converging(), line);
     expect![[r#"
         stderr: compose.yml:8:5: warning: services.web.privileged: this has no effect: containers run without these rights; name the capabilities that the program needs in cap_add
+        stderr: compose.yml:9:3: warning: services.db.volumes: the data in /var/lib/postgresql is in no volume, and is lost with each task; mount a named volume there
         stderr: create network shop_default
         stderr: create service shop_db (postgres:17)
         stderr: create service shop_web (myapp:1.0)
+        stderr: note: volumes are not pinned until all managers are upgraded
         stderr: warning: the image has no tag
         stderr: web: 1 of 1 running
         stderr: service web converged: 1 task running
@@ -251,8 +258,10 @@ fn a_stack_is_deployed_in_order_and_only_once() {
     let again = run(after(&first), &format!("{line} --detach"));
     expect![[r#"
         stderr: compose.yml:8:5: warning: services.web.privileged: this has no effect: containers run without these rights; name the capabilities that the program needs in cap_add
+        stderr: compose.yml:9:3: warning: services.db.volumes: the data in /var/lib/postgresql is in no volume, and is lost with each task; mount a named volume there
         stderr: keep   service shop_db, which is unchanged
         stderr: keep   service shop_web, which is unchanged
+        stderr: note: volumes are not pinned until all managers are upgraded
         stderr: stack shop is accepted; watch it with `muster stack services shop`
         exit code 0
     "#]]
@@ -266,6 +275,8 @@ fn a_stack_is_deployed_in_order_and_only_once() {
         keep   service shop_db, which is unchanged
         change service shop_web without replacing its tasks
                  Mode.Replicated.Replicas: 1 -> 2
+        note: volumes are not pinned until all managers are upgraded
+        stderr: compose.yml:9:3: warning: services.db.volumes: the data in /var/lib/postgresql is in no volume, and is lost with each task; mount a named volume there
         exit code 0
     "#]]
     .assert_eq(&shown(&changed));
@@ -276,7 +287,9 @@ fn a_stack_is_deployed_in_order_and_only_once() {
     expect![[r#"
         change service shop_db and replace its tasks if the tag of its image has moved
         change service shop_web and replace its tasks if the tag of its image has moved
+        note: volumes are not pinned until all managers are upgraded
         stderr: compose.yml:8:5: warning: services.web.privileged: this has no effect: containers run without these rights; name the capabilities that the program needs in cap_add
+        stderr: compose.yml:9:3: warning: services.db.volumes: the data in /var/lib/postgresql is in no volume, and is lost with each task; mount a named volume there
         exit code 0
     "#]]
     .assert_eq(&shown(&resolved));
@@ -364,6 +377,7 @@ fn nothing_is_changed_if_something_is_wrong() {
     }
     expect![[r#"
         stderr: compose.yml:8:5: warning: services.web.privileged: this has no effect: containers run without these rights; name the capabilities that the program needs in cap_add
+        stderr: compose.yml:9:3: warning: services.db.volumes: the data in /var/lib/postgresql is in no volume, and is lost with each task; mount a named volume there
         stderr: muster: nothing was changed:
         stderr:   service shop_db exists already and was created without a stack; remove it, or choose another name for the stack
         stderr:   port 80/tcp of service shop_web is published by service proxy already; choose another port
@@ -395,6 +409,7 @@ fn required_practices_are_checked_before_anything_changes() {
     assert!(ran.world.created.is_empty() && ran.world.networks_created.is_empty());
     expect![[r#"
         stderr: compose.yml:8:5: warning: services.web.privileged: this has no effect: containers run without these rights; name the capabilities that the program needs in cap_add
+        stderr: compose.yml:9:3: warning: services.db.volumes: the data in /var/lib/postgresql is in no volume, and is lost with each task; mount a named volume there
         stderr: muster: nothing was changed: service shop_web breaks memory-limits, which this cluster requires: there is no memory limit in its settings; add --limit-memory, or deploy.resources.limits.memory to the Compose file
         exit code 1
     "#]].assert_eq(&shown(&ran));
@@ -445,12 +460,12 @@ fn ports_move_inside_of_a_stack() {
         exit code 1
         $ --dry-run --prune
         create network shop_default
-        remove service shop_web first, because another one takes its port
+        remove service shop_web first, because another one takes its port or its volume
         create service shop_frontend (app:1)
         exit code 0
         $ --prune --detach
         stderr: create network shop_default
-        stderr: remove service shop_web first, because another one takes its port
+        stderr: remove service shop_web first, because another one takes its port or its volume
         stderr: create service shop_frontend (app:1)
         stderr: warning: the image has no tag
         stderr: stack shop is accepted; watch it with `muster stack services shop`

@@ -3,11 +3,13 @@
 
 use expect_test::expect;
 
-use super::super::{
-    Fixed, NoPrograms,
-    fake::{World, run, run_within},
+use super::{
+    super::{
+        Fixed, NoPrograms,
+        fake::{World, run, run_within},
+    },
+    shown, world,
 };
-use super::{shown, world};
 
 /// Returns the tip for a refused line.
 fn tip(line: &str) -> String {
@@ -38,7 +40,7 @@ fn a_tip_names_what_was_meant() {
         ("service insp web", "did you mean `inspect`?"),
         (
             "ls",
-            "use `muster service ls`, `muster stack ls`, `muster node ls`, `muster network ls`, `muster image ls`, `muster secret ls`, `muster config ls` or `muster registry ls`",
+            "use `muster service ls`, `muster stack ls`, `muster node ls`, `muster network ls`, `muster volume ls`, `muster image ls`, `muster secret ls`, `muster config ls` or `muster registry ls`",
         ),
         (
             "promote web",

@@ -68,6 +68,7 @@ fn wrong_usage() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn numbers_that_cannot_be() {
     let says = |line: &str, expected: Expect| {
         let ran = run(world(), line);

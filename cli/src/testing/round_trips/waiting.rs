@@ -3,11 +3,13 @@
 use expect_test::expect;
 use muster_proto::v1::{self, TaskState};
 
-use super::super::{
-    fake::{World, run},
-    objects::{failed, id, rollout, service, task},
+use super::{
+    super::{
+        fake::{World, run},
+        objects::{failed, id, rollout, service, task},
+    },
+    shown, world,
 };
-use super::{shown, world};
 
 /// Returns a world whose service goes through these states, with one snapshot for each.
 fn watch(snapshots: Vec<(v1::Service, Vec<v1::Task>)>) -> World {

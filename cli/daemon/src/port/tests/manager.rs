@@ -37,7 +37,7 @@ use muster_types::{
     endpoint::Protocol,
     id::{NodeId, ServiceId, TaskId},
     node::{Availability, NodeSpec, Role},
-    pin::{ImagePin, Unresolved},
+    pin::{Resolution, Unresolved},
     registry::{Login, Unconfirmed},
     service::ServiceSpec,
     task_state::TaskState,
@@ -64,7 +64,7 @@ impl Preflight for NoHost {
         &self,
         _image: &str,
         _login: Option<&Login>,
-    ) -> Result<ImagePin, Unresolved> {
+    ) -> Result<Resolution, Unresolved> {
         Err(Unresolved::Missing("no registry has it".to_owned()))
     }
 

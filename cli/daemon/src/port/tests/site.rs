@@ -148,8 +148,10 @@ impl Site {
         let options = Options {
             keeper: keeper.clone(),
             roll: roll.clone(),
-            services,
-            relay: Arc::new(move |node, stream| drop(sender.send((node, stream)))),
+            services: Some(services),
+            hops: crate::port::Hops::Serve(Arc::new(move |node, stream| {
+                drop(sender.send((node, stream)))
+            })),
             network: Arc::new(|_| {}),
         };
         let shutdown = CancellationToken::new();

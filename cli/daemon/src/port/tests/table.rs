@@ -71,6 +71,7 @@ impl Socket {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 async fn every_rpc_by_every_caller() {
     let (site, socket) = (Site::start().await, Socket::open().await);
     let channels = [
@@ -152,6 +153,7 @@ async fn every_rpc_by_every_caller() {
         Dispatcher/Session: new worker, new manager, worker, another worker, promoted, demoted, manager
         Dispatcher/FetchFile: new worker, new manager, worker, another worker, promoted, demoted, manager
         Dispatcher/FetchLogin: new worker, new manager, worker, another worker, promoted, demoted, manager
+        Dispatcher/FetchCleanup: new worker, new manager, worker, another worker, promoted, demoted, manager
         Membership/Join: nobody, manager
         Membership/Renew: expired, new worker, new manager, worker, another worker, promoted, demoted, manager
         Membership/Depart: new worker, new manager, worker, another worker, promoted, demoted, manager
@@ -164,10 +166,20 @@ async fn every_rpc_by_every_caller() {
         Whereabouts/Tell: new manager, demoted, manager
         NodeContainers/Exec: new manager, demoted, manager
         NodeContainers/Stats: new manager, demoted, manager
+        NodeContainers/CleanUp: new manager, demoted, manager
         Events/NoteExec: new worker, new manager, worker, another worker, promoted, demoted, manager
         Events/Watch: manager, local
         Containers/Exec: manager, local
         Containers/Stats: manager, local
+        Containers/CleanUp: manager, local
+        NodeVolumeData/Export: new manager, demoted, manager
+        NodeVolumeData/Upload: new manager, demoted, manager
+        VolumeData/Export: manager, local
+        VolumeData/Upload: manager, local
+        Volumes/ListVolumes: manager, local
+        Volumes/CreateVolume: manager, local
+        Volumes/DeleteVolume: manager, local
+        Volumes/ReplaceVolume: manager, local
         Control/CreateService: manager, local
         Control/UpdateService: manager, local
         Control/RollbackService: manager, local
@@ -205,6 +217,8 @@ async fn every_rpc_by_every_caller() {
         Control/RotateCa: manager, local
         Control/GetUnlockKey: manager, local
         Control/Backup: manager, local
+        Doctor/Examine: local
+        NodeDoctor/Probe: new worker, new manager, worker, another worker, promoted, demoted, manager
         Local/Init: local
         Local/Join: local
         Local/Leave: local
@@ -214,6 +228,7 @@ async fn every_rpc_by_every_caller() {
         Local/Unlock: local
         Local/ConnectContainer: local
         Local/DisconnectContainer: local
+        Local/PrepareShutdown: local
         Images/List: local
         Images/Load: local
         Images/Pull: local
@@ -227,6 +242,11 @@ async fn every_rpc_by_every_caller() {
         HostEngine/Logs: local
         HostEngine/Wait: local
         HostEngine/Signal: local
+        HostEngine/Remove: local
+        HostEngine/Events: local
+        HostEngine/CreateVolume: local
+        HostEngine/RemoveVolume: local
+        HostEngine/RemoveImages: local
         HostEngine/Write: local
         HostEngine/ListVolumes: local
         HostEngine/InspectImage: local

@@ -1,7 +1,0 @@
-//! The process around [`muster::main`].
-
-use std::process::ExitCode;
-
-fn main() -> ExitCode {
-    muster::main()
-}

@@ -1,0 +1,77 @@
+//! `muster image prune --cluster`: the clean-up of all nodes, with a row for each.
+
+use muster_proto::v1::{self, node_cleanup::Outcome};
+use muster_types::show::{self, counted};
+
+use super::{Args, confirm};
+use crate::{
+    context::Context,
+    error::Error,
+    format::{table, text::one_line},
+};
+
+const TITLES: [&str; 5] = ["NODE", "CONTAINERS", "IMAGES", "IMAGE SIZE", "RESULT"];
+
+pub(super) async fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    if !args.force {
+        let images = match args.all {
+            true => {
+                "the images that no present or previous spec needs, even if no registry has them"
+            }
+            false => "the pulled images that no present or previous spec needs",
+        };
+        let removed = format!(
+            "on all nodes the containers of replaced tasks, with their logs and anonymous volumes, and {images}"
+        );
+        confirm(&removed, context.surroundings)?;
+    }
+    let request = v1::CleanUpRequest { all: args.all };
+    let mut responses = daemon.containers().clean_up(request).await?.into_inner();
+    let mut nodes = Vec::new();
+    while let Some(node) = responses.message().await? {
+        nodes.push(node);
+    }
+    nodes.sort_by(|one, other| one.node_name.cmp(&other.node_name));
+    let mut rows = vec![TITLES.map(str::to_owned).to_vec()];
+    rows.extend(nodes.iter().map(row));
+    context.out.bytes(table::lay_out(&rows).as_bytes())?;
+    match nodes.iter().filter_map(problem).count() {
+        0 => Ok(()),
+        count => Err(Error::Failed(format!(
+            "the clean-up is incomplete on {}; repair what the table shows, then repeat the command",
+            counted(count, "node")
+        ))),
+    }
+}
+
+fn row(node: &v1::NodeCleanup) -> Vec<String> {
+    let counts = match &node.removed {
+        Some(removed) => [
+            removed.containers.to_string(),
+            removed.images.len().to_string(),
+            show::bytes(removed.image_bytes),
+        ],
+        None => ["-"; 3].map(str::to_owned),
+    };
+    let result = problem(node).unwrap_or_else(|| "done".to_owned());
+    let cells = [one_line(&node.node_name)].into_iter().chain(counts);
+    cells.chain([one_line(&result)]).collect()
+}
+
+fn problem(node: &v1::NodeCleanup) -> Option<String> {
+    let problem = match node.outcome() {
+        Outcome::Done => {
+            return match node.removed.as_ref()?.errors.as_slice() {
+                [] => None,
+                [only] => Some(only.clone()),
+                [first, rest @ ..] => Some(format!("{first} (and {} more)", rest.len())),
+            };
+        }
+        Outcome::Unreachable => "unreachable; it cleans up by itself once it is back",
+        Outcome::TooOld => "its muster is too old for this; upgrade it",
+        Outcome::TimedOut => "timed out; check its engine",
+        Outcome::Failed | Outcome::Unspecified => &node.error,
+    };
+    Some(problem.to_owned())
+}

@@ -1,0 +1,117 @@
+//! `muster volume …`.
+
+pub mod create;
+pub mod export;
+pub mod import;
+pub mod inspect;
+pub mod ls;
+pub mod prune;
+pub mod replace;
+pub mod rm;
+
+use clap::Subcommand;
+use muster_proto::v1::{self, volume::State};
+use muster_types::{
+    show,
+    volume::{SCOPE_CLUSTER, SCOPE_NODE},
+};
+
+use crate::{connect::Daemon, context::Context, error::Error};
+
+/// The help texts of the commands are on their arguments.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Command {
+    Adopt(replace::AdoptArgs),
+    Create(create::Args),
+    Export(export::Args),
+    Import(import::Args),
+    Inspect(inspect::Args),
+    #[command(visible_alias = "list")]
+    Ls(ls::Args),
+    Prune(prune::Args),
+    Reset(replace::ResetArgs),
+    #[command(visible_alias = "remove")]
+    Rm(rm::Args),
+}
+
+pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
+    match command {
+        Command::Adopt(args) => replace::adopt(args, context).await,
+        Command::Create(args) => create::run(args, context).await,
+        Command::Export(args) => export::run(args, context).await,
+        Command::Import(args) => import::run(args, context).await,
+        Command::Inspect(args) => inspect::run(args, context).await,
+        Command::Ls(args) => ls::run(args, context).await,
+        Command::Prune(args) => prune::run(args, context).await,
+        Command::Reset(args) => replace::reset(args, context).await,
+        Command::Rm(args) => rm::run(args, context).await,
+    }
+}
+
+impl Daemon {
+    /// No names stand for all volumes.
+    pub(crate) async fn list_volumes(
+        &self,
+        names: Vec<String>,
+        with_sizes: bool,
+    ) -> Result<Vec<v1::Volume>, Error> {
+        let response = self
+            .volumes()
+            .list_volumes(v1::ListClusterVolumesRequest { names, with_sizes })
+            .await?;
+        Ok(response.into_inner().volumes)
+    }
+
+    /// Finds a volume by its name or its id.
+    async fn volume(&self, name: &str) -> Result<v1::Volume, Error> {
+        let found = self.list_volumes(vec![name.to_owned()], true).await?.pop();
+        found.ok_or_else(|| {
+            Error::Failed(format!("no volume {name}; `muster volume ls` lists them"))
+        })
+    }
+}
+
+fn is_pinned(volume: &v1::Volume) -> bool {
+    !volume.id.is_empty()
+}
+
+fn scope(volume: &v1::Volume) -> &'static str {
+    if is_pinned(volume) {
+        SCOPE_CLUSTER
+    } else {
+        SCOPE_NODE
+    }
+}
+
+/// The states as users read them and write them in filters.
+const STATES: [(State, &str); 7] = [
+    (State::New, "new"),
+    (State::InUse, "in-use"),
+    (State::Unused, "unused"),
+    (State::Conflict, "conflict"),
+    (State::NodeDown, "node-down"),
+    (State::NodeRemoved, "node-removed"),
+    (State::Missing, "missing"),
+];
+
+fn state(volume: &v1::Volume) -> &'static str {
+    STATES
+        .iter()
+        .find(|(state, _)| *state == volume.state())
+        .map_or("unknown", |(_, name)| name)
+}
+
+/// Returns the size of a pinned volume's data, or else that of all copies together.
+fn size_bytes(volume: &v1::Volume) -> Option<u64> {
+    let counted = volume
+        .copies
+        .iter()
+        .filter(|copy| copy.is_current || !is_pinned(volume));
+    counted
+        .map(|copy| copy.size_bytes)
+        .reduce(|sum, size| Some(sum?.saturating_add(size?)))?
+}
+
+fn size(bytes: Option<u64>) -> String {
+    bytes.map_or_else(|| "-".to_owned(), show::bytes)
+}

@@ -1,0 +1,116 @@
+//! `muster volume inspect`.
+
+use muster_proto::v1;
+use muster_types::{service::STACK_LABEL, time::Timestamp};
+use serde_json::{Value, json};
+
+use super::{is_pinned, scope, size, size_bytes, state};
+use crate::{
+    context::{Context, Each},
+    error::Error,
+    format::{
+        inspect::InspectFlags,
+        lines::Lines,
+        text::{ago, labels},
+    },
+};
+
+/// Show detailed information about volumes
+///
+/// This includes every node that has data under the name, with its size and its last change.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster volume inspect --pretty shop_db
+  muster volume inspect --format '{{.Node}}' shop_db")]
+pub struct Args {
+    #[command(flatten)]
+    pub shape: InspectFlags,
+    /// Names or ids of volumes
+    #[arg(required = true, value_name = "VOLUME")]
+    pub volumes: Vec<String>,
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let (mut each, mut objects, mut people) = (Each::default(), Vec::new(), Vec::new());
+    for name in &args.volumes {
+        match daemon.volume(name).await {
+            Ok(volume) => {
+                objects.push(object(&volume));
+                people.push(pretty(&volume, context.surroundings.now()));
+            }
+            Err(error) => each.note(Err(error), context.out)?,
+        }
+    }
+    args.shape.print(objects, &people, context.out)?;
+    each.outcome()
+}
+
+fn object(volume: &v1::Volume) -> Value {
+    let set = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
+    let time = |millis| Timestamp::from_millis(millis).to_string();
+    let copy = |copy: &v1::volume::Copy| {
+        json!({
+            "Node": copy.node_name,
+            "NodeID": copy.node_id,
+            "Current": copy.is_current,
+            "Outdated": copy.is_outdated,
+            "Generation": Some(copy.generation).filter(|generation| *generation > 0),
+            "Size": copy.size_bytes,
+            "ModifiedAt": copy.modified_at.map(time),
+            "Mountpoint": set(&copy.path),
+            "SetAside": copy.former_paths,
+        })
+    };
+    json!({
+        "Name": volume.name,
+        "ID": set(&volume.id),
+        "CreatedAt": is_pinned(volume).then(|| time(volume.created_at)),
+        "Labels": volume.labels,
+        "Stack": volume.labels.get(STACK_LABEL),
+        "Scope": scope(volume),
+        "Node": set(&volume.node_name),
+        "NodeID": set(&volume.node_id),
+        "Generation": is_pinned(volume).then_some(volume.generation),
+        "State": state(volume),
+        "Problem": set(&volume.problem),
+        "Size": size_bytes(volume),
+        "Services": volume.services,
+        "Copies": volume.copies.iter().map(copy).collect::<Vec<_>>(),
+    })
+}
+
+fn pretty(volume: &v1::Volume, now: Timestamp) -> String {
+    let ago = |millis| ago(Timestamp::from_millis(millis), now);
+    let mut lines = Lines::new();
+    lines.top("Name", &volume.name).top("Scope", scope(volume));
+    if is_pinned(volume) {
+        lines
+            .top("ID", &volume.id)
+            .top("Labels", labels(&volume.labels))
+            .top("Created", ago(volume.created_at));
+        lines
+            .top("Node", &volume.node_name)
+            .top("Generation", volume.generation);
+    }
+    lines
+        .top("Services", volume.services.join(", "))
+        .top("State", state(volume))
+        .top("Problem", &volume.problem);
+    for copy in &volume.copies {
+        let role = match (copy.is_current, copy.is_outdated) {
+            (true, _) => " (current)",
+            (false, true) => " (outdated)",
+            (false, false) => "",
+        };
+        lines.top("Copy", format_args!("{}{role}", copy.node_name));
+        lines
+            .under("Size", size(copy.size_bytes))
+            .under("Changed", copy.modified_at.map(ago).unwrap_or_default());
+        lines.under("Path", &copy.path);
+        for former in &copy.former_paths {
+            lines.under("Set aside", former);
+        }
+    }
+    lines.text()
+}
