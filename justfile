@@ -19,7 +19,8 @@ fix:
 
 # Figures: idle, converge, commands, failover, writes, memory, nodes
 bench *ARGS:
-    cargo run --release -p muster-tests --bin bench -- {{ARGS}}
+    cargo build --profile dist -p muster-tests --bins
+    target/dist/bench {{ARGS}}
 
 # Many seeds of the simulation, each a run of several managers under faults
 simulate SEEDS="1..2000":
@@ -28,3 +29,11 @@ simulate SEEDS="1..2000":
 # Faults under writes, and a check of the history: kill-manager, pause-manager, partition, kill-daemon
 chaos *ARGS:
     cargo run -p muster-chaos -- {{ARGS}}
+
+# The Debian package and the archive, in target/dist
+package *ARGS:
+    deploy/package.sh {{ARGS}}
+
+# The package on two hosts in virtual machines: limits, firewall, reboots, a power cut, upgrades
+hosts *ARGS:
+    tests/hosts/run.sh {{ARGS}}

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs the muster binary and its systemd unit on this host, or takes them away again.
+# Installs the muster binary and its systemd units on this host, or takes them away again.
 # Running it twice is the same as running it once; running it with another binary is the upgrade.
 set -eu
 umask 022
@@ -8,18 +8,19 @@ usage() {
     cat <<'TEXT'
 usage: install.sh [options]
 
-  --binary PATH   the muster binary (default: target/release/muster of this checkout)
+  --binary PATH   the muster binary (default: the one beside this script, or the newer of target/dist/muster and
+                  target/release/muster)
   --engine NAME   what runs containers here, docker or embedded (default: as it was; at first, Docker Engine if it is there)
   --prefix DIR    where bin/muster goes (default: /usr/local)
-  --destdir DIR   put everything under DIR and start nothing, for packages (default: $DESTDIR)
+  --destdir DIR   put everything under DIR and start nothing (default: $DESTDIR)
   --no-start      install, and neither start nor restart the daemon
-  --uninstall     stop the daemon and remove what was installed; its folder and containers stay
-  --purge         with --uninstall: remove /var/lib/muster and /etc/muster too, with all volumes of the embedded engine
+  --uninstall     stop the daemon and remove what was installed; its data and containers stay
+  --purge         with --uninstall: remove /var/lib/muster and /etc/muster too, with all volumes of the embedded engine;
+                  keys of backups (/etc/muster/*.key) stay
   -h, --help      this text
 TEXT
 }
 
-say() { printf '%s\n' "$*"; }
 fail() { printf 'install.sh: %s\n' "$*" >&2; exit 1; }
 misused() { printf 'install.sh: %s\n' "$*" >&2; usage >&2; exit 2; }
 
@@ -59,23 +60,28 @@ case $prefix in *[!A-Za-z0-9/._-]*) misused "--prefix may have letters, digits a
 case $destdir in '' | /*) ;; *) misused "--destdir must be an absolute path, not $destdir" ;; esac
 [ "$purge" = no ] || [ "$action" = uninstall ] || misused "--purge goes with --uninstall"
 
+# muster.service starts the other two.
+units='muster.service muster-shutdown.service run-muster.secrets.mount'
+for file in $units setup.sh engine.conf modules.conf sysctl.conf daemon.env; do
+    [ -f "$here/$file" ] || fail "$file is not beside install.sh; copy the whole directory"
+done
+root=$destdir
+# shellcheck source=deploy/setup.sh
+. "$here/setup.sh"
+
 command_path=$prefix/bin/muster
-unit_path=/etc/systemd/system/muster.service
 target_binary=$destdir$command_path
-target_unit=$destdir$unit_path
-# Takes back the unit's sandbox, which the embedded engine's containers would inherit.
-no_sandbox=$target_unit.d/engine.conf
-docker_socket=/var/run/docker.sock
-# Arguments of the process beside each container of the embedded engine, before the container's folder.
+unit_dir=$destdir/etc/systemd/system
+target_unit=$unit_dir/muster.service
+package_unit=$destdir/usr/lib/systemd/system/muster.service
+# Arguments of the process beside each container of the embedded engine, before the container's directory.
 shims='container-process run '
-settings=$destdir/etc/muster/daemon.env
-state=$destdir/var/lib/muster
 modules=$destdir/etc/modules-load.d/muster.conf
 switches=$destdir/etc/sysctl.d/10-muster.conf
+share=$destdir$prefix/share
 
-# Nothing is started, stopped or asked of systemd below a destdir: it is another machine's tree.
+# A destdir is another machine's tree, so nothing is started or stopped for it.
 runs_here() { [ -z "$destdir" ]; }
-has_systemd() { [ -d /run/systemd/system ] && command -v systemctl >/dev/null 2>&1; }
 
 check_host() {
     runs_here || return 0
@@ -90,9 +96,10 @@ put() {
     if [ -f "$3" ] && cmp -s -- "$2" "$3"; then
         return 0
     fi
-    mkdir -p -- "$(dirname -- "$3")"
     staged=$3.new.$$
-    cp -- "$2" "$staged"
+    if ! why=$({ mkdir -p -- "$(dirname -- "$3")" && cp -- "$2" "$staged" && sync -- "$staged"; } 2>&1); then
+        fail "cannot write $3 (${why##*: }); the daemon was not restarted, so repair that and run this again"
+    fi
     chmod "$1" "$staged"
     mv -f -- "$staged" "$3"
     changed=yes
@@ -115,40 +122,40 @@ choose_engine() {
             ! echo "$info" | grep -q "^ Engine: *$engine"; then
             fail "this node runs its containers in another engine than $engine; run \`muster leave\` first"
         fi
-    elif [ -e "$no_sandbox" ] || grep -qs '^MUSTER_DAEMON_ARGS=.*--engine[= ]embedded' "$settings"; then
-        engine=embedded
-    elif [ -e "$target_unit" ] || [ -S "$destdir$docker_socket" ]; then
-        engine=docker
+    elif [ -e "$target_unit" ]; then
+        engine=$(usual_engine yes)
     else
-        engine=embedded
+        engine=$(usual_engine no)
     fi
 }
 
+# The archive has man pages and completions. The source tree does not.
+install_documents() {
+    [ -d "$here/share" ] || return 0
+    remove_documents
+    mkdir -p -- "$share"
+    cp -R -- "$here/share/." "$share" || say "note: the man pages and completions could not be written to $share"
+}
+
+remove_documents() {
+    rm -f -- "$share"/man/man1/muster.1.gz "$share"/man/man1/muster-*.1.gz "$share/bash-completion/completions/muster" \
+        "$share/zsh/site-functions/_muster" "$share/fish/vendor_completions.d/muster.fish"
+}
+
 install_files() {
-    scratch=$(mktemp -d)
-    trap 'rm -rf -- "$scratch" ${staged:+"$staged"}' EXIT
+    scratch=
+    trap 'rm -rf -- ${scratch:+"$scratch"} ${staged:+"$staged"}' EXIT
     trap 'exit 1' HUP INT TERM
-
-    sed "s|^ExecStart=/usr/local/bin/muster|ExecStart=$command_path|" "$here/muster.service" >"$scratch/unit"
-    grep -q "^ExecStart=$command_path daemon" "$scratch/unit" || fail "muster.service has no ExecStart to set"
-
-    cat >"$scratch/modules" <<'TEXT'
-# Networks between muster's services. The daemon may not load modules itself.
-br_netfilter
-tun
-vxlan
-TEXT
-    cat >"$scratch/switches" <<'TEXT'
-# br_netfilter filters the packets of all bridges when it is loaded. Muster switches that on for its own bridges only, so
-# that those of virtual machines stay as they are. A file with a later name can set other values.
-net.bridge.bridge-nf-call-iptables = 0
-net.bridge.bridge-nf-call-ip6tables = 0
-net.bridge.bridge-nf-call-arptables = 0
-TEXT
-    put 0644 "$scratch/modules" "$modules"
-    put 0644 "$scratch/switches" "$switches"
+    # The largest file is first, so a full disk leaves the old version complete.
     put 0755 "$binary" "$target_binary"
-    put 0644 "$scratch/unit" "$target_unit"
+    scratch=$(mktemp -d)
+
+    put 0644 "$here/modules.conf" "$modules"
+    put 0644 "$here/sysctl.conf" "$switches"
+    for unit in $units; do
+        sed "s|/usr/local/bin/muster|$command_path|" "$here/$unit" >"$scratch/unit"
+        put 0644 "$scratch/unit" "$unit_dir/$unit"
+    done
     if [ "$engine" = embedded ]; then
         put 0644 "$here/engine.conf" "$no_sandbox"
     elif [ -e "$no_sandbox" ]; then
@@ -156,14 +163,7 @@ TEXT
         changed=yes
     fi
 
-    if [ ! -e "$settings" ]; then
-        cat >"$scratch/settings" <<'TEXT'
-# Options of `muster daemon`, as --advertise-addr 10.0.0.1:7377. See `muster daemon --help`.
-# Another --data-dir also needs ReadWritePaths= in the unit: `systemctl edit muster`.
-MUSTER_DAEMON_ARGS=
-TEXT
-        put 0644 "$scratch/settings" "$settings"
-    fi
+    [ -e "$settings" ] || put 0644 "$here/daemon.env" "$settings"
     if [ -n "$wanted_engine" ]; then
         sed "/^MUSTER_DAEMON_ARGS=/ {
             s/--engine[= ][a-z]* *//
@@ -179,17 +179,12 @@ TEXT
     chmod 0700 "$state"
 }
 
-# What the next boot does by the files above. A module that is loaded already keeps the switches that others have set.
-load_modules() {
+note_what_is_missing() {
     runs_here || return 0
-    bridges=/proc/sys/net/bridge
-    if [ ! -d "$bridges" ] && modprobe br_netfilter 2>/dev/null; then
-        for switch in iptables ip6tables arptables; do
-            echo 0 >"$bridges/bridge-nf-call-$switch"
-        done
+    if [ "$engine" = docker ] && ! [ -S "$docker_socket" ]; then
+        say "note: no Docker Engine answers at $docker_socket; tasks wait until one does, or use --engine embedded"
     fi
-    modprobe -a tun vxlan 2>/dev/null || true
-    if [ ! -d "$bridges" ]; then
+    if [ ! -d /proc/sys/net/bridge ]; then
         say "note: the kernel module br_netfilter cannot be loaded; this host runs no services in networks until it is"
     elif ! command -v nft >/dev/null 2>&1; then
         say "note: there is no program nft; install the package nftables to run services in networks here"
@@ -197,8 +192,17 @@ load_modules() {
     fi
 }
 
-# Half a second apart: recovery takes milliseconds, a loaded host takes longer.
-answers_tried=40
+# A daemon of version 0.1 opens its ports itself, and cannot take them from the ingress process of a later one.
+release_ports() {
+    case $("$command_path" --version) in 'muster 0.1.'*) ;; *) return 0 ;; esac
+    systemctl stop muster.service
+    data_dir=$(sed -n 's/^MUSTER_DAEMON_ARGS=.*--data-dir[= ]\([^ "'\'']*\).*/\1/p' "$settings" | tail -n 1)
+    ingress="^/proc/self/exe ingress-process ${data_dir:-$state} "
+    for _ in $(seq 100); do
+        pkill -f "$ingress" || break
+        sleep 0.1
+    done
+}
 
 start_daemon() {
     runs_here || return 0
@@ -212,59 +216,80 @@ start_daemon() {
         say "not started, as asked; \`systemctl restart muster\` does"
         return 0
     fi
+    started=$(date +%s)
     if [ "$changed" = yes ] || ! systemctl is-active --quiet muster.service; then
+        release_ports
         systemctl restart muster.service
     fi
-    # `restart` returns once the program runs; a daemon that refuses its folder ends just after.
-    tries=0
-    until "$command_path" info >/dev/null 2>&1; do
-        tries=$((tries + 1))
-        [ "$tries" -le "$answers_tried" ] || fail "the daemon does not come up; \`journalctl -u muster -n 20\` says why"
-        sleep 0.5
-    done
+    await_daemon "$command_path" "$started" "to go back, run the install.sh of the version that ran before"
     say "the daemon runs; on a first install go on with \`muster init\`"
 }
 
+# Compares the machine in the ELF header, because a host with binfmt emulation would run a foreign binary.
+check_architecture() {
+    case $(od -An -tx1 -j18 -N2 -- "$binary" 2>/dev/null | tr -d ' ') in
+        3e00) built_for=x86_64 ;;
+        b700) built_for=aarch64 ;;
+        *) return 0 ;;
+    esac
+    [ "$built_for" = "$(uname -m)" ] ||
+        fail "$binary is for $built_for, and this host is $(uname -m); use the archive for this host (amd64 is x86_64, arm64 is aarch64)"
+}
+
 install_muster() {
-    [ -n "$binary" ] || binary=$here/../target/release/muster
-    [ -f "$binary" ] || fail "there is no $binary; build it with \`cargo build --release\`, or name it with --binary"
+    [ ! -e "$package_unit" ] ||
+        fail "the package muster is installed, and this script would hide its unit; upgrade it with \`apt install ./FILE.deb\`, or run \`apt remove muster\` first"
+    if [ -z "$binary" ] && [ -f "$here/muster" ]; then
+        binary=$here/muster
+    elif [ -z "$binary" ]; then
+        binary=$here/../target/dist/muster
+        release=$here/../target/release/muster
+        if [ -f "$release" ] && [ -z "$(find "$binary" -newer "$release" 2>/dev/null)" ]; then binary=$release; fi
+    fi
+    [ -f "$binary" ] || fail "there is no $binary; build it with \`cargo build --profile dist\`, or name it with --binary"
     [ -x "$binary" ] || fail "$binary cannot be executed; is it the muster binary?"
-    for file in muster.service engine.conf; do
-        [ -f "$here/$file" ] || fail "$file is not beside install.sh"
-    done
+    ! runs_here || check_architecture
     # A binary for another machine or of another program is found out before anything is replaced.
     if runs_here && ! "$binary" daemon --help >/dev/null 2>&1; then
         fail "$binary does not run here as muster; is it built for this machine?"
     fi
     choose_engine
     install_files
-    if runs_here && [ "$engine" = docker ] && ! [ -S "$docker_socket" ]; then
-        say "note: no Docker Engine answers at $docker_socket; tasks wait until one does, or use --engine embedded"
-    fi
+    install_documents
     load_modules
+    note_what_is_missing
     start_daemon
     [ "$changed" = yes ] || say "everything was in place already"
 }
 
 uninstall_muster() {
+    [ ! -e "$package_unit" ] || fail "the package muster is installed; remove it with \`apt remove muster\`"
     if [ "$purge" = yes ] && runs_here && pgrep -f "^[^ ]* $shims$state/" >/dev/null 2>&1; then
         fail "containers still run in $state; run \`muster leave\` first"
     fi
-    if runs_here && has_systemd && [ -e "$target_unit" ]; then
+    if has_systemd && [ -e "$target_unit" ]; then
         systemctl disable --now --quiet muster.service
     fi
-    take_away "$target_unit"
+    if has_systemd && systemctl is-enabled --quiet muster-backup.timer 2>/dev/null; then
+        systemctl disable --now --quiet muster-backup.timer
+        say "disabled muster-backup.timer"
+    fi
+    for unit in $units; do take_away "$unit_dir/$unit"; done
     take_away "$no_sandbox"
     rmdir -- "$target_unit.d" 2>/dev/null || true
     take_away "$target_binary"
+    remove_documents
     take_away "$modules"
     take_away "$switches"
-    if runs_here && has_systemd; then
+    if has_systemd; then
         systemctl daemon-reload
     fi
     if [ "$purge" = yes ]; then
-        rm -rf -- "$state" "$destdir/etc/muster"
-        say "removed $state and $destdir/etc/muster"
+        rm -rf -- "$state"
+        # Nothing else opens the backups.
+        [ ! -d "$destdir/etc/muster" ] || find "$destdir/etc/muster" -depth ! -name '*.key' \( ! -type d -o -empty \) -delete
+        say "removed $state and the settings in $destdir/etc/muster"
+        [ ! -d "$destdir/etc/muster" ] || say "kept the keys in $destdir/etc/muster; remove them when no backup needs them"
     elif [ -d "$state" ]; then
         say "kept $state and $destdir/etc/muster; --purge removes them"
     fi

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs install.sh on a scratch tree with a binary that is none, and looks at what it leaves. Needs no root.
+# Runs install.sh and the package's preinst on a scratch tree, with a fake binary. Needs no root.
 set -eu
 
 here=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
@@ -37,6 +37,11 @@ chmod +x "$binary"
 install --binary "$binary"
 cmp -s "$binary" "$tree/opt/muster/bin/muster" || broken "the binary is not in place"
 grep -q '^ExecStart=/opt/muster/bin/muster daemon ' "$tree/etc/systemd/system/muster.service" || broken "the unit runs another binary"
+grep -q ' /opt/muster/bin/muster ' "$tree/etc/systemd/system/muster-shutdown.service" || broken "the shutdown runs another binary"
+wanted=$(sed -n 's/^Wants=\(.*muster.*\)/\1/p' "$here/muster.service")
+for unit in $wanted; do
+    [ -f "$tree/etc/systemd/system/$unit" ] || broken "$unit is not installed"
+done
 [ "$(stat -c %a "$tree/var/lib/muster")" = 700 ] || broken "the daemon's folder is open to others"
 
 echo 'MUSTER_DAEMON_ARGS=--mine' >"$tree/etc/muster/daemon.env"
@@ -69,9 +74,36 @@ install --binary "$binary"
 cmp -s "$binary" "$tree/opt/muster/bin/muster" || broken "the binary was not replaced"
 grep -q -- --mine "$tree/etc/muster/daemon.env" || broken "the operator's settings were overwritten"
 
+# preinst SIZE_KIB
+preinst() {
+    sed "s/@UNITS@/muster.service muster-backup.service/; s/@SIZE@/$1/" "$here/package/preinst" >"$scratch/preinst"
+    DPKG_ROOT=$tree sh "$scratch/preinst" install >"$scratch/out" 2>&1
+}
+mkdir -p "$tree/usr"
+! preinst 1 || broken "the package accepts a unit of install.sh"
+says "run .rm $tree/etc/systemd/system/muster.service. and"
+mv "$tree/etc/systemd/system/muster.service" "$scratch/unit"
+preinst 1 || broken "the package refuses a clean host: $(cat "$scratch/out")"
+! preinst 1000000000000000 || broken "the package accepts a disk that is too small"
+says 'make room'
+mv "$scratch/unit" "$tree/etc/systemd/system/muster.service"
+
+package_unit=$tree/usr/lib/systemd/system/muster.service
+mkdir -p "${package_unit%/*}"
+: >"$package_unit"
+refuses 1 'the package muster is installed' --binary "$binary"
+refuses 1 'apt remove muster' --uninstall
+rm "$package_unit"
+
 install --uninstall
 [ ! -e "$tree/opt/muster/bin/muster" ] || broken "the binary is still there"
 [ -d "$tree/var/lib/muster" ] || broken "the daemon's folder went without --purge"
+mkdir -p "$tree/var/lib/muster/member"
+echo '{ "engine": { "kind": "embedded" } }' >"$tree/var/lib/muster/member/node.json"
+echo 'MUSTER_DAEMON_ARGS=' >"$tree/etc/muster/daemon.env"
+: >"$tree/etc/systemd/system/muster.service"
+install --binary "$binary"
+[ -e "$drop_in" ] || broken "a node with the embedded engine got the sandbox"
 install --uninstall --purge
 [ ! -e "$tree/var/lib/muster" ] || broken "the daemon's folder is still there"
 install --uninstall
