@@ -8,14 +8,13 @@
 mod guardian;
 
 use std::{
+    io::Write,
     net::Ipv4Addr,
     path::Path,
-    process::{Command, Output},
+    process::{Command, Output, Stdio},
     thread,
     time::Duration,
 };
-
-use nix::unistd::geteuid;
 
 use self::guardian::Guardian;
 
@@ -40,31 +39,12 @@ struct Host {
     cable: String,
 }
 
-/// Returns `None` and prints the reason if this machine cannot make hosts. Panics instead with
-/// `CI=true`.
-#[must_use]
-pub fn present(test: &str) -> Option<()> {
-    let answers = |program: &str, version: &str| {
-        Command::new(program)
-            .arg(version)
-            .output()
-            .is_ok_and(|o| o.status.success())
-    };
-    let missing: Vec<&str> = [("ip", "-V"), ("iptables", "-V"), ("nsenter", "--version")]
-        .into_iter()
-        .filter(|(program, version)| !answers(program, version))
-        .map(|(program, _)| program)
-        .collect();
-    if missing.is_empty() && geteuid().is_root() {
-        return Some(());
-    }
-    let why = "it makes network namespaces, for which it needs root, ip, iptables and nsenter";
-    assert!(
-        !std::env::var("CI").is_ok_and(|ci| ci == "true"),
-        "{test} cannot run: {why}; missing: {missing:?}"
-    );
-    eprintln!("skipped {test}: {why}; missing: {missing:?}");
-    None
+/// Checks that this machine can make hosts.
+pub fn present() -> Result<(), String> {
+    muster_require::root()?;
+    [["ip", "-V"], ["iptables", "-V"], ["nsenter", "--version"]]
+        .iter()
+        .try_for_each(|words| muster_require::command(words))
 }
 
 impl Hosts {
@@ -200,6 +180,24 @@ impl Hosts {
         self.cut(host);
         thread::sleep(span);
         self.heal(host);
+    }
+
+    /// Like [`Hosts::cut_for`], but the host's link stays up, as when a switch fails. Its kernel keeps the
+    /// Ethernet addresses of its neighbours.
+    pub fn drop_frames_for(&self, host: usize, span: Duration) {
+        let cable = &self.hosts[host].cable;
+        // One process makes both changes. The start of a second one would prolong the fault on a busy machine.
+        let mut ip = Command::new("ip")
+            .args(["-batch", "-"])
+            .stdin(Stdio::piped())
+            .spawn()
+            .expect("ip runs");
+        let mut commands = ip.stdin.take().expect("a pipe");
+        writeln!(commands, "link set {cable} type bridge_slave state 0").expect("ip reads");
+        thread::sleep(span);
+        writeln!(commands, "link set {cable} type bridge_slave state 3").expect("ip reads");
+        drop(commands);
+        assert!(ip.wait().expect("ip exits").success());
     }
 
     /// Drops everything that `host` receives from `to`. The other direction still works.

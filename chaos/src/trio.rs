@@ -28,7 +28,9 @@ impl Trio {
         let hosts = match kind {
             Kind::Kill | Kind::Pause => None,
             Kind::Partition => {
-                hosts::present("partition").context("it needs hosts of its own")?;
+                hosts::present()
+                    .map_err(anyhow::Error::msg)
+                    .context("it needs hosts of its own")?;
                 Some(Hosts::make(MANAGERS))
             }
         };

@@ -76,6 +76,7 @@ impl Daemon {
     /// Prepares a daemon without starting it.
     #[must_use]
     pub fn prepare(program: &str, engine: Engine, place: DaemonAddress) -> Self {
+        crate::machine::share();
         let folder = tempfile::Builder::new()
             .prefix("muster-test-")
             .tempdir()
@@ -99,6 +100,12 @@ impl Daemon {
             cluster: None,
             _folder: folder,
         }
+    }
+
+    /// Gives the embedded engine of a daemon that has not run yet an image store of its own, as on a real host.
+    pub fn separate_images(&self) {
+        std::fs::remove_file(self.data_dir().join("engine/images"))
+            .expect("the link to the shared images");
     }
 
     /// Like [`Daemon::start`], and initializes a cluster.
@@ -322,6 +329,43 @@ impl Deref for Daemon {
     }
 }
 
+impl Daemon {
+    /// Returns the processes with this command that run beside the daemon, such as `network-process`.
+    #[must_use]
+    pub fn processes(&self, command: &str) -> Vec<nix::unistd::Pid> {
+        processes_with(&[command, &self.data_dir().to_string_lossy()])
+    }
+
+    /// Stops the ingress processes of a daemon that does not run.
+    pub fn stop_ingress(&self) {
+        for process in self.processes("ingress-process") {
+            // The process may have exited meanwhile.
+            let _ = nix::sys::signal::kill(process, Signal::SIGTERM);
+        }
+        wait::until("the node's port to be free", || {
+            TcpListener::bind(self.place.listen).map(drop)
+        });
+    }
+}
+
+/// Returns the processes of this machine that have all these arguments.
+#[must_use]
+pub fn processes_with(arguments: &[&str]) -> Vec<nix::unistd::Pid> {
+    let processes = std::fs::read_dir("/proc").expect("the kernel lists processes");
+    let ids = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let has_arguments = |id: &i32| {
+        let line = std::fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
+        let has = |argument: &&str| {
+            line.split(|byte| *byte == 0)
+                .any(|word| word == argument.as_bytes())
+        };
+        arguments.iter().all(has)
+    };
+    ids.filter(has_arguments)
+        .map(nix::unistd::Pid::from_raw)
+        .collect()
+}
+
 impl Drop for Daemon {
     fn drop(&mut self) {
         // This may be the cleanup of a failed test, so errors here must not hide the test's own.
@@ -331,6 +375,10 @@ impl Drop for Daemon {
             drop(self.muster(&["leave", "--force"]).output());
         }
         drop(self.process.kill());
+        // The next test may need the ports before the process notices that its directory is gone.
+        for process in self.processes("ingress-process") {
+            let _ = nix::sys::signal::kill(process, nix::sys::signal::Signal::SIGKILL);
+        }
         // A killed daemon leaves the secrets of its tasks in memory, and its packet rules.
         if let Some(node) = self.record("node_id") {
             drop(std::fs::remove_dir_all(format!("/dev/shm/muster-{node}")));

@@ -38,22 +38,12 @@ fn is_embedded() -> bool {
     real() == Engine::Embedded
 }
 
-/// Returns `None` and prints a note if the engine cannot run here. Panics instead if `CI=true`.
-#[must_use]
-pub fn present(test: &str) -> Option<()> {
-    let (name, answer) = match is_embedded() {
-        true => ("the embedded engine", embedded::answers()),
-        false => ("Docker Engine", docker::answers()),
-    };
-    match answer {
-        Ok(()) => Some(()),
-        Err(why) if env::var("CI").is_ok_and(|ci| ci == "true") => {
-            panic!("{test} needs {name}: {why}")
-        }
-        Err(why) => {
-            eprintln!("skipped {test}: {why}");
-            None
-        }
+/// Checks that the engine can run here.
+pub fn present() -> Result<(), String> {
+    if is_embedded() {
+        embedded::answers()
+    } else {
+        docker::answers()
     }
 }
 

@@ -136,7 +136,10 @@ fn spawn(mut through: Command, cgroup: &str, folder: &Path) -> Child {
         .append(true)
         .open(folder.join("engine.log"))
         .expect("a log file");
+    // Swarm would otherwise pull an image that the host has for each task, and wait for a registry that no test
+    // host reaches.
     through
+        .env("DOCKER_SERVICE_PREFER_OFFLINE_IMAGE", "1")
         .args(["dockerd", "--config-file"])
         .arg(folder.join("engine.json"))
         .arg("--data-root")

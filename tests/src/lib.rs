@@ -3,14 +3,17 @@
 //!
 //! All resources are removed by the id that they were created with, even if a test fails.
 
+pub mod busybox;
 pub mod cluster;
 pub mod daemon;
 pub mod engine;
 pub mod host_engine;
+pub mod machine;
 pub mod private_engine;
 pub mod registry;
 pub mod released;
 pub mod settings;
+pub mod shop;
 pub mod site;
 pub mod small_disk;
 pub mod wait;

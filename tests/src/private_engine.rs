@@ -12,7 +12,7 @@ use std::{
 
 use nix::{
     sys::signal::{Signal, kill},
-    unistd::{Pid, geteuid},
+    unistd::Pid,
 };
 
 use crate::wait;
@@ -23,24 +23,10 @@ pub struct PrivateEngine {
     child: Option<Child>,
 }
 
-/// Returns `None` and prints a note if this machine cannot run a separate engine. Panics instead if
-/// `CI=true`.
-#[must_use]
-pub fn present(test: &str) -> Option<()> {
-    let found = Command::new("unshare")
-        .args(["--net", "dockerd", "--version"])
-        .output()
-        .is_ok_and(|output| output.status.success());
-    if found && geteuid().is_root() {
-        return Some(());
-    }
-    let why = "it runs an engine of its own, for which it needs dockerd, unshare and root";
-    assert!(
-        !std::env::var("CI").is_ok_and(|ci| ci == "true"),
-        "{test} cannot run: {why}"
-    );
-    eprintln!("skipped {test}: {why}");
-    None
+/// Checks that this machine can run a separate engine.
+pub fn present() -> Result<(), String> {
+    muster_require::root()?;
+    muster_require::command(&["unshare", "--net", "dockerd", "--version"])
 }
 
 impl PrivateEngine {

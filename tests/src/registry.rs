@@ -2,18 +2,14 @@
 //! TLS. It keeps pushed images when it is stopped and started again.
 
 use std::{
-    env,
     fs::{self, File},
     net::{Ipv4Addr, TcpStream},
     process::{Child, Command, Stdio},
 };
 
-use muster::demo::image::Image;
-use oci_client::{
-    Client, Reference,
-    client::{ClientConfig, ClientProtocol, Config, ImageLayer},
-    secrets::RegistryAuth,
-};
+use muster::demo::image::{Image, digest_of};
+use reqwest::{Client, RequestBuilder, Response};
+use serde_json::json;
 
 use crate::{
     daemon::free_port,
@@ -23,6 +19,7 @@ use crate::{
 
 const PROGRAM: &str = "docker-registry";
 
+const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 /// The only user of registries that need a login.
 pub const USER: &str = "anna";
 /// The question marks make the two alphabets of Base64 differ.
@@ -49,23 +46,9 @@ pub struct Pushed {
     pub digest: String,
 }
 
-/// Returns `None` and prints a note if no registry is installed. Panics instead if `CI=true`.
-#[must_use]
-pub fn present(test: &str) -> Option<()> {
-    if Command::new(PROGRAM)
-        .arg("--version")
-        .output()
-        .is_ok_and(|output| output.status.success())
-    {
-        return Some(());
-    }
-    let why = format!("it runs a registry of its own, for which it needs {PROGRAM}");
-    assert!(
-        !env::var("CI").is_ok_and(|ci| ci == "true"),
-        "{test} cannot run: {why}"
-    );
-    eprintln!("skipped {test}: {why}");
-    None
+/// Checks that a registry is installed.
+pub fn present() -> Result<(), String> {
+    muster_require::command(&[PROGRAM, "--version"])
 }
 
 impl Registry {
@@ -157,32 +140,43 @@ impl Registry {
     pub fn push(&mut self, version: &str, path: &str, tag: &str) -> Pushed {
         // Fails if this process has a provider already, which is as good.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let image = Image::new(version).expect("an image of the demo app");
-        let client = Client::new(ClientConfig {
-            protocol: ClientProtocol::Http,
-            ..ClientConfig::default()
-        });
-        let place = Reference::with_tag(self.address(), path.to_owned(), tag.to_owned());
-        let login = match self.needs_login {
-            true => RegistryAuth::Basic(USER.to_owned(), PASSWORD.to_owned()),
-            false => RegistryAuth::Anonymous,
-        };
+        let image =
+            Image::new(&self.name(&format!("{path}:{version}"))).expect("an image of the demo app");
         let id = image.id();
-        let layers = [ImageLayer::oci_v1(image.layer, None)];
-        let config = Config::oci_v1(image.config, None);
-        let digest = block_on(async {
-            let pushed = client.push(&place, &layers, config, &login, None).await;
-            pushed.expect("the registry takes the image");
-            client.fetch_manifest_digest(&place, &login).await
+        let describe = |kind: &str, blob: &[u8]| json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": digest_of(blob), "size": blob.len()});
+        let manifest = json!({
+    "schemaVersion": 2, "mediaType": MANIFEST,
+    "config": describe("config.v1+json", &image.config), "layers": [describe("layer.v1.tar", &image.layer)],
+})
+.to_string();
+        let digest = digest_of(manifest.as_bytes());
+        let client = Client::builder().no_proxy().build().expect("a client");
+        let send = async |request: RequestBuilder| {
+            let response = request.basic_auth(USER, Some(PASSWORD)).send().await;
+            response
+                .and_then(Response::error_for_status)
+                .expect("the registry takes the image")
+        };
+        let base = format!("http://{}/v2/{path}", self.address());
+        block_on(async {
+            for blob in [image.config, image.layer] {
+                let begun = send(client.post(format!("{base}/blobs/uploads/"))).await;
+                let upload = begun.headers()["location"].to_str().expect("a URL");
+                send(
+                    client
+                        .put(format!("{upload}&digest={}", digest_of(&blob)))
+                        .body(blob),
+                )
+                .await;
+            }
+            let request = client.put(format!("{base}/manifests/{tag}"));
+            send(request.header("content-type", MANIFEST).body(manifest)).await;
         });
         let repository = self.name(path);
         if !self.pushed.contains(&repository) {
             self.pushed.push(repository);
         }
-        Pushed {
-            id,
-            digest: digest.expect("a pushed image has a digest"),
-        }
+        Pushed { id, digest }
     }
 }
 

@@ -15,11 +15,20 @@ pub const FIRST: &str = "1d02680";
 /// The last version without secrets and configs.
 pub const BEFORE_SECRETS: &str = "2e02eab";
 
-/// Returns the folder with data that a released version wrote.
+/// The last version in which no-new-privileges was always on.
+pub const BEFORE_SECURITY_OPTIONS: &str = "e5a6e303";
+
+/// Returns the directory with data that a released version wrote. Data with images is kept beside the
+/// repository, with the release's program.
 #[must_use]
 pub fn data(release: &str) -> PathBuf {
+    let place = if release == BEFORE_SECURITY_OPTIONS {
+        "../../shared/released"
+    } else {
+        "released"
+    };
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("released")
+        .join(place)
         .join(release)
 }
 
@@ -30,21 +39,14 @@ pub struct Program {
 }
 
 impl Program {
-    /// Returns the program of the first release, which is kept beside the repository. Without it,
-    /// prints a note and returns `None`. With `CI=true` that is a failure.
-    #[must_use]
-    pub fn first(test: &str) -> Option<Self> {
-        let packed =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/released/1d02680/muster.xz");
-        if !packed.exists() {
-            let why = "it needs the program of the first release in ../shared/released";
-            assert!(
-                !env::var("CI").is_ok_and(|ci| ci == "true"),
-                "{test} cannot run: {why}"
-            );
-            eprintln!("skipped {test}: {why}");
-            return None;
-        }
+    /// Returns the program of a release, which is kept beside the repository.
+    pub fn of(release: &str) -> Result<Self, String> {
+        let packed = format!("../shared/released/{release}/muster.xz");
+        let packed = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("..")
+            .join(&packed)
+            .canonicalize()
+            .map_err(|_| format!("it needs {packed}"))?;
         let unpacked = Command::new("xz")
             .arg("-dc")
             .arg(&packed)
@@ -57,7 +59,7 @@ impl Program {
         fs::write(program.path(), unpacked.stdout).expect("the program is written");
         fs::set_permissions(program.path(), fs::Permissions::from_mode(0o755))
             .expect("the program is executable");
-        Some(program)
+        Ok(program)
     }
 
     #[must_use]

@@ -24,14 +24,12 @@ pub struct Site {
     pub images: Images,
 }
 
-/// Returns `None` and prints a note if this machine cannot make hosts with engines. Panics instead
-/// if `CI=true`.
-#[must_use]
-pub fn present(test: &str) -> Option<()> {
-    hosts::present(test)?;
+/// Checks that this machine can make hosts with engines.
+pub fn present() -> Result<(), String> {
+    hosts::present()?;
     match engine::real() {
-        Engine::Embedded => engine::present(test),
-        Engine::Docker | Engine::DockerAt(_) | Engine::Sim => private_engine::present(test),
+        Engine::Embedded => engine::present(),
+        Engine::Docker | Engine::DockerAt(_) | Engine::Sim => private_engine::present(),
     }
 }
 
@@ -39,6 +37,7 @@ impl Site {
     /// The nodes on the first hosts become managers.
     #[must_use]
     pub fn make(program: &str, count: usize, managers: usize) -> Self {
+        crate::machine::share();
         let images = Images::make(&["1.0.0"]);
         let hosts = Hosts::make(count);
         let (mut engines, mut nodes) = (Vec::new(), Vec::new());
@@ -74,11 +73,35 @@ impl Site {
         self.cluster[0].ok(&words);
     }
 
-    /// Simulates a power failure. The host does not come back.
+    /// Returns the host that a volume is pinned to, according to the manager on the host `ask`.
+    #[must_use]
+    pub fn host_of_volume(&self, ask: usize, name: &str) -> usize {
+        let node = self.cluster[ask].ok(&["volume", "inspect", "--format", "{{.NodeID}}", name]);
+        let mut nodes = self.cluster.nodes().iter();
+        nodes
+            .position(|daemon| daemon.node_id() == node.trim())
+            .expect("the volume is on a node")
+    }
+
+    /// Starts a host again after [`Site::power_off`].
+    pub fn power_on(&mut self, host: usize) {
+        self.hosts.heal(host);
+        if engine::real() != Engine::Embedded {
+            self.engines.insert(
+                host.min(self.engines.len()),
+                HostEngine::start_with(&self.hosts, host, SETTINGS),
+            );
+        }
+        self.cluster[host].restart();
+    }
+
+    /// Simulates a power failure.
     pub fn power_off(&mut self, host: usize) {
         self.hosts.power_off(host);
         // Waits for the remains of its processes.
-        self.cluster[host].kill();
+        if self.cluster[host].pid().is_some() {
+            self.cluster[host].kill();
+        }
         self.cluster[host].kill_containers();
         if host < self.engines.len() {
             drop(self.engines.remove(host));

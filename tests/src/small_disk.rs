@@ -8,34 +8,19 @@ use std::{
     process::Command,
 };
 
-use nix::unistd::geteuid;
-
 #[derive(Debug)]
 pub struct SmallDisk {
     mounted: PathBuf,
     _image: tempfile::NamedTempFile,
 }
 
-/// Returns `None` and prints a note if file systems cannot be mounted. Panics instead if `CI=true`.
-#[must_use]
-pub fn present(test: &str) -> Option<()> {
-    let is_there =
-        |program: &str, version: &str| Command::new(program).arg(version).output().is_ok();
-    if geteuid().is_root()
-        && is_there("mkfs.ext4", "-V")
-        && is_there("mount", "--version")
-        && can_mount()
-    {
-        return Some(());
-    }
-    let why =
-        "it mounts a file system of its own, for which it needs root, mkfs.ext4 and loop devices";
-    assert!(
-        !std::env::var("CI").is_ok_and(|ci| ci == "true"),
-        "{test} cannot run: {why}"
-    );
-    eprintln!("skipped {test}: {why}");
-    None
+/// Checks that this machine can mount a file system on a loop device.
+pub fn present() -> Result<(), String> {
+    muster_require::root()?;
+    muster_require::command(&["mkfs.ext4", "-V"])?;
+    can_mount()
+        .then_some(())
+        .ok_or_else(|| "it needs loop devices".to_owned())
 }
 
 fn can_mount() -> bool {

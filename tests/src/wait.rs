@@ -7,7 +7,9 @@ use std::{
 };
 
 pub const DEADLINE: Duration = Duration::from_secs(90);
-const POLL: Duration = Duration::from_millis(50);
+/// Bounds of the delay between two checks, which grows with the wait. Most checks start a process.
+const POLL_MIN: Duration = Duration::from_millis(25);
+const POLL_MAX: Duration = Duration::from_millis(250);
 
 /// Calls `look` until it returns a value. Panics at the deadline with the last error.
 pub fn until<T, S: Debug>(what: &str, mut look: impl FnMut() -> Result<T, S>) -> T {
@@ -20,7 +22,7 @@ pub fn until<T, S: Debug>(what: &str, mut look: impl FnMut() -> Result<T, S>) ->
                     began.elapsed() < DEADLINE,
                     "waited {DEADLINE:?} in vain for {what}; last seen: {seen:#?}"
                 );
-                thread::sleep(POLL);
+                thread::sleep((began.elapsed() / 8).clamp(POLL_MIN, POLL_MAX));
             }
         }
     }

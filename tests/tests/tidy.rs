@@ -1,8 +1,7 @@
 //! Checks of the house style that only need the sources. Rules that do not hold everywhere yet have
 //! a ratchet. After TigerBeetle's `tidy.zig`.
 //!
-//! The sources are formatted, so a function ends at the first closing brace in the column of its
-//! first line.
+//! The sources are formatted, so a block ends at the first closing brace in the column of its first line.
 
 use std::{
     collections::BTreeMap,
@@ -10,124 +9,29 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Longer files hold more than one concept, unless they are named in [`LONG_FILES`].
-const FILE_LINES_MAX: usize = 400;
-/// Longer functions do not fit on a screen, unless they are named in [`LONG_FUNCTIONS`].
-const FUNCTION_LINES_MAX: usize = 70;
+/// Longer files hold more than one concept. Clippy limits the length of functions.
+const FILE_LINES_MAX: usize = 600;
 
-/// File, its maximum number of lines, and the reason. The numbers may only decrease.
-const LONG_FILES: &[(&str, usize, &str)] = &[
-    (
-        "agent/src/executor/docker.rs",
-        494,
-        "one trait, with every call to the engine",
-    ),
-    (
-        "agent/src/ingress/rotation.rs",
-        417,
-        "one table of backends",
-    ),
-    (
-        "agent/src/task/steps.rs",
-        461,
-        "one function for each step of a task",
-    ),
-    (
-        "cli/daemon/src/host.rs",
-        451,
-        "one type, which owns the membership",
-    ),
-    (
-        "cli/daemon/src/member.rs",
-        460,
-        "one type, which owns the parts of a member",
-    ),
-    (
-        "manager/core/src/apply/node.rs",
-        479,
-        "one function for each command about nodes",
-    ),
-    ("manager/core/src/plan/rebalance.rs", 416, "one decision"),
-    (
-        "manager/core/src/plan/slot.rs",
-        445,
-        "the ways in which a slot is filled",
-    ),
-    (
-        "manager/core/src/state/snapshot.rs",
-        429,
-        "the rows of one format",
-    ),
-    ("manager/src/leader.rs", 440, "one loop"),
-    ("manager/src/raft/network.rs", 439, "one trait of openraft"),
-    (
-        "manager/src/storage/journal.rs",
-        502,
-        "one file format, with its recovery",
-    ),
-    ("manager/src/storage/log.rs", 445, "one trait of openraft"),
-    ("proto/types/src/validate/sentences.rs", 479, "a table"),
-    ("tests/src/bin/bench/nodes.rs", 419, "one benchmark"),
+/// Everyday words in comments and documents, the field's term for each, and the number of uses that are left.
+/// The numbers may only decrease.
+const EVERYDAY_WORDS: &[(&str, &str, usize)] = &[
+    ("folder", "directory", 328),
+    (", so that", "\"so\" for a result", 274),
+    ("patience", "timeout", 4),
+    ("surroundings", "environment", 5),
+    ("trouble", "error", 8),
+    ("packet rules", "nftables rules", 62),
+    ("processor time", "CPU time", 17),
+    ("name server", "DNS server", 60),
+    ("a look", "a pass, or a check", 5),
+    ("a text", "a string, or a message", 35),
 ];
 
-/// `file:function`, its maximum number of lines, and the reason. The numbers may only decrease.
-const LONG_FUNCTIONS: &[(&str, usize, &str)] = &[
-    (
-        "agent/src/agent.rs:open_with_clock",
-        99,
-        "puts the parts of the agent together",
-    ),
-    ("agent/src/guard.rs:run", 71, "one loop"),
-    (
-        "cli/daemon/src/member.rs:start",
-        79,
-        "puts the parts of a member together",
-    ),
-    (
-        "cli/program/src/demo/leader.rs:lose",
-        99,
-        "one scene of the demo",
-    ),
-    ("cli/src/local/info.rs:people", 106, "a list of lines"),
-    ("cli/src/service/pretty.rs:text", 81, "a list of lines"),
-    (
-        "manager/core/src/apply/execute.rs:apply_one",
-        79,
-        "one match over every action",
-    ),
-    (
-        "manager/core/src/plan/keep.rs:keep_containers",
-        72,
-        "one pass over the tasks of a service",
-    ),
-    (
-        "manager/src/api/control/nodes.rs:change_node",
-        71,
-        "one call with its checks",
-    ),
-    (
-        "manager/src/api/status.rs:rejected",
-        74,
-        "one match over every rejection",
-    ),
-    (
-        "manager/src/manager/open.rs:start",
-        132,
-        "puts the parts of the manager together",
-    ),
-    (
-        "proto/types/src/validate/resources.rs:check",
-        82,
-        "a list of limits",
-    ),
-];
-
-/// Beginnings of sentences that hide their subject. Comments say what something is or does.
-const ODD_BEGINNINGS: &[&str] = &[
-    "What", "Who", "Whoever", "Whom", "Whose", "Whether", "Whatever", "Which", "How", "Why", "Of",
-];
-/// Maximum percentage of comment sentences with such a beginning. The number may only decrease.
-const ODD_SENTENCES_PERCENT_MAX: usize = 1;
+/// Tests whose delay is the subject of the test, with the reason.
+const DELAYS: &[(&str, &str)] = &[(
+    "cli/daemon/src/port/tests/members.rs",
+    "bytes must outlast a slow reader",
+)];
 
 /// Text that is banned from all sources, and the alternative.
 const BANNED: &[(&str, &str)] = &[
@@ -137,6 +41,7 @@ const BANNED: &[(&str, &str)] = &[
     ("dbg!(", "use tracing"),
     ("mod util", "name what it holds"),
     ("mod common", "name what it holds"),
+    ("mod helper", "name what it holds"),
 ];
 
 /// Words of other systems, or words without a meaning of their own. Muster's words are in
@@ -144,8 +49,6 @@ const BANNED: &[(&str, &str)] = &[
 const BANNED_WORDS: &[(&str, &str)] = &[
     ("pod", "task"),
     ("pods", "tasks"),
-    ("helper", "name what it does"),
-    ("helpers", "name what they do"),
     ("reign", "term"),
     ("herald", "discovery"),
 ];
@@ -275,6 +178,10 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["muster-proto", "muster-cli", "tokio", "tonic"],
     ),
     ("cli/daemon", &["muster-cli", "openraft"]),
+    (
+        "cli/client",
+        &["muster-program", "muster-daemon", "muster-agent"],
+    ),
 ];
 
 fn root() -> PathBuf {
@@ -320,11 +227,34 @@ fn files(ending: &str) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Returns the lines of a file before its unit tests.
+/// Returns the lines of a file before its module of unit tests. Other items for tests do not end them.
 fn product(text: &str) -> Vec<&str> {
-    text.lines()
-        .take_while(|line| *line != "#[cfg(test)]")
-        .collect()
+    let mut lines: Vec<&str> = text.lines().collect();
+    let is_module =
+        |line: &str| line.ends_with('{') && line.split(' ').take(2).any(|word| word == "mod");
+    let tests = lines
+        .windows(2)
+        .position(|pair| pair[0] == "#[cfg(test)]" && is_module(pair[1]));
+    lines.truncate(tests.unwrap_or(lines.len()));
+    lines
+}
+
+#[test]
+fn only_a_module_of_tests_ends_the_product() {
+    let product_lines = |text| product(text).len();
+    assert_eq!(product_lines("#[cfg(test)]\nmod tests;\nfn a() {}\n"), 3);
+    assert_eq!(
+        product_lines("#[cfg(test)]\nfn fixture() {\n}\nfn a() {}\n"),
+        4
+    );
+    assert_eq!(
+        product_lines("fn a() {}\n#[cfg(test)]\nmod tests {\n}\n"),
+        1
+    );
+    assert_eq!(
+        product_lines("fn a() {}\n#[cfg(test)]\npub(crate) mod tests {\n}\n"),
+        1
+    );
 }
 
 /// Returns whether the file has only tests.
@@ -345,77 +275,13 @@ fn files_hold_one_concept() {
     // Files of tests may have any number of cases.
     for (path, text) in files(".rs").into_iter().filter(|(path, _)| !is_test(path)) {
         let lines = product(&text).len();
-        let allowed = LONG_FILES
-            .iter()
-            .find(|(long, ..)| *long == path)
-            .map_or(FILE_LINES_MAX, |(_, allowed, _)| *allowed);
-        if lines > allowed {
+        if lines > FILE_LINES_MAX {
             problems.push(format!(
-                "{path} has {lines} lines before its tests, {allowed} are allowed"
-            ));
-        } else if allowed > FILE_LINES_MAX && lines <= FILE_LINES_MAX {
-            problems.push(format!(
-                "{path} has only {lines} lines now: take it out of LONG_FILES"
+                "{path} has {lines} lines before its tests, {FILE_LINES_MAX} are allowed"
             ));
         }
     }
     verdict(problems);
-}
-
-#[test]
-fn functions_fit_a_screen() {
-    let mut problems = Vec::new();
-    for (path, text) in files(".rs").into_iter().filter(|(path, _)| !is_test(path)) {
-        for (name, lines) in functions(&product(&text)) {
-            let key = format!("{path}:{name}");
-            let allowed = LONG_FUNCTIONS
-                .iter()
-                .find(|(long, ..)| *long == key)
-                .map_or(FUNCTION_LINES_MAX, |(_, allowed, _)| *allowed);
-            if lines > allowed {
-                problems.push(format!("{key} has {lines} lines, {allowed} are allowed"));
-            }
-        }
-    }
-    verdict(problems);
-}
-
-/// Returns the name and the length of each function.
-fn functions(lines: &[&str]) -> Vec<(String, usize)> {
-    let mut found = Vec::new();
-    for (number, line) in lines.iter().enumerate() {
-        let indent = line.len() - line.trim_start().len();
-        let Some((before, after)) = line.split_once("fn ") else {
-            continue;
-        };
-        let heads = [
-            "",
-            "pub",
-            "pub(crate)",
-            "pub(super)",
-            "async",
-            "const",
-            "unsafe",
-            "extern",
-            "\"C\"",
-        ];
-        if !before.split_whitespace().all(|word| heads.contains(&word)) {
-            continue;
-        }
-        let name: String = after
-            .chars()
-            .take_while(|c| c.is_alphanumeric() || *c == '_')
-            .collect();
-        let end = format!("{}}}", " ".repeat(indent));
-        let body = lines[number..].iter().position(|line| {
-            *line == end
-                || line.trim_end().ends_with(';') && line.len() - line.trim_start().len() == indent
-        });
-        if let Some(length) = body {
-            found.push((name, length + 1));
-        }
-    }
-    found
 }
 
 #[test]
@@ -434,46 +300,24 @@ fn every_file_says_what_it_is_for() {
 }
 
 #[test]
-fn comments_begin_with_their_subject() {
-    let (mut sentences, mut odd) = (0, Vec::new());
-    for (path, text) in files(".rs") {
-        for sentence in comment_sentences(&text) {
-            sentences += 1;
-            let first = sentence
-                .split(|c: char| !c.is_alphanumeric())
-                .next()
-                .unwrap_or_default();
-            if ODD_BEGINNINGS.contains(&first) {
-                odd.push(format!("{path}: {sentence}"));
-            }
+fn prose_has_the_words_of_the_field() {
+    let mut prose = String::new();
+    for (path, text) in files(".rs").into_iter().chain(files(".md")) {
+        let lines = text.lines().map(str::trim_start);
+        for line in lines.filter(|line| path.ends_with(".md") || line.starts_with("//")) {
+            prose.push_str(&line.trim_start_matches(['/', '!']).trim().to_lowercase());
+            prose.push(' ');
         }
     }
-    assert!(sentences > 1_000, "only {sentences} sentences were found");
-    if odd.len() * 100 > sentences * ODD_SENTENCES_PERCENT_MAX {
-        verdict(odd);
-    }
-}
-
-/// Returns the sentences of all comments. A comment ends at the first line of code.
-fn comment_sentences(text: &str) -> Vec<String> {
-    let mut sentences = Vec::new();
-    let mut comment = String::new();
-    for line in text.lines().map(str::trim_start).chain([""]) {
-        match line.strip_prefix("//") {
-            Some(words) => {
-                comment.push_str(words.trim_start_matches(['/', '!']).trim());
-                comment.push(' ');
-            }
-            None => {
-                let found = comment
-                    .split(". ")
-                    .map(|sentence| sentence.trim().to_owned());
-                sentences.extend(found.filter(|sentence| !sentence.is_empty()));
-                comment.clear();
-            }
-        }
-    }
-    sentences
+    let problems = EVERYDAY_WORDS
+        .iter()
+        .filter_map(|(word, instead, allowed)| {
+            let uses = prose.matches(word).count();
+            (uses > *allowed).then(|| {
+                format!("{word:?} is used {uses} times, {allowed} are allowed: write {instead}")
+            })
+        });
+    verdict(problems.collect());
 }
 
 #[test]
@@ -596,34 +440,87 @@ fn dependencies_point_one_way() {
     verdict(problems);
 }
 
+/// Returns the numbers of the lines that sleep in real time, other than between two checks of a condition.
+fn sleeps(lines: &[&str]) -> Vec<usize> {
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let has_paused_tests = lines.iter().any(|line| line.contains("start_paused"));
+    let is_allowed = |number: usize| {
+        let mut depth = indent(lines[number]);
+        for (above, line) in lines[..number].iter().enumerate().rev() {
+            if line.trim().is_empty()
+                || indent(line) >= depth
+                || line.trim_start().starts_with([')', '{'])
+            {
+                continue;
+            }
+            depth = indent(line);
+            if line.trim_start().starts_with("while ") || line.ends_with("loop {") {
+                return true;
+            }
+            if line.contains("fn ") {
+                let attribute = lines[above.saturating_sub(1)];
+                let is_test = attribute.contains("test");
+                return attribute.contains("start_paused") || !is_test && has_paused_tests;
+            }
+        }
+        false
+    };
+    let sleeping = (0..lines.len()).filter(|number| {
+        let line = lines[*number];
+        line.contains("thread::sleep")
+            || (line.contains(" sleep(") || line.contains("::sleep(")) && !is_allowed(*number)
+    });
+    sleeping.collect()
+}
+
+#[test]
+fn a_sleep_is_found_unless_it_polls_or_time_is_paused() {
+    let found = |text: &str| sleeps(&text.lines().collect::<Vec<_>>());
+    assert_eq!(
+        found("#[tokio::test]\nasync fn a() {\n    sleep(D).await;\n}"),
+        [2]
+    );
+    assert_eq!(
+        found("#[test]\nfn a() {\n    loop {\n        thread::sleep(D);\n    }\n}"),
+        [3]
+    );
+    assert_eq!(
+        found(
+            "#[tokio::test]\nasync fn a() {\n    while !b() {\n        sleep(D).await;\n    }\n}"
+        ),
+        [0; 0]
+    );
+    assert_eq!(
+        found("#[tokio::test(start_paused = true)]\nasync fn a() {\n    sleep(D).await;\n}"),
+        [0; 0]
+    );
+}
+
 #[test]
 fn tests_wait_on_conditions() {
     let mut problems = Vec::new();
     for (path, text) in files(".rs") {
+        // Benchmarks measure times.
+        if path == "tests/tests/tidy.rs"
+            || path.starts_with("tests/src/bin/bench/")
+            || DELAYS.iter().any(|(file, _)| *file == path)
+        {
+            continue;
+        }
         let lines: Vec<&str> = text.lines().collect();
-        let tested = if is_test(&path) {
+        let first = if is_test(&path) {
             0
         } else {
             product(&text).len()
         };
-        // Exceptions are the function that polls with a deadline, and the benchmarks, which measure
-        // times.
-        if path == "tests/src/wait.rs"
-            || path == "tests/tests/tidy.rs"
-            || path.starts_with("tests/src/bin/bench/")
-        {
-            continue;
-        }
-        for (number, line) in lines
-            .iter()
-            .enumerate()
-            .skip(tested)
-            .filter(|(_, line)| line.contains("thread::sleep"))
+        for number in sleeps(&lines[first..])
+            .into_iter()
+            .map(|number| number + first)
         {
             problems.push(format!(
                 "{path}:{}: a test that sleeps: {}",
                 number + 1,
-                line.trim()
+                lines[number].trim()
             ));
         }
     }

@@ -1,6 +1,7 @@
 //! The nodes that run tasks, as far as a manager notices them. They send heartbeats and report that
 //! every task has reached its desired state. The tasks of jobs then succeed.
 
+use crate::volumes::Volumes;
 use std::time::Duration;
 
 use muster_manager::Handle;
@@ -30,12 +31,13 @@ async fn heartbeat(node: NodeId, leader: Handle, invariants: Invariants) {
 
 /// Sends the heartbeats of all nodes, except for an occasional one, and reports the tasks that
 /// changed.
-pub async fn serve(leader: &Handle, chance: &Chance, invariants: &Invariants) {
+pub async fn serve(leader: &Handle, chance: &Chance, volumes: &Volumes, invariants: &Invariants) {
     for node in WORKERS {
         if !chance.permille(50) {
             tokio::spawn(heartbeat(node, leader.clone(), invariants.clone()));
         }
         let reports: Vec<TaskReport> = leader.replica().read(|state| {
+            let assignments = muster_core::assign::assignments(state, node);
             let tasks = state.tasks_of_node(node).filter_map(|task| {
                 let is_of_job = state
                     .service(task.service_id)
@@ -45,6 +47,12 @@ pub async fn serve(leader: &Handle, chance: &Chance, invariants: &Invariants) {
                         if is_of_job && task.status.state == TaskState::Running =>
                     {
                         TaskState::Complete
+                    }
+                    DesiredState::Running
+                        if task.status.state < TaskState::Running
+                            && !volumes.start(node, assignments.get(&task.id)?, invariants) =>
+                    {
+                        TaskState::Rejected
                     }
                     DesiredState::Running => TaskState::Running,
                     DesiredState::Ready => TaskState::Ready,

@@ -180,5 +180,6 @@ fn spec(id: ServiceId, chance: &Chance) -> ServiceSpec {
         rollback: UpdateConfig::default(),
         endpoint: EndpointSpec::default(),
         as_written: AsWritten::default(),
+        credentials: None,
     }
 }

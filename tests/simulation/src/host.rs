@@ -17,7 +17,7 @@ use muster_manager::{
 use muster_types::{
     endpoint::Protocol,
     id::{ClusterId, NodeId},
-    pin::{ImagePin, Unresolved},
+    pin::{Resolution, Unresolved},
     registry::{Login, Unconfirmed},
 };
 use tokio_util::sync::CancellationToken;
@@ -291,7 +291,7 @@ impl Preflight for NoHost {
         &self,
         image: &str,
         _login: Option<&Login>,
-    ) -> Result<ImagePin, Unresolved> {
+    ) -> Result<Resolution, Unresolved> {
         Err(Unresolved::Unknown(format!("nobody here knows {image}")))
     }
 

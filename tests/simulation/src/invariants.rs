@@ -10,6 +10,7 @@ pub mod lease;
 pub mod log_matching;
 pub mod stamps;
 pub mod stopping;
+pub mod volumes;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

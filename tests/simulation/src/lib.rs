@@ -20,3 +20,4 @@ pub mod invariants;
 pub mod network;
 pub mod run;
 pub mod trace;
+pub mod volumes;

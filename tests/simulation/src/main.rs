@@ -1,6 +1,7 @@
 //! Does one run in this process: `muster-simulation --seed 17`. Prints the violations and exits
 //! with 1, or with 0 if there are none.
 
+use muster_simulation::volumes::Bug;
 use std::{thread, time::Duration};
 
 use clap::{Parser, ValueEnum};
@@ -15,6 +16,9 @@ struct Args {
     /// Also print the managers' log lines that match this filter of `tracing`, for example `info`
     #[arg(long)]
     log: Option<String>,
+    /// Plant a bug, which an invariant should find
+    #[arg(long, value_enum)]
+    plant: Option<Bug>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -66,7 +70,7 @@ fn main() -> anyhow::Result<()> {
         .enable_time()
         .start_paused(true)
         .build()?;
-    let report = runtime.block_on(run(args.seed, args.print.into()));
+    let report = runtime.block_on(run(args.seed, args.print.into(), args.plant));
     let (asked, acknowledged, reads) = report.counts;
     let (hash, lines) = report.trace;
     println!(

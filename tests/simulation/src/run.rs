@@ -1,6 +1,7 @@
 //! One run. A cluster forms, clients work during faults, the faults end, the cluster heals, and all
 //! invariants are checked.
 
+use crate::volumes::{Bug, Volumes};
 use std::time::Duration;
 
 use muster_core::command::{Command, Outcome};
@@ -35,7 +36,7 @@ pub struct Report {
 }
 
 /// Does the whole run for this seed on the current runtime.
-pub async fn run(seed: u64, print: Print) -> Report {
+pub async fn run(seed: u64, print: Print, bug: Option<Bug>) -> Report {
     let trace = Trace::new(print);
     let (invariants, ledger) = (Invariants::new(trace.clone()), Ledger::default());
     let network = Network::new(Chance::new(seed, "network"), trace.clone());
@@ -53,7 +54,7 @@ pub async fn run(seed: u64, print: Print) -> Report {
     match Cluster::form(world, managers).await {
         Ok(mut cluster) => {
             invariants.formed(managers);
-            live_through_faults(&mut cluster, &ledger, seed).await;
+            live_through_faults(&mut cluster, &ledger, &Volumes::new(bug), seed).await;
             let healed = heal(&mut cluster, &ledger).await;
             invariants.check(healed);
         }
@@ -66,7 +67,7 @@ pub async fn run(seed: u64, print: Print) -> Report {
     }
 }
 
-async fn live_through_faults(cluster: &mut Cluster, ledger: &Ledger, seed: u64) {
+async fn live_through_faults(cluster: &mut Cluster, ledger: &Ledger, volumes: &Volumes, seed: u64) {
     let faults = Chance::new(seed, "faults");
     let end = Instant::now() + FAULTS;
     let mut clients = Vec::new();
@@ -102,19 +103,22 @@ async fn live_through_faults(cluster: &mut Cluster, ledger: &Ledger, seed: u64) 
                     Chance::new(agents.draw(), "round"),
                     cluster.world.invariants.clone(),
                 );
-                tokio::spawn(async move { agents::serve(&leader, &chance, &invariants).await });
+                let volumes = volumes.clone();
+                tokio::spawn(async move {
+                    agents::serve(&leader, &chance, &volumes, &invariants).await
+                });
             }
             agents_at = next + agents.millis(500..1_000);
         }
         for (chance, at) in clients.iter_mut().filter(|(_, at)| *at == next) {
-            act(cluster, ledger, chance);
+            act(cluster, ledger, volumes, chance);
             *at = next + chance.millis(20..300);
         }
     }
 }
 
 /// Starts a client's next step, which runs in the background for as long as it takes.
-fn act(cluster: &Cluster, ledger: &Ledger, chance: &Chance) {
+fn act(cluster: &Cluster, ledger: &Ledger, volumes: &Volumes, chance: &Chance) {
     let anyone = usize::try_from(chance.below(cluster.hosts.len() as u64)).unwrap_or(0);
     let leader = if chance.permille(800) {
         cluster.leader()
@@ -129,11 +133,13 @@ fn act(cluster: &Cluster, ledger: &Ledger, chance: &Chance) {
         cluster.world.trace.clone(),
         cluster.world.invariants.clone(),
     );
-    let step = Chance::new(chance.draw(), "step");
+    let (step, volumes) = (Chance::new(chance.draw(), "step"), volumes.clone());
     tokio::spawn(async move {
         if step.permille(250) {
             let seen = clients::read(&manager, &ledger).await;
             invariants.check(seen);
+        } else if step.permille(250) {
+            volumes.act(&manager, &step).await;
         } else {
             clients::write(&manager, &ledger, &step, &trace).await;
         }

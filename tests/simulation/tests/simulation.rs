@@ -108,3 +108,16 @@ fn the_same_seed_gives_the_same_trace() {
         );
     }
 }
+
+#[test]
+fn the_invariants_of_volumes_find_planted_bugs() {
+    for (bug, violation) in [
+        ("unpinned", "starts empty without a reset"),
+        ("keeps-former-data", "starts on an older generation"),
+    ] {
+        let found = (SEEDS.0..=SEEDS.1)
+            .find(|seed| said(&run(*seed, &["--plant", bug])).contains(violation));
+        println!("{bug}: seed {found:?}");
+        assert!(found.is_some(), "no seed finds the bug {bug}");
+    }
+}

@@ -11,7 +11,7 @@ use std::{
     time::SystemTime,
 };
 
-use muster::demo::image::{self, Image};
+use muster::demo::image::Image;
 use muster_engine::{Containers, State};
 use muster_images::{Program, Store};
 use muster_network::plumbing;
@@ -76,7 +76,7 @@ pub(super) fn images() -> Arc<ImageFolder> {
 }
 
 pub(super) fn make_image(name: &str) {
-    let image = image::version(name).and_then(|version| Image::new(&version));
+    let image = Image::new(name);
     let bytes = image.and_then(|image| image.archive(name));
     let mut archive = tempfile::tempfile().expect("a temporary file");
     let written = archive.write_all(&bytes.expect("an image of the demo app"));

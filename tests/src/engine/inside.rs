@@ -29,6 +29,12 @@ impl Inside {
         String::from_utf8_lossy(&text.expect("the process runs")).into_owned()
     }
 
+    /// Returns the path at which this host reaches a file of the container. `path` must not have absolute links.
+    #[must_use]
+    pub fn file(self, path: &str) -> PathBuf {
+        format!("{PROC}/{}/root{path}", self.0).into()
+    }
+
     /// Returns what the standard input leads to.
     #[must_use]
     pub fn input(self) -> PathBuf {

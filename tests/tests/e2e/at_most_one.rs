@@ -2,6 +2,7 @@
 //! starts, whatever happens to its node. The tests compare the times that the engine recorded, and
 //! no reports of nodes.
 
+use muster_require::require;
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_chaos::hosts::{self, Hosts};
@@ -177,10 +178,8 @@ fn check(
 
 #[test]
 fn never_two_at_once() {
-    let test = "never_two_at_once";
-    let (Some(()), Some(())) = (hosts::present(test), engine::present(test)) else {
-        return;
-    };
+    require!(hosts::present());
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let image = images.name("1.0.0");
     let hosts = Hosts::make(HOSTS);
@@ -262,10 +261,8 @@ fn never_two_at_once() {
 /// when their node is back.
 #[test]
 fn a_returning_node_stops_its_surplus_tasks() {
-    let test = "a_returning_node_stops_its_surplus_tasks";
-    let (Some(()), Some(())) = (hosts::present(test), engine::present(test)) else {
-        return;
-    };
+    require!(hosts::present());
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let image = images.name("1.0.0");
     let hosts = Hosts::make(HOSTS);

@@ -4,6 +4,7 @@ use muster_chaos::{
     Options, hosts, kill_daemon,
     managers::{self, Kind},
 };
+use muster_require::require;
 
 use crate::MUSTER;
 
@@ -51,8 +52,6 @@ fn managers_paused_while_clients_write_lose_no_acknowledged_write() {
 
 #[test]
 fn managers_cut_off_while_clients_write_lose_no_acknowledged_write() {
-    let Some(()) = hosts::present("managers_cut_off_while_clients_write") else {
-        return;
-    };
+    require!(hosts::present());
     managers_keep_their_word(Kind::Partition, 4);
 }

@@ -28,24 +28,12 @@ use crate::MUSTER;
 /// Sets the name of the host before the daemon starts. Network namespaces share the machine's name.
 const NAMED: &str = r#"hostname "$0" && exec "$@""#;
 
-/// Returns `None` and prints a note if this machine cannot make test hosts, or does not have a
-/// program. Panics instead if `CI=true`.
-fn present(test: &str, programs: &[&[&str]]) -> Option<()> {
-    hosts::present(test)?;
-    let runs = |words: &&&[&str]| {
-        let output = Command::new(words[0]).args(&words[1..]).output();
-        output.is_ok_and(|output| output.status.success())
-    };
-    let Some(missing) = programs.iter().find(|words| !runs(words)) else {
-        return Some(());
-    };
-    let missing = missing.join(" ");
-    assert!(
-        !std::env::var("CI").is_ok_and(|ci| ci == "true"),
-        "{test} cannot run: `{missing}` fails"
-    );
-    eprintln!("skipped {test}: `{missing}` fails");
-    None
+/// Checks that this machine can make test hosts, and has the programs.
+fn present(programs: &[&[&str]]) -> Result<(), String> {
+    hosts::present()?;
+    programs
+        .iter()
+        .try_for_each(|words| muster_require::command(words))
 }
 
 /// Starts a daemon on each of three hosts, `host1` to `host3`.

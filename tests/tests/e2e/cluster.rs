@@ -2,6 +2,7 @@
 //! and accepts writes while one manager dies.
 
 use muster_chaos::hosts::{self, Hosts};
+use muster_require::require;
 use muster_tests::{
     cluster::Cluster,
     daemon::{Daemon, Engine},
@@ -34,9 +35,7 @@ fn names(daemon: &Daemon) -> Vec<String> {
 
 #[test]
 fn three_hosts_form_a_cluster_with_the_printed_command() {
-    let Some(()) = hosts::present("three_hosts_form_a_cluster_with_the_printed_command") else {
-        return;
-    };
+    require!(hosts::present());
     let hosts = Hosts::make(3);
     let mut nodes: Vec<Daemon> = (0..3)
         .map(|host| Daemon::start_at(MUSTER, Engine::Sim, hosts.place(host)))
@@ -183,9 +182,7 @@ fn all_managers_killed_at_once_come_back_with_everything() {
 /// cut, all managers have the same state.
 #[test]
 fn a_leader_that_is_cut_off_takes_no_writes_and_catches_up() {
-    let Some(()) = hosts::present("a_leader_that_is_cut_off") else {
-        return;
-    };
+    require!(hosts::present());
     let hosts = Hosts::make(3);
     let cluster = Cluster::on(MUSTER, &hosts, &Engine::Sim, 3);
     create(&cluster[0], "before");

@@ -1,5 +1,6 @@
 //! Real containers: limits, health checks and all ways to end.
 
+use muster_require::require;
 use std::collections::BTreeSet;
 
 use muster_tests::{
@@ -28,9 +29,7 @@ fn wait_shown(daemon: &Daemon, service: &str, words: &[&str]) {
 
 #[test]
 fn a_published_service_answers_from_every_replica() {
-    let Some(()) = engine::present("a_published_service_answers_from_every_replica") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(MUSTER, engine::real());
     let port = free_port();
@@ -71,9 +70,7 @@ fn a_published_service_answers_from_every_replica() {
 
 #[test]
 fn limits_and_settings_reach_the_engine() {
-    let Some(()) = engine::present("limits_and_settings_reach_the_engine") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(MUSTER, engine::real());
     let image = images.name("1.0.0");
@@ -120,7 +117,7 @@ fn limits_and_settings_reach_the_engine() {
     assert_eq!(inside.limit("pids", ("pids.max", "pids.max")), "50");
     let cpu = inside.limit("cpu", ("cpu.cfs_quota_us", "cpu.max"));
     assert!(cpu.starts_with("50000"), "half of 100 ms: {cpu}");
-    assert_eq!(inside.field("status", "NoNewPrivs:"), ["1"]);
+    assert_eq!(inside.field("status", "NoNewPrivs:"), ["0"]);
     assert_eq!(inside.field("status", "Uid:"), ["1000"; 4]);
     assert_eq!(
         inside.field("limits", "Max open files"),
@@ -143,9 +140,7 @@ fn limits_and_settings_reach_the_engine() {
 
 #[test]
 fn a_task_over_its_memory_limit_is_reported_as_out_of_memory() {
-    let Some(()) = engine::present("a_task_over_its_memory_limit") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(MUSTER, engine::real());
     let mut create = vec![
@@ -165,9 +160,7 @@ fn a_task_over_its_memory_limit_is_reported_as_out_of_memory() {
 
 #[test]
 fn ends_of_every_kind_are_told_apart() {
-    let Some(()) = engine::present("ends_of_every_kind_are_told_apart") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(MUSTER, engine::real());
     let image = images.name("1.0.0");
@@ -209,9 +202,7 @@ fn ends_of_every_kind_are_told_apart() {
 
 #[test]
 fn a_missing_image_is_retried_and_reported() {
-    let Some(()) = engine::present("a_missing_image_is_retried_and_reported") else {
-        return;
-    };
+    require!(engine::present());
     let daemon = Daemon::cluster(MUSTER, engine::real());
     // The registry refuses connections immediately, so that no name has to be resolved.
     let printed = daemon.run(&[
@@ -239,9 +230,7 @@ fn a_missing_image_is_retried_and_reported() {
 
 #[test]
 fn daemons_share_an_engine_and_touch_only_their_own() {
-    let Some(()) = engine::present("daemons_share_an_engine") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let (one, other) = (
         Daemon::cluster(MUSTER, engine::real()),

@@ -1,6 +1,7 @@
 //! The daemon is killed with SIGKILL during its work. Afterwards the services are as requested,
 //! with no orphaned and no duplicate container.
 
+use muster_require::require;
 use std::collections::BTreeSet;
 
 use muster_tests::{
@@ -44,9 +45,7 @@ fn no_orphan_and_no_double(daemon: &Daemon, service: &str, count: usize) {
 
 #[test]
 fn killed_in_the_middle_of_create() {
-    let Some(()) = engine::present("killed_in_the_middle_of_create") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let mut daemon = Daemon::cluster(MUSTER, engine::real());
     daemon.ok(&[
@@ -75,9 +74,7 @@ fn killed_in_the_middle_of_create() {
 
 #[test]
 fn killed_in_the_middle_of_an_update() {
-    let Some(()) = engine::present("killed_in_the_middle_of_an_update") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0", "2.0.0"]);
     let mut daemon = Daemon::cluster(MUSTER, engine::real());
     let (first, second) = (images.name("1.0.0"), images.name("2.0.0"));
@@ -144,9 +141,7 @@ fn killed_in_the_middle_of_an_update() {
 
 #[test]
 fn containers_outlive_the_daemon() {
-    let Some(()) = engine::present("containers_outlive_the_daemon") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let mut daemon = Daemon::cluster(MUSTER, engine::real());
     daemon.ok(&[

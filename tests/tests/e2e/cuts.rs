@@ -2,6 +2,7 @@
 //! whether a worker, a follower or the leader is cut off. After the loss of a leader, its successor
 //! gives every node a new lease.
 
+use muster_require::require;
 use std::{collections::BTreeSet, time::Duration};
 
 use muster_tests::{
@@ -17,6 +18,9 @@ const WORKER: usize = 3;
 const HOSTS: usize = 4;
 /// Two thirds of the lease of 3 s.
 const CUT: Duration = Duration::from_secs(2);
+/// A host whose link goes down forgets its neighbours, and sends an ARP request each second. After more than
+/// 2 s, only the request at 3 s gets through, when the lease is over.
+const LINK_DOWN: Duration = Duration::from_millis(1_500);
 /// Number of cuts for each kind of host.
 const ROUNDS: usize = 3;
 /// One service that keeps running in isolation, and one that stops.
@@ -79,10 +83,8 @@ impl Field {
 
 #[test]
 fn a_cut_shorter_than_the_lease_restarts_nothing() {
-    let test = "a_cut_shorter_than_the_lease_restarts_nothing";
-    let Some(()) = site::present(test) else {
-        return;
-    };
+    require!(site::present());
+    muster_tests::machine::use_alone();
     let field = Field::make();
     let before = field.tasks(0);
     assert_eq!(before.len(), SERVICES.len() * HOSTS);
@@ -98,12 +100,16 @@ fn a_cut_shorter_than_the_lease_restarts_nothing() {
             let ask = (0..MANAGERS)
                 .find(|manager| *manager != host)
                 .expect("another manager");
-            field.0.hosts.cut_for(host, CUT);
+            if round == 0 {
+                field.0.hosts.cut_for(host, LINK_DOWN);
+            } else {
+                field.0.hosts.drop_frames_for(host, CUT);
+            }
             // A new service gets a task on that host. By then the node has a session again and has
             // sent its reports.
             let probe = format!("probe-{round}-{kind}");
             field.create(ask, &probe, "keep");
-            let context = format!("the {kind}'s host was cut off for {CUT:?}, round {round}");
+            let context = format!("the {kind}'s host was cut off in round {round}");
             assert_eq!(field.tasks(ask), before, "{context}");
             assert_eq!(field.leases_over(), over, "{context}");
             field.0.cluster[ask].ok(&["service", "rm", &probe]);

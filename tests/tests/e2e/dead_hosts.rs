@@ -1,6 +1,7 @@
 //! Clients of a service with one task on a host that lost its power. The tasks are simulated. On
 //! each host, the demo app answers for its task.
 
+use muster_require::require;
 use std::{
     fs,
     io::{self, BufRead, BufReader, Read, Write},
@@ -105,9 +106,7 @@ const POST: &str = "POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 2\r\n\r\nok"
 
 #[test]
 fn clients_of_a_host_without_power_are_served_elsewhere() {
-    let Some(()) = hosts::present("clients_of_a_host_without_power") else {
-        return;
-    };
+    require!(hosts::present());
     let hosts = Hosts::make(4);
     let mut cluster = Cluster::on(MUSTER, &hosts, &Engine::Sim, 3);
     cluster.wait_ready(0);

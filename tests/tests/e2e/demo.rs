@@ -1,5 +1,6 @@
 //! The demo does what the README says and leaves nothing behind, however it ends.
 
+use muster_require::require;
 use std::{
     path::Path,
     process::{Command, Stdio},
@@ -48,10 +49,20 @@ fn cluster_kept(printed: &str) -> &str {
 }
 
 #[test]
+fn an_image_of_the_demo_has_the_same_id_whenever_it_is_made() {
+    let image = muster::demo::image::Image::new("myapp:1.0.0").expect("an image");
+    assert!(!String::from_utf8_lossy(&image.config).contains("created"));
+    assert_eq!(
+        image.id(),
+        muster::demo::image::Image::new("myapp:1.0.0")
+            .expect("an image")
+            .id()
+    );
+}
+
+#[test]
 fn the_demo_runs_and_leaves_nothing() {
-    let Some(()) = engine::present("the_demo_runs_and_leaves_nothing") else {
-        return;
-    };
+    require!(engine::present());
     let folder = tempfile::tempdir().unwrap();
     let output = demo(folder.path()).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -77,9 +88,7 @@ fn the_demo_runs_and_leaves_nothing() {
 
 #[test]
 fn the_demo_cleans_up_when_it_is_interrupted() {
-    let Some(()) = engine::present("the_demo_cleans_up_when_it_is_interrupted") else {
-        return;
-    };
+    require!(engine::present());
     let folder = tempfile::tempdir().unwrap();
     let mut child = demo(folder.path())
         .stdout(Stdio::piped())
@@ -119,9 +128,7 @@ fn the_demo_cleans_up_when_it_is_interrupted() {
 /// The printed commands for talking to the three nodes and for ending them work as printed.
 #[test]
 fn the_demo_keeps_its_cluster_and_says_how_to_end_it() {
-    let Some(()) = engine::present("the_demo_keeps_its_cluster") else {
-        return;
-    };
+    require!(engine::present());
     let folder = tempfile::tempdir().unwrap();
     let output = demo(folder.path()).arg("--keep").output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -1,5 +1,6 @@
 //! Files that are shipped with the binary.
 
+use muster_require::require;
 use std::{fs, os::unix::net::UnixListener, path::Path, process::Command};
 
 #[test]
@@ -7,14 +8,7 @@ fn install_sh_passes_its_checks() {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/test-install.sh");
     // These scripts are the only ones in the workspace. Hosts without a POSIX shell do not run
     // them.
-    if !Path::new("/bin/sh").exists() {
-        assert!(
-            !std::env::var("CI").is_ok_and(|ci| ci == "true"),
-            "install_sh_passes_its_checks needs /bin/sh"
-        );
-        eprintln!("skipped install_sh_passes_its_checks: there is no /bin/sh");
-        return;
-    }
+    require!(muster_require::command(&["/bin/sh", "-c", ":"]));
     let output = Command::new("/bin/sh")
         .arg(script)
         .output()
@@ -32,10 +26,7 @@ fn install_sh_passes_its_checks() {
 
 #[test]
 fn install_sh_prepares_the_kernel_for_networks() {
-    if !Path::new("/bin/sh").exists() {
-        eprintln!("skipped install_sh_prepares_the_kernel_for_networks: there is no /bin/sh");
-        return;
-    }
+    require!(muster_require::command(&["/bin/sh", "-c", ":"]));
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
     let tree = tempfile::tempdir().expect("a folder");
     let installed = Command::new("/bin/sh")
@@ -56,12 +47,7 @@ fn install_sh_prepares_the_kernel_for_networks() {
 
 #[test]
 fn install_sh_keeps_the_sandbox_where_docker_engine_is() {
-    if !Path::new("/bin/sh").exists() {
-        eprintln!(
-            "skipped install_sh_keeps_the_sandbox_where_docker_engine_is: there is no /bin/sh"
-        );
-        return;
-    }
+    require!(muster_require::command(&["/bin/sh", "-c", ":"]));
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/install.sh");
     let tree = tempfile::tempdir().expect("a folder");
     let units = tree.path().join("etc/systemd/system");
@@ -86,4 +72,24 @@ fn install_sh_keeps_the_sandbox_where_docker_engine_is() {
     assert!(!install(), "an upgrade changes nothing");
     fs::remove_file(units.join("muster.service")).expect("the unit goes");
     assert!(install(), "containers would inherit the sandbox");
+}
+
+#[test]
+fn a_purge_keeps_the_key_of_the_backups() {
+    require!(muster_require::command(&["/bin/sh", "-c", ":"]));
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/install.sh");
+    let tree = tempfile::tempdir().expect("a directory");
+    let settings = tree.path().join("etc/muster");
+    fs::create_dir_all(&settings).expect("a directory");
+    for name in ["backup.key", "daemon.env"] {
+        fs::write(settings.join(name), "content").expect("a file");
+    }
+    let purged = Command::new("/bin/sh")
+        .arg(script)
+        .args(["--uninstall", "--purge", "--destdir"])
+        .arg(tree.path())
+        .output();
+    let purged = purged.expect("the script runs");
+    assert!(purged.status.success(), "{purged:?}");
+    assert!(settings.join("backup.key").exists() && !settings.join("daemon.env").exists());
 }

@@ -1,5 +1,6 @@
 //! Real disks that are filled to the last byte.
 
+use muster_require::require;
 use std::{fs, path::Path};
 
 use muster_tests::{
@@ -66,9 +67,7 @@ fn unfinished(folder: &Path) -> usize {
 
 #[test]
 fn a_leader_whose_disk_is_full_gives_way_and_is_a_manager_again_when_there_is_room() {
-    let Some(()) = small_disk::present("a_leader_whose_disk_is_full") else {
-        return;
-    };
+    require!(small_disk::present());
     let network = Loopback::random();
     let (disk, first) = on_a_small_disk(network);
     let others = (1..3).map(|number| Daemon::start_at(MUSTER, Engine::Sim, network.place(number)));
@@ -108,9 +107,7 @@ fn a_leader_whose_disk_is_full_gives_way_and_is_a_manager_again_when_there_is_ro
 
 #[test]
 fn a_single_manager_on_a_full_disk_acknowledges_nothing_keeps_everything_and_heals() {
-    let Some(()) = small_disk::present("a_single_manager_on_a_full_disk") else {
-        return;
-    };
+    require!(small_disk::present());
     let (disk, mut daemon) = on_a_small_disk(Loopback::random());
     daemon.init();
     created(&daemon, "before");

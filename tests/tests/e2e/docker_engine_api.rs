@@ -1,6 +1,7 @@
 //! Containers, images and logs through Docker's API of a daemon, with a client that knows nothing of Muster.
 //! With Docker Engine, the test has an engine of its own.
 
+use muster_require::require;
 use std::{collections::HashMap, fs};
 
 use bollard::{
@@ -33,16 +34,16 @@ struct Site {
 
 impl Site {
     /// Starts a cluster with the app as service `web`. The image comes through the API.
-    fn start(test: &str) -> Option<Self> {
+    fn start() -> Result<Self, String> {
         let (daemon, engine) = match engine::real() {
             Engine::Docker => {
-                private_engine::present(test)?;
+                private_engine::present()?;
                 let engine = PrivateEngine::start();
                 let daemon = Daemon::cluster(MUSTER, Engine::DockerAt(engine.socket()));
                 (daemon, Some(engine))
             }
             other => {
-                engine::present(test)?;
+                engine::present()?;
                 (Daemon::cluster(MUSTER, other), None)
             }
         };
@@ -55,7 +56,7 @@ impl Site {
         site.daemon
             .ok(&["service", "create", "--name", "web", IMAGE]);
         site.daemon.wait_running("web", 1);
-        Some(site)
+        Ok(site)
     }
 
     async fn client(&self) -> Docker {
@@ -84,10 +85,7 @@ async fn text<E: std::fmt::Debug>(output: impl Stream<Item = Result<LogOutput, E
 
 #[test]
 fn a_docker_client_reads_containers_and_runs_commands() {
-    let test = "a_docker_client_reads_containers_and_runs_commands";
-    let Some(site) = Site::start(test) else {
-        return;
-    };
+    let site = require!(Site::start());
     engine::block_on(async {
         let client = site.client().await;
         let id = container(&client, "web").await;
@@ -163,10 +161,7 @@ fn a_docker_client_reads_containers_and_runs_commands() {
 
 #[test]
 fn a_docker_client_types_into_a_service() {
-    let test = "a_docker_client_types_into_a_service";
-    let Some(site) = Site::start(test) else {
-        return;
-    };
+    let site = require!(Site::start());
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("stack.yaml");
     let stack =

@@ -1,5 +1,6 @@
 //! Docker Engine is stopped and started again under a running daemon.
 
+use muster_require::require;
 use muster_tests::{
     daemon::{Daemon, Engine},
     private_engine::{self, PrivateEngine},
@@ -23,9 +24,7 @@ fn make_image(engine: &PrivateEngine, name: &str) {
 
 #[test]
 fn services_come_back_with_the_engine() {
-    let Some(()) = private_engine::present("services_come_back_with_the_engine") else {
-        return;
-    };
+    require!(private_engine::present());
     let mut engine = PrivateEngine::start();
     make_image(&engine, "app:1");
     let daemon = Daemon::cluster(MUSTER, Engine::DockerAt(engine.socket()));
@@ -91,9 +90,7 @@ fn running(daemon: &Daemon, service: &str) -> Option<String> {
 /// The app exits with 0 when it is told to stop, like a job that has finished.
 #[test]
 fn tasks_that_the_engine_stopped_run_again_and_a_finished_job_does_not() {
-    let Some(()) = private_engine::present("tasks_that_the_engine_stopped_run_again") else {
-        return;
-    };
+    require!(private_engine::present());
     let mut engine = PrivateEngine::start();
     make_image(&engine, "app:1");
     let mut daemon = Daemon::cluster(MUSTER, Engine::DockerAt(engine.socket()));

@@ -1,6 +1,7 @@
 //! Commands in the containers of tasks, and the resources that tasks use, on other nodes than the one
 //! that is asked.
 
+use muster_require::require;
 use std::{
     fs::File,
     io::{Read, Write},
@@ -51,10 +52,7 @@ fn running(cluster: &Cluster) -> usize {
 
 #[test]
 fn a_command_on_another_node_has_input_output_and_an_exit_code() {
-    let Some(()) = engine::present("a_command_on_another_node_has_input_output_and_an_exit_code")
-    else {
-        return;
-    };
+    require!(engine::present());
     let (cluster, _images) = with_web();
     let long = "x".repeat(1 << 20);
     let mut child = exec(&cluster[0], &["-i", "-e", "COLOUR=blue"], Stdio::piped());
@@ -90,9 +88,7 @@ fn a_command_on_another_node_has_input_output_and_an_exit_code() {
 
 #[test]
 fn a_terminal_has_a_size_and_its_command_ends_with_it() {
-    let Some(()) = engine::present("a_terminal_has_a_size_and_its_command_ends_with_it") else {
-        return;
-    };
+    require!(engine::present());
     let (cluster, _images) = with_web();
     let size = Winsize {
         ws_row: 33,
@@ -145,9 +141,7 @@ fn a_terminal_has_a_size_and_its_command_ends_with_it() {
 
 #[test]
 fn the_use_of_every_nodes_tasks_is_shown() {
-    let Some(()) = engine::present("the_use_of_every_nodes_tasks_is_shown") else {
-        return;
-    };
+    require!(engine::present());
     let (cluster, _images) = with_web();
     let format = "{{.Name}} {{.PIDs}} {{.MemUsage}}";
     let shown = cluster[0].ok(&["stats", "--no-stream", "--format", format, "web"]);

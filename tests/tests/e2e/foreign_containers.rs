@@ -1,5 +1,6 @@
 //! Containers that are started with docker and connected to a network of the cluster.
 
+use muster_require::require;
 use std::net::SocketAddr;
 
 use bollard::{
@@ -128,10 +129,7 @@ fn refusals(site: &Site) {
 
 #[test]
 fn containers_started_with_docker_join_a_network() {
-    let test = "containers_started_with_docker_join_a_network";
-    let Some(()) = site::present(test) else {
-        return;
-    };
+    require!(site::present());
     let mut site = Site::make(MUSTER, 2, 1);
     let leader = &site.cluster[0];
     leader.ok(&["network", "create", "--attachable", "app"]);

@@ -1,6 +1,7 @@
 //! Test hosts that other tests rely on: they are connected, cut off, deaf in one direction, powered
 //! off, and removed afterwards.
 
+use muster_require::require;
 use std::{
     fs,
     net::{SocketAddr, TcpStream},
@@ -30,9 +31,7 @@ fn reaches(address: SocketAddr) -> bool {
 
 #[test]
 fn hosts_can_be_cut_off_and_leave_nothing_behind() {
-    let Some(()) = hosts::present("hosts_can_be_cut_off_and_leave_nothing_behind") else {
-        return;
-    };
+    require!(hosts::present());
     let hosts = Hosts::make(2);
     let daemon = Daemon::start_at(MUSTER, Engine::Sim, hosts.place(0));
     daemon.ok(&["init"]);
@@ -133,10 +132,8 @@ fn runs(engine: &HostEngine, id: &str) -> Option<bool> {
 
 #[test]
 fn a_host_without_power_runs_nothing_and_its_engine_keeps_its_data() {
-    let test = "a_host_without_power_runs_nothing";
-    let (Some(()), Some(())) = (hosts::present(test), private_engine::present(test)) else {
-        return;
-    };
+    require!(hosts::present());
+    require!(private_engine::present());
     let images = Images::make(&["1.0.0"]);
     let hosts = Hosts::make(1);
     let engine = HostEngine::start(&hosts, 0);

@@ -1,6 +1,7 @@
 //! `muster image` with a real daemon and its engine: on a host that is in no cluster yet, and with a
 //! container that uses the image.
 
+use muster_require::require;
 use std::{
     fs::{self, File},
     path::PathBuf,
@@ -26,7 +27,7 @@ impl Site {
             folder: tempfile::tempdir().unwrap(),
             name: format!("muster-test-{:08x}:1.0.0", rand::random::<u32>()),
         };
-        let archive = Image::new("1.0.0").unwrap().archive(&site.name).unwrap();
+        let archive = Image::new(&site.name).unwrap().archive(&site.name).unwrap();
         fs::write(site.archive(), archive).unwrap();
         site
     }
@@ -53,9 +54,7 @@ impl Drop for Site {
 
 #[test]
 fn an_image_is_loaded_used_and_removed() {
-    let Some(()) = engine::present("an_image_is_loaded_used_and_removed") else {
-        return;
-    };
+    require!(engine::present());
     let mut site = Site::start();
     assert_eq!(site.id(), "");
     let archive = site.archive().display().to_string();
@@ -96,9 +95,7 @@ fn an_image_is_loaded_used_and_removed() {
 
 #[test]
 fn what_is_no_image_is_refused() {
-    let Some(()) = engine::present("what_is_no_image_is_refused") else {
-        return;
-    };
+    require!(engine::present());
     let site = Site::start();
     let file = |name: &str, content: &[u8]| {
         let path = site.folder.path().join(name);

@@ -1,5 +1,6 @@
 //! Jobs with real containers, while a leader dies.
 
+use muster_require::require;
 use std::collections::BTreeMap;
 
 use muster_tests::{
@@ -27,9 +28,7 @@ fn tasks(daemon: &Daemon) -> BTreeMap<String, Vec<(String, String)>> {
 
 #[test]
 fn the_loss_of_the_leader_repeats_no_finished_task() {
-    let Some(()) = engine::present("the_loss_of_the_leader_repeats_no_finished_task") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let mut cluster = Cluster::local(MUSTER, &engine::real(), 3, 0);
     cluster.wait_ready(0);

@@ -1,6 +1,7 @@
 //! Membership: accepted and refused joins with their messages, roles, leaving, removal, and nodes
 //! that return at another address.
 
+use muster_require::require;
 use std::{fs, net::TcpListener, path::Path};
 
 use muster_chaos::hosts::{self, Hosts};
@@ -622,9 +623,7 @@ fn empty(folder: &Path) {
 /// The second host joins with the address that its daemon detects.
 #[test]
 fn a_host_finds_its_own_address() {
-    let Some(()) = hosts::present("a_host_finds_its_own_address") else {
-        return;
-    };
+    require!(hosts::present());
     let hosts = Hosts::make(2);
     let mut first = Daemon::start_at(MUSTER, Engine::Sim, hosts.place(0));
     let mut second = Daemon::start_at(MUSTER, Engine::Sim, hosts.place(1));

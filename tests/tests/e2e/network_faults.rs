@@ -1,5 +1,6 @@
 //! Traffic between services while hosts are cut off from each other, and while an engine restarts.
 
+use muster_require::require;
 use muster_tests::{
     site::{self, Site},
     wait,
@@ -27,10 +28,7 @@ fn wait_answers(site: &Site, tasks: usize) {
 
 #[test]
 fn services_find_each_other_again_after_a_partition() {
-    let test = "services_find_each_other_again_after_a_partition";
-    let Some(()) = site::present(test) else {
-        return;
-    };
+    require!(site::present());
     let mut site = Site::make(MUSTER, 3, 1);
     create_services(&site);
     wait_answers(&site, 3);

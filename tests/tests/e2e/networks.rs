@@ -1,6 +1,7 @@
 //! Networks with real containers on several hosts: names, virtual addresses, the client's address,
 //! and traffic through every kind of change.
 
+use muster_require::require;
 use std::{
     collections::BTreeMap,
     fs,
@@ -89,8 +90,8 @@ pub(crate) fn failures(answers: &BTreeMap<String, u32>) -> Vec<(&String, &u32)> 
 }
 
 /// Makes the published service ask another one until the change has ended, and at least `least` times.
-/// No request may fail.
-pub(crate) fn ask_during(web: SocketAddr, name: &str, least: u32, change: impl FnOnce()) {
+/// No request may fail. Returns the number of requests.
+pub(crate) fn ask_during(web: SocketAddr, name: &str, least: u32, change: impl FnOnce()) -> u32 {
     let (has_ended, asked) = (AtomicBool::new(false), AtomicU32::new(0));
     let path = format!("/ask?name={name}&count={BATCH}");
     let client = || {
@@ -109,14 +110,12 @@ pub(crate) fn ask_during(web: SocketAddr, name: &str, least: u32, change: impl F
         has_ended.store(true, Ordering::Relaxed);
         changed.unwrap_or_else(|cause| panic::resume_unwind(cause));
     });
+    asked.into_inner()
 }
 
 #[test]
 fn services_talk_by_name_through_every_change() {
-    let test = "services_talk_by_name_through_every_change";
-    let Some(()) = site::present(test) else {
-        return;
-    };
+    require!(site::present());
     let mut site = Site::make(MUSTER, 3, 3);
     create_services(&site);
     changes_of_tasks(&site);
@@ -159,18 +158,7 @@ fn changes_of_tasks(site: &Site) {
 
 /// Returns the id of the process that keeps the networks of the daemon's node.
 fn network_process(daemon: &Daemon) -> Result<Pid, Vec<Pid>> {
-    let folder = daemon.data_dir().display().to_string();
-    let processes = fs::read_dir("/proc").expect("the kernel lists processes");
-    let ids = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    let found: Vec<Pid> = ids
-        .filter(|id: &i32| {
-            let line = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
-            let mut words = line.split(|byte| *byte == 0);
-            words.any(|word| word == b"network-process")
-                && words.any(|word| word == folder.as_bytes())
-        })
-        .map(Pid::from_raw)
-        .collect();
+    let found = daemon.processes("network-process");
     match found[..] {
         [one] => Ok(one),
         _ => Err(found),

@@ -1,6 +1,7 @@
 //! Options that Compose files give to the containers of a stack, as the engine and the programs in the
 //! containers see them.
 
+use muster_require::require;
 use std::{fs, net::Ipv4Addr};
 
 use muster::demo::load;
@@ -121,11 +122,13 @@ impl Shop {
 
 #[test]
 fn a_stack_has_its_options_in_the_containers() {
-    let Some(()) = engine::present("a_stack_has_its_options_in_the_containers") else {
-        return;
-    };
+    require!(engine::present());
     let shop = Shop::start();
     let web = format!("{}_web", shop.name);
+    // The network is on this machine, beside those of other clusters.
+    let pool = format!("10.{}.0.0/16", rand::random_range(100..128));
+    shop.daemon
+        .ok(&["cluster", "update", "--address-pool", &pool]);
     let file = shop.file("", "");
     shop.daemon
         .ok(&["stack", "deploy", "--quiet", "-c", &file, &shop.name]);
@@ -153,9 +156,7 @@ fn a_stack_has_its_options_in_the_containers() {
 
 #[test]
 fn a_volume_that_cannot_be_used_is_explained() {
-    let Some(()) = engine::present("a_volume_that_cannot_be_used_is_explained") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let name = format!("gone{}", free_port());
     let _volumes = Volumes(vec![format!("{name}-folder")]);
@@ -184,9 +185,7 @@ fn a_volume_that_cannot_be_used_is_explained() {
 
 #[test]
 fn logs_of_a_driver_that_cannot_be_read_say_so() {
-    let Some(()) = engine::present("logs_of_a_driver_that_cannot_be_read_say_so") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(MUSTER, engine::real());
     let image = images.name("1.0.0");

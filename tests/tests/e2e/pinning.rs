@@ -1,6 +1,7 @@
 //! A tag is resolved once, with a real registry. All tasks then run that digest, even if the tag
 //! moves.
 
+use muster_require::require;
 use std::{collections::BTreeMap, time::Duration};
 
 use muster_cli::{connect, object};
@@ -19,9 +20,9 @@ const DIGEST: &str = "{{.Spec.TaskTemplate.ContainerSpec.ImageDigest}}";
 /// Number of pauses that are compared. More would take longer.
 const PAUSES: usize = 3;
 
-fn present(test: &str) -> Option<()> {
-    engine::present(test)?;
-    registry::present(test)
+fn present() -> Result<(), String> {
+    engine::present()?;
+    registry::present()
 }
 
 fn digest(daemon: &Daemon) -> String {
@@ -46,9 +47,7 @@ fn runs_only(daemon: &Daemon, image: &Pushed, count: usize) {
 
 #[test]
 fn every_replica_runs_the_resolved_digest_even_if_the_tag_moves() {
-    let Some(()) = present("every_replica_runs_the_resolved_digest") else {
-        return;
-    };
+    require!(present());
     let mut registry = Registry::start();
     let stable = registry.name("app:stable");
     let first = registry.push("1.0.0", "app", "stable");
@@ -97,9 +96,7 @@ fn every_replica_runs_the_resolved_digest_even_if_the_tag_moves() {
 
 #[test]
 fn pinned_services_can_be_changed_without_their_registry() {
-    let Some(()) = present("pinned_services_can_be_changed_without_their_registry") else {
-        return;
-    };
+    require!(present());
     let mut registry = Registry::start();
     let stable = registry.name("app:stable");
     let pushed = registry.push("1.0.0", "app", "stable");
@@ -119,9 +116,7 @@ fn pinned_services_can_be_changed_without_their_registry() {
 
 #[test]
 fn an_update_to_an_image_that_its_registry_does_not_have_says_so_and_rolls_back() {
-    let Some(()) = present("an_update_to_an_image_that_its_registry_does_not_have") else {
-        return;
-    };
+    require!(present());
     let mut registry = Registry::start();
     let stable = registry.name("app:stable");
     let pushed = registry.push("1.0.0", "app", "stable");
@@ -147,9 +142,7 @@ fn an_update_to_an_image_that_its_registry_does_not_have_says_so_and_rolls_back(
 
 #[test]
 fn pulls_from_an_unreachable_registry_are_retried_with_growing_pauses() {
-    let Some(()) = present("pulls_from_an_unreachable_registry") else {
-        return;
-    };
+    require!(present());
     let mut registry = Registry::start();
     let pushed = registry.push("1.0.0", "app", "stable");
     let stable = registry.name("app:stable");
@@ -237,9 +230,7 @@ fn ended_attempts(daemon: &Daemon, service: &str) -> BTreeMap<Timestamp, Timesta
 
 #[test]
 fn an_unavailable_image_is_given_up_after_the_last_attempt_and_not_during_a_pause() {
-    let Some(()) = engine::present("an_unavailable_image_is_given_up") else {
-        return;
-    };
+    require!(engine::present());
     let daemon = Daemon::cluster(MUSTER, engine::real());
     let mut create = vec![
         "service",

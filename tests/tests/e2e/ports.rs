@@ -1,6 +1,7 @@
 //! Published ports with real containers on several hosts. The application sees the client's address,
 //! wherever its task runs.
 
+use muster_require::require;
 use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpStream, UdpSocket},
@@ -54,10 +55,7 @@ fn who_udp(server: SocketAddr) -> (String, String) {
 
 #[test]
 fn applications_see_the_addresses_of_their_clients() {
-    let test = "applications_see_the_addresses_of_their_clients";
-    let Some(()) = site::present(test) else {
-        return;
-    };
+    require!(site::present());
     let site = Site::make(MUSTER, 2, 1);
     site.cluster[0].ok(&["network", "create", "app"]);
     for (name, flags) in [

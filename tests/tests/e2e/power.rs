@@ -1,11 +1,8 @@
 //! A worker's host loses its power while clients send requests through the other nodes. Only
 //! requests that were sent to that host fail, and none fail after the node is known to be down.
 
-use std::{
-    collections::BTreeSet,
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use muster_require::require;
+use std::{collections::BTreeSet, net::SocketAddr, time::Instant};
 
 use muster::demo::load::{self, Connections, Load, Tally};
 use muster_tests::{
@@ -26,11 +23,9 @@ const KEPT_TURNS: usize = 10;
 /// Minimum number of requests of each client, before the power failure and again after the node is
 /// known to be down.
 const REQUESTS_MIN: u64 = 100;
-/// Time for the new list of backends to reach the other nodes.
-const NEWS: Duration = Duration::from_secs(1);
-/// Maximum duration of a request on a loaded machine. A request that was first sent to a dead host
-/// takes more than a second.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// Counts the attempts to connect to the address `LOST`.
+const COUNTER: &str = "add table ip test; add chain ip test out { type filter hook output priority 0; }; \
+                       add rule ip test out ip daddr LOST tcp flags syn counter";
 
 struct Field {
     site: Site,
@@ -138,17 +133,36 @@ impl Field {
         cut
     }
 
-    fn known_as_down(&self) -> Instant {
+    /// Runs `nft` on the worker that keeps running. Only its ingress connects to the lost host.
+    fn nft(&self, command: &str) -> String {
+        let output = self.site.hosts.command(1, "nft").arg(command).output();
+        let output = output.expect("nft runs");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    /// Waits until the managers and the backend lists of the other nodes show the loss.
+    fn known_as_down(&self) {
         let format = ["--format", "{{.ID}} {{.Status}}"];
         let lost = format!("{} Down", self.site.cluster[LOST].node_id());
         wait::until("the node to be known as down", || {
             let shown = self.site.cluster[0].ok(&[&["node", "ls"], &format[..]].concat());
             if shown.lines().any(|line| line == lost) {
-                Ok(Instant::now())
+                Ok(())
             } else {
                 Err(shown)
             }
-        })
+        });
+        let address = self.site.hosts.address(LOST).to_string();
+        for node in &self.site.cluster.nodes()[..LOST] {
+            wait::until(
+                "the list to reach the node",
+                || match std::fs::read_to_string(node.data_dir().join("agent/ingress.json")) {
+                    Ok(list) if !list.contains(&address) => Ok(()),
+                    other => Err(other),
+                },
+            );
+        }
     }
 }
 
@@ -177,26 +191,19 @@ fn wait_requests(loads: &[&Load]) {
 
 #[test]
 fn a_host_without_power_fails_only_requests_sent_to_it_before_it_is_known_as_down() {
-    let test = "a_host_without_power_fails_only_requests_sent_to_it";
-    let Some(()) = site::present(test) else {
-        return;
-    };
+    require!(site::present());
     let mut field = Field::make();
     let (kept, one_each) = (field.kept_to_each(), field.load(Connections::OneEach));
     let all: Vec<&Load> = kept.iter().chain(&one_each).collect();
     wait_requests(&all);
     let before: Vec<Tally> = kept.iter().map(Load::tally).collect();
     let cut = field.power_off();
-    let known = field.known_as_down();
-    wait::until("the list to reach all nodes", || {
-        if known.elapsed() > NEWS {
-            Ok(())
-        } else {
-            Err(known)
-        }
-    });
-    let later = field.load(Connections::OneEach);
+    field.known_as_down();
+    // Ends the attempts that began with the previous list.
     wait_requests(&all);
+    let known = Instant::now();
+    field.nft(&COUNTER.replace("LOST", &field.site.hosts.address(LOST).to_string()));
+    let later = field.load(Connections::OneEach);
     wait_requests(&later.iter().collect::<Vec<_>>());
     let (kept, one_each, later) = (
         field.finish(kept),
@@ -210,15 +217,15 @@ fn a_host_without_power_fails_only_requests_sent_to_it_before_it_is_known_as_dow
     );
     for tally in kept.iter().chain(&one_each) {
         assert!(
-            tally.failed_last.is_none_or(|began| began <= known + NEWS),
+            tally.failed_last.is_none_or(|began| began <= known),
             "a request failed after the node was known to be down: {tally:#?}"
         );
     }
-    // The ingress repeats a new connection to the dead host elsewhere, so that only its duration
-    // shows the attempt.
+    // The ingress repeats a new connection to the dead host elsewhere, so only its packets show the attempt.
+    let attempts = field.nft("list table ip test");
     assert!(
-        later.failed == 0 && later.slowest < ANSWER_MAX,
-        "a request was sent to the dead host after it was known to be down: {later:#?}"
+        later.failed == 0 && attempts.contains("packets 0 "),
+        "a request was sent to the dead host after it was known to be down: {later:#?} {attempts}"
     );
     // A kept connection to the dead host loses one request. No client opens a second connection to
     // a host that is gone.

@@ -1,6 +1,7 @@
 //! Recovery after a loss of quorum, and from a backup, while real containers run. None of them is
 //! touched.
 
+use muster_require::require;
 use std::{
     collections::BTreeSet,
     fs,
@@ -32,9 +33,7 @@ pub(crate) fn passphrase(folder: &Path, text: &str) -> PathBuf {
 
 #[test]
 fn quorum_lost_and_recovered_with_containers_untouched() {
-    let Some(()) = engine::present("quorum_lost_and_recovered") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let mut cluster = Cluster::local(MUSTER, &engine::real(), 3, 0);
     let id = cluster[0].cluster_id();
@@ -91,9 +90,7 @@ fn quorum_lost_and_recovered_with_containers_untouched() {
 /// The worker knows only one address, where no manager listens any more.
 #[test]
 fn a_manager_that_was_restored_elsewhere_contacts_the_workers() {
-    let Some(()) = engine::present("a_manager_that_was_restored_elsewhere") else {
-        return;
-    };
+    require!(engine::present());
     let folder = tempfile::tempdir().unwrap();
     let (file, secret) = (
         folder.path().join("cluster.backup"),

@@ -1,5 +1,7 @@
 //! Private images with a real registry: the login reaches the nodes that pull, and no disk.
 
+use muster_require::require;
+use muster_tests::daemon::Engine;
 use std::{
     fs::{self, File},
     io::{self, Write},
@@ -19,9 +21,9 @@ use serde_json::json;
 
 use crate::{MUSTER, secrets::found};
 
-fn present(test: &str) -> Option<()> {
-    engine::present(test)?;
-    registry::present(test)
+fn present() -> Result<(), String> {
+    engine::present()?;
+    registry::present()
 }
 
 /// Returns a registry with the private image `app:1`, and the image's name.
@@ -84,9 +86,7 @@ fn check_disks(cluster: &Cluster) {
 
 #[test]
 fn a_private_image_is_pulled_with_the_clusters_login() {
-    let Some(()) = present("a_private_image_is_pulled_with_the_clusters_login") else {
-        return;
-    };
+    require!(present());
     let (registry, image) = private_image();
     let cluster = Cluster::local(MUSTER, &engine::real(), 1, 1);
     cluster.wait_ready(0);
@@ -137,9 +137,7 @@ fn ask_api(daemon: &Daemon, request: &str, login: &str, body: &str) -> String {
 
 #[test]
 fn a_docker_client_logs_in_and_looks_up_an_image() {
-    let Some(()) = present("a_docker_client_logs_in_and_looks_up_an_image") else {
-        return;
-    };
+    require!(present());
     let (registry, image) = private_image();
     let daemon = Daemon::cluster(MUSTER, engine::real());
     let login = |password: &str| {
@@ -171,9 +169,7 @@ fn write_config(folder: &Path, registry: &Registry) {
 
 #[test]
 fn a_service_brings_the_login_of_the_docker_command() {
-    let Some(()) = present("a_service_brings_the_login_of_the_docker_command") else {
-        return;
-    };
+    require!(present());
     let (registry, image) = private_image();
     let daemon = Daemon::cluster(MUSTER, engine::real());
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -193,6 +189,78 @@ fn a_service_brings_the_login_of_the_docker_command() {
         "{said}"
     );
     daemon.wait_running("web", 1);
-    let shown = daemon.ok(&["registry", "ls", "--format", "{{.Server}} {{.User}}"]);
-    assert_eq!(shown, format!("{} {USER}", registry.address()));
+    assert_eq!(
+        daemon.ok(&["registry", "ls", "--quiet"]),
+        "",
+        "the credentials are the service's own"
+    );
+}
+
+#[test]
+fn credentials_of_a_deployment_belong_to_its_service() {
+    require!(present());
+    let (mut registry, image) = private_image();
+    registry.push("2.0.0", "other", "1");
+    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let login = json!({"username": USER, "password": PASSWORD}).to_string();
+    let spec = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": image}}});
+    let created = ask_api(
+        &daemon,
+        "POST /v1.41/services/create",
+        &login,
+        &spec.to_string(),
+    );
+    assert!(created.contains(" 201 "), "{created}");
+    daemon.wait_running("web", 1);
+    assert_eq!(daemon.ok(&["registry", "ls", "--quiet"]), "");
+    let other = daemon.run(&[
+        "service",
+        "create",
+        "--detach",
+        "--name",
+        "other",
+        &registry.name("other:1"),
+    ]);
+    assert!(other.stderr.contains("wants a login"), "{other:?}");
+}
+
+#[test]
+fn an_image_that_runs_is_found_by_its_tag_while_its_registry_is_away() {
+    require!(present());
+    let mut registry = Registry::start();
+    let pushed = registry.push("1.0.0", "app", "1");
+    let (daemon, image) = (
+        Daemon::cluster(MUSTER, engine::real()),
+        registry.name("app:1"),
+    );
+    let create = |name| {
+        daemon.run(&[
+            "service",
+            "create",
+            "--quiet",
+            "--health-tcp",
+            "8000",
+            "--name",
+            name,
+            &image,
+        ])
+    };
+    assert!(create("first").status.success());
+    registry.stop();
+    // The cluster knows the digest from the first service. Later only the embedded engine does.
+    let names = if engine::real() == Engine::Embedded {
+        &["second", "third"][..]
+    } else {
+        &["second"]
+    };
+    for name in names {
+        let created = create(name);
+        assert!(
+            created.status.success() && created.stderr.contains(&pushed.digest),
+            "{created:?}"
+        );
+        for service in daemon.ok(&["service", "ls", "--quiet"]).lines() {
+            daemon.ok(&["service", "rm", service]);
+        }
+    }
 }

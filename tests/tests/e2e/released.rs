@@ -1,5 +1,7 @@
 //! Data that released versions wrote, and their programs beside the present one.
 
+use muster_chaos::hosts::{self, Hosts};
+use muster_require::require;
 use std::{net::SocketAddr, path::Path, process::Command};
 
 use muster::demo::load::{self, Load};
@@ -108,10 +110,7 @@ fn data_from_before_secrets_opens_and_can_have_secrets() {
 
 #[test]
 fn an_update_by_the_first_release_keeps_younger_settings() {
-    let test = "an_update_by_the_first_release_keeps_younger_settings";
-    let Some(first) = Program::first(test) else {
-        return;
-    };
+    let first = require!(Program::of(released::FIRST));
     let mut daemon = Daemon::cluster(MUSTER, Engine::Sim);
     daemon.ok(&["network", "create", "app"]);
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -177,6 +176,8 @@ impl Web {
             &publish,
         ];
         cluster[0].ok(&[&create[..], &["--health-http", "8000/healthz", &image]].concat());
+        // A daemon with open connections takes seconds to stop, which is most of the default lease.
+        cluster[0].ok(&["cluster", "update", "--lease", "30s"]);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -214,6 +215,8 @@ impl Web {
             });
             let load = self.runtime.block_on(async { Load::start(target, 2) });
             self.cluster[node].stop();
+            // The runbook has this step for the way back to version 0.1.
+            self.cluster[node].stop_ingress();
             self.cluster[node].install(program);
             self.cluster[node].restart();
             self.cluster.wait_ready(manager);
@@ -230,10 +233,8 @@ impl Web {
 
 #[test]
 fn a_cluster_is_upgraded_one_host_at_a_time_and_back() {
-    let test = "a_cluster_is_upgraded_one_host_at_a_time_and_back";
-    let (Some(()), Some(first)) = (engine::present(test), Program::first(test)) else {
-        return;
-    };
+    require!(engine::present());
+    let first = require!(Program::of(released::FIRST));
     let mut web = Web::start(&first.path());
     web.install_everywhere(Path::new(MUSTER));
     web.cluster[0].ok(&[
@@ -251,4 +252,95 @@ fn a_cluster_is_upgraded_one_host_at_a_time_and_back() {
         .block_on(load::get(web.target(0)))
         .expect("an answer");
     assert!(answer.starts_with("version 2.0.0 "), "{answer}");
+}
+
+#[test]
+fn an_upgraded_cluster_keeps_no_new_privileges_and_can_go_back() {
+    let release = require!(Program::of(released::BEFORE_SECURITY_OPTIONS));
+    let mut daemon = Daemon::cluster(release.path().to_str().expect("UTF-8"), Engine::Sim);
+    let run = |daemon: &mut Daemon, program: &Path| {
+        daemon.stop();
+        daemon.install(program);
+        daemon.restart();
+    };
+    let default =
+        |daemon: &Daemon| daemon.ok(&["info", "--format", "{{.Cluster.DefaultNoNewPrivileges}}"]);
+    daemon.ok(&["network", "create", "app"]);
+    run(&mut daemon, Path::new(MUSTER));
+    daemon.ok(&[
+        "service",
+        "create",
+        "--quiet",
+        "--name",
+        "web",
+        "--network",
+        "app",
+        "app:1",
+    ]);
+    daemon.ok(&["cluster", "update", "--task-history-limit", "3"]);
+    assert_eq!(default(&daemon), "true");
+    run(&mut daemon, &release.path());
+    daemon.ok(&["service", "scale", "--quiet", "web=2"]);
+
+    // The earlier command line does not know the new settings, and keeps them.
+    run(&mut daemon, Path::new(MUSTER));
+    daemon.ok(&["cluster", "update", "--default-no-new-privileges", "false"]);
+    daemon.ok(&[
+        "service",
+        "update",
+        "--detach",
+        "--security-opt",
+        "no-new-privileges",
+        "web",
+    ]);
+    daemon.install(&release.path());
+    daemon.ok(&["cluster", "update", "--task-history-limit", "4"]);
+    daemon.ok(&["service", "update", "--detach", "--env-add", "A=1", "web"]);
+    daemon.install(Path::new(MUSTER));
+    assert_eq!(default(&daemon), "false");
+    assert_eq!(
+        objects(&daemon, &["web"])[0]["Spec"]["TaskTemplate"]["ContainerSpec"]["Privileges"]["NoNewPrivileges"],
+        true
+    );
+}
+
+#[test]
+fn data_from_before_security_options_opens_whole() {
+    require!(Program::of(released::BEFORE_SECURITY_OPTIONS));
+    require!(hosts::present());
+    let (release, hosts) = (released::BEFORE_SECURITY_OPTIONS, Hosts::make(1));
+    drop(restored(release));
+
+    let mut daemon = Daemon::prepare(MUSTER, Engine::Embedded, hosts.place(0));
+    daemon.move_to(hosts.place(0));
+    daemon.separate_images();
+    let mut unpack = Command::new("tar");
+    unpack
+        .args(["--xattrs", "--xattrs-include=*", "--numeric-owner", "-xzf"])
+        .arg(released::data(release).join("data.tar.gz"));
+    assert!(
+        unpack
+            .arg("-C")
+            .arg(&daemon.folder)
+            .status()
+            .expect("tar runs")
+            .success()
+    );
+    daemon.restart();
+    let script = "cat /data/rows /run/secrets/pw; grep NoNewPrivs /proc/1/status";
+    let seen = wait::until("the database to run again", || {
+        let printed = daemon.run(&["exec", "shop_db", "sh", "-c", script]);
+        if printed.status.success() {
+            Ok(printed.stdout)
+        } else {
+            Err(printed)
+        }
+    });
+    let rows =
+        std::fs::read_to_string(released::data(release).join("volume-rows.txt")).expect("the rows");
+    assert!(
+        seen.starts_with(&format!("{rows}second-password")) && seen.ends_with("NoNewPrivs:\t1\n"),
+        "{seen}"
+    );
+    check_specs(&daemon, release);
 }

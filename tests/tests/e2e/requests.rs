@@ -1,6 +1,7 @@
 //! No request fails on three nodes, whichever node gets it. The tests cover updates in either
 //! order, a drain, a rebalance, scaling down, a rollback, and connections that are idle meanwhile.
 
+use muster_require::require;
 use std::net::SocketAddr;
 
 use muster::demo::load::{self, Client, Connections, Load, Tally};
@@ -149,9 +150,7 @@ fn wait_second_version(loads: &[Load]) {
 
 #[test]
 fn ten_thousand_requests_to_three_nodes_and_none_failed() {
-    let Some(()) = engine::present("ten_thousand_requests_to_three_nodes") else {
-        return;
-    };
+    require!(engine::present());
     let web = Web::start();
     let cluster = &web.cluster;
     let drained = cluster[1].node_id();
@@ -245,9 +244,7 @@ impl<'a> Resting<'a> {
 
 #[test]
 fn no_request_fails_during_stop_first_updates_and_scaling_or_on_idle_connections() {
-    let Some(()) = engine::present("no_request_fails_during_stop_first_updates") else {
-        return;
-    };
+    require!(engine::present());
     let web = Web::start();
     let cluster = &web.cluster;
     let mut resting = Resting::connect(&web);

@@ -1,6 +1,7 @@
 //! Updates of real containers: no request fails, and a bad update ends as requested and shows its
 //! evidence.
 
+use muster_require::require;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use muster::demo::load::Load;
@@ -40,9 +41,7 @@ fn under_load(port: u16, work: impl FnOnce()) -> muster::demo::load::Tally {
 
 #[test]
 fn ten_thousand_requests_none_failed_in_update_scale_and_rollback() {
-    let Some(()) = engine::present("ten_thousand_requests_none_failed") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0", "2.0.0"]);
     let daemon = Daemon::cluster(MUSTER, engine::real());
     let port = free_port();
@@ -106,9 +105,7 @@ fn ten_thousand_requests_none_failed_in_update_scale_and_rollback() {
 
 #[test]
 fn an_update_to_an_image_that_does_not_exist_rolls_back() {
-    let Some(()) = engine::present("an_update_to_an_image_that_does_not_exist") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(MUSTER, engine::real());
     daemon.ok(&[
@@ -139,9 +136,7 @@ fn an_update_to_an_image_that_does_not_exist_rolls_back() {
 /// output is the only trace of its cause.
 #[test]
 fn an_update_whose_tasks_exit_with_zero_rolls_back_and_shows_their_last_output() {
-    let Some(()) = engine::present("an_update_whose_tasks_exit_with_zero") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(MUSTER, engine::real());
     daemon.ok(&[
@@ -170,9 +165,7 @@ fn an_update_whose_tasks_exit_with_zero_rolls_back_and_shows_their_last_output()
 
 #[test]
 fn an_update_that_never_becomes_healthy_pauses_as_asked_and_keeps_the_evidence() {
-    let Some(()) = engine::present("an_update_that_never_becomes_healthy") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(MUSTER, engine::real());
     let image = images.name("1.0.0");

@@ -1,6 +1,7 @@
 //! Secrets in real containers: delivery, new content, rollback, and the places where the content must
 //! not be.
 
+use muster_require::require;
 use std::{
     fs,
     net::SocketAddr,
@@ -36,7 +37,8 @@ pub(crate) fn found(folder: &Path, text: &str) -> Vec<PathBuf> {
     for entry in fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
         // A file may be replaced while the daemon runs. Sockets cannot be read.
-        if path.is_dir() {
+        // Links lead to the images of all tests.
+        if path.is_dir() && !path.is_symlink() {
             with_text.extend(found(&path, text));
         } else if let Ok(bytes) = fs::read(&path)
             && bytes
@@ -127,9 +129,7 @@ impl Web {
 
 #[test]
 fn a_secret_reaches_its_tasks_and_no_disk() {
-    let Some(()) = engine::present("a_secret_reaches_its_tasks_and_no_disk") else {
-        return;
-    };
+    require!(engine::present());
     let mut web = Web::start();
     web.wait_for(FIRST);
     assert_eq!(get(web.target, "/etc/site").as_deref(), Ok("listen 80"));

@@ -1,6 +1,7 @@
 //! Failures of nodes with real containers. The tasks of a dead node run again elsewhere, and those of a
 //! daemon that restarts go on.
 
+use muster_require::require;
 use std::collections::BTreeSet;
 
 use muster_tests::{
@@ -32,9 +33,7 @@ pub(crate) fn placed(cluster: &Cluster, ask: usize) -> BTreeSet<(String, String)
 
 #[test]
 fn tasks_of_a_dead_worker_run_elsewhere_and_its_surplus_stops_when_it_returns() {
-    let Some(()) = engine::present("tasks_of_a_dead_worker_run_elsewhere") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let mut cluster = Cluster::local(MUSTER, &engine::real(), 3, 1);
     cluster.wait_ready(0);
@@ -83,9 +82,7 @@ fn long_lease(cluster: &Cluster) {
 
 #[test]
 fn a_restart_of_the_daemons_restarts_no_container() {
-    let Some(()) = engine::present("a_restart_of_the_daemons_restarts_no_container") else {
-        return;
-    };
+    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let mut cluster = Cluster::local(MUSTER, &engine::real(), 3, 0);
     long_lease(&cluster);

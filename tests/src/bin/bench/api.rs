@@ -77,6 +77,7 @@ impl Register {
             resolve_image: false,
             names_files: true,
             settings: 1,
+            login: None,
         };
         self.version = self
             .control

@@ -17,7 +17,7 @@ use tokio::{runtime::Runtime, task::JoinSet};
 
 use crate::distribution;
 
-const KINDS: [(Connections, &str); 2] = [
+pub(crate) const KINDS: [(Connections, &str); 2] = [
     (Connections::OneEach, "a new connection for each request"),
     (Connections::Kept, "kept connections"),
 ];
@@ -34,14 +34,14 @@ pub(crate) struct Size {
 
 /// Results of all turns of one way.
 #[derive(Debug, Default)]
-struct Seen {
+pub(crate) struct Seen {
     /// Latency of each request.
     milliseconds: Vec<f64>,
     took: Duration,
 }
 
 impl Seen {
-    fn per_second(&self) -> f64 {
+    pub(crate) fn per_second(&self) -> f64 {
         self.milliseconds.len() as f64 / self.took.as_secs_f64()
     }
 
@@ -113,7 +113,7 @@ pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
 }
 
 /// Measures one turn. Any failed request ends the measurement.
-fn turn(
+pub(crate) fn turn(
     runtime: &Runtime,
     target: SocketAddr,
     kind: Connections,

@@ -1,6 +1,6 @@
 //! Benchmarks for the figures of the README, to be run by hand on this machine. Build them in
-//! release mode with `cargo build --release -p muster-tests --bins`, and run
-//! `target/release/bench [idle|converge|commands|failover|hop|writes|memory|nodes|networks|backends|engine|docker-api]`.
+//! the profile of packages with `cargo build --profile dist -p muster-tests --bins`, and run
+//! `target/dist/bench [idle|converge|commands|failover|hop|writes|memory|nodes|networks|backends|engine|docker-api]`.
 //!
 //! The program prints distributions and ratios and does not judge them. The machine must be
 //! otherwise idle. Benchmarks with containers need Docker Engine, `nodes`,
@@ -19,7 +19,9 @@ mod idle;
 mod memory;
 mod networks;
 mod nodes;
+mod ports;
 mod service;
+mod volumes;
 mod writes;
 
 use std::{path::PathBuf, time::Duration};
@@ -125,6 +127,10 @@ enum What {
     Backends(backends::Size),
     /// Docker's API with many services: large lists, a client that waits, and memory over many requests
     DockerApi(docker_api::Size),
+    /// The list of many volumes, and tasks beside the measurement of a large one
+    Volumes(volumes::Size),
+    /// Two hosts: a published port and an idle worker, compared with another version
+    Ports(ports::Size),
 }
 
 fn bounded(least: u64, most: u64) -> clap::builder::RangedU64ValueParser {
@@ -194,6 +200,8 @@ fn main() -> anyhow::Result<()> {
             nodes::run(&program, rounds, size(replicas), &cut_spans)?;
         }
         Some(What::Networks(size)) => networks::run(&program, size)?,
+        Some(What::Volumes(size)) => volumes::run(&program, &size)?,
+        Some(What::Ports(size)) => ports::run(&program, &size)?,
         Some(What::Engine(size)) => engine::run(&program, size)?,
         Some(What::Backends(size)) => backends::run(&program, size)?,
         Some(What::DockerApi(size)) => docker_api::run(&program, size)?,
@@ -215,7 +223,7 @@ fn program() -> anyhow::Result<String> {
     let program: PathBuf = folder.join("muster-under-test");
     anyhow::ensure!(
         program.exists(),
-        "{} is not built; run `cargo build --release -p muster-tests --bins` first",
+        "{} is not built; run `cargo build --profile dist -p muster-tests --bins` first",
         program.display()
     );
     Ok(program.display().to_string())

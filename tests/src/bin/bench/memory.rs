@@ -161,7 +161,10 @@ fn make_history(
 
 async fn create_service(mut control: Control, spec: v1::ServiceSpec) -> anyhow::Result<()> {
     control
-        .create_service(v1::CreateServiceRequest { spec: Some(spec) })
+        .create_service(v1::CreateServiceRequest {
+            spec: Some(spec),
+            login: None,
+        })
         .await?;
     Ok(())
 }

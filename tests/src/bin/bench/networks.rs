@@ -133,7 +133,9 @@ impl Field {
 }
 
 pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
-    hosts::present("bench networks").context("two hosts are needed")?;
+    hosts::present()
+        .map_err(anyhow::Error::msg)
+        .context("two hosts are needed")?;
     let field = Field::make(program);
     field.fill();
     let Field {

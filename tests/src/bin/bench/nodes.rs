@@ -76,7 +76,9 @@ pub(crate) fn run(
     replicas: usize,
     cuts: &[Duration],
 ) -> anyhow::Result<()> {
-    hosts::present("bench nodes").context("five hosts are needed")?;
+    hosts::present()
+        .map_err(anyhow::Error::msg)
+        .context("five hosts are needed")?;
     let mut field = Field::make(program, replicas)?;
     println!("{HOSTS} hosts, {MANAGERS} of them managers, {replicas} replicas");
     field.powers(rounds.power)?;

@@ -1,6 +1,7 @@
 //! Ansible's modules for Docker Swarm. A playbook describes a state, so its second run changes
 //! nothing.
 
+use muster_require::require;
 use std::{fs, path::Path};
 
 use muster_tests::daemon::Daemon;
@@ -39,12 +40,7 @@ fn a_playbook_finds_nothing_to_change_the_second_time() {
         &["ansible-doc", "community.docker.docker_swarm_service"],
         &[PYTHON, "-c", "import docker, jsondiff, yaml"],
     ];
-    let Some(()) = present(
-        "a_playbook_finds_nothing_to_change_the_second_time",
-        programs,
-    ) else {
-        return;
-    };
+    require!(present(programs,));
     let managers = Managers::start();
     let daemon = &managers.cluster[0];
     let home = tempfile::tempdir().expect("a temporary folder");

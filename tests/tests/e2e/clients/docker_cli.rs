@@ -1,6 +1,7 @@
 //! Docker's command line. The transcripts were recorded with Docker Swarm, so a user reads the same
 //! here. The commands for the cluster itself are in [`a_cluster_lives_and_ends`].
 
+use muster_require::require;
 use std::{
     fs,
     os::unix::fs::symlink,
@@ -43,12 +44,7 @@ fn versions() -> Vec<PathBuf> {
 
 #[test]
 fn output_reads_as_with_docker_swarm() {
-    let Some(()) = present(
-        "output_reads_as_with_docker_swarm",
-        &[&["docker", "--version"]],
-    ) else {
-        return;
-    };
+    require!(present(&[&["docker", "--version"]],));
     let managers = Managers::start();
     for (number, version) in versions().iter().enumerate() {
         let home = home_of(version);
@@ -100,9 +96,7 @@ fn refused(daemon: &Daemon, home: &TempDir, args: &[&str]) -> String {
 
 #[test]
 fn a_cluster_lives_and_ends() {
-    let Some(()) = present("a_cluster_lives_and_ends", &[&["docker", "--version"]]) else {
-        return;
-    };
+    require!(present(&[&["docker", "--version"]]));
     for version in versions() {
         live_and_end(home_of(&version));
     }

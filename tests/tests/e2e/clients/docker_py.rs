@@ -1,6 +1,7 @@
 //! Docker's library for Python, with a script as administrators write them.
 
 use super::{Managers, client, present, said};
+use muster_require::require;
 
 /// Debian's Python, for which the package installs the library.
 const PYTHON: &str = "/usr/bin/python3";
@@ -8,9 +9,7 @@ const PYTHON: &str = "/usr/bin/python3";
 #[test]
 fn a_script_with_docker_py_works() {
     let programs: &[&[&str]] = &[&[PYTHON, "-c", "import docker"]];
-    let Some(()) = present("a_script_with_docker_py_works", programs) else {
-        return;
-    };
+    require!(present(programs));
     let managers = Managers::start();
     let home = tempfile::tempdir().expect("a temporary folder");
     let output = client(PYTHON, &managers.cluster[1], home.path())

@@ -1,5 +1,6 @@
 //! Prometheus finds what it measures with `dockerswarm_sd_configs`.
 
+use muster_require::require;
 use std::{
     collections::BTreeSet,
     fs::{self, File},
@@ -92,10 +93,7 @@ impl Drop for Prometheus {
 
 #[test]
 fn prometheus_finds_services_tasks_and_nodes() {
-    let test = "prometheus_finds_services_tasks_and_nodes";
-    let Some(()) = present(test, &[&["prometheus", "--version"]]) else {
-        return;
-    };
+    require!(present(&[&["prometheus", "--version"]]));
     let managers = Managers::start();
     let daemon = &managers.cluster[2];
     daemon.ok(&["network", "create", "back"]);

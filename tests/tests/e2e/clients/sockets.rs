@@ -65,7 +65,7 @@ fn broken_requests_get_dockers_errors_and_change_nothing() {
 fn the_socket_for_reading_changes_nothing_and_shows_no_tokens() {
     let mut daemon = Daemon::cluster(MUSTER, Engine::Sim);
     daemon.ok(&["service", "create", "--quiet", "--name", "web", "web:1"]);
-    let socket = daemon.folder.join("read-only/docker.sock");
+    let socket = daemon.folder.join("named/docker.sock");
     daemon.stop();
     daemon.add_flag(&format!("--api-read-only-socket={}", socket.display()));
     daemon.restart();

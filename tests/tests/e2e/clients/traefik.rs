@@ -1,6 +1,7 @@
 //! Traefik is in no package of Debian, so its requests are repeated here as versions 2.11.2, 3.0.0 and 3.6.12
 //! made them. The addresses are found in the answers as Traefik finds them.
 
+use muster_require::require;
 use std::{collections::BTreeSet, os::unix::net::UnixStream};
 
 use muster_tests::{daemon::Daemon, wait};
@@ -59,9 +60,7 @@ fn servers(daemon: &Daemon, version: &str, label: &str) -> BTreeSet<String> {
 
 #[test]
 fn traefik_finds_the_addresses_of_tasks() {
-    let Some(()) = present("traefik_finds_the_addresses_of_tasks", &[]) else {
-        return;
-    };
+    require!(present(&[]));
     let managers = Managers::start();
     let daemon = &managers.cluster[1];
     daemon.ok(&["network", "create", "back"]);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::Context;
-use muster::demo::image::{self, Image};
+use muster::demo::image::Image;
 use muster_chaos::hosts::{self, Hosts};
 use muster_tests::{
     cluster::Cluster,
@@ -104,6 +104,24 @@ impl Swarm {
         Ok(began.elapsed().as_secs_f64())
     }
 
+    /// Fails if an engine has tried to pull. The figures would then measure its wait for a registry.
+    fn check_pulls(&self) -> anyhow::Result<()> {
+        for engine in &self.engines {
+            let log = engine.log();
+            let pull = log.lines().find(|line| {
+                ["pulling image failed", "endpoint for pull"]
+                    .iter()
+                    .any(|text| line.contains(text))
+            });
+            anyhow::ensure!(
+                pull.is_none(),
+                "Swarm has tried to pull an image: {}",
+                pull.unwrap_or_default()
+            );
+        }
+        Ok(())
+    }
+
     fn remove(&self) -> anyhow::Result<()> {
         docker(&self.engines[0], &["service", "rm", SERVICE])?;
         for engine in &self.engines {
@@ -129,21 +147,30 @@ fn remove(manager: &Daemon) {
 }
 
 pub(super) fn run(program: &str, size: Size) -> anyhow::Result<()> {
-    hosts::present("bench engine").context("five hosts are needed")?;
+    hosts::present()
+        .map_err(anyhow::Error::msg)
+        .context("five hosts are needed")?;
     let images = Images::make(&["1.0.0", "2.0.0"]);
     let [first, second] = ["1.0.0", "2.0.0"].map(|version| images.name(version));
     let hosts = Hosts::make(HOSTS);
     let swarm = Swarm::make(&hosts, &images)?;
-    let start = |host| Daemon::start_at(program, Engine::Embedded, hosts.place(host));
+    let start = |host| {
+        let mut daemon = Daemon::prepare(program, Engine::Embedded, hosts.place(host));
+        daemon.separate_images();
+        daemon.restart();
+        daemon
+    };
     let cluster = Cluster::form((0..HOSTS).map(start).collect(), 1);
     cluster.wait_ready(0);
     let manager = &cluster[0];
-    // All daemons of this program share their images.
+
     for image in [&first, &second] {
-        let archive = Image::new(&image::version(image)?)?.archive(image)?;
+        let archive = Image::new(image)?.archive(image)?;
         let file = tempfile::NamedTempFile::new()?;
         fs::write(&file, archive)?;
-        manager.ok(&["image", "load", &file.path().to_string_lossy()]);
+        for node in cluster.nodes() {
+            node.ok(&["image", "load", &file.path().to_string_lossy()]);
+        }
     }
     println!("{HOSTS} hosts, one of them a manager");
     println!(
@@ -166,6 +193,7 @@ pub(super) fn run(program: &str, size: Size) -> anyhow::Result<()> {
         swarm.create(&first, some)?;
         updated.1.push(swarm.update(&second)?);
         swarm.remove()?;
+        swarm.check_pulls()?;
     }
     let title = format!("service create with {many} replicas");
     compare(&title, "s", (&created.0, &created.1), "Docker Swarm");

@@ -16,7 +16,7 @@ const FILES: usize = 25;
 const FILE_BYTES: usize = 2 << 20;
 
 pub(super) fn run(program: &str, size: Size) -> anyhow::Result<()> {
-    if registry::present("bench engine").is_none() {
+    if registry::present().is_err() {
         return Ok(());
     }
     let registry = Registry::start();

@@ -1,0 +1,421 @@
+#!/bin/bash
+# Tests the package on two Debian hosts in virtual machines. See README.md.
+# shellcheck disable=SC2016 # The hosts expand the variables in their commands.
+set -euo pipefail
+
+all_steps=(install upgrade limits reload ufw doctor reboot power package)
+
+usage() {
+    cat <<TEXT
+usage: run.sh [options] [STEP...]
+
+  --package FILE    the package under test (default: the newest target/dist/muster_*_amd64.deb)
+  --released FILE   the binary of release $released_commit, plain or .xz; the steps upgrade and package need it
+  --keep            leave the hosts running at the end
+  --continue        use the hosts that --keep has left; not for the steps install and upgrade
+
+Steps, in their order (default: all): ${all_steps[*]}
+VM_DIR and the other variables of vm.sh apply. VM_WAIT limits each wait (seconds, 600).
+TEXT
+}
+
+here=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
+repository=${here%/tests/hosts}
+released_commit=e5a6e303
+package='' released='' keep=no fresh=yes steps=()
+
+say() { printf '%3d:%02d  %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "$*"; }
+fail() { say "FAILED: $*" >&2; exit 1; }
+misused() { printf 'run.sh: %s\n' "$*" >&2; usage >&2; exit 2; }
+is_chosen() { [[ " ${steps[*]} " == *" $1 "* ]]; }
+
+while [ $# -gt 0 ]; do
+    case $1 in
+        --package | --released)
+            [ -f "${2:-}" ] || misused "$1 needs a file"
+            if [ "$1" = --package ]; then package=$2; else released=$2; fi
+            shift ;;
+        --keep) keep=yes ;;
+        --continue) fresh=no ;;
+        -h | --help) usage; exit 0 ;;
+        *) [[ " ${all_steps[*]} " == *" $1 "* ]] || misused "unknown step or option $1"; steps+=("$1") ;;
+    esac
+    shift
+done
+[ ${#steps[@]} -gt 0 ] || steps=("${all_steps[@]}")
+if [ -z "$package" ]; then
+    for file in "$repository"/target/dist/muster_*_amd64.deb; do [ ! "$file" -nt "$package" ] || package=$file; done
+    [ -n "$package" ] || misused "there is no package in target/dist; run deploy/package.sh"
+fi
+if is_chosen upgrade || is_chosen package; then
+    [ -n "$released" ] || misused "the steps upgrade and package need --released"
+fi
+if is_chosen install || is_chosen upgrade; then
+    [ "$fresh" = yes ] || misused "the steps install and upgrade need new hosts; leave --continue out, or name other steps"
+fi
+[ "$(id -u)" -eq 0 ] || fail "this needs root"
+for tool in qemu-system-x86_64 qemu-img mmdebstrap ssh curl xz; do
+    command -v "$tool" >/dev/null || fail "there is no $tool; see $here/README.md"
+done
+
+# Commands on the hosts
+
+vm() { "$here/vm.sh" "$@"; }
+on() { vm ssh "$1" "${@:2}" </dev/null; }
+# send HOST FILE NAME: copies a file to /root, which outlives a reboot.
+send() { vm ssh "$1" "cat >/root/$3" <"$2"; }
+
+# try HOST COMMAND: shows the command and its output, which stays in $output.
+try() {
+    local status=0
+    say "host$1# ${*:2}"
+    output=$(on "$@" 2>&1) || status=$?
+    [ -z "$output" ] || printf '        %s\n' "${output//$'\n'/$'\n        '}"
+    return "$status"
+}
+run() { try "$@" || fail "the command exited with $?"; }
+
+# refused HOST PATTERN COMMAND
+refused() {
+    ! try "$1" "${@:3}" || fail "the command succeeded"
+    grep -q -- "$2" <<<"$output" || fail "the output lacks \"$2\""
+}
+
+# await WHAT COMMAND...
+await() {
+    local end=$((SECONDS + ${VM_WAIT:-600}))
+    until "${@:2}" >"$scratch/last" 2>&1; do
+        [ "$SECONDS" -lt "$end" ] || fail "timed out waiting until $1: $(cat "$scratch/last")"
+        sleep 3
+    done
+    say "ok: $1"
+}
+
+# expect WHAT EXPECTED ACTUAL
+expect() {
+    [ "$2" = "$3" ] || fail "$1: expected"$'\n'"$2"$'\n'"but got"$'\n'"$3"
+    say "ok: $1"
+}
+
+# both FUNCTION: runs it for the two hosts at once.
+both() {
+    local first status=0
+    "$1" 1 &
+    first=$!
+    "$1" 2 &
+    wait $! || status=1
+    wait "$first" || status=1
+    return "$status"
+}
+
+responds() { [ "$(vm client curl -sS --noproxy '*' --max-time 60 "http://10.0.0.$1:8000/" 2>&1 | tee "$scratch/response$1")" = hello ]; }
+containers() { on "$1" "pgrep -f '^/bin/sh /bin/s'"; }
+# log_of HOST SERVICE: what image/signals has logged.
+log_of() { on "$1" "find /var/lib/muster/engine/volumes -path '*/$2/*' -name log -exec cat {} +"; }
+has_started() { [ "$(log_of "$1" "$2" | tail -n 1)" = start ]; }
+
+# Requests to a published port, one after another, until stop_load.
+start_load() {
+    : >"$scratch/requests"
+    touch "$scratch/loading"
+    (
+        for ((request = 0; request < 20000; request++)); do
+            [ -e "$scratch/loading" ] || break
+            if responds "$1"; then echo ok; else say "request failed: $(cat "$scratch/response$1")"; fi >>"$scratch/requests"
+            sleep 0.5
+        done
+    ) &
+    load=$!
+    await "requests to host$1 succeed" grep -q '^ok' "$scratch/requests"
+}
+
+# stop_load WHAT: sets `failed`.
+stop_load() {
+    rm "$scratch/loading"
+    wait "$load"
+    failed=$(grep -vc '^ok' "$scratch/requests" || true)
+    grep -v -m 10 '^ok' "$scratch/requests" || true
+    say "$1: $(wc -l <"$scratch/requests") requests, $failed failed"
+}
+stop_lossless_load() {
+    stop_load "$1"
+    [ "$failed" -eq 0 ] || fail "requests were lost"
+}
+
+# The cluster: host1 is the manager, and host2 a worker
+
+# An image of busybox with the programs in image/, in the format of `docker save`.
+make_image() {
+    local tree=$scratch/image/tree digest tool
+    mkdir -p "$tree"/{bin,etc,tmp,data}
+    on 1 cat /bin/busybox >"$tree/bin/busybox"
+    for tool in sh httpd sleep sync tail timeout wget; do ln -s busybox "$tree/bin/$tool"; done
+    cp "$here"/image/* "$tree/bin"
+    chmod 0755 "$tree"/bin/{busybox,serve,signals}
+    tar -C "$tree" --sort=name --mtime=@0 -cf "$scratch/image/layer.tar" .
+    digest=$(sha256sum <"$scratch/image/layer.tar")
+    printf '{"architecture":"amd64","os":"linux","config":{"Env":["PATH=/bin"],"Cmd":["/bin/serve"]},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
+        "${digest%% *}" >"$scratch/image/config.json"
+    echo '[{"Config":"config.json","RepoTags":["box:1"],"Layers":["layer.tar"]}]' >"$scratch/image/manifest.json"
+    tar -C "$scratch/image" -cf "$scratch/box.tar" manifest.json config.json layer.tar
+}
+
+boot() { vm up "$1"; }
+send_files() { send "$1" "$package" muster.deb; send "$1" "$scratch/box.tar" box.tar; }
+install_package() { run "$1" dpkg -i muster.deb; }
+ensure_package() { on "$1" test -e /usr/bin/muster || install_package "$1"; }
+
+init_cluster() {
+    run "$1" muster init --advertise-addr "10.0.0.$1"
+    # With the default lease, an emulated node is down whenever it is busy.
+    run "$1" muster cluster update --lease 60s
+}
+
+create_services_of() {
+    local flags="-d --constraint node.hostname==host$1 --network app --stop-grace-period 60s"
+    run 1 "muster service create --name app$1 $flags --restart-condition on-failure --stop-signal SIGINT" \
+        "--mount type=volume,source=app$1,target=/data box:1 /bin/signals"
+    run 1 "muster service create --name job$1 $flags --mode replicated-job --mount type=volume,source=job$1,target=/data box:1 /bin/signals"
+}
+
+create_host1() {
+    run 1 muster image load box.tar
+    init_cluster 1
+    run 1 muster network create app
+    run 1 "muster service create --name web -d --replicas 2 --replicas-max-per-node 1 --network app -p 8000:80" \
+        "--health-http 80/ --health-interval 10s --health-timeout 60s --health-start-period 5m box:1"
+    create_services_of 1
+}
+
+is_complete() {
+    local replicas
+    replicas=$(on 1 "muster service ls --format '{{.Name}} {{.Replicas}}'" | grep -E '^(app|job|web)') || return
+    echo "$replicas"
+    [ "$(grep -cE '^(app. 1/1|job. 1/1 \(0/1 completed\)|web 2/2)' <<<"$replicas")" -eq 5 ] && responds 1 && responds 2
+}
+await_services() { await "all services run, and no job counts as completed" is_complete; }
+
+has_cluster=no
+ensure_cluster() {
+    [ "$has_cluster" = no ] || return 0
+    both ensure_package
+    on 1 test -e /var/lib/muster/member/node.json || create_host1
+    if ! on 2 test -e /var/lib/muster/member/node.json; then
+        run 2 muster image load box.tar
+        run 2 muster join --token "$(on 1 muster join-token --quiet worker)" --advertise-addr 10.0.0.2 10.0.0.1
+        create_services_of 2
+    fi
+    await_services
+    has_cluster=yes
+}
+
+unpack_released() {
+    [ -e "$scratch/released" ] || xz -dcf -- "$released" >"$scratch/released"
+    chmod 0755 "$scratch/released"
+}
+
+# Steps
+
+step_install() {
+    run 2 apt-get install -y -qq -o Dpkg::Use-Pty=0 ./muster.deb
+    # The hosts reach no registry.
+    run 2 muster image load box.tar
+    init_cluster 2
+    run 2 muster service create -q --name hello -p 8000:80 box:1
+    await "the service responds" responds 2
+    run 2 muster version
+    run 2 muster leave --force
+}
+
+step_upgrade() {
+    local before
+    unpack_released
+    send 1 "$scratch/released" released
+    git -C "$repository" archive "$released_commit" deploy/{install.sh,muster.service,engine.conf} | vm ssh 1 tar -x
+    run 1 "chmod +x released && deploy/install.sh --binary ./released"
+    create_host1
+    await "the released version serves" responds 1
+    await "app1 runs" has_started 1 app1
+    await "job1 runs" has_started 1 job1
+    before=$(containers 1)
+    start_load 1
+    refused 1 'would hide' dpkg -i muster.deb
+    run 1 "$(grep -o 'rm /[^`]*' <<<"$output")"
+    install_package 1
+    await "the new version serves" responds 1
+    stop_load "upgrade from $released_commit, whose daemon carries the published ports itself"
+    expect "the containers kept running" "$before" "$(containers 1)"
+    run 1 muster version
+    expect "the daemon is the package's" /usr/bin/muster "$(on 1 'readlink /proc/$(systemctl show -P MainPID muster)/exe')"
+    expect "the unit is enabled" enabled "$(on 1 systemctl is-enabled muster)"
+}
+
+# Prints the limits of the service `limited`, whose only process sleeps.
+limits() {
+    on 2 'pid=$(pgrep -xf "sleep 4711") && cd /sys/fs/cgroup$(cut -d: -f3 /proc/$pid/cgroup) &&' \
+        'echo $(cat memory.max memory.swap.max cpu.max pids.max)'
+}
+expected_limits="$((64 << 20)) 0 50000 100000 50"
+
+ensure_limited() {
+    on 1 muster service inspect limited >/dev/null 2>&1 ||
+        run 1 "muster service create --name limited -d --constraint node.hostname==host2 --stop-grace-period 1s" \
+            "--limit-memory 64m --limit-cpu 0.5 --limit-pids 50 box:1 sleep 4711"
+    await "the limited service runs" limits
+}
+
+step_limits() {
+    expect "the host has cgroup v2" cgroup2fs "$(on 2 stat -f -c %T /sys/fs/cgroup)"
+    ensure_limited
+    expect "memory.max, memory.swap.max, cpu.max and pids.max" "$expected_limits" "$(limits)"
+    run 1 "muster service create --name greedy -d --constraint node.hostname==host2 --limit-memory 16m --restart-condition none" \
+        "box:1 tail /dev/zero"
+    await "the task is reported as out of memory" on 1 "muster service ps --no-trunc greedy | grep 'out of memory'"
+    run 1 muster service rm greedy
+}
+
+step_reload() {
+    local before
+    ensure_limited
+    before=$(containers 2)
+    start_load 2
+    run 2 systemctl daemon-reload
+    run 2 systemctl restart muster muster-shutdown
+    await "the daemon responds" on 2 muster info
+    await_services
+    stop_lossless_load "daemon-reload and restart"
+    expect "the containers kept running" "$before" "$(containers 2)"
+    expect "the limits stayed" "$expected_limits" "$(limits)"
+}
+
+# Enough requests to reach the replicas of both hosts.
+reaches_web_by_name() { on 1 "muster exec app2 sh -c 'for n in 1 2 3 4; do timeout 30 wget -qO- http://web/ || exit; done'"; }
+
+is_not_blocked() {
+    on 2 "dmesg --clear; iptables -Z FORWARD" && reaches_web_by_name && responds 2 || return
+    # ufw limits the rate of its log, so the packets that reach its chain are counted too.
+    ! on 2 "dmesg | grep 'UFW BLOCK.*=mu-'" &&
+        on 2 "iptables -nvxL FORWARD | grep -E '^ *0 +0 ufw-after-logging-forward'"
+}
+
+step_ufw() {
+    run 2 "ufw allow 22,7377,8000/tcp && ufw --force enable"
+    await "names in networks resolve" reaches_web_by_name
+    await "ufw logs no packets of containers as blocked" is_not_blocked
+}
+
+step_doctor() {
+    run 1 muster doctor
+    run 2 muster doctor
+    refused 2 nftables 'mv /usr/sbin/nft /root; muster doctor; status=$?; mv /root/nft /usr/sbin; exit $status'
+}
+
+# since HOST SERVICE LINES: the log after its first LINES lines, up to the next start.
+since() { log_of "$1" "$2" | tail -n "+$(($3 + 1))" | sed '/^start$/,$d'; }
+
+step_reboot() {
+    local host app_lines job_lines
+    for host in 2 1; do
+        await "app$host runs" has_started "$host" "app$host"
+        await "job$host runs" has_started "$host" "job$host"
+        app_lines=$(log_of "$host" "app$host" | wc -l)
+        job_lines=$(log_of "$host" "job$host" | wc -l)
+        start_load $((3 - host))
+        say "host$host# systemctl reboot"
+        vm reboot "$host"
+        await "app$host runs again" has_started "$host" "app$host"
+        await "job$host runs again" has_started "$host" "job$host"
+        await_services
+        stop_lossless_load "reboot of host$host"
+        expect "app$host got its stop signal once, while names worked" $'main got INT\nweb: hello\nclean exit' \
+            "$(since "$host" "app$host" "$app_lines")"
+        expect "job$host got its stop signal once, while names worked" $'main got TERM\nweb: hello\nclean exit' \
+            "$(since "$host" "job$host" "$job_lines")"
+    done
+}
+
+has_log() { [ "$(log_of "$1" "$2")" = "$3" ]; }
+
+step_power() {
+    local log
+    await "app1 runs" has_started 1 app1
+    log=$(log_of 1 app1)
+    run 1 "echo last | muster config create before-the-cut-$$ -"
+    say "cutting the power of host1"
+    vm cut 1
+    vm up 1
+    await "app1 runs again, with its data" has_log 1 app1 "$log"$'\nstart'
+    await_services
+    run 1 muster config rm "before-the-cut-$$"
+}
+
+# variant NAME SED_SCRIPT [BINARY]: the package with another control file, and with another binary or no files.
+variant() {
+    local tree=$scratch/$1
+    dpkg-deb --raw-extract "$package" "$tree"
+    sed -i "$2" "$tree/DEBIAN/control"
+    if [ $# -gt 2 ]; then cp "$3" "$tree/usr/bin/muster"; else rm -r "${tree:?}/usr"; fi
+    dpkg-deb -Zgzip -z1 --build "$tree" "$tree.deb" >/dev/null
+    send 1 "$tree.deb" "$1.deb"
+}
+
+step_package() {
+    local before1 before2
+    before1=$(containers 1) before2=$(containers 2)
+    unpack_released
+    variant foreign 's/^Architecture: .*/Architecture: arm64/'
+    variant older 's/^Version: .*/Version: 0.1.0/' "$scratch/released"
+
+    start_load 2
+    # dpkg treats the same version as an upgrade, and replaces every file.
+    install_package 1
+    install_package 2
+    refused 1 'does not match' dpkg -i foreign.deb
+    refused 2 'make room' 'fallocate -l $(($(df --output=avail /usr | tail -1) - 10240))K full; dpkg -i muster.deb; status=$?; rm full; exit $status'
+    run 2 dpkg --purge muster
+    run 2 test -e /var/lib/muster/member/node.json -a ! -e /usr/bin/muster
+    install_package 2
+    # The released version cannot take its port from the ingress process, and does not read pinned volumes.
+    refused 1 'cannot listen.*install version' dpkg -i older.deb
+    refused 1 'format.*install version' 'pkill -x muster-ingress; dpkg --configure muster'
+    install_package 1
+    await_services
+    stop_lossless_load "upgrades, removal and refused packages"
+    expect "the containers kept running" "$before1 $before2" "$(containers 1) $(containers 2)"
+}
+
+finish() {
+    local status=$? host
+    rm -rf -- "$scratch"
+    if [ "$status" -ne 0 ]; then
+        for host in 1 2; do
+            echo "--- host$host"
+            timeout 60 "$here/vm.sh" ssh "$host" journalctl -u muster -u muster-shutdown -n 30 --no-pager </dev/null || true
+        done
+    fi
+    if [ "$keep" = yes ]; then say "the hosts still run; \`$here/vm.sh clean\` removes them"; else vm clean; fi
+}
+
+scratch=$(mktemp -d)
+trap finish EXIT
+trap 'exit 1' HUP INT TERM
+
+if [ ! -e "${VM_DIR:-/var/tmp/muster-vm}/base.img" ]; then
+    say "building the hosts' image"
+    vm build
+fi
+if [ "$fresh" = yes ]; then
+    vm clean
+    vm client true
+    say "booting two hosts"
+    both boot
+fi
+make_image
+both send_files
+for step in "${all_steps[@]}"; do
+    is_chosen "$step" || continue
+    say "== $step"
+    [[ $step == install || $step == upgrade ]] || ensure_cluster
+    "step_$step"
+done
+say "passed: ${steps[*]}"

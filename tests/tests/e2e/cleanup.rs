@@ -1,0 +1,68 @@
+//! `muster image prune --cluster` with a real registry.
+
+use muster_require::require;
+use muster_tests::{
+    daemon::{Daemon, Engine},
+    engine::{self, Images},
+    registry::{self, Registry},
+    wait,
+};
+
+use crate::MUSTER;
+
+#[test]
+fn a_clean_up_keeps_what_specs_need_and_what_cannot_be_pulled() {
+    require!(engine::present());
+    require!(registry::present());
+    let mut registry = Registry::start();
+    let versions = ["1", "2", "3", "foreign"];
+    let pushed = versions.map(|version| registry.push(version, "app", version));
+    let pulled = versions.map(|version| registry.name(&format!("app:{version}")));
+    let loaded = Images::make(&["used", "unused"]);
+    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let muster = |line: String| daemon.ok(&line.split(' ').collect::<Vec<_>>());
+
+    muster(format!("image pull {}", pulled[3]));
+    muster(format!(
+        "service create --quiet --name web --update-monitor 100ms {}",
+        loaded.name("used")
+    ));
+    for image in &pulled[..3] {
+        muster(format!("service update --quiet --image {image} web"));
+    }
+    wait::until("the earlier tasks to end", || {
+        let states = muster("service ps --format {{.CurrentState}} web".to_owned());
+        let ended = states.lines().filter(|state| state.starts_with("Shutdown"));
+        (ended.count() == 3).then_some(()).ok_or(states.clone())
+    });
+    let held = || {
+        let pulled = pushed.iter().map(|image| image.id.clone());
+        let all = pulled.chain(["used", "unused"].map(|version| loaded.name(version)));
+        Vec::from_iter(all.map(|name| engine::image_id(&name).is_some()))
+    };
+    let counts = |table: &str| {
+        let row = table.lines().find(|row| row.ends_with("done"));
+        let cells = row.expect("a node is done").split_whitespace().rev();
+        let cells: Vec<&str> = cells.skip(2).take(2).collect();
+        format!("{} containers, {} images", cells[1], cells[0])
+    };
+
+    let table = muster("image prune --cluster --force".to_owned());
+    assert_eq!(counts(&table), "3 containers, 1 images", "{table}");
+    assert_eq!(held(), [false, true, true, true, true, true]);
+    assert_eq!(engine::containers(&daemon.cluster_id()).len(), 1);
+    wait::until("the logs to leave out the removed containers", || {
+        let logs = daemon.run(&["service", "logs", "web"]);
+        let is_clean = logs.status.success() && logs.stderr.is_empty();
+        is_clean.then_some(()).ok_or(logs)
+    });
+
+    let mut absent = Daemon::start(MUSTER, Engine::Sim);
+    absent.join(&daemon, "worker");
+    absent.kill();
+    let printed = daemon.run(&["image", "prune", "--cluster", "--all", "--force"]);
+    assert_eq!(printed.status.code(), Some(1), "{printed:?}");
+    assert!(printed.stdout.contains("unreachable"), "{printed:?}");
+    assert_eq!(counts(&printed.stdout), "0 containers, 1 images");
+    assert_eq!(held(), [false, true, true, true, false, true]);
+}

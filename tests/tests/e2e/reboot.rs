@@ -1,0 +1,133 @@
+//! Orderly reboots. Each runs the command of muster-shutdown.service, stops the daemon, and cuts the power.
+
+use std::net::TcpStream;
+
+use muster_require::require;
+use muster_tests::{
+    busybox::{self, Lab},
+    daemon::Engine,
+    engine,
+    site::{self, Site},
+    wait,
+};
+
+use crate::{MUSTER, networks::ask_during};
+
+const HOSTS: usize = 3;
+const PUBLISHED: u16 = 8080;
+
+/// Logs each signal that it or its child gets. After the first one, it needs the name and the service `db`.
+const CLIENT: &str = "for s in TERM INT; do trap \"echo main got $s; stop=1\" $s; done
+    ( trap 'echo child got TERM; exit' TERM; while :; do sleep 1000 & wait; done ) &
+    while [ -z \"$stop\" ]; do sleep 1000 & wait $!; done
+    sleep 1; timeout 5 wget -qO /dev/null http://db/ && echo clean end";
+
+/// Returns the output of the command.
+fn prepare_shutdown(site: &Site, host: usize) -> String {
+    let daemon = &site.cluster[host];
+    let mut options = vec![
+        format!("--data-dir={}", daemon.data_dir().display()),
+        format!("--socket={}", daemon.socket().display()),
+    ];
+    if engine::real() != Engine::Embedded {
+        let socket = site.engines[host].socket();
+        options.push(format!("--docker-socket={}", socket.display()));
+    }
+    let mut command = site.hosts.command(host, MUSTER);
+    let output = command.arg("prepare-shutdown").args(options).output();
+    let output = output.expect("muster runs");
+    assert!(output.status.success(), "{output:?}\n{}", daemon.log());
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+#[test]
+fn a_reboot_of_each_host_in_turn_drops_no_request() {
+    require!(site::present());
+    let mut site = Site::make(MUSTER, HOSTS, HOSTS);
+    site.cluster[0].ok(&["network", "create", "app"]);
+    // The only task of `single` serves until its successor runs. The tasks of `global` cannot move.
+    let services = [
+        ("single", "--replicas=1", 1),
+        ("global", "--mode=global", HOSTS),
+        ("web", "--replicas=2 --publish=8080:8000", 2),
+    ];
+    for (name, flags, _) in services {
+        let common = ["--network=app", "--restart-condition=on-failure"];
+        let flags: Vec<&str> = flags.split(' ').chain(common).collect();
+        site.create(name, &flags);
+    }
+    let mut requests = 0;
+    for host in 0..HOSTS {
+        let other = (host + 1) % HOSTS;
+        let web = (site.hosts.address(other), PUBLISHED).into();
+        let mut nested = 0;
+        requests += ask_during(web, "single", 1, || {
+            nested = ask_during(web, "global", 1, || {
+                prepare_shutdown(&site, host);
+                wait::until("the host to close its published ports", || {
+                    TcpStream::connect((site.hosts.address(host), PUBLISHED)).map_or(Ok(()), Err)
+                });
+                site.cluster[host].stop();
+                site.power_off(host);
+                site.power_on(host);
+                site.cluster.wait_ready(other);
+                site.cluster.wait_managers(other, HOSTS);
+                for (name, _, tasks) in services {
+                    site.cluster[other].wait_running(name, tasks);
+                }
+            });
+        });
+        requests += nested;
+    }
+    println!("{HOSTS} reboots: 0 of {requests} requests failed");
+    let availability = site.cluster[0].ok(&["node", "ls", "--format", "{{.Availability}}"]);
+    assert_eq!(availability, ["Active"; HOSTS].join("\n"));
+
+    // The last manager has no quorum.
+    site.cluster[0].stop();
+    site.cluster[1].stop();
+    assert_eq!(prepare_shutdown(&site, 2), "stopped 1 task");
+}
+
+#[test]
+fn containers_get_one_stop_signal_while_their_database_runs_and_return_after_the_reboot() {
+    require!(busybox::present());
+    let mut lab = Lab::make(MUSTER, 1);
+    lab.muster("network create app");
+    // All three exit with 0 at their stop signal.
+    let common = "--network app --restart-condition on-failure";
+    let volume = "--mount type=volume,source=data,target=/data";
+    lab.create("db", &format!("{common} {volume} --health-tcp 80 IMAGE"));
+    let flags = format!("{common} --stop-signal SIGINT --health-cmd true IMAGE sh -c");
+    lab.create_with("client", &flags, &[CLIENT]);
+    lab.create("job", "--detach --mode replicated-job IMAGE");
+    let wait_running = |lab: &Lab| {
+        lab.until_shell("db", "wget -qO- http://db/");
+        lab.until_shell("job", "test -e /tmp/index.html");
+        lab.until_shell("client", "pidof sleep");
+    };
+    wait_running(&lab);
+
+    for (reboots, has_daemon) in [(1, true), (2, false)] {
+        if !has_daemon {
+            lab.cluster[0].stop();
+        }
+        assert_eq!(prepare_shutdown(&lab, 0), "stopped 3 tasks");
+        if has_daemon {
+            lab.cluster[0].stop();
+        }
+        lab.power_off(0);
+        lab.power_on(0);
+        wait_running(&lab);
+        let log = lab.muster("service logs --raw client");
+        let lines: Vec<&str> = log.lines().collect();
+        assert_eq!(lines, ["main got INT", "clean end"].repeat(reboots));
+        for service in ["db", "client", "job"] {
+            let history = lab.muster(&format!(
+                "service ps --format {{{{.CurrentState}}}} {service}"
+            ));
+            let has_ended_by_itself = history.contains("Complete") || history.contains("Failed");
+            assert!(!has_ended_by_itself, "{history}");
+        }
+    }
+}
