@@ -174,6 +174,12 @@ impl Actor {
             .is_some_and(|status| status.state.is_final());
         let must_stop = assignment.template.spec.on_isolation == OnIsolation::Stop;
         let guarded = (must_stop && !has_ended).then(|| context.isolation.guard());
+        // A session may begin before the engine has listed its containers, and ask for the log at once.
+        let stored = status.as_ref().filter(|status| !status.removed);
+        if let Some(container) = stored.and_then(|status| status.container_id.clone()) {
+            let container = Some(ContainerId(container));
+            context.directory.set(assignment.task_id, container);
+        }
         let reporter = StatusReporter::begin(context.clone(), assignment, status, image_health);
         let now = Instant::now();
         Self {

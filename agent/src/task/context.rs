@@ -68,6 +68,10 @@ impl Directory {
     pub(super) fn set(&self, task: TaskId, container: Option<ContainerId>) {
         let mut containers = self.locked();
         match container {
+            Some(container)
+                if containers
+                    .get(&task)
+                    .is_some_and(|entry| entry.container == container) => {}
             Some(container) => {
                 let runs = containers.get(&task).is_some_and(|entry| entry.runs);
                 let entry = Entry {

@@ -66,6 +66,7 @@ impl Actor {
     /// not count. For a task that was read from disk, the time of the request is unknown, so all
     /// outages count.
     fn begin_anew(&mut self) {
+        self.holds(Leftover::Nothing);
         self.outages_before = self.asked_after.unwrap_or_default();
         self.phase = Phase::Accepted;
     }

@@ -728,6 +728,21 @@ async fn a_running_container_is_taken_up_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stored_container_is_known_before_the_engine_has_listed_it() {
+    let assignment = assignment(&[], |_| {});
+    let mut first = Bench::new(assignment.clone());
+    let status = first.until_state(Running).await;
+    first.actor.abort();
+    let resumed = Beginning::Resumed {
+        status: Some(status),
+        image_health: None,
+    };
+    let known = |bench: &Bench| bench.context.directory.get(assignment.task_id);
+    let second = Bench::with(first.sim.clone(), assignment.clone(), resumed, None);
+    assert_eq!(known(&second), Some(known(&first).unwrap()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_container_that_was_removed_unseen_is_no_failure_of_its_task() {
     let mut status = TaskStatus::new(Running, Timestamp::EPOCH, "running");
     status.running_at = Some(Timestamp::EPOCH);

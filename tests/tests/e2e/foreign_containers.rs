@@ -108,7 +108,7 @@ fn refusals(site: &Site) {
         let mut names = listed
             .into_iter()
             .flat_map(|found| found.names.unwrap_or_default());
-        names.find(|name| name.contains("db")).expect("a task")
+        names.find(|name| name.starts_with("/db.")).expect("a task")
     });
     for (network, container, said) in [
         ("app", "nobody", "this host has no container nobody"),
