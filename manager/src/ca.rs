@@ -27,6 +27,7 @@ mod pinned;
 mod tests;
 pub mod unlock;
 mod validity;
+mod verified;
 
 pub use muster_proto::digest::digest_of;
 

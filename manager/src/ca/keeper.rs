@@ -38,6 +38,7 @@ use super::{
     error::CaError,
     handshake::{Alpn, AnyCaller, NoCaller, Only, TLS_VERSIONS, provider},
     peer::{self, PeerIdentity},
+    verified::Verified,
 };
 
 /// Maximum number of sessions of other nodes that are kept for resumption. Each takes about a
@@ -83,6 +84,7 @@ struct Current {
     configs: Mutex<Vec<(Alpn, Arc<ClientConfig>)>>,
     roots: Vec<CertificateDer<'static>>,
     server_config: Arc<ServerConfig>,
+    verified: Verified,
 }
 
 impl fmt::Debug for Keeper {
@@ -165,16 +167,20 @@ impl Keeper {
         certificates: Option<&[CertificateDer<'_>]>,
         now: Timestamp,
     ) -> Presented {
-        let Some((leaf, rest)) = certificates.and_then(<[_]>::split_first) else {
-            return Presented::Nothing;
-        };
         // The rest may contain the key of a root that is still unknown to this node, cross-signed
         // by the former root.
-        let rest = &rest[..rest.len().min(ROOTS_MAX)];
+        let chain = certificates.unwrap_or_default();
+        let chain = &chain[..chain.len().min(1 + ROOTS_MAX)];
+        let Some((leaf, rest)) = chain.split_first() else {
+            return Presented::Nothing;
+        };
         let (current, unix) = (
             self.current(),
             UnixTime::since_unix_epoch(Duration::from_millis(now.millis())),
         );
+        if let Some(identity) = current.verified.get(chain, unix) {
+            return Presented::Certificate(identity);
+        }
         let verdict = match current.callers.verify_client_cert(leaf, rest, unix) {
             Err(rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext {
                 not_after,
@@ -192,10 +198,12 @@ impl Keeper {
         match verdict {
             Ok(_) => match peer::identity(leaf) {
                 Some(identity) if identity.cluster_id == current.identity.cluster_id => {
-                    Presented::Certificate(PeerIdentity {
+                    let identity = PeerIdentity {
                         root: current.root_of(leaf, identity.expires_at),
                         ..identity
-                    })
+                    };
+                    current.verified.insert(chain, unix, identity);
+                    Presented::Certificate(identity)
                 }
                 Some(_) | None => Presented::Worthless(Worthless::OtherAuthority),
             },
@@ -256,6 +264,7 @@ impl Current {
             configs,
             roots: root_ders,
             server_config,
+            verified: Verified::default(),
         })
     }
 

@@ -261,6 +261,26 @@ async fn an_expired_certificate_counts_until_its_grace_ends() {
     assert_eq!(manager.presented(Some(&[]), now()), Presented::Nothing);
 }
 
+#[test]
+fn a_verified_chain_vouches_for_no_other_chain_and_no_other_roots() {
+    use rustls::pki_types::{CertificateDer, pem::PemObject};
+    let (authority, other) = (authority(), self::authority());
+    let manager = keeper(&authority, MANAGER, Role::Manager);
+    let [own, foreign] = [&authority, &other].map(|issuer| {
+        let pem = credentials(issuer, WORKER, Role::Worker).cert_pem;
+        [CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()]
+    });
+    let next = credentials(&other, MANAGER, Role::Manager);
+    let (moment, refused) = (now(), Presented::Worthless(Worthless::OtherAuthority));
+
+    let first = manager.presented(Some(&own), moment);
+    assert_eq!(certificate(first).node_id, WORKER);
+    assert_eq!(manager.presented(Some(&own), moment), first);
+    assert_eq!(manager.presented(Some(&foreign), moment), refused);
+    manager.replace(next).unwrap();
+    assert_eq!(manager.presented(Some(&own), moment), refused);
+}
+
 #[tokio::test]
 async fn an_expired_server_is_refused() {
     let authority = authority();
