@@ -14,6 +14,8 @@ use muster_proto::{
 };
 use muster_types::{
     id::NodeId,
+    service::Mode,
+    task::{Slot, Task},
     task_state::TaskState,
     validate,
     volume::{Content, Pinning},
@@ -255,16 +257,16 @@ impl Replacement<'_> {
         });
         let Some(task) = running
             .clone()
-            .find(|task| task.is_active())
+            .find(|task| self.keeps_running(task))
             .or_else(|| running.next())
         else {
             return Ok(());
         };
         let service = &task.service_name;
-        if task.is_active() {
+        if self.keeps_running(task) {
             let stop = match task.slot {
-                muster_types::task::Slot::Number(_) => format!("muster service scale {service}=0"),
-                muster_types::task::Slot::Node(_) => format!("muster service rm {service}"),
+                Slot::Number(_) => format!("muster service scale {service}=0"),
+                Slot::Node(_) => format!("muster service rm {service}"),
             };
             return Err(Status::failed_precondition(format!(
                 "volume {name} is used by task {}; stop it first with `{stop}`",
@@ -277,6 +279,13 @@ impl Replacement<'_> {
         ));
         Reason::TasksStopping.mark(&mut refusal);
         Err(refusal)
+    }
+
+    /// The tasks of a service that was scaled to zero stay active until the next plan is applied.
+    fn keeps_running(&self, task: &Task) -> bool {
+        let service = self.state.service(task.service_id);
+        let mode = service.map(|service| service.spec.mode);
+        task.is_active() && !matches!(mode, Some(Mode::Replicated { replicas: 0 }))
     }
 
     /// Refuses a node on which a service that needs the volume may not run.
@@ -306,7 +315,7 @@ impl Replacement<'_> {
     }
 
     fn warnings(&self, node: Option<NodeId>) -> Vec<String> {
-        let is_replaced = |task: &&&muster_types::task::Task| {
+        let is_replaced = |task: &&&Task| {
             task.is_active()
                 && task.status.state == TaskState::Running
                 && task.node_id != node
