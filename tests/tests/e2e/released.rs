@@ -21,6 +21,19 @@ fn objects(daemon: &Daemon, services: &[&str]) -> Vec<Value> {
     serde_json::from_str(&shown).expect("JSON")
 }
 
+/// Runs a command that needs a newer log format than the previous program reads. A manager records its format
+/// in the background after its start, and refuses such commands until then.
+fn once_upgraded(daemon: &Daemon, words: &[&str]) {
+    wait::until("the manager to record its log format", || {
+        let printed = daemon.run(words);
+        if printed.status.success() {
+            return Ok(());
+        }
+        assert!(printed.stderr.contains("reads log entries"), "{printed:#?}");
+        Err(printed)
+    });
+}
+
 /// Compares the services with the objects that the release itself printed.
 fn check_specs(daemon: &Daemon, release: &str) {
     let expected = std::fs::read_to_string(released::data(release).join("inspect.json"));
@@ -101,7 +114,10 @@ fn data_from_before_secrets_opens_and_can_have_secrets() {
         daemon.ok(&["network", "inspect", "app", "plain"]);
         daemon.wait_running("web", 3);
         let key = released::data(released::BEFORE_SECRETS).join("key");
-        daemon.ok(&["secret", "create", "db", &key.display().to_string()]);
+        once_upgraded(
+            &daemon,
+            &["secret", "create", "db", &key.display().to_string()],
+        );
         let update = ["service", "update", "--quiet", "--secret-add", "db", "db"];
         daemon.ok(&update);
         daemon.wait_running("db", 1);
@@ -284,7 +300,10 @@ fn an_upgraded_cluster_keeps_no_new_privileges_and_can_go_back() {
 
     // The earlier command line does not know the new settings, and keeps them.
     run(&mut daemon, Path::new(MUSTER));
-    daemon.ok(&["cluster", "update", "--default-no-new-privileges", "false"]);
+    once_upgraded(
+        &daemon,
+        &["cluster", "update", "--default-no-new-privileges", "false"],
+    );
     daemon.ok(&[
         "service",
         "update",
