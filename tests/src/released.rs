@@ -47,16 +47,19 @@ impl Program {
             .join(&packed)
             .canonicalize()
             .map_err(|_| format!("it needs {packed}"))?;
-        let unpacked = Command::new("xz")
-            .arg("-dc")
-            .arg(&packed)
-            .output()
-            .expect("xz runs");
-        assert!(unpacked.status.success(), "{unpacked:?}");
         let program = Self {
             folder: tempfile::tempdir().expect("a temporary folder"),
         };
-        fs::write(program.path(), unpacked.stdout).expect("the program is written");
+        // Only xz opens the program for writing. A child of another thread could inherit such a descriptor
+        // from this process, and running the program would then fail with ETXTBSY.
+        let copy = program.path().with_extension("xz");
+        fs::copy(&packed, &copy).expect("a copy of the packed program");
+        let unpacked = Command::new("xz")
+            .arg("-d")
+            .arg(&copy)
+            .output()
+            .expect("xz runs");
+        assert!(unpacked.status.success(), "{unpacked:?}");
         fs::set_permissions(program.path(), fs::Permissions::from_mode(0o755))
             .expect("the program is executable");
         Ok(program)
