@@ -143,21 +143,28 @@ fn clients_of_a_host_without_power_are_served_elsewhere() {
             Err(by)
         }
     });
+    let node = cluster[WORKER].node_id();
+    let list_path = cluster[0].data_dir().join("agent/ingress.json");
+    // The file lags behind the ingress. A list from before the worker's task would look like its loss.
+    wait::until(
+        "the stored list to have the worker",
+        || match fs::read_to_string(&list_path) {
+            Ok(list) if list.contains(&node) => Ok(()),
+            other => Err(other),
+        },
+    );
     let (begun, has_begun) = mpsc::channel();
     let upload = thread::spawn(move || uploading.upload(&begun));
     has_begun.recv().expect("the upload begins");
     hosts.power_off(WORKER);
     cluster[WORKER].kill();
-    let node = cluster[WORKER].node_id();
-    wait::until("the ingress to leave out the node that is down", || {
-        let list = fs::read_to_string(cluster[0].data_dir().join("agent/ingress.json"))
-            .unwrap_or_default();
-        if list.contains(&node) {
-            Err(list)
-        } else {
-            Ok(())
-        }
-    });
+    wait::until(
+        "the ingress to leave out the node that is down",
+        || match fs::read_to_string(&list_path) {
+            Ok(list) if !list.contains(&node) => Ok(()),
+            other => Err(other),
+        },
+    );
     // Sends a request that must not be repeated, over a connection that has not noticed the
     // failure.
     let by = kept
