@@ -132,7 +132,15 @@ fn the_shop_loses_no_order_and_its_releases_drop_no_request() {
     };
     week.deploy("1.0.0");
     week.shop.wait_open("1.0.0");
-    let limits = week.muster(&["service", "logs", "shop_worker"]);
+    // The worker has no health check, and compiles its source before it prints its limits.
+    let limits = wait::until("the worker to print its limits", || {
+        let log = week.muster(&["service", "logs", "shop_worker"]);
+        if log.contains("processors=") {
+            Ok(log)
+        } else {
+            Err(log)
+        }
+    });
     assert!(limits.contains("processors=1 "), "{limits}");
     lossless("release", &week.step(0, |week| week.deploy("2.0.0")));
     if env::var("MUSTER_SHOP").as_deref() != Ok("week") {
