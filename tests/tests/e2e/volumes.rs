@@ -340,6 +340,8 @@ fn an_upgrade_pins_the_volumes_that_tasks_use() {
     require!(busybox::present());
     let release = require!(Program::of(released::BEFORE_SECURITY_OPTIONS));
     let mut lab = Lab::make(release.path().to_str().expect("UTF-8"), 2);
+    // On a loaded machine, the restart of a daemon can outlast the default lease.
+    lab.muster("cluster update --lease 30s");
     let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
     let drain = |lab: &Lab, node: &str, flags: &str| {
         lab.muster(&format!("node update --availability {flags} {node}"))
