@@ -83,9 +83,9 @@ fn a_reboot_of_each_host_in_turn_drops_no_request() {
     let availability = site.cluster[0].ok(&["node", "ls", "--format", "{{.Availability}}"]);
     assert_eq!(availability, ["Active"; HOSTS].join("\n"));
 
-    // The last manager has no quorum.
-    site.cluster[0].stop();
-    site.cluster[1].stop();
+    // The last manager has no quorum. Orderly stops could outlast a lease, and move tasks to its host.
+    site.cluster[0].kill();
+    site.cluster[1].kill();
     assert_eq!(prepare_shutdown(&site, 2), "stopped 1 task");
 }
 
