@@ -69,10 +69,18 @@ pub(crate) fn descendants(root: i32) -> Vec<Process> {
 pub fn signal_command(pidfd: OwnedFd, pid: i32, signal: Signal) {
     // It may have exited.
     let send = move |pidfd: &OwnedFd| _ = pidfd_send_signal(pidfd, signal);
+    // The scan takes milliseconds. A command that has just started would fork meanwhile, and leave orphans.
+    if signal == Signal::KILL {
+        _ = pidfd_send_signal(&pidfd, Signal::STOP);
+    }
     let tree = descendants(pid);
     if tree.is_empty() || ![Signal::KILL, Signal::HUP].contains(&signal) {
         send(&pidfd);
         return tree.into_iter().for_each(|process| process.signal(signal));
+    }
+    if signal == Signal::KILL {
+        // It has to reap its children.
+        _ = pidfd_send_signal(&pidfd, Signal::CONT);
     }
     thread::spawn(move || {
         let (delay, rounds) = if signal == Signal::KILL {
