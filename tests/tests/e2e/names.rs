@@ -125,9 +125,10 @@ fn a_network_does_not_take_the_address_of_the_hosts_dns_server() {
     );
     let mut daemon = Daemon::start_at(MUSTER, Engine::Embedded, place);
     daemon.init();
+    // The node is ready before its description is committed. The version is part of the description.
     wait::until("the node to report its subnets", || {
-        let printed = daemon.run(&["node", "ls"]);
-        if printed.stdout.contains("Ready") {
+        let printed = daemon.run(&["node", "ls", "--format", "{{.MusterVersion}}"]);
+        if !printed.stdout.trim().is_empty() {
             Ok(())
         } else {
             Err(printed)
