@@ -51,7 +51,7 @@ fn tasks_resolve_by_every_name_that_they_have() {
     assert!(found.contains(&address), "{found}");
     // A query for `db` over TCP, whose response has one record.
     let query = r"printf '\0\24\0\1\1\0\0\1\0\0\0\0\0\0\2db\0\0\1\0\1' | timeout 3 nc 127.0.0.11 53 | head -c 10 | tail -c 1 | od -An -tu1";
-    assert_eq!(lab.shell("web", query).trim(), "1");
+    lab.until_shell("web", &format!("test $({query}) = 1"));
 
     // Peers that have to meet before they are ready.
     lab.create(
