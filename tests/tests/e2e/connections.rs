@@ -140,9 +140,10 @@ fn the_address_of_a_replaced_task_leads_to_a_ready_one() {
     let old = lab.shell("web", "hostname -i");
     lab.muster("service update --quiet --force web");
     let new = lab.shell("web", "hostname");
+    // The update does not wait until the network processes have taken the old address.
     for proxy in ["proxy0", "proxy1"] {
         assert_eq!(
-            lab.shell(proxy, &format!("timeout 10 wget -qO- http://{old}/")),
+            lab.until_shell(proxy, &format!("timeout 3 wget -qO- http://{old}/")),
             new
         );
     }
