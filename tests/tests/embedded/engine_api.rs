@@ -36,7 +36,7 @@ def status(call, *arguments, **named):
             &lab.image,
             "sh",
             "-c",
-            "echo first; sleep 1; echo second; sleep 1000",
+            "mkfifo /tmp/lines; echo first; cat /tmp/lines; sleep 1000",
         ],
     );
     let mut python = Command::new("/usr/bin/python3");
@@ -96,6 +96,9 @@ fn logs_end_at_a_time() {
 import calendar
 lines = client.logs(web, stream=True, follow=True, timestamps=True)
 first = b""
+while b"first" not in first:
+    first += next(lines)
+client.exec_start(client.exec_create(web, "sh -c 'echo second >/tmp/lines'"))
 while b"second" not in first:
     first += next(lines)
 stamp = first.decode().split()[0]
