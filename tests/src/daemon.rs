@@ -57,6 +57,13 @@ pub fn free_port() -> u16 {
         .port()
 }
 
+/// Copies a program. A child of another thread could inherit a descriptor that this process writes to, and
+/// running the copy would then fail with ETXTBSY.
+pub fn copy_program(from: &str, to: &Path) {
+    let status = Command::new("cp").arg(from).arg(to).status();
+    assert!(status.expect("cp runs").success(), "a copy of {from}");
+}
+
 impl Daemon {
     /// Starts a daemon and waits until it answers on its socket.
     #[must_use]

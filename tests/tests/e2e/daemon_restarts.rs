@@ -105,7 +105,7 @@ fn connections_outlive_a_stop_a_crash_and_two_upgrades_of_each_daemon() {
         }
         for name in ["muster-next", "muster-last"] {
             let next = lab.hosts.folder().join(name);
-            fs::copy(MUSTER, &next).expect("a copy of the program");
+            muster_tests::daemon::copy_program(MUSTER, &next);
             for host in 0..2 {
                 let node = &mut lab.cluster[host];
                 let before = node.processes(PROCESS);

@@ -4,7 +4,6 @@
 use muster_require::require;
 use std::{
     collections::BTreeMap,
-    fs,
     io::{Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpStream},
     panic::{self, AssertUnwindSafe},
@@ -208,7 +207,7 @@ fn failures_of_the_host(site: &mut Site) {
     // An upgrade is another program file over the same data folder.
     let leader = site.cluster.leader();
     let next = site.hosts.folder().join("muster-next");
-    fs::copy(MUSTER, &next).expect("a copy of the program");
+    muster_tests::daemon::copy_program(MUSTER, &next);
     let node = &mut site.cluster[leader];
     let process = network_process(node).expect("one process");
     ask_during(web, "db", MANY, || {

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeSet,
-    env, fs,
+    env,
     io::{self, Write},
     path::Path,
 };
@@ -175,7 +175,7 @@ fn the_shop_loses_no_order_and_its_releases_drop_no_request() {
     let tally = week.restart_each_daemon(Path::new(MUSTER));
     lossless("restart of each daemon", &tally);
     let next = week.shop.site.hosts.folder().join("muster-next");
-    fs::copy(MUSTER, &next).expect("a copy of the program");
+    muster_tests::daemon::copy_program(MUSTER, &next);
     lossless("upgrade of each daemon", &week.restart_each_daemon(&next));
     // Traefik finds the new tasks only if its socket has outlived the daemons.
     lossless(
