@@ -83,11 +83,14 @@ missing_for() {
 
 # Sets `binary`. With --target, Cargo does not apply the flags to build scripts and macros, which cannot be static.
 build() {
-    local machine triple settings=()
+    local machine triple settings=() flags="-C target-feature=+crt-static"
     machine=$(machine_of "$1")
     triple=$machine-unknown-linux-gnu
     is_native "$1" || settings+=(--config "target.$triple.linker='$machine-linux-gnu-gcc'")
-    (cd "$repository" && RUSTFLAGS="${RUSTFLAGS:-} -C target-feature=+crt-static" "${CARGO:-cargo}" build --locked \
+    # A static program for arm64 has a fixed address anyway. Position-independent code would overflow the small GOT that
+    # the C library is compiled for.
+    [ "$1" != arm64 ] || flags+=" -C relocation-model=static"
+    (cd "$repository" && RUSTFLAGS="${RUSTFLAGS:-} $flags" "${CARGO:-cargo}" build --locked \
         --package muster --profile "$profile" --target "$triple" --target-dir "$target_dir" "${settings[@]}")
     binary=$target_dir/$triple/$profile/muster
     [ "$profile" != dev ] || binary=$target_dir/$triple/debug/muster
