@@ -11,6 +11,7 @@ usage: run.sh [options] [STEP...]
 
   --package FILE    the package under test (default: the newest target/dist/muster_*_amd64.deb)
   --released FILE   the binary of release $released_commit, plain or .xz; the steps upgrade and package need it
+  --docker HOST     run Docker Engine on host 1 or 2 (default: the embedded engine); can be repeated
   --keep            leave the hosts running at the end
   --continue        use the hosts that --keep has left; not for the steps install and upgrade
 
@@ -22,7 +23,7 @@ TEXT
 here=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
 repository=${here%/tests/hosts}
 released_commit=e5a6e303
-package='' released='' keep=no fresh=yes steps=()
+package='' released='' keep=no fresh=yes steps=() docker_hosts=()
 
 say() { printf '%3d:%02d  %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "$*"; }
 fail() { say "FAILED: $*" >&2; exit 1; }
@@ -34,6 +35,10 @@ while [ $# -gt 0 ]; do
         --package | --released)
             [ -f "${2:-}" ] || misused "$1 needs a file"
             if [ "$1" = --package ]; then package=$2; else released=$2; fi
+            shift ;;
+        --docker)
+            [[ ${2:-} == [12] ]] || misused "--docker needs 1 or 2"
+            docker_hosts+=("$2")
             shift ;;
         --keep) keep=yes ;;
         --continue) fresh=no ;;
@@ -111,7 +116,7 @@ both() {
 responds() { [ "$(vm client curl -sS --noproxy '*' --max-time 60 "http://10.0.0.$1:8000/" 2>&1 | tee "$scratch/response$1")" = hello ]; }
 containers() { on "$1" "pgrep -f '^/bin/sh /bin/s'"; }
 # log_of HOST SERVICE: what image/signals has logged.
-log_of() { on "$1" "find /var/lib/muster/engine/volumes -path '*/$2/*' -name log -exec cat {} +"; }
+log_of() { on "$1" "find /var/lib/{muster/engine,docker}/volumes -path '*/$2/*' -name log -exec cat {} + 2>/dev/null; true"; }
 has_started() { [ "$(log_of "$1" "$2" | tail -n 1)" = start ]; }
 
 # Requests to a published port, one after another, until stop_load.
@@ -160,7 +165,10 @@ make_image() {
     tar -C "$scratch/image" -cf "$scratch/box.tar" manifest.json config.json layer.tar
 }
 
-boot() { vm up "$1"; }
+boot() {
+    vm up "$1"
+    [[ " ${docker_hosts[*]} " != *" $1 "* ]] || run "$1" systemctl enable --now --quiet containerd docker
+}
 send_files() { send "$1" "$package" muster.deb; send "$1" "$scratch/box.tar" box.tar; }
 install_package() { run "$1" dpkg -i muster.deb; }
 ensure_package() { on "$1" test -e /usr/bin/muster || install_package "$1"; }
@@ -275,7 +283,7 @@ step_limits() {
 }
 
 step_reload() {
-    local before
+    local before after
     ensure_limited
     before=$(containers 2)
     start_load 2
@@ -285,7 +293,10 @@ step_reload() {
     await_services
     stop_lossless_load "daemon-reload and restart"
     expect "the containers kept running" "$before" "$(containers 2)"
-    expect "the limits stayed" "$expected_limits" "$(limits)"
+    after=$(limits)
+    # runc does not pass a swap limit of 0 to systemd, which resets it. The same happens with `docker run`.
+    ! on 2 systemctl is-active --quiet docker || after=${after/ max / 0 }
+    expect "the limits stayed" "$expected_limits" "$after"
 }
 
 # Enough requests to reach the replicas of both hosts.
