@@ -1,5 +1,5 @@
-//! The interface to container engines. [`Executor`] is implemented by Docker Engine and by a
-//! simulation.
+//! The interface to container engines. [`Executor`] is implemented by the embedded engine, by Docker
+//! Engine and by a simulation.
 //!
 //! Calls can be repeated: a call for a state that already holds succeeds. An executor never touches
 //! a container that does not carry this node's labels, except to connect it to a network when a user

@@ -231,7 +231,7 @@ impl Web {
             });
             let load = self.runtime.block_on(async { Load::start(target, 2) });
             self.cluster[node].stop();
-            // The runbook has this step for the way back to version 0.1.
+            // docs/upgrades.md has this step for the way back to version 0.1.
             self.cluster[node].stop_ingress();
             self.cluster[node].install(program);
             self.cluster[node].restart();
