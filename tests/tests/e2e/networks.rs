@@ -92,12 +92,13 @@ pub(crate) fn failures(answers: &BTreeMap<String, u32>) -> Vec<(&String, &u32)> 
 /// No request may fail. Returns the number of requests.
 pub(crate) fn ask_during(web: SocketAddr, name: &str, least: u32, change: impl FnOnce()) -> u32 {
     let (has_ended, asked) = (AtomicBool::new(false), AtomicU32::new(0));
-    let path = format!("/ask?name={name}&count={BATCH}");
+    let batch = least.min(BATCH);
+    let path = format!("/ask?name={name}&count={batch}");
     let client = || {
         while !has_ended.load(Ordering::Relaxed) || asked.load(Ordering::Relaxed) < least {
             let found = answers(&get(web, &path));
             assert_eq!(failures(&found), [], "{found:?}");
-            asked.fetch_add(BATCH, Ordering::Relaxed);
+            asked.fetch_add(batch, Ordering::Relaxed);
         }
     };
     thread::scope(|scope| {

@@ -15,6 +15,8 @@ use crate::{MUSTER, networks::ask_during};
 
 const HOSTS: usize = 3;
 const PUBLISHED: u16 = 8080;
+/// Requests that `web` makes for one request of a client. A stopping task gets only 10 s to finish them.
+const BATCH: u32 = 20;
 
 /// Logs each signal that it or its child gets. After the first one, it needs the name and the service `db`.
 const CLIENT: &str = "for s in TERM INT; do trap \"echo main got $s; stop=1\" $s; done
@@ -61,8 +63,8 @@ fn a_reboot_of_each_host_in_turn_drops_no_request() {
         let other = (host + 1) % HOSTS;
         let web = (site.hosts.address(other), PUBLISHED).into();
         let mut nested = 0;
-        requests += ask_during(web, "single", 1, || {
-            nested = ask_during(web, "global", 1, || {
+        requests += ask_during(web, "single", BATCH, || {
+            nested = ask_during(web, "global", BATCH, || {
                 prepare_shutdown(&site, host);
                 wait::until("the host to close its published ports", || {
                     TcpStream::connect((site.hosts.address(host), PUBLISHED)).map_or(Ok(()), Err)
