@@ -196,7 +196,7 @@ fn check_workdir(root: &Path, workdir: &str) -> Result<()> {
         _ if !workdir.starts_with('/') => Err(Error::Refused(format!(
             "the working directory {workdir} does not begin with /"
         ))),
-        // Below `/proc`, for example, only the container's own process can tell.
+        // Below `/proc`, for example, only the container's own process can check this.
         Ok(_) | Err(_) => Ok(()),
     }
 }

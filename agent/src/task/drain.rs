@@ -21,7 +21,7 @@ pub(super) fn limit(grace: Duration) -> Duration {
     grace.min(DRAIN_MAX)
 }
 
-/// Returns once no connection to the container is in use. Never returns if this host cannot tell.
+/// Returns once no connection to the container is in use. Never returns if this host cannot check that.
 ///
 /// `is_last` says that no other task could take the clients. They do not leave then, so only their present
 /// requests are waited for.

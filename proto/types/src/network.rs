@@ -400,7 +400,7 @@ pub enum Presence {
     /// The task starts or runs.
     #[default]
     Active,
-    /// The task was told to stop.
+    /// The task was ordered to stop.
     Stopping,
     /// The lease of the task's node has expired. Its host may still run it.
     NodeDown,

@@ -31,12 +31,12 @@ use crate::{
     process::{LINKS, ROOT, UNLISTED},
 };
 
-/// A folder in one layer.
+/// A directory in one layer.
 enum Found {
     Folder(OwnedFd),
     /// The layers below may have it.
     Absent,
-    /// The layer hides the folder of the layers below.
+    /// The layer hides the directory of the layers below.
     Hidden,
 }
 
@@ -206,7 +206,7 @@ fn entry(
     Ok(None)
 }
 
-/// Returns the folder that a container without the new layer would see.
+/// Returns the directory that a container without the new layer would see.
 fn model(below: &[OwnedFd], path: &Path) -> io::Result<Option<OwnedFd>> {
     for layer in below {
         match look(layer, path)? {
@@ -218,7 +218,7 @@ fn model(below: &[OwnedFd], path: &Path) -> io::Result<Option<OwnedFd>> {
     Ok(None)
 }
 
-/// Finds a folder in a layer. Follows no links, because they could lead out of the layer.
+/// Finds a directory in a layer. Follows no links, because they could lead out of the layer.
 fn look(layer: &OwnedFd, path: &Path) -> io::Result<Found> {
     let mut folder = layer.try_clone()?;
     for part in path.components() {

@@ -66,7 +66,7 @@ fn origin(url: &Url) -> Origin {
 
 impl Server {
     /// `registry` is a host with an optional port, or a URL. Hosts on loopback have no TLS, unless there is a
-    /// certificate for them. Insecure registries have any certificate or no TLS, which only they can tell.
+    /// certificate for them. Insecure registries have any certificate or no TLS, which only a request shows.
     pub(crate) async fn connect(
         registry: &str,
         access: Option<&Credentials>,

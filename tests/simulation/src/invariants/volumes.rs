@@ -1,7 +1,7 @@
 //! No task starts on an older generation of its volume, and none starts empty after the first one without a reset.
 //!
 //! Both are judged by the nodes' disks and the users' requests, not by the replicated state. Tasks are ordered by
-//! their fences, because a node may hear of an assignment late.
+//! their fences, because a node may receive an assignment late.
 
 use std::collections::BTreeSet;
 
