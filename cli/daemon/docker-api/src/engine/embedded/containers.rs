@@ -1,0 +1,296 @@
+//! Containers of this host.
+
+use muster_proto::v1;
+use serde_json::{Value, json};
+use tonic::Code;
+
+use super::shape;
+use crate::{
+    api::Api,
+    call::Call,
+    error::ApiError,
+    filters::Filters,
+    reference,
+    response::{self, Outcome},
+};
+
+const KNOWN: &[&str] = &[
+    "id",
+    "name",
+    "label",
+    "status",
+    "exited",
+    "ancestor",
+    "network",
+    "volume",
+    "health",
+    "is-task",
+    "before",
+    "since",
+    "publish",
+    "expose",
+    "isolation",
+];
+const HEALTH: [&str; 4] = ["starting", "healthy", "unhealthy", "none"];
+
+/// Returns the containers of this node's tasks, newest first.
+pub(super) async fn all(api: &Api) -> Result<Vec<v1::HostContainer>, ApiError> {
+    let request = v1::ListHostContainersRequest {};
+    let response = api.host_engine().list(request).await?.into_inner();
+    let mut containers = response.containers;
+    containers.sort_by(|one, other| {
+        let order = other.created_at.cmp(&one.created_at);
+        order.then_with(|| one.id.cmp(&other.id))
+    });
+    Ok(containers)
+}
+
+/// Returns the container that a client names. Processes in a container know it by its host name.
+pub(super) async fn find(api: &Api, wanted: &str) -> Result<v1::HostContainer, ApiError> {
+    let containers = all(api).await?;
+    choose(&containers, wanted).cloned()
+}
+
+fn choose<'a>(
+    containers: &'a [v1::HostContainer],
+    wanted: &str,
+) -> Result<&'a v1::HostContainer, ApiError> {
+    let name = wanted.strip_prefix('/').unwrap_or(wanted);
+    let found = reference::find(
+        "container",
+        name,
+        containers.iter(),
+        |container| container.id.clone(),
+        |container| &container.name,
+    );
+    let missing = match found {
+        Err(rejected) if rejected.status == http::StatusCode::NOT_FOUND => rejected,
+        found => return found,
+    };
+    let mut hosts = containers
+        .iter()
+        .filter(|other| other.hostname == name && !name.is_empty());
+    match (hosts.next(), hosts.next()) {
+        (Some(only), None) => Ok(only),
+        _ => Err(ApiError::new(
+            missing.status,
+            format!("No such container: {wanted}"),
+        )),
+    }
+}
+
+pub(super) fn not_running(container: &v1::HostContainer) -> ApiError {
+    let message = format!("container {} is not running", container.id);
+    ApiError::new(http::StatusCode::CONFLICT, message)
+}
+
+pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
+    let filters = Filters::of(call, KNOWN)?;
+    if let Some(other) = filters
+        .values("health")
+        .iter()
+        .find(|value| !HEALTH.contains(&value.as_str()))
+    {
+        return Err(ApiError::malformed(format!(
+            "invalid filter 'health={other}'; write one of {}",
+            HEALTH.join(", ")
+        )));
+    }
+    let limit = match call.value("limit").unwrap_or_default() {
+        "" | "0" | "-1" => None,
+        _ => Some(call.number::<usize>("limit")?),
+    };
+    let shows_exited = call.flag("all")
+        || limit.is_some()
+        || !filters.values("status").is_empty()
+        || !filters.values("exited").is_empty();
+    let containers = all(api).await?;
+    let place = |name: &str| -> Result<Option<usize>, ApiError> {
+        let Some(wanted) = filters.values(name).first() else {
+            return Ok(None);
+        };
+        let id = &choose(&containers, wanted)?.id;
+        Ok(containers.iter().position(|container| container.id == *id))
+    };
+    let (first, end) = (
+        place("before")?.map_or(0, |at| at + 1),
+        place("since")?.unwrap_or(containers.len()),
+    );
+    let wanted = containers.iter().take(end).skip(first).filter(|container| {
+        (shows_exited || container.process.is_some()) && passes(&filters, container)
+    });
+    let wanted = wanted.take(limit.unwrap_or(usize::MAX));
+    let shown: Vec<Value> = wanted.map(shape::listed).collect();
+    response::ok(&shown)
+}
+
+pub(super) async fn inspect(api: &Api, id: &str) -> Outcome {
+    response::ok(&shape::inspected(&find(api, id).await?))
+}
+
+pub(super) async fn remove(api: &Api, call: &Call, id: &str) -> Outcome {
+    let container = find(api, id).await?;
+    if container.exit.is_none() && !call.flag("force") {
+        let message =
+            format!("container {id} is running; scale its service down, or force the removal");
+        return Err(ApiError::new(http::StatusCode::CONFLICT, message));
+    }
+    remove_one(api, container.id).await?;
+    Ok(response::empty(http::StatusCode::NO_CONTENT))
+}
+
+/// The agent may remove the container at the same time.
+async fn remove_one(api: &Api, id: String) -> Result<(), ApiError> {
+    match api
+        .host_engine()
+        .remove(v1::HostContainerRequest { id })
+        .await
+    {
+        Err(error) if error.code() != Code::NotFound => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Removes the containers that have exited.
+pub(super) async fn prune(api: &Api, call: &Call) -> Outcome {
+    let filters = Filters::of(call, &["until", "label", "label!"])?;
+    let (until, mut removed) = (filters.until()?, Vec::new());
+    for container in all(api).await? {
+        if container.exit.is_some()
+            && container.created_at <= until.millis()
+            && filters.selects_labels(&container.labels)
+        {
+            remove_one(api, container.id.clone()).await?;
+            removed.push(container.id);
+        }
+    }
+    response::ok(&json!({"ContainersDeleted": removed, "SpaceReclaimed": 0}))
+}
+
+/// Returns whether a filter like `80`, `53/udp` or `8000-8080/tcp` names the port.
+fn is_port(wanted: &str, number: u32, protocol: &str) -> bool {
+    let (range, wanted_protocol) = wanted.split_once('/').unwrap_or((wanted, "tcp"));
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
+    let range = first.parse().ok().zip(last.parse().ok());
+    wanted_protocol == protocol
+        && range.is_some_and(|(first, last)| (first..=last).contains(&number))
+}
+
+fn passes(filters: &Filters, container: &v1::HostContainer) -> bool {
+    let exit = container.exit.as_ref().map(|exit| exit.code.to_string());
+    let id_of = |image: &str| {
+        container
+            .image_id
+            .strip_prefix("sha256:")
+            .unwrap_or_default()
+            .starts_with(image)
+    };
+    filters.passes("id", |id| container.id.starts_with(id))
+        && filters.passes("name", |name| is_named(&container.name, name))
+        && filters.passes("status", |status| shape::state(container) == status)
+        && filters.passes("exited", |code| exit.as_deref() == Some(code))
+        && filters.passes("ancestor", |image| {
+            let (name, _) = container
+                .image
+                .split_once('@')
+                .unwrap_or((&container.image, ""));
+            let repository = name
+                .rsplit_once(':')
+                .map_or(name, |(repository, _)| repository);
+            image == container.image
+                || image == name
+                || image == repository
+                || image == container.image_id
+                || (image.len() >= 12 && id_of(image))
+        })
+        && filters.passes("network", |network| {
+            let mut interfaces = container.interfaces.iter();
+            interfaces.any(|other| other.network == network || other.network_id == network)
+        })
+        && filters.passes("volume", |volume| {
+            let mut mounts = container.mounts.iter();
+            mounts.any(|mount| mount.name == volume || mount.target == volume)
+        })
+        && filters.passes_labels("label", &container.labels)
+        && filters.passes("health", |wanted| {
+            wanted
+                == container
+                    .health
+                    .as_ref()
+                    .map_or("none", |health| &health.status)
+        })
+        && filters.passes_flag("is-task", true)
+        && filters.passes("isolation", |wanted| wanted == "default")
+        && filters.passes("publish", |wanted| {
+            container
+                .ports
+                .iter()
+                .any(|port| is_port(wanted, port.published, &port.protocol))
+        })
+        && filters.passes("expose", |wanted| {
+            container
+                .ports
+                .iter()
+                .any(|port| is_port(wanted, port.target, &port.protocol))
+        })
+}
+
+/// Clients name a part of the name, and mark its beginning with `^` or `^/`, and its end with `$`.
+fn is_named(name: &str, wanted: &str) -> bool {
+    let (wanted, from_start) = match wanted.strip_prefix('^') {
+        Some(rest) => (rest, true),
+        None => (wanted, false),
+    };
+    let (wanted, from_start) = match wanted.strip_prefix('/') {
+        Some(rest) => (rest, true),
+        None => (wanted, from_start),
+    };
+    match (from_start, wanted.strip_suffix('$')) {
+        (true, Some(whole)) => name == whole,
+        (true, None) => name.starts_with(wanted),
+        (false, Some(end)) => name.ends_with(end),
+        (false, None) => name.contains(wanted),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn container(id: &str, name: &str, hostname: &str) -> v1::HostContainer {
+        v1::HostContainer {
+            id: id.to_owned(),
+            name: name.to_owned(),
+            hostname: hostname.to_owned(),
+            ..v1::HostContainer::default()
+        }
+    }
+
+    #[test]
+    fn a_part_of_the_name_is_enough_unless_its_ends_are_marked() {
+        for wanted in ["web", "b.1", "^web", "/web.1", "^/web.1.x$", "x$"] {
+            assert!(is_named("web.1.x", wanted), "{wanted}");
+        }
+        for wanted in ["app", "^b", "/b", "^web$", "1$"] {
+            assert!(!is_named("web.1.x", wanted), "{wanted}");
+        }
+    }
+
+    #[test]
+    fn a_container_is_found_by_id_name_and_host_name() {
+        let containers = [
+            container("ab1", "web.1.ab1", "ab1"),
+            container("ab2", "web.2.ab2", "host"),
+        ];
+        let find = |wanted: &str| {
+            let found = choose(&containers, wanted).map(|found| &*found.id);
+            found.map_err(|rejected| (rejected.status.as_u16(), rejected.message))
+        };
+        for wanted in ["ab2", "/web.2.ab2", "web.2.ab2", "host"] {
+            assert_eq!(find(wanted), Ok("ab2"), "{wanted}");
+        }
+        assert_eq!(find("x"), Err((404, "No such container: x".to_owned())));
+        assert_eq!(find("").map_err(|(status, _)| status), Err(404));
+        assert_eq!(find("ab").map_err(|(status, _)| status), Err(400));
+    }
+}

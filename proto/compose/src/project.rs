@@ -1,0 +1,392 @@
+//! Loads a project: its files with everything that they include and extend, merged into one tree.
+
+mod environment;
+mod extends;
+mod source;
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    path::{Path, PathBuf},
+};
+
+use crate::{
+    ProjectInputs,
+    canonical::FileContext,
+    finding::{Findings, Location},
+    merge::{self, MergeContext, merge},
+    variables::Variables,
+    yaml::{Map, Node, SizeBudget, Value},
+};
+
+/// Maximum number of files in a project, including those that are read repeatedly.
+const FILES_MAX: usize = 200;
+/// Maximum size of all Compose files together.
+const BYTES_MAX: u64 = 8 << 20;
+
+/// Place of the files that the command line names. They start at the caller's directory.
+const COMMAND_LINE: Location = Location {
+    file: u16::MAX,
+    line: 0,
+    column: 0,
+};
+
+/// Files and settings of a command line.
+#[derive(Clone, Debug, Default)]
+pub struct LoadRequest {
+    /// Later files are merged over earlier ones. `-` is the standard input.
+    pub files: Vec<PathBuf>,
+    /// They take the place of `.env` in the project's directory.
+    pub env_files: Vec<PathBuf>,
+    /// Profiles in addition to those of the variable `COMPOSE_PROFILES`.
+    pub profiles: Vec<String>,
+    /// Name of the stack, if the command line has one.
+    pub name: Option<String>,
+}
+
+/// The merged files, with variables replaced and all keys in their long form.
+#[derive(Clone, Debug)]
+pub struct Project {
+    pub root: Node,
+    /// Names of the services that `profiles` leaves out.
+    pub inactive: Vec<String>,
+    pub(crate) values: ContentVariables,
+}
+
+/// Variables that secrets and configs take their content from. The key is the path of the secret or
+/// config with the name of the variable, because an included project has variables of its own.
+#[derive(Clone, Default)]
+pub(crate) struct ContentVariables(BTreeMap<(String, String), String>);
+
+/// Shows no values, because they are passwords.
+impl fmt::Debug for ContentVariables {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
+impl ContentVariables {
+    /// Returns the value of a variable for the secret or config at `path`.
+    pub(crate) fn get(&self, path: &str, variable: &str) -> Option<&str> {
+        let key = (path.to_owned(), variable.to_owned());
+        self.0.get(&key).map(String::as_str)
+    }
+
+    /// Adds the variables that the secrets and configs of a project name.
+    fn add(&mut self, root: &Node, variables: &Variables<'_>) {
+        for top in ["secrets", "configs"] {
+            let entries = root.get(top).and_then(Node::as_map).into_iter().flatten();
+            for (name, node) in entries {
+                if let Some(variable) = node.text_of("environment")
+                    && let Some(value) = variables.get(variable)
+                {
+                    let key = (format!("{top}.{name}"), variable.to_owned());
+                    self.0.insert(key, value);
+                }
+            }
+        }
+    }
+}
+
+struct ProjectLoader<'a> {
+    outside: &'a dyn ProjectInputs,
+    findings: &'a mut Findings,
+    budget: SizeBudget,
+    files_left: usize,
+    bytes_left: u64,
+    home: Option<PathBuf>,
+    values: ContentVariables,
+    included: environment::IncludedVariables<'a>,
+    /// Files that are being included or extended, to find cycles.
+    open: Vec<PathBuf>,
+}
+
+/// A set of files with the directory and the variables that they share.
+struct ProjectScope<'a> {
+    dir: PathBuf,
+    variables: Variables<'a>,
+}
+
+impl Project {
+    /// Loads everything. Mistakes are in `findings`, and the project has what could be read.
+    pub fn load(
+        request: &LoadRequest,
+        outside: &dyn ProjectInputs,
+        findings: &mut Findings,
+    ) -> Self {
+        let mut loader = ProjectLoader {
+            outside,
+            findings,
+            budget: SizeBudget::default(),
+            files_left: FILES_MAX,
+            bytes_left: BYTES_MAX,
+            home: outside.variable("HOME").map(PathBuf::from),
+            values: ContentVariables::default(),
+            included: environment::IncludedVariables::default(),
+            open: Vec::new(),
+        };
+        let here = outside.dir().unwrap_or_else(|_| PathBuf::from("/"));
+        loader.findings.begin_in(&here);
+        let dir = match request.files.first().filter(|path| path.as_os_str() != "-") {
+            Some(first) => here
+                .join(first)
+                .parent()
+                .map_or_else(|| here.clone(), Path::to_path_buf),
+            None => here.clone(),
+        };
+        let variables = loader.variables(request, &here, &dir);
+        let scope = ProjectScope { dir, variables };
+        let files: Vec<(PathBuf, Location)> = request
+            .files
+            .iter()
+            .map(|path| (path.clone(), COMMAND_LINE))
+            .collect();
+        let mut root = loader.files(&files, &scope);
+        merge::settle(&mut root);
+        let profiles = profiles(request, &scope.variables);
+        let inactive = leave_out(&mut root, &profiles);
+        let included = &loader.included;
+        let mut files =
+            environment::EnvFileReader::new(outside, &scope.variables, included, loader.findings);
+        services(&mut root).for_each(|service| files.fill(service));
+        loader.values.add(&root, &scope.variables);
+        Self {
+            root,
+            inactive,
+            values: loader.values,
+        }
+    }
+
+    /// Returns the `name` of the files.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.root.text_of("name")
+    }
+}
+
+fn services(root: &mut Node) -> impl Iterator<Item = &mut Map> {
+    let services = root
+        .as_map_mut()
+        .and_then(|root| root.get_mut("services"))
+        .and_then(Node::as_map_mut);
+    services
+        .into_iter()
+        .flat_map(Map::values_mut)
+        .filter_map(Node::as_map_mut)
+}
+
+fn is_true(text: Option<String>) -> bool {
+    text.is_some_and(|text| matches!(text.to_ascii_lowercase().as_str(), "1" | "true" | "yes"))
+}
+
+fn profiles(request: &LoadRequest, variables: &Variables<'_>) -> Vec<String> {
+    let from_variable = variables.get("COMPOSE_PROFILES").unwrap_or_default();
+    let split = from_variable.split(',').map(|name| name.trim().to_owned());
+    request
+        .profiles
+        .iter()
+        .cloned()
+        .chain(split)
+        .filter(|name| !name.is_empty())
+        .collect()
+}
+
+/// Removes services that belong to other profiles, and returns their names.
+fn leave_out(root: &mut Node, profiles: &[String]) -> Vec<String> {
+    let mut inactive = Vec::new();
+    let Some(services) = root
+        .as_map_mut()
+        .and_then(|root| root.get_mut("services"))
+        .and_then(Node::as_map_mut)
+    else {
+        return inactive;
+    };
+    services.retain(|name, service| {
+        let wanted = match service.get("profiles").map(|node| &node.value) {
+            Some(Value::List(list)) if !list.is_empty() => {
+                list.iter().filter_map(Node::as_text).any(|profile| {
+                    profiles
+                        .iter()
+                        .any(|active| active == profile || active == "*")
+                })
+            }
+            _ => true,
+        };
+        if !wanted {
+            inactive.push(name.clone());
+        }
+        wanted
+    });
+    inactive
+}
+
+impl<'a> ProjectLoader<'a> {
+    /// Returns the variables of the whole project.
+    fn variables(&mut self, request: &LoadRequest, here: &Path, dir: &Path) -> Variables<'a> {
+        let mut variables = Variables::new(self.outside);
+        if let Some(name) = &request.name {
+            variables.add("COMPOSE_PROJECT_NAME", name);
+        }
+        if !request.env_files.is_empty() {
+            let files: Vec<PathBuf> = request
+                .env_files
+                .iter()
+                .map(|path| here.join(path))
+                .collect();
+            variables.add_files(
+                files.iter().map(PathBuf::as_path),
+                COMMAND_LINE,
+                self.findings,
+            );
+        } else if !is_true(self.outside.variable("COMPOSE_DISABLE_ENV_FILE")) {
+            self.dotenv(dir, &mut variables);
+        }
+        if request.name.is_none()
+            && let Some(name) = dir.file_name()
+        {
+            // As in `docker compose`. An env file can have another name.
+            variables.add(
+                "COMPOSE_PROJECT_NAME",
+                &name.to_string_lossy().to_lowercase(),
+            );
+        }
+        variables
+    }
+
+    fn dotenv(&mut self, dir: &Path, variables: &mut Variables<'a>) {
+        let path = dir.join(".env");
+        if self.outside.read(&path, 1).is_ok() {
+            variables.add_files([path.as_path()], COMMAND_LINE, self.findings);
+        }
+    }
+
+    /// Reads files, merges them in order over what they include, and resolves `extends`.
+    fn files(&mut self, files: &[(PathBuf, Location)], scope: &ProjectScope<'a>) -> Node {
+        let mut merged = Node::new(Location::default(), Value::Map(Map::new()));
+        for (path, location) in files {
+            for document in self.source(path, *location, scope) {
+                merged = merge(merged, document, MergeContext::Root);
+            }
+        }
+        let includes = merged.as_map_mut().and_then(|root| root.remove("include"));
+        if let Some(includes) = includes {
+            let mut included = Node::new(Location::default(), Value::Map(Map::new()));
+            for part in self.include(includes, scope) {
+                included = merge(included, part, MergeContext::Root);
+            }
+            merged = merge(included, merged, MergeContext::Root);
+        }
+        let here = self.outside.dir().unwrap_or_default();
+        let dir = if files.iter().any(|(_, location)| *location == COMMAND_LINE) {
+            &here
+        } else {
+            &scope.dir
+        };
+        let origin = self.origin(dir, false);
+        let own: Vec<PathBuf> = files
+            .iter()
+            .map(|(path, _)| origin.path(&path.to_string_lossy()))
+            .collect();
+        self.extend(&mut merged, scope, &own);
+        merged
+    }
+
+    /// Loads the projects of `include`.
+    fn include(&mut self, includes: Node, scope: &ProjectScope<'a>) -> Vec<Node> {
+        let list = match includes.value {
+            Value::List(list) => list,
+            Value::Null => return Vec::new(),
+            Value::Text(_) | Value::Map(_) => {
+                let text = "include is no list; write a dash before each path";
+                self.findings.error(includes.at, "include", text);
+                return Vec::new();
+            }
+        };
+        list.iter()
+            .filter_map(|entry| self.included(entry, scope))
+            .collect()
+    }
+
+    fn included(&mut self, entry: &Node, scope: &ProjectScope<'a>) -> Option<Node> {
+        let paths = |key: &str| -> Vec<PathBuf> {
+            let node = match entry.as_text() {
+                Some(_) if key == "path" => Some(entry),
+                _ => entry.get(key),
+            };
+            let texts: Vec<&str> = match node.map(|node| &node.value) {
+                Some(Value::List(list)) => list.iter().filter_map(Node::as_text).collect(),
+                Some(Value::Text(text)) => vec![&text.text],
+                Some(Value::Null | Value::Map(_)) | None => Vec::new(),
+            };
+            texts.into_iter().map(|text| scope.dir.join(text)).collect()
+        };
+        let files = paths("path");
+        let Some(first) = files.first() else {
+            let text = "an entry of include has no path; write it like - other/compose.yml";
+            self.findings.error(entry.at, "include", text);
+            return None;
+        };
+        let dir = match paths("project_directory").pop() {
+            Some(dir) => dir,
+            None => first
+                .parent()
+                .map_or_else(|| scope.dir.clone(), Path::to_path_buf),
+        };
+        self.enter(first, entry.at, |loader| {
+            let mut variables = scope.variables.clone();
+            let env_files = paths("env_file");
+            if env_files.is_empty() {
+                loader.dotenv(&dir, &mut variables);
+            } else {
+                variables.add_files(
+                    env_files.iter().map(PathBuf::as_path),
+                    entry.at,
+                    loader.findings,
+                );
+            }
+            let files: Vec<_> = files.iter().map(|path| (path.clone(), entry.at)).collect();
+            let scope = ProjectScope { dir, variables };
+            let mut root = loader.files(&files, &scope);
+            // The including project does not know these variables.
+            services(&mut root)
+                .for_each(|service| environment::take_values(service, &scope.variables));
+            loader.values.add(&root, &scope.variables);
+            loader.included.add(&root, &scope.variables);
+            root
+        })
+    }
+
+    /// Does the work for a file, unless the file is already being read.
+    fn enter<T>(
+        &mut self,
+        path: &Path,
+        at: Location,
+        work: impl FnOnce(&mut Self) -> T,
+    ) -> Option<T> {
+        let path = self
+            .origin(Path::new("/"), false)
+            .path(&path.to_string_lossy());
+        if let Some(first) = self.open.iter().position(|open| *open == path) {
+            let chain = self.open[first..].iter().chain([&path]);
+            let chain: Vec<String> = chain.map(|path| self.findings.name(path)).collect();
+            let text = format!(
+                "the files include each other: {}; remove one of the steps",
+                chain.join(" -> ")
+            );
+            self.findings.error(at, "", text);
+            return None;
+        }
+        self.open.push(path);
+        let done = work(self);
+        self.open.pop();
+        Some(done)
+    }
+
+    fn origin(&self, dir: &Path, is_versioned: bool) -> FileContext {
+        FileContext {
+            dir: dir.to_path_buf(),
+            home: self.home.clone(),
+            is_versioned,
+        }
+    }
+}

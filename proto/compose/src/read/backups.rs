@@ -1,0 +1,114 @@
+//! `x-muster.backup` of a volume. It becomes labels of the services that mount the volume.
+
+use std::collections::BTreeMap;
+
+use muster_types::{
+    backup::{self, BackupMethod, BackupPolicy, Retention},
+    mount::MountSource,
+    volume::Pinning,
+};
+
+use super::{fields::FieldReader, keys};
+use crate::{
+    finding::{Findings, Location},
+    stack::{Stack, StackService},
+};
+
+#[derive(Debug)]
+pub(super) struct VolumeBackup {
+    volume: String,
+    at: Location,
+    path: String,
+    labels: BTreeMap<String, String>,
+    /// Key of the service in which a command runs.
+    service: Option<String>,
+}
+
+pub(super) fn read(
+    own: &FieldReader<'_>,
+    volume: &str,
+    findings: &mut Findings,
+) -> Option<VolumeBackup> {
+    let (at, path) = (own.get("backup")?.key, own.path("backup"));
+    let fields = own.below("backup", keys::BACKUP, findings)?;
+    let mut labels = BTreeMap::from([(backup::label(volume, "store"), String::new())]);
+    for key in backup::LABEL_KEYS {
+        let value = match (
+            key,
+            fields.get(key).is_some_and(|node| node.as_text().is_none()),
+        ) {
+            ("command", true) => Some(BackupMethod::command_of(&fields.words(key, findings))),
+            ("keep", true) => fields.below(key, keys::BACKUP_KEEP, findings).map(|keep| {
+                let count = |period: &str| {
+                    Some((
+                        period.to_owned(),
+                        keep.whole(period, Retention::COUNT_MAX, findings)?,
+                    ))
+                };
+                Retention(Retention::PERIODS.into_iter().filter_map(count).collect()).to_string()
+            }),
+            (_, _) => fields.text(key, findings).map(str::to_owned),
+        };
+        labels.extend(value.map(|value| (backup::label(volume, key), value)));
+    }
+    if let Err(error) = BackupPolicy::from_labels(&labels, volume) {
+        findings.error(at, &path, error);
+        return None;
+    }
+    let service = fields.text("service", findings).map(str::to_owned);
+    Some(VolumeBackup {
+        volume: volume.to_owned(),
+        at,
+        path,
+        labels,
+        service,
+    })
+}
+
+/// Gives each backup to the services that pin its volume, or else to those that would follow it.
+pub(super) fn attach(backups: &[VolumeBackup], stack: &mut Stack, findings: &mut Findings) {
+    for backup in backups {
+        let pinning = |key: &String, service: &StackService| {
+            let mut mounts = service.spec.task.container.mounts.iter();
+            let mount = mounts.find(|mount| matches!(&mount.source, MountSource::Volume { name, .. } if *name == backup.volume))?;
+            backup
+                .service
+                .as_ref()
+                .is_none_or(|chosen| chosen == key)
+                .then(|| Pinning::of(mount, service.spec.mode).unwrap_or(Pinning::Never))
+        };
+        let is_used = |wanted: &Pinning| {
+            stack
+                .services
+                .iter()
+                .any(|(key, service)| pinning(key, service) == Some(*wanted))
+        };
+        match [Pinning::Always, Pinning::IfPinned, Pinning::Never]
+            .into_iter()
+            .find(is_used)
+        {
+            None if backup.service.is_some() => findings.error(
+                backup.at,
+                &backup.path,
+                "its service does not mount the volume; name one that does",
+            ),
+            None => findings.warning(
+                backup.at,
+                &backup.path,
+                "this has no effect: no service mounts the volume",
+            ),
+            Some(Pinning::Never) => {
+                findings.error(backup.at, &backup.path, "only a pinned volume is backed up; give it the scope cluster and no driver, or remove its backup");
+            }
+            chosen => {
+                for (_, service) in stack
+                    .services
+                    .iter_mut()
+                    .filter(|(key, service)| pinning(key, service) == chosen)
+                {
+                    service.spec.labels.extend(backup.labels.clone());
+                }
+            }
+        }
+    }
+}

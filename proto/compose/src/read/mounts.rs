@@ -1,0 +1,280 @@
+//! Named volumes, and the mounts of a service.
+
+use muster_types::volume::{SCOPE_CLUSTER, SCOPE_LABEL, SCOPE_NODE};
+use std::collections::BTreeMap;
+
+use muster_types::{
+    mount::{
+        BindOptions, Mount, MountSource, TMPFS_OPTIONS, VolumeOptions, is_tmpfs_option, plain_path,
+    },
+    parse,
+};
+
+use super::{DeclaredObjects, fields::FieldReader, files, keys};
+use crate::{
+    finding::{Findings, Location},
+    similar::nearest,
+    stack::StackVolume,
+    yaml::Node,
+};
+
+/// A volume at the top level, as mounts name it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct VolumeDefinition {
+    /// Name on the nodes.
+    name: String,
+    options: VolumeOptions,
+}
+
+/// Reads the volumes at the top level.
+pub(super) fn volumes(
+    root: &FieldReader<'_>,
+    known: &mut DeclaredObjects,
+    findings: &mut Findings,
+) -> BTreeMap<String, StackVolume> {
+    let mut volumes = BTreeMap::new();
+    for (key, node) in root.entries("volumes", findings) {
+        let path = format!("volumes.{key}");
+        let fields = FieldReader::open(node, path, keys::VOLUME, findings);
+        let fields = fields.as_ref();
+        let named = fields.and_then(|fields| fields.text("name", findings));
+        let is_external =
+            fields.and_then(|fields| fields.truth("external", findings)) == Some(true);
+        let name = match (named, is_external) {
+            (Some(name), _) => name.to_owned(),
+            (None, true) => key.to_owned(),
+            (None, false) => known.scoped(key),
+        };
+        let mut options = match (fields, is_external) {
+            (Some(fields), true) => {
+                no_options(fields, findings);
+                VolumeOptions::default()
+            }
+            (Some(fields), false) => options(fields, findings),
+            (None, _) => VolumeOptions::default(),
+        };
+        let own = fields.and_then(|fields| fields.below("x-muster", keys::VOLUME_MUSTER, findings));
+        known.backups.extend(
+            own.as_ref()
+                .and_then(|own| super::backups::read(own, &name, findings)),
+        );
+        let scope = own.and_then(|own| scope(&own, findings));
+        options
+            .labels
+            .extend(scope.map(|scope| (SCOPE_LABEL.to_owned(), scope.to_owned())));
+        let volume = VolumeDefinition {
+            name: name.clone(),
+            options,
+        };
+        known.volumes.insert(key.to_owned(), volume);
+        volumes.insert(key.to_owned(), StackVolume { name, is_external });
+    }
+    volumes
+}
+
+/// Reads how the engines create a volume. It does not get the stack's label: engines ignore new labels
+/// of an existing volume, but the label would replace every task that has one.
+fn options(fields: &FieldReader<'_>, findings: &mut Findings) -> VolumeOptions {
+    let driver = fields.text("driver", findings).unwrap_or_default();
+    VolumeOptions {
+        driver: match driver {
+            "default" => String::new(),
+            driver => driver.to_owned(),
+        },
+        driver_options: fields.pairs("driver_opts", findings),
+        labels: fields.pairs("labels", findings),
+        ..VolumeOptions::default()
+    }
+}
+
+fn scope<'a>(own: &FieldReader<'a>, findings: &mut Findings) -> Option<&'a str> {
+    let scope = own.text("scope", findings)?;
+    if [SCOPE_CLUSTER, SCOPE_NODE].contains(&scope) {
+        return Some(scope);
+    }
+    let text = format!(
+        "{} is not a scope; write cluster for one pinned volume, or node for one on each node",
+        parse::QuotedInput(scope)
+    );
+    findings.error(own.get("scope")?.at, &own.path("scope"), text);
+    None
+}
+
+/// Warns about options of a volume that somebody else creates.
+fn no_options(fields: &FieldReader<'_>, findings: &mut Findings) {
+    for key in ["driver", "driver_opts", "labels"] {
+        if let Some(node) = fields.get(key) {
+            let text = "this has no effect: the volume exists already, and keeps its options";
+            findings.warning(node.key, &fields.path(key), text);
+        }
+    }
+}
+
+/// Returns the mounts of a service, with those of `tmpfs` and `shm_size`.
+pub(super) fn all(
+    service: &FieldReader<'_>,
+    known: &DeclaredObjects,
+    findings: &mut Findings,
+) -> Vec<Mount> {
+    let path = service.path("volumes");
+    let nodes = service.list("volumes", findings).iter();
+    let mut mounts: Vec<Mount> = Vec::new();
+    for node in nodes.filter(|node| !node.is_null()) {
+        mounts.extend(one(node, &path, known, findings));
+    }
+    for (text, at) in service.strings("tmpfs", findings) {
+        mounts.push(tmpfs(text, at, &service.path("tmpfs"), findings));
+    }
+    if let Some(size_bytes) = service.parse("shm_size", parse::memory, findings) {
+        mounts.push(Mount {
+            source: MountSource::Tmpfs {
+                size_bytes,
+                mode: Some(0o1777),
+                options: Vec::new(),
+            },
+            target: "/dev/shm".to_owned(),
+            read_only: false,
+        });
+    }
+    mounts
+}
+
+fn one(node: &Node, path: &str, known: &DeclaredObjects, findings: &mut Findings) -> Option<Mount> {
+    let fields = FieldReader::open(node, path.to_owned(), keys::MOUNT, findings)?;
+    let source = fields.text("source", findings);
+    let Some(target) = fields.text("target", findings) else {
+        findings.error(
+            node.at,
+            path,
+            "target is missing; name the path in the container",
+        );
+        return None;
+    };
+    let mut reject = |text: String| {
+        findings.error(node.at, path, text);
+        None
+    };
+    let source = match (fields.get("type").and_then(Node::as_text), source) {
+        (Some("bind"), Some(path)) => MountSource::Bind {
+            path: path.to_owned(),
+            options: bind(&fields, findings),
+        },
+        (Some("bind"), None) => {
+            return reject("source is missing; name the path on the nodes".to_owned());
+        }
+        (Some("volume"), Some(name)) => match known.volumes.get(name) {
+            Some(volume) => of_volume(volume, &fields, findings),
+            None => return reject(unknown(name, known)),
+        },
+        (Some("volume"), None) => of_volume(&VolumeDefinition::default(), &fields, findings),
+        (Some("tmpfs"), _) => in_memory(&fields, findings),
+        (Some(other), _) => {
+            return reject(format!(
+                "mounts of type {other} are not supported; use volume, bind or tmpfs"
+            ));
+        }
+        (None, _) => return reject("type is missing; write volume, bind or tmpfs".to_owned()),
+    };
+    for (key, fits) in [
+        ("volume", matches!(source, MountSource::Volume { .. })),
+        ("bind", matches!(source, MountSource::Bind { .. })),
+        ("tmpfs", matches!(source, MountSource::Tmpfs { .. })),
+    ] {
+        if let Some(node) = fields.get(key).filter(|_| !fits) {
+            let text = "this has no effect: it belongs to mounts of another type";
+            findings.warning(node.key, &fields.path(key), text);
+        }
+    }
+    Some(Mount {
+        source,
+        target: plain_path(target),
+        read_only: fields.truth("read_only", findings).unwrap_or_default(),
+    })
+}
+
+/// Adds what the mount says about its volume.
+fn of_volume(
+    volume: &VolumeDefinition,
+    mount: &FieldReader<'_>,
+    findings: &mut Findings,
+) -> MountSource {
+    let VolumeDefinition { name, mut options } = volume.clone();
+    if let Some(own) = mount.below("volume", keys::MOUNT_VOLUME, findings) {
+        options.no_copy = own.truth("nocopy", findings) == Some(true);
+        options.labels.extend(own.pairs("labels", findings));
+    }
+    MountSource::Volume { name, options }
+}
+
+fn bind(mount: &FieldReader<'_>, findings: &mut Findings) -> BindOptions {
+    let Some(own) = mount.below("bind", keys::MOUNT_BIND, findings) else {
+        return BindOptions::default();
+    };
+    BindOptions {
+        propagation: own.parse("propagation", parse::bind_propagation, findings),
+        create_source: own.truth("create_host_path", findings) == Some(true),
+    }
+}
+
+fn unknown(name: &str, known: &DeclaredObjects) -> String {
+    let advice = match nearest(name, known.volumes.keys().map(String::as_str)) {
+        Some(near) => format!("did you mean {near}?"),
+        None => "add it below volumes: at the top level, or begin a path with ./ or /".to_owned(),
+    };
+    format!("there is no volume {name}; {advice}")
+}
+
+fn in_memory(mount: &FieldReader<'_>, findings: &mut Findings) -> MountSource {
+    let tmpfs = mount.below("tmpfs", keys::MOUNT_TMPFS, findings);
+    let size = tmpfs
+        .as_ref()
+        .and_then(|tmpfs| tmpfs.parse("size", parse::memory, findings));
+    let mode = tmpfs.and_then(|tmpfs| files::mode(&tmpfs, 0o7777, findings));
+    MountSource::Tmpfs {
+        size_bytes: size.unwrap_or_default(),
+        mode,
+        options: Vec::new(),
+    }
+}
+
+/// Reads `PATH[:OPTION,…]`.
+fn tmpfs(text: &str, at: Location, path: &str, findings: &mut Findings) -> Mount {
+    let (target, options) = text.split_once(':').unwrap_or((text, ""));
+    let (mut size_bytes, mut mode, mut read_only) = (0, None, false);
+    let mut others = Vec::new();
+    for option in options.split(',').filter(|option| !option.is_empty()) {
+        match option.split_once('=') {
+            Some(("size", size)) => match parse::memory(size) {
+                Ok(size) => size_bytes = size,
+                Err(error) => findings.error(at, path, error.to_string()),
+            },
+            Some(("mode", octal)) => match u32::from_str_radix(octal, 8) {
+                Ok(octal) => mode = Some(octal),
+                Err(_) => findings.error(
+                    at,
+                    path,
+                    format!("{octal} is not a mode; write it like mode=1777"),
+                ),
+            },
+            None if option == "ro" => read_only = true,
+            None if option == "rw" => {}
+            _ if is_tmpfs_option(option) => others.push(option.to_owned()),
+            _ => findings.warning(
+                at,
+                path,
+                format!(
+                    "the option {option} has no effect; use size=N, mode=N, ro, {TMPFS_OPTIONS}"
+                ),
+            ),
+        }
+    }
+    Mount {
+        source: MountSource::Tmpfs {
+            size_bytes,
+            mode,
+            options: others,
+        },
+        target: plain_path(target),
+        read_only,
+    }
+}

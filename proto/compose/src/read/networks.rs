@@ -1,0 +1,289 @@
+//! Networks, and the networks of a service.
+
+use std::collections::BTreeMap;
+
+use muster_types::{
+    network::{NetworkAttachment, NetworkSpec},
+    parse,
+    service::ServiceSpec,
+    validate,
+};
+
+use super::{DeclaredObjects, fields::FieldReader, keys};
+use crate::{
+    finding::Findings,
+    similar::nearest,
+    stack::{NAMESPACE_LABEL, Stack, StackNetwork},
+    yaml::Node,
+};
+
+/// Network of services that name none.
+const DEFAULT: &str = "default";
+/// The engines' own networks. The first one is that of the node, and the second one that of containers
+/// without any other.
+const HOST: &str = "host";
+const BRIDGE: &str = "bridge";
+
+/// Reads the networks of the file, and the one that services without networks are in.
+pub(super) fn all(
+    root: &FieldReader<'_>,
+    known: &mut DeclaredObjects,
+    findings: &mut Findings,
+) -> BTreeMap<String, StackNetwork> {
+    let mut networks = BTreeMap::new();
+    let declared = root.entries("networks", findings);
+    for (key, node) in &declared {
+        let path = format!("networks.{key}");
+        let Some(network) = one(key, node, path, known, findings) else {
+            continue;
+        };
+        known
+            .networks
+            .insert((*key).to_owned(), name(&network).to_owned());
+        networks.insert((*key).to_owned(), network);
+    }
+    if !declared.iter().any(|(key, _)| *key == DEFAULT) {
+        let network = StackNetwork::Own(Box::new(spec(known.scoped(DEFAULT), known)));
+        known
+            .networks
+            .insert(DEFAULT.to_owned(), name(&network).to_owned());
+        networks.insert(DEFAULT.to_owned(), network);
+    }
+    networks
+}
+
+fn name(network: &StackNetwork) -> &str {
+    match network {
+        StackNetwork::External(name) => name,
+        StackNetwork::Own(spec) => &spec.name,
+    }
+}
+
+fn spec(name: String, known: &DeclaredObjects) -> NetworkSpec {
+    let label = (NAMESPACE_LABEL.to_owned(), known.stack.clone());
+    NetworkSpec {
+        labels: BTreeMap::from([label]),
+        ..NetworkSpec::new(name)
+    }
+}
+
+fn one(
+    key: &str,
+    node: &Node,
+    path: String,
+    known: &DeclaredObjects,
+    findings: &mut Findings,
+) -> Option<StackNetwork> {
+    let Some(fields) = FieldReader::open(node, path.clone(), keys::NETWORK, findings) else {
+        return node
+            .is_null()
+            .then(|| StackNetwork::Own(Box::new(spec(known.scoped(key), known))));
+    };
+    let named = fields.text("name", findings);
+    if fields.truth("external", findings) == Some(true) {
+        let name = named.unwrap_or(key);
+        if name == "none" {
+            let text = "the engine's network none cannot be used; use a network with internal: true to cut services off from \
+                        the outside";
+            findings.error(node.key, &path, text);
+        }
+        return Some(StackNetwork::External(name.to_owned()));
+    }
+    let mut network = spec(
+        named.map_or_else(|| known.scoped(key), str::to_owned),
+        known,
+    );
+    driver(&fields, findings);
+    for (option, node) in fields.entries("driver_opts", findings) {
+        let value = node.as_text().unwrap_or_default();
+        let outcome = match option {
+            "encrypted" if value.is_empty() => Ok(()),
+            "encrypted" => parse::truth(value).map(|encrypted| network.encrypted = encrypted),
+            "mtu" | "com.docker.network.driver.mtu" => {
+                parse::whole(value, 0..=u16::MAX).map(|mtu| network.mtu = Some(mtu))
+            }
+            _ => {
+                let text = "this has no effect: networks have the options encrypted and com.docker.network.driver.mtu";
+                findings.warning(node.key, &fields.path("driver_opts"), text);
+                Ok(())
+            }
+        };
+        if let Err(error) = outcome {
+            findings.error(node.at, &fields.path("driver_opts"), error.to_string());
+        }
+    }
+    network.attachable = fields.truth("attachable", findings).unwrap_or_default();
+    network.internal = fields.truth("internal", findings).unwrap_or_default();
+    network.labels.extend(fields.pairs("labels", findings));
+    addresses(&fields, &mut network, findings);
+    if let Err(invalid) = validate::network_spec(&network) {
+        findings.error(node.key, &path, invalid.to_string());
+    }
+    Some(StackNetwork::Own(Box::new(network)))
+}
+
+fn driver(fields: &FieldReader<'_>, findings: &mut Findings) {
+    let Some(driver) = fields.text("driver", findings) else {
+        return;
+    };
+    let at = fields.get("driver").map_or(fields.at, |node| node.at);
+    match driver {
+        "overlay" | "default" | "" => {}
+        "bridge" => {
+            let text = "the network spans the whole cluster instead of one node";
+            findings.warning(at, &fields.path("driver"), text);
+        }
+        other => {
+            let text = format!(
+                "there is no driver {other} for networks of a cluster; write overlay, or leave it out"
+            );
+            findings.error(at, &fields.path("driver"), text);
+        }
+    }
+}
+
+fn addresses(fields: &FieldReader<'_>, network: &mut NetworkSpec, findings: &mut Findings) {
+    let Some(ipam) = fields.below("ipam", keys::IPAM, findings) else {
+        return;
+    };
+    for (index, node) in ipam.list("config", findings).iter().enumerate() {
+        let path = ipam.path("config");
+        let Some(config) = FieldReader::open(node, path.clone(), keys::IPAM_CONFIG, findings)
+        else {
+            continue;
+        };
+        let is_v6 = |key: &str| {
+            config
+                .get(key)
+                .and_then(Node::as_text)
+                .is_some_and(|text| text.contains("::"))
+        };
+        if index > 0 || is_v6("subnet") {
+            let text = "this has no effect: a network has one subnet, with IPv4 addresses";
+            findings.warning(node.at, &path, text);
+            continue;
+        }
+        network.subnet = config.parse("subnet", parse::subnet, findings);
+        network.gateway = config.parse("gateway", parse::ipv4, findings);
+        network.ip_range = config.parse("ip_range", parse::subnet, findings);
+    }
+}
+
+/// Puts a service into its networks, in order of their names. The service's key is its name in all of
+/// them.
+pub(super) fn join(
+    service: &FieldReader<'_>,
+    key: &str,
+    known: &DeclaredObjects,
+    spec: &mut ServiceSpec,
+    findings: &mut Findings,
+) {
+    let mut networks = attachments(service, key, known, findings);
+    let is_in = |name: &str| networks.iter().any(|joined| joined.network == name);
+    let is_on_host = is_in(HOST);
+    networks.retain(|joined| ![HOST, BRIDGE].contains(&joined.network.as_str()));
+    spec.task.container.options.host_network = is_on_host;
+    spec.task.networks = networks;
+    if is_on_host && !spec.endpoint.ports.is_empty() {
+        let at = service.get("ports").map_or(service.at, |node| node.key);
+        let text = "this has no effect: the service is in the network of its node, where its process opens the ports itself";
+        findings.warning(at, &service.path("ports"), text);
+        spec.endpoint.ports.clear();
+    }
+}
+
+fn attachments(
+    service: &FieldReader<'_>,
+    key: &str,
+    known: &DeclaredObjects,
+    findings: &mut Findings,
+) -> Vec<NetworkAttachment> {
+    let mut attachments = Vec::new();
+    if let Some(mode) = service.text("network_mode", findings) {
+        let at = service
+            .get("network_mode")
+            .map_or(service.at, |node| node.key);
+        let text = match mode {
+            "bridge" | "default" => return vec![attachment(DEFAULT, key, known)],
+            HOST if service.get("networks").is_none() => None,
+            HOST => Some("this has no effect: the service is in its networks"),
+            "none" => Some(
+                "this has no effect: the service is in the network default; use a network with internal: true to cut it off from the outside",
+            ),
+            _ => Some(
+                "this has no effect: the service is in the network default; other services reach it by its name",
+            ),
+        };
+        match text {
+            Some(text) => findings.warning(at, &service.path("network_mode"), text),
+            None => attachments.push(NetworkAttachment {
+                network: HOST.to_owned(),
+                aliases: Vec::new(),
+            }),
+        }
+    }
+    let path = service.path("networks");
+    for (name, node) in service.entries("networks", findings) {
+        if !known.networks.contains_key(name) {
+            let advice = match nearest(name, known.networks.keys().map(String::as_str)) {
+                Some(near) => format!("did you mean {near}?"),
+                None => "add it below networks: at the top level".to_owned(),
+            };
+            findings.error(
+                node.key,
+                &path,
+                format!("there is no network {name}; {advice}"),
+            );
+            continue;
+        }
+        let mut attachment = attachment(name, key, known);
+        if let Some(fields) = FieldReader::open(
+            node,
+            format!("{path}.{name}"),
+            keys::SERVICE_NETWORK,
+            findings,
+        ) {
+            for alias in fields.words("aliases", findings) {
+                if !attachment.aliases.contains(&alias) {
+                    attachment.aliases.push(alias);
+                }
+            }
+        }
+        attachments.push(attachment);
+    }
+    if attachments.is_empty() {
+        attachments.push(attachment(DEFAULT, key, known));
+    }
+    attachments
+}
+
+fn attachment(network: &str, service: &str, known: &DeclaredObjects) -> NetworkAttachment {
+    NetworkAttachment {
+        network: known.networks.get(network).cloned().unwrap_or_default(),
+        aliases: vec![service.to_owned()],
+    }
+}
+
+/// Reports names that two services reserve in one network, which the managers would reject. A service
+/// reserves its full name and its aliases in any case, but not its key in the file.
+pub(super) fn conflicts(stack: &Stack, findings: &mut Findings) {
+    let mut owners: BTreeMap<(&str, String), &str> = BTreeMap::new();
+    for (key, service) in &stack.services {
+        let spec = &service.spec;
+        for NetworkAttachment { network, aliases } in &spec.task.networks {
+            let chosen = aliases.iter().filter(|alias| !spec.is_short_name(alias));
+            for name in chosen.chain([&spec.name]) {
+                let entry = owners.entry((network.as_str(), name.to_ascii_lowercase()));
+                let owner = *entry.or_insert(key.as_str());
+                if owner != key {
+                    let text = format!(
+                        "the name {} belongs to {owner} in network {network} already; change the alias or link of one of \
+                         the two services",
+                        parse::QuotedInput(name)
+                    );
+                    findings.unsupported(service.at, &format!("services.{key}.networks"), text);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Published ports of a service.
+
+use std::collections::BTreeMap;
+
+use muster_types::{
+    endpoint::{PortConfig, Protocol, PublishMode},
+    parse,
+};
+
+use super::{fields::FieldReader, keys};
+use crate::{canonical, finding::Findings, stack::Stack, yaml::Node};
+
+pub(super) fn all(service: &FieldReader<'_>, findings: &mut Findings) -> Vec<PortConfig> {
+    let path = service.path("ports");
+    let nodes = service.list("ports", findings);
+    nodes
+        .iter()
+        .filter_map(|node| one(node, &path, findings))
+        .collect()
+}
+
+fn one(node: &Node, path: &str, findings: &mut Findings) -> Option<PortConfig> {
+    let fields = FieldReader::open(node, path.to_owned(), keys::PORT, findings)?;
+    let target = fields.parse("target", |text| parse::whole(text, 1..=u16::MAX), findings);
+    if fields.get("target").is_none() {
+        findings.error(
+            node.at,
+            path,
+            "target is missing; name the port in the container",
+        );
+    }
+    let protocol = match fields.text("protocol", findings) {
+        Some("sctp") => {
+            let text =
+                "muster publishes ports with tcp and udp only; reach the service through a network";
+            findings.error(node.at, path, text);
+            return None;
+        }
+        Some(_) => fields.parse("protocol", parse::protocol, findings)?,
+        None => Protocol::Tcp,
+    };
+    let mode = match fields.get("mode") {
+        Some(_) => fields.parse("mode", parse::publish_mode, findings)?,
+        None => PublishMode::Ingress,
+    };
+    let host_ip = fields
+        .parse("host_ip", parse::ip, findings)
+        .filter(|ip| !ip.is_unspecified());
+    if let (Some(ip), PublishMode::Ingress) = (host_ip, mode) {
+        let text = format!(
+            "the address {ip} has no effect: the port is open on every address of every node; add mode: host to the long form, \
+             or publish no port and use a network"
+        );
+        findings.warning(node.at, path, text);
+    }
+    Some(PortConfig {
+        protocol,
+        target: target?,
+        published: published(&fields, findings)?,
+        mode,
+        host_ip: host_ip.filter(|_| mode == PublishMode::Host),
+    })
+}
+
+/// Returns zero for any free port.
+fn published(fields: &FieldReader<'_>, findings: &mut Findings) -> Option<u16> {
+    let Some(text) = fields
+        .text("published", findings)
+        .filter(|text| !text.is_empty())
+    else {
+        return Some(0);
+    };
+    let at = fields.get("published")?.at;
+    match canonical::range(text) {
+        Ok(range) => {
+            if range.len() > 1 {
+                let text = format!(
+                    "the first port of the range is used, which is {}",
+                    range.start()
+                );
+                findings.warning(at, &fields.path("published"), text);
+            }
+            Some(*range.start())
+        }
+        Err(wrong) => {
+            findings.error(
+                at,
+                &fields.path("published"),
+                format!("{wrong}; write it like 8080"),
+            );
+            None
+        }
+    }
+}
+
+/// Reports ports that two services publish.
+pub(super) fn conflicts(stack: &Stack, findings: &mut Findings) {
+    let mut taken: BTreeMap<(Protocol, u16), (&str, PublishMode)> = BTreeMap::new();
+    for (name, service) in &stack.services {
+        for port in service
+            .spec
+            .endpoint
+            .ports
+            .iter()
+            .filter(|port| port.published != 0)
+        {
+            let key = (port.protocol, port.published);
+            let Some((other, mode)) = taken.insert(key, (name, port.mode)) else {
+                continue;
+            };
+            // Ports in host mode can be on different nodes.
+            let is_ingress = [mode, port.mode].contains(&PublishMode::Ingress);
+            if other != name && is_ingress {
+                let text = format!(
+                    "port {}/{} is published by {other}, too; choose another port for one of them",
+                    port.published, port.protocol
+                );
+                findings.error(service.at, &format!("services.{name}.ports"), text);
+            }
+        }
+    }
+}

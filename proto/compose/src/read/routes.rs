@@ -1,0 +1,123 @@
+//! `x-muster.routes` and `x-muster.canary` of a service.
+
+use std::collections::BTreeMap;
+
+use muster_types::{
+    canary::CanaryAnalysis,
+    file::FileKind,
+    parse,
+    service::{REPLICAS_MAX, ServiceSpec},
+};
+
+use super::{DeclaredObjects, fields::FieldReader, keys};
+use crate::{finding::Findings, stack::Stack, yaml::Node};
+
+pub(super) fn read(
+    service: &FieldReader<'_>,
+    known: &DeclaredObjects,
+    spec: &mut ServiceSpec,
+    findings: &mut Findings,
+) {
+    let Some(own) = service.below("x-muster", keys::SERVICE_MUSTER, findings) else {
+        return;
+    };
+    let path = own.path("routes");
+    for node in own.list("routes", findings) {
+        let Some(text) = node
+            .as_text()
+            .map(str::to_owned)
+            .or_else(|| long_form(node, &path, findings))
+        else {
+            continue;
+        };
+        match parse::route(&text) {
+            Ok(mut route) => {
+                if let Some(secret) = &mut route.basic_auth {
+                    match known.files.get(&(FileKind::Secret, secret.clone())) {
+                        Some(name) => secret.clone_from(name),
+                        None => findings.error(node.at, &path, format!("there is no secret {secret}; add it below secrets: at the top level")),
+                    }
+                }
+                spec.endpoint.routes.push(route);
+            }
+            Err(error) => findings.error(node.at, &path, error.to_string()),
+        }
+    }
+    if let Some(canary) = own.below("canary", keys::CANARY, findings) {
+        let default = CanaryAnalysis::default();
+        let analysis = CanaryAnalysis {
+            weight: canary
+                .parse("weight", parse::percent, findings)
+                .unwrap_or(default.weight),
+            max_errors: canary
+                .parse("max_errors", parse::percent, findings)
+                .unwrap_or(default.max_errors),
+            max_slowdown: canary
+                .parse("max_slowdown", parse::percent, findings)
+                .unwrap_or(default.max_slowdown),
+            duration: canary
+                .duration("duration", findings)
+                .unwrap_or(default.duration),
+        };
+        spec.update.canary = canary
+            .whole("replicas", REPLICAS_MAX, findings)
+            .unwrap_or(1);
+        spec.update.analysis =
+            (spec.update.canary > 0 && analysis.weight.0 > 0).then_some(analysis);
+    }
+}
+
+/// Returns a mapping in the form of the flag.
+fn long_form(node: &Node, path: &str, findings: &mut Findings) -> Option<String> {
+    let (fields, mut parts) = (
+        FieldReader::open(node, path.to_owned(), keys::ROUTE, findings)?,
+        Vec::new(),
+    );
+    for (key, _) in keys::ROUTE {
+        let mut values = match *key {
+            "allow" if node.text_of(key).is_none() => fields.words(key, findings),
+            "strip_path" | "sticky" => {
+                Vec::from_iter(fields.truth(key, findings).map(|is_on| is_on.to_string()))
+            }
+            _ => Vec::from_iter(fields.text(key, findings).map(str::to_owned)),
+        };
+        // The parser rejects an empty value, which must not open the route to everybody.
+        if values.is_empty()
+            && matches!(*key, "allow" | "basic_auth")
+            && node.as_map()?.contains_key(*key)
+        {
+            values.push(String::new());
+        }
+        parts.extend(values.iter().map(|value| {
+            if value.contains([',', '"']) {
+                format!("{key}=\"{}\"", value.replace('"', "\"\""))
+            } else {
+                format!("{key}={value}")
+            }
+        }));
+    }
+    Some(parts.join(","))
+}
+
+/// Reports the routes that two services have.
+pub(super) fn conflicts(stack: &Stack, findings: &mut Findings) {
+    let mut holders = BTreeMap::new();
+    for (name, service) in &stack.services {
+        for route in &service.spec.endpoint.routes {
+            if let Some(other) = holders
+                .insert(route.name(), name)
+                .filter(|other| *other != name)
+            {
+                let text = format!(
+                    "service {other} has the route {} too; give one of them another host or path",
+                    route.name()
+                );
+                findings.error(
+                    service.at,
+                    &format!("services.{name}.x-muster.routes"),
+                    text,
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,436 @@
+//! One service of the file as a [`ServiceSpec`].
+
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+
+use muster_types::{
+    as_written::AsWritten,
+    container::{ContainerSpec, DnsConfig, Ulimit},
+    endpoint::EndpointSpec,
+    engine_options::{EngineOptions, LogDriver},
+    file::FileKind,
+    health::{HealthPolicy, HealthTiming},
+    isolation::OnIsolation,
+    parse::{self, QuotedInput},
+    placement::{Comparison, Constraint, NodeField, Placement},
+    resources::ResourceRequirements,
+    restart::{RestartCondition, RestartPolicy},
+    rollout::{FailureAction, UpdateConfig},
+    service::{Mode, ServiceSpec},
+    task::TaskSpec,
+    validate,
+};
+
+use super::{
+    DeclaredObjects, deploy, fields::FieldReader, files, health, keys, mounts, networks, ports,
+    routes,
+};
+use crate::{
+    finding::{Findings, Location},
+    stack::{Dependency, DependencyCondition, IMAGE_LABEL, NAMESPACE_LABEL, StackService},
+    yaml::Node,
+};
+
+pub(super) fn read(
+    key: &str,
+    node: &Node,
+    known: &DeclaredObjects,
+    findings: &mut Findings,
+) -> Option<StackService> {
+    let path = format!("services.{key}");
+    let Some(fields) = FieldReader::open(node, path.clone(), keys::SERVICE, findings) else {
+        if node.is_null() {
+            findings.error(
+                node.key,
+                &path,
+                "the service is empty; name its image, like image: nginx:1.29",
+            );
+        }
+        return None;
+    };
+    let image = image(&fields, findings)?;
+    let mut spec = ServiceSpec {
+        name: known.scoped(key),
+        task: TaskSpec {
+            container: container(&fields, image, findings),
+            // Files have no key for these.
+            force_update: 0,
+            on_isolation: OnIsolation::default(),
+            // `deploy::read` and `networks::join` set these.
+            resources: ResourceRequirements::default(),
+            restart: RestartPolicy::default(),
+            placement: Placement::default(),
+            networks: Vec::new(),
+        },
+        as_written: AsWritten::default(),
+        credentials: None,
+        // `deploy::read` and `ports::all` set these.
+        labels: BTreeMap::new(),
+        mode: Mode::Replicated { replicas: 1 },
+        update: UpdateConfig::default(),
+        rollback: UpdateConfig {
+            failure_action: FailureAction::Pause,
+            ..UpdateConfig::default()
+        },
+        endpoint: EndpointSpec::default(),
+    };
+    spec.task.container.mounts = mounts::all(&fields, known, findings);
+    for kind in [FileKind::Secret, FileKind::Config] {
+        let files = files::mounts(&fields, kind, known, findings);
+        spec.task.container.files.extend(files);
+    }
+    spec.endpoint.ports = ports::all(&fields, findings);
+    deploy::read(&fields, &mut spec, findings);
+    routes::read(&fields, known, &mut spec, findings);
+    networks::join(&fields, key, known, &mut spec, findings);
+    for labels in [&mut spec.labels, &mut spec.task.container.labels] {
+        labels.insert(NAMESPACE_LABEL.to_owned(), known.stack.clone());
+    }
+    spec.labels.insert(IMAGE_LABEL.to_owned(), image.to_owned());
+    if let Some(platform) = fields.text("platform", findings) {
+        spec.task
+            .placement
+            .constraints
+            .extend(platform_constraints(platform));
+    }
+    check(&fields, &spec, findings);
+    Some(StackService {
+        at: node.key,
+        spec,
+        depends_on: dependencies(&fields, findings),
+        has_replicas: node
+            .get("scale")
+            .or_else(|| node.get("deploy")?.get("replicas"))
+            .is_some_and(|node| !node.is_null()),
+    })
+}
+
+fn image<'a>(fields: &FieldReader<'a>, findings: &mut Findings) -> Option<&'a str> {
+    let image = fields
+        .text("image", findings)
+        .filter(|image| !image.is_empty());
+    match (image, fields.get("build")) {
+        (Some(_), Some(build)) => {
+            let text = "muster builds no images, and takes the image from its registry; build and push it before you deploy";
+            findings.warning(build.key, &fields.path("build"), text);
+        }
+        (None, Some(build)) => {
+            let text = "muster builds no images; build and push it, then name it in image:";
+            findings.unsupported(build.key, &fields.path("build"), text);
+        }
+        (None, None) => {
+            let text = "the service has no image; name one, like image: nginx:1.29";
+            findings.unsupported(fields.at, &fields.path, text);
+        }
+        (Some(_), None) => {}
+    }
+    image
+}
+
+fn container(fields: &FieldReader<'_>, image: &str, findings: &mut Findings) -> ContainerSpec {
+    let text = |key: &str, findings: &mut Findings| {
+        fields
+            .text(key, findings)
+            .filter(|text| !text.is_empty())
+            .map(str::to_owned)
+    };
+    let mut container = ContainerSpec {
+        image: image.to_owned(),
+        pin: None,
+        entrypoint: entrypoint(fields, findings),
+        args: command(fields, findings),
+        no_new_privileges: no_new_privileges(fields, findings),
+        env: environment(fields, findings),
+        labels: fields.pairs("labels", findings),
+        user: text("user", findings),
+        workdir: text("working_dir", findings),
+        hostname: text("hostname", findings),
+        read_only: fields.truth("read_only", findings).unwrap_or_default(),
+        init: fields.truth("init", findings).unwrap_or_default(),
+        cap_add: capabilities(&fields.words("cap_add", findings)),
+        cap_drop: capabilities(&fields.words("cap_drop", findings)),
+        ulimits: ulimits(fields, findings),
+        stop_signal: fields.parse("stop_signal", parse::signal, findings),
+        hosts: hosts(fields, findings),
+        dns: dns(fields, findings),
+        options: engine_options(fields, findings),
+        stop_grace_period: fields
+            .duration("stop_grace_period", findings)
+            .unwrap_or(ContainerSpec::STOP_GRACE_PERIOD),
+        // `health::read` sets these.
+        health: HealthPolicy::default(),
+        health_timing: HealthTiming::default(),
+        // The caller sets these, because they refer to other objects of the file.
+        mounts: Vec::new(),
+        files: Vec::new(),
+    };
+    health::read(fields, &mut container, findings);
+    container
+}
+
+fn engine_options(fields: &FieldReader<'_>, findings: &mut Findings) -> EngineOptions {
+    let logging = fields.below("logging", keys::LOGGING, findings);
+    let log = logging.map(|logging| LogDriver {
+        name: logging
+            .text("driver", findings)
+            .unwrap_or_default()
+            .to_owned(),
+        options: logging.pairs("options", findings),
+    });
+    let score = fields.parse("oom_score_adj", parse::oom_score, findings);
+    EngineOptions {
+        sysctls: fields.pairs("sysctls", findings),
+        log: log.unwrap_or_default(),
+        tty: fields.truth("tty", findings).unwrap_or_default(),
+        stdin_open: fields.truth("stdin_open", findings).unwrap_or_default(),
+        groups: fields.words("group_add", findings),
+        oom_score_adj: score.unwrap_or_default(),
+        host_network: false,
+    }
+}
+
+fn is_empty_list(node: &&Node) -> bool {
+    node.as_list().is_some_and(<[Node]>::is_empty)
+}
+
+/// An empty entrypoint removes that of the image.
+fn entrypoint(fields: &FieldReader<'_>, findings: &mut Findings) -> Vec<String> {
+    match fields.get("entrypoint").filter(is_empty_list) {
+        Some(_) => vec![String::new()],
+        None => fields.words("entrypoint", findings),
+    }
+}
+
+fn command(fields: &FieldReader<'_>, findings: &mut Findings) -> Vec<String> {
+    // With an entrypoint of its own, the service does not get the image's command.
+    if let Some(node) = fields.get("command").filter(is_empty_list)
+        && fields.get("entrypoint").is_none()
+    {
+        let text = "this has no effect: the command of the image stays; write a command here to replace it";
+        findings.warning(node.key, &fields.path("command"), text);
+    }
+    fields.words("command", findings)
+}
+
+fn no_new_privileges(fields: &FieldReader<'_>, findings: &mut Findings) -> Option<bool> {
+    let (path, mut choice) = (fields.path("security_opt"), None);
+    for (text, at) in fields.strings("security_opt", findings) {
+        match parse::no_new_privileges(text) {
+            Ok(value) => choice = value,
+            Err(error) if text.starts_with(parse::NO_NEW_PRIVILEGES) => {
+                findings.warning(at, &path, error.to_string())
+            }
+            Err(_) => {
+                let text = format!(
+                    "{} has no effect: containers have the engine's default profiles",
+                    QuotedInput(text)
+                );
+                findings.warning(at, &path, text);
+            }
+        }
+    }
+    choice
+}
+
+fn environment(fields: &FieldReader<'_>, findings: &mut Findings) -> Vec<String> {
+    let mut variables = Vec::new();
+    for (name, node) in fields.entries("environment", findings) {
+        match node.as_text() {
+            Some(value) => variables.push(format!("{name}={value}")),
+            None if node.is_null() => {
+                let text = format!(
+                    "{name} is not set in your environment, so the containers run without it, even if the image sets it; write a \
+                     value, or \"\" for an empty one"
+                );
+                findings.warning(node.key, &fields.path("environment"), text);
+                variables.push(name.to_owned());
+            }
+            None => {
+                let text = format!(
+                    "the value of {name} is {}; put it in quotes if it is a string",
+                    node.kind()
+                );
+                findings.error(node.at, &fields.path("environment"), text);
+            }
+        }
+    }
+    variables
+}
+
+/// Converts names to docker's form, which is upper case with the prefix `CAP_`, or `ALL`.
+fn capabilities(names: &[String]) -> Vec<String> {
+    let full = names.iter().map(|name| {
+        let upper = name.to_ascii_uppercase();
+        match upper.strip_prefix("CAP_").unwrap_or(&upper) {
+            "ALL" => "ALL".to_owned(),
+            bare => format!("CAP_{bare}"),
+        }
+    });
+    full.collect()
+}
+
+fn ulimits(fields: &FieldReader<'_>, findings: &mut Findings) -> Vec<Ulimit> {
+    let path = fields.path("ulimits");
+    let entries = fields.entries("ulimits", findings);
+    let mut ulimits = Vec::new();
+    for (name, node) in entries {
+        let Some(limits) =
+            FieldReader::open(node, format!("{path}.{name}"), keys::ULIMIT, findings)
+        else {
+            continue;
+        };
+        let soft = limits.text("soft", findings).unwrap_or("-1");
+        let hard = limits.text("hard", findings).unwrap_or(soft);
+        match parse::ulimit(&format!("{name}={soft}:{hard}")) {
+            Ok(ulimit) => ulimits.push(ulimit),
+            Err(error) => findings.error(node.at, &path, error.wrong),
+        }
+    }
+    ulimits
+}
+
+fn hosts(fields: &FieldReader<'_>, findings: &mut Findings) -> Vec<String> {
+    let mut hosts = Vec::new();
+    for (text, at) in fields.strings("extra_hosts", findings) {
+        match parse::host_entry(text) {
+            Ok(host) => hosts.push(host),
+            Err(error) => findings.error(at, &fields.path("extra_hosts"), error.to_string()),
+        }
+    }
+    hosts
+}
+
+fn dns(fields: &FieldReader<'_>, findings: &mut Findings) -> DnsConfig {
+    let mut servers = Vec::new();
+    for (text, at) in fields.strings("dns", findings) {
+        match parse::ip(text) {
+            Ok(server) => servers.push(server),
+            Err(error) => findings.error(at, &fields.path("dns"), error.to_string()),
+        }
+    }
+    DnsConfig {
+        servers,
+        search: fields.words("dns_search", findings),
+        options: fields.words("dns_opt", findings),
+    }
+}
+
+/// Returns constraints for `linux/amd64`.
+fn platform_constraints(platform: &str) -> impl Iterator<Item = Constraint> {
+    let fields = [NodeField::PlatformOs, NodeField::PlatformArch];
+    let parts: Vec<String> = platform.split('/').map(str::to_owned).collect();
+    fields
+        .into_iter()
+        .zip(parts)
+        .map(|(field, value)| Constraint {
+            field,
+            comparison: Comparison::Equal,
+            value,
+        })
+}
+
+fn dependencies(fields: &FieldReader<'_>, findings: &mut Findings) -> Vec<Dependency> {
+    let path = fields.path("depends_on");
+    let mut dependencies = Vec::new();
+    for (name, node) in fields.entries("depends_on", findings) {
+        let on = FieldReader::open(node, format!("{path}.{name}"), keys::DEPENDENCY, findings);
+        let condition = match on.as_ref().and_then(|on| on.text("condition", findings)) {
+            None | Some("service_started") => DependencyCondition::Started,
+            Some("service_healthy") => DependencyCondition::Healthy,
+            Some("service_completed_successfully") => DependencyCondition::Completed,
+            Some(other) => {
+                let text = format!(
+                    "there is no condition {}; write service_started, service_healthy or service_completed_successfully",
+                    QuotedInput(other)
+                );
+                findings.error(node.at, &path, text);
+                continue;
+            }
+        };
+        dependencies.push(Dependency {
+            service: name.to_owned(),
+            condition,
+        });
+    }
+    let mut named: BTreeSet<String> = dependencies.iter().map(|on| on.service.clone()).collect();
+    for (link, _) in fields.strings("links", findings) {
+        let service = link.split(':').next().unwrap_or_default().to_owned();
+        if named.insert(service.clone()) {
+            dependencies.push(Dependency {
+                service,
+                condition: DependencyCondition::Started,
+            });
+        }
+    }
+    dependencies
+}
+
+/// Turns a service into a job, because another service waits for it to complete.
+pub(super) fn convert_to_job(
+    service: &mut StackService,
+    name: &str,
+    at: Location,
+    findings: &mut Findings,
+) {
+    if service.spec.mode.is_job() {
+        return;
+    }
+    if service.spec.task.restart.condition == RestartCondition::Any {
+        let text = format!(
+            "a service waits until {name} has completed, so it runs as a job; write deploy.mode: replicated-job there \
+             to say so"
+        );
+        findings.warning(at, &format!("services.{name}.restart"), text);
+    }
+    if service.spec.update != UpdateConfig::default() {
+        let text = format!("this has no effect, because {name} runs as a job");
+        let path = format!("services.{name}.deploy.update_config");
+        findings.warning(at, &path, text);
+    }
+    deploy::become_job(&mut service.spec);
+}
+
+/// Parts of a spec, and the keys of the file that they come from. Longer names come first.
+const ORIGINS: &[(&str, &str)] = &[
+    ("task.container.args", "command"),
+    ("task.container.cap_add", "cap_add"),
+    ("task.container.cap_drop", "cap_drop"),
+    ("task.container.dns", "dns"),
+    ("task.container.entrypoint", "entrypoint"),
+    ("task.container.env", "environment"),
+    ("task.container.health", "healthcheck"),
+    ("task.container.hostname", "hostname"),
+    ("task.container.hosts", "extra_hosts"),
+    ("task.container.image", "image"),
+    ("task.container.labels", "labels"),
+    ("task.container.mounts", "volumes"),
+    ("task.container.options.groups", "group_add"),
+    ("task.container.options.log", "logging"),
+    ("task.container.options.sysctls", "sysctls"),
+    ("task.container.stop_grace_period", "stop_grace_period"),
+    ("task.container.user", "user"),
+    ("task.container.workdir", "working_dir"),
+    ("task.networks", "networks"),
+    ("ports", "ports"),
+];
+
+/// Checks the spec by the rules for all services.
+fn check(fields: &FieldReader<'_>, spec: &ServiceSpec, findings: &mut Findings) {
+    // The command line checks the size of the message. This crate does not know messages.
+    let checked = validate::service_spec(spec, 0)
+        .and_then(|()| validate::new_variables(&spec.task.container.env));
+    let Err(invalid) = checked else { return };
+    // The name of the service was rejected in the words of the file.
+    if invalid.field == "name" && !super::is_service_name(fields.name()) {
+        return;
+    }
+    let key = ORIGINS
+        .iter()
+        .find(|(field, _)| invalid.field.starts_with(field))
+        .map_or("deploy", |(_, key)| key);
+    let (at, path) = match fields.get(key) {
+        Some(node) => (node.key, fields.path(key)),
+        None => (fields.at, fields.path.clone()),
+    };
+    findings.unsupported(at, &path, invalid.to_string());
+}

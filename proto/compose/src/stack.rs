@@ -1,0 +1,139 @@
+//! A stack as values: the specs of its objects, and everything else that a deployment needs.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use muster_types::{file::FileSpec, network::NetworkSpec, service::ServiceSpec};
+
+use crate::finding::Location;
+
+/// Label of all objects of a stack, as `docker stack` sets it.
+pub const NAMESPACE_LABEL: &str = muster_types::service::STACK_LABEL;
+/// Label of a service with the image as the file has it.
+pub const IMAGE_LABEL: &str = "com.docker.stack.image";
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Stack {
+    pub name: String,
+    /// Services by their key in the file.
+    pub services: BTreeMap<String, StackService>,
+    /// Networks that a service uses, by their key in the file.
+    pub networks: BTreeMap<String, StackNetwork>,
+    /// Named volumes that a service uses. Engines create them on the nodes of the tasks.
+    pub volumes: BTreeMap<String, StackVolume>,
+    /// Secrets and configs, including those that no service uses.
+    pub files: Vec<StackFile>,
+    /// A failed deployment pauses, and the services that it has updated are not rolled back.
+    pub pauses_on_failure: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct StackService {
+    pub at: Location,
+    /// Its name has the stack's prefix, and so have its networks and volumes.
+    pub spec: ServiceSpec,
+    pub depends_on: Vec<Dependency>,
+    /// The file names the number of replicas. Otherwise, a deployment keeps the service's scale.
+    pub has_replicas: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Dependency {
+    /// Key of the service.
+    pub service: String,
+    pub condition: DependencyCondition,
+}
+
+/// State of a service that another one waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DependencyCondition {
+    Started,
+    Healthy,
+    Completed,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StackNetwork {
+    /// Exists already, under this name.
+    External(String),
+    Own(Box<NetworkSpec>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StackVolume {
+    pub name: String,
+    pub is_external: bool,
+}
+
+/// A secret or a config at the top level of the file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StackFile {
+    pub at: Location,
+    pub spec: FileSpec,
+    pub content: ContentSource,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub enum ContentSource {
+    /// Exists already.
+    External,
+    /// The file that has the content. [`Stack::read_files`] replaces it with the content.
+    Path(PathBuf),
+    Bytes(Vec<u8>),
+}
+
+/// Shows no content, because it may be a password.
+impl std::fmt::Debug for ContentSource {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            ContentSource::External => out.write_str("External"),
+            ContentSource::Path(path) => out.debug_tuple("Path").field(path).finish(),
+            ContentSource::Bytes(bytes) => write!(out, "Bytes({})", bytes.len()),
+        }
+    }
+}
+
+impl Stack {
+    /// Returns the services in waves. Each wave depends only on those before it. A cycle, which is
+    /// an error of the file, goes into the last wave.
+    #[must_use]
+    pub fn waves(&self) -> Vec<Vec<&str>> {
+        let mut waves: Vec<Vec<&str>> = Vec::new();
+        let mut left: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut dependents: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (name, service) in &self.services {
+            let known = service
+                .depends_on
+                .iter()
+                .filter(|on| self.services.contains_key(&on.service));
+            left.insert(name, known.clone().count());
+            for on in known {
+                dependents.entry(&on.service).or_default().push(name);
+            }
+        }
+        let mut wave: Vec<&str> = left
+            .iter()
+            .filter(|(_, count)| **count == 0)
+            .map(|(name, _)| *name)
+            .collect();
+        while !wave.is_empty() {
+            let mut next = Vec::new();
+            for name in &wave {
+                left.remove(name);
+                for dependent in dependents.get(name).into_iter().flatten() {
+                    if let Some(count) = left.get_mut(dependent) {
+                        *count -= 1;
+                        if *count == 0 {
+                            next.push(*dependent);
+                        }
+                    }
+                }
+            }
+            next.sort_unstable();
+            waves.push(std::mem::replace(&mut wave, next));
+        }
+        if !left.is_empty() {
+            waves.push(left.into_keys().collect());
+        }
+        waves
+    }
+}

@@ -1,0 +1,81 @@
+//! Scopes of volumes, and findings about data.
+
+use expect_test::expect;
+
+use super::{FakeInputs, shown};
+use crate::volumes;
+
+#[test]
+fn data_that_no_pinned_volume_keeps_is_a_finding() {
+    let (stack, mut findings) = FakeInputs::of(
+        "
+services:
+  safe: {image: 'postgres:17', volumes: ['db:/var/lib/postgresql/data', 'cache:/cache']}
+  client: {image: 'postgres:17', command: [pg_dump]}
+  none: {image: 'mysql:8'}
+  bound: {image: 'mongo:8', volumes: ['/srv/mongo:/data/db']}
+  unnamed: {image: 'app:1', volumes: [/uploads]}
+  several: {image: 'mariadb:11', volumes: ['each:/var/lib/mysql'], deploy: {replicas: 2}}
+  both: {image: 'app:1', volumes: ['files:/files'], deploy: {update_config: {order: start-first}}}
+volumes:
+  db:
+  each:
+  files:
+  cache: {x-muster: {scope: node}}
+  wrong: {x-muster: {scope: host}}
+  misspelt: {x-muster: {scop: node}}
+",
+    )
+    .stack();
+    volumes::warn(&stack, &mut findings);
+    expect![[r#"
+        compose.yml:5:3: warning: services.none.volumes: the data in /var/lib/mysql is in no volume, and is lost with each task; mount a named volume there
+        compose.yml:6:3: warning: services.bound.volumes: the data in /srv/mongo stays behind when a task moves to another node; use a named volume for each replica, or add a placement constraint
+        compose.yml:7:3: warning: services.unnamed.volumes: the data in /uploads is lost with each task, because its volume has no name; name one if the data matters
+        compose.yml:8:3: warning: services.several.volumes: the data in shop_each stays behind when a task moves to another node; use a named volume for each replica, or add a placement constraint
+        compose.yml:9:3: warning: services.both.deploy.update_config.order: the old and the new task both write to /files during an update; remove start-first unless the application allows that
+        compose.yml:15:29: error: volumes.wrong.x-muster.scope: "host" is not a scope; write cluster for one pinned volume, or node for one on each node
+        compose.yml:16:25: error: volumes.misspelt.x-muster.scop: there is no such key; did you mean scope?"#]].assert_eq(&shown(&findings));
+    expect![[r#"{"shop_cache": false, "shop_db": true, "shop_each": false, "shop_files": true}"#]]
+        .assert_eq(&format!("{:?}", volumes::pinned(&stack)));
+}
+
+#[test]
+fn a_backup_becomes_labels_of_the_service_that_pins_the_volume() {
+    let (stack, findings) = FakeInputs::of(
+        "
+services:
+  db: {image: 'postgres:17', volumes: ['db:/data', 'cache:/cache']}
+  web: {image: 'app:1', volumes: ['db:/data:ro'], scale: 2}
+volumes:
+  db: {x-muster: {backup: {store: s, schedule: '0 3 * * *', keep: {weekly: 4, daily: 7}, command: [pg_dump, a b]}}}
+  cache: {x-muster: {scope: node, backup: {store: s}}}
+  unused: {x-muster: {backup: {store: s}}}
+  never: {x-muster: {backup: {store: s, schedule: '0 3 31 2 *'}}}
+  nowhere: {x-muster: {backup: {store: s, schedule: '@daily', time_zone: Berlin}}}
+  empty: {x-muster: {backup: {}}}
+",
+    )
+    .stack();
+    let labels = stack.services.iter().flat_map(|(key, service)| {
+        let own = service
+            .spec
+            .labels
+            .iter()
+            .filter(|(name, _)| name.starts_with("muster."));
+        own.map(move |(name, value)| format!("{key}: {name}={value}\n"))
+    });
+    expect![[r#"
+        db: muster.backup.shop_db.command=["pg_dump","a b"]
+        db: muster.backup.shop_db.keep=daily=7,weekly=4
+        db: muster.backup.shop_db.schedule=0 3 * * *
+        db: muster.backup.shop_db.store=s
+    "#]]
+    .assert_eq(&labels.collect::<String>());
+    expect![[r#"
+        compose.yml:7:35: error: volumes.cache.x-muster.backup: only a pinned volume is backed up; give it the scope cluster and no driver, or remove its backup
+        compose.yml:8:23: warning: volumes.unused.x-muster.backup: this has no effect: no service mounts the volume
+        compose.yml:9:22: error: volumes.never.x-muster.backup: invalid schedule "0 3 31 2 *": that day never comes; write minute, hour, day, month and weekday, like "0 3 * * *", or @daily
+        compose.yml:10:24: error: volumes.nowhere.x-muster.backup: invalid time zone "Berlin": there is no such zone; write a name like Europe/Berlin or UTC
+        compose.yml:11:22: error: volumes.empty.x-muster.backup: it names no store; add one that `muster backup-store ls` lists"#]].assert_eq(&shown(&findings));
+}

@@ -1,0 +1,160 @@
+//! Reports where the data of a stack lives: which volumes are pinned, and which data no volume keeps.
+
+use muster_types::rollout::UpdateOrder;
+use std::{collections::BTreeMap, path::Path};
+
+use muster_types::{
+    mount::{Mount, MountSource},
+    parse,
+    service::ServiceSpec,
+    volume::{Pinning, SCOPE_LABEL},
+};
+
+use crate::{finding::Findings, stack::Stack};
+
+/// Public images of data stores, by the last part of their names, with their data directories. A mount above or
+/// below such a directory counts.
+const STORES: &[(&[&str], &str)] = &[
+    (
+        &["postgres", "postgis", "pgvector", "timescaledb"],
+        "/var/lib/postgresql",
+    ),
+    (&["mysql", "mariadb", "percona-server"], "/var/lib/mysql"),
+    (&["mongo"], "/data/db"),
+    (&["couchdb"], "/opt/couchdb/data"),
+    (&["cassandra"], "/var/lib/cassandra"),
+    (&["clickhouse-server"], "/var/lib/clickhouse"),
+    (&["elasticsearch"], "/usr/share/elasticsearch/data"),
+    (&["neo4j"], "/data"),
+];
+
+/// Returns the named volumes on the nodes' own disks, and whether each is pinned.
+#[must_use]
+pub fn pinned(stack: &Stack) -> BTreeMap<&str, bool> {
+    let mut volumes: BTreeMap<&str, bool> = BTreeMap::new();
+    for spec in stack.services.values().map(|service| &service.spec) {
+        for mount in &spec.task.container.mounts {
+            if let (MountSource::Volume { name, .. }, Some(pinning)) =
+                (&mount.source, Pinning::of(mount, spec.mode))
+            {
+                *volumes.entry(name).or_default() |= pinning == Pinning::Always;
+            }
+        }
+    }
+    volumes
+}
+
+/// Describes a volume of [`pinned`] whose node is not known.
+#[must_use]
+pub fn describe(name: &str, is_pinned: bool) -> String {
+    if is_pinned {
+        format!("volume {name} is pinned to the node of its first task")
+    } else {
+        format!("volume {name} is not pinned: each node has its own data")
+    }
+}
+
+/// Warns of data that a task leaves behind when it is replaced.
+pub fn warn(stack: &Stack, findings: &mut Findings) {
+    let pinned = pinned(stack);
+    for (key, service) in &stack.services {
+        let path = format!("services.{key}.volumes");
+        let spec = &service.spec;
+        let is_anonymous = |mount: &&Mount| matches!(&mount.source, MountSource::Volume { name, .. } if name.is_empty());
+        for mount in spec
+            .task
+            .container
+            .mounts
+            .iter()
+            .filter(is_anonymous)
+            .filter(|mount| !mount.read_only)
+        {
+            let text = format!(
+                "the data in {} is lost with each task, because its volume has no name; name one if the data matters",
+                mount.target
+            );
+            findings.warning(service.at, &path, text);
+        }
+        let is_written = |mount: &&Mount| {
+            mount.is_exclusive() && Pinning::of(mount, spec.mode) == Some(Pinning::Always)
+        };
+        if let Some(mount) = spec
+            .task
+            .container
+            .mounts
+            .iter()
+            .find(is_written)
+            .filter(|_| spec.update.order == UpdateOrder::StartFirst)
+        {
+            let text = format!(
+                "the old and the new task both write to {} during an update; remove start-first unless the application allows that",
+                mount.target
+            );
+            findings.warning(
+                service.at,
+                &format!("services.{key}.deploy.update_config.order"),
+                text,
+            );
+        }
+        if let Some(text) =
+            data_directory(spec).and_then(|directory| exposed(spec, directory, &pinned))
+        {
+            findings.warning(service.at, &path, text);
+        }
+    }
+}
+
+/// Returns the data directory if the service runs a known data store, and not a client from its image.
+fn data_directory(spec: &ServiceSpec) -> Option<&str> {
+    let container = &spec.task.container;
+    let image = parse::image(&container.image).ok()?.name;
+    let name = image.rsplit('/').next()?;
+    let (_, directory) = STORES.iter().find(|(names, _)| names.contains(&name))?;
+    let is_server = |first: &String| {
+        first.starts_with('-')
+            || ["postgres", "mysqld", "mariadbd", "mongod"].contains(&first.as_str())
+    };
+    // Bitnami's images have directories of their own.
+    if spec.mode.is_job()
+        || !container.entrypoint.is_empty()
+        || !container.args.first().is_none_or(is_server)
+        || image.contains("bitnami")
+    {
+        return None;
+    }
+    Some(
+        container
+            .env
+            .iter()
+            .find_map(|variable| variable.strip_prefix("PGDATA="))
+            .unwrap_or(directory),
+    )
+}
+
+fn exposed(spec: &ServiceSpec, directory: &str, pinned: &BTreeMap<&str, bool>) -> Option<String> {
+    let covers = |mount: &&Mount| {
+        Path::new(directory).starts_with(&mount.target)
+            || Path::new(&mount.target).starts_with(directory)
+    };
+    let Some(mount) = spec.task.container.mounts.iter().find(covers) else {
+        return Some(format!(
+            "the data in {directory} is in no volume, and is lost with each task; mount a named volume there"
+        ));
+    };
+    if spec.mode.is_global() || !spec.task.placement.constraints.is_empty() {
+        return None;
+    }
+    let what = match &mount.source {
+        MountSource::Bind { path, .. } => path,
+        MountSource::Volume { name, options }
+            if pinned.get(name.as_str()) == Some(&false)
+                && !options.labels.contains_key(SCOPE_LABEL) =>
+        {
+            name
+        }
+        MountSource::Volume { .. } | MountSource::Tmpfs { .. } => return None,
+    };
+    Some(format!(
+        "the data in {what} stays behind when a task moves to another node; use a named volume for each replica, or add a placement constraint"
+    ))
+}
