@@ -1,4 +1,4 @@
-//! Compiles the .proto files with protox, so that no protoc is needed.
+//! Compiles the .proto files with protox, so no protoc is needed.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
@@ -15,6 +15,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "images",
         "host_engine",
         "volumes",
+        "volume_jobs",
+        "volume_operations",
+        "stacks",
+        "problems",
+        "routes",
     ]
     .map(|name| format!("muster/v1/{name}.proto"));
     let descriptors = protox::compile(&files, ["proto"])?;
@@ -27,6 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "muster.v1.FileContent",
             "muster.v1.GetUnlockKeyResponse",
             "muster.v1.LoginSecret",
+            "muster.v1.StoreSecrets",
             "muster.v1.UnlockRequest",
         ])
         .compile_fds(descriptors)?;

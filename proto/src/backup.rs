@@ -4,13 +4,13 @@
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
 /// Checks that a stream of chunks is a complete backup, without keeping the data.
-pub struct Whole {
+pub struct BackupVerifier {
     sum: Context,
     /// The last bytes received. At the end of the stream they are the checksum.
     end: Vec<u8>,
 }
 
-impl Default for Whole {
+impl Default for BackupVerifier {
     fn default() -> Self {
         Self {
             sum: Context::new(&SHA256),
@@ -19,13 +19,13 @@ impl Default for Whole {
     }
 }
 
-impl std::fmt::Debug for Whole {
+impl std::fmt::Debug for BackupVerifier {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("Whole").finish_non_exhaustive()
     }
 }
 
-impl Whole {
+impl BackupVerifier {
     pub fn add(&mut self, bytes: &[u8]) {
         self.end.extend_from_slice(bytes);
         let before = self.end.len().saturating_sub(SHA256_OUTPUT_LEN);
@@ -49,7 +49,7 @@ mod tests {
         let sum = ring::digest::digest(&SHA256, &text);
         let bytes = [text.as_slice(), sum.as_ref()].concat();
         let is_whole = |bytes: &[u8], piece: usize| {
-            let mut whole = Whole::default();
+            let mut whole = BackupVerifier::default();
             bytes.chunks(piece).for_each(|piece| whole.add(piece));
             whole.is_whole()
         };

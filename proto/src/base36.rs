@@ -1,7 +1,7 @@
-//! Encodes bytes as text of 0-9 and a-z. The length of the text depends only on the number of
+//! Encodes bytes as a string of 0-9 and a-z. Its length depends only on the number of
 //! bytes. Pure.
 //!
-//! The text is shorter than hexadecimal, and a double click selects all of it.
+//! The string is shorter than hexadecimal, and a double click selects all of it.
 
 /// The most significant digit comes first.
 pub(super) fn encode<const N: usize>(bytes: &[u8; N], digits: usize) -> String {
@@ -23,7 +23,7 @@ pub(super) fn encode<const N: usize>(bytes: &[u8; N], digits: usize) -> String {
     String::from_utf8(text).expect("base 36 is ASCII")
 }
 
-/// Returns None if the text has any other character, or a value too large for `N` bytes.
+/// Returns None if the string has any other character, or a value too large for `N` bytes.
 pub(super) fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0u8; N];
     for character in text.bytes() {
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_digits_and_too_large_numbers_are_refused() {
+    fn invalid_digits_and_too_large_numbers_are_rejected() {
         assert_eq!(decode::<32>(&"z".repeat(50)), None);
         assert_eq!(decode::<1>("74"), None);
         assert_eq!(decode::<1>("73"), Some([255]));

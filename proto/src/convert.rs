@@ -7,7 +7,7 @@
 //! and no message causes a panic.
 //!
 //! Two checks are deliberately elsewhere. [`muster_types::validate`] decides whether a well-formed
-//! spec makes sense. The length of texts and lists is limited by the maximum size of a message and
+//! spec makes sense. The length of strings and lists is limited by the maximum size of a message and
 //! by [`muster_types::validate`].
 //!
 //! Objects that are only displayed (Service, Task, Node, Rollout) are converted to the wire and
@@ -18,15 +18,17 @@ mod assignment;
 mod choice;
 mod cluster;
 mod container;
+mod credentials;
 mod event;
 mod field;
 mod file;
-mod login;
 mod mount;
 mod network;
 mod node;
 mod orders;
 mod placement;
+mod preview;
+mod problem;
 mod progress;
 mod resources;
 mod rollout;
@@ -39,9 +41,9 @@ pub(crate) mod any;
 #[cfg(test)]
 mod properties;
 #[cfg(test)]
-mod refused;
+mod rejected;
 
-pub use login::registry;
+pub use credentials::registry;
 pub use node::{ManagerNow, NodeNow};
 pub use progress::service_outcome;
 pub use service::spec_bytes;

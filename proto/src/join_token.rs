@@ -2,8 +2,8 @@
 //!
 //! The digest lets the host recognize the cluster before it sends anything. The secret lets the
 //! cluster admit the host. The lengths are fixed and the last characters are a checksum, so a
-//! truncated or mistyped token is detected immediately. Managers keep only the hash of a secret.
-//! Pure.
+//! truncated or mistyped token is detected immediately. The replicated state holds a token's id and the
+//! hash of its secret. Managers derive the secret from the id and the cluster key to print the token. Pure.
 
 use std::{fmt, str::FromStr};
 
@@ -19,7 +19,7 @@ const DIGEST_TEXT_LEN: usize = 50;
 const SECRET_BYTES: usize = 16;
 /// 36^25 > 2^128 > 36^24.
 const SECRET_TEXT_LEN: usize = 25;
-/// 20 bits. One typing error in a million goes unnoticed here, and the manager then refuses the
+/// 20 bits. One typing error in a million goes unnoticed here, and the manager then rejects the
 /// token.
 const CHECKSUM_TEXT_LEN: usize = 4;
 
@@ -33,7 +33,7 @@ impl JoinSecret {
         Self(bytes)
     }
 
-    /// Returns the hash, which is all that managers keep of the secret.
+    /// Returns the hash, which is all that the replicated state holds of the secret.
     #[must_use]
     pub fn hash(&self) -> Digest {
         of_parts(&[b"muster join secret, 1\0", &self.0])
@@ -184,9 +184,9 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_token_names_the_mistake() {
+    fn a_rejected_token_names_the_mistake() {
         let text = token().to_string();
-        let said = |text: &str| text.parse::<JoinToken>().expect_err("refused").to_string();
+        let said = |text: &str| text.parse::<JoinToken>().expect_err("rejected").to_string();
         assert!(said("").starts_with("this is no join token"));
         assert!(said("SWMTKN-1-abc").starts_with("this is no join token"));
         assert!(said("MST-2-abc").contains("format \"2\""));
@@ -198,7 +198,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_text_is_refused(text in "\\PC*") {
+        fn arbitrary_text_is_rejected(text in "\\PC*") {
             prop_assert!(text.parse::<JoinToken>().is_err());
             let begun = format!("MST-1-{text}");
             prop_assert!(begun.parse::<JoinToken>().is_err());

@@ -1,9 +1,9 @@
-//! The messages that Muster's programs exchange, and their conversion to and from domain types.
+//! The messages that Muster's processes exchange, and their conversion to and from domain types.
 //!
 //! [`v1`] holds the generated wire types. They stop at [`convert`]: code outside the RPC edges uses
-//! the domain types of [`muster_types`]. [`refusal`] and [`metadata`] hold what programs read from
-//! a refused call, [`join_token`] the text that lets a host into a cluster, and [`unlock_key`] the
-//! text that unlocks a manager.
+//! the domain types of [`muster_types`]. [`rejection`] and [`metadata`] hold what clients read from
+//! a rejected call, [`join_token`] the string that lets a host into a cluster, and [`unlock_key`] the
+//! string that unlocks a manager.
 
 pub mod backup;
 mod base36;
@@ -12,8 +12,9 @@ pub mod digest;
 pub mod join_token;
 pub mod log_cursor;
 pub mod metadata;
-pub mod refusal;
+pub mod rejection;
 pub mod unlock_key;
+pub mod volume_process;
 
 #[expect(clippy::too_many_lines, reason = "generated")]
 pub mod v1 {
@@ -24,6 +25,12 @@ pub mod v1 {
     impl std::fmt::Debug for FileContent {
         fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             write!(out, "FileContent({} bytes)", self.bytes.len())
+        }
+    }
+
+    impl std::fmt::Debug for StoreSecrets {
+        fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            out.write_str("StoreSecrets(..)")
         }
     }
 

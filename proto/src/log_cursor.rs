@@ -1,4 +1,4 @@
-//! Remembers how far each task's output has been shown, so that a broken stream resumes without
+//! Remembers how far each task's output has been shown so that a broken stream resumes without
 //! repeated or missing lines. Pure functions.
 //!
 //! A task's lines are identified by the timestamp from the executor. Several lines may have the
@@ -10,11 +10,11 @@ use crate::v1;
 use muster_types::time::Timestamp;
 
 #[derive(Debug, Default)]
-pub struct LogCursor(BTreeMap<String, Latest>);
+pub struct LogCursor(BTreeMap<String, LatestPosition>);
 
 #[derive(Debug)]
-struct Latest {
-    /// RFC 3339 with a fixed number of digits, so that the order of the texts is the order of the
+struct LatestPosition {
+    /// RFC 3339 with a fixed number of digits, so the order of the strings is the order of the
     /// times.
     timestamp: String,
     lines: u32,
@@ -31,7 +31,7 @@ impl LogCursor {
             return true;
         }
         let Some(latest) = self.0.get_mut(&line.task_id) else {
-            let latest = Latest {
+            let latest = LatestPosition {
                 timestamp: line.timestamp.clone(),
                 lines: 1,
                 again: None,
@@ -41,7 +41,7 @@ impl LogCursor {
         };
         match (line.timestamp.cmp(&latest.timestamp), &mut latest.again) {
             (std::cmp::Ordering::Greater, _) => {
-                *latest = Latest {
+                *latest = LatestPosition {
                     timestamp: line.timestamp.clone(),
                     lines: 1,
                     again: None,

@@ -1,27 +1,27 @@
-//! Keys of the metadata that calls and refusals carry beside their messages.
+//! Keys of the metadata that calls and rejections carry beside their messages.
 
 /// Metadata key for a call's [`muster_types::id::RequestId`]. A call that is repeated with the same
-/// id is carried out once, and gets the first answer again.
+/// id is carried out once, and gets the first response again.
 pub const REQUEST_ID_METADATA: &str = "muster-request-id";
 
 /// Metadata key for the address of the leading manager. Managers that do not lead set it when they
-/// refuse a call.
+/// reject a call.
 pub const LEADER_METADATA: &str = "muster-leader";
 
-/// Metadata of the answers of a host without a manager. A host with a manager may answer otherwise.
+/// Response metadata of a host without a manager. A host with a manager may respond differently.
 pub const NO_MANAGER_METADATA: &str = "muster-no-manager";
 
-/// Metadata of a refusal by a manager that is stopping. The next manager on this host may accept
-/// the call. Repeat the call only if the refusal has [`UNTOUCHED_METADATA`] too.
+/// Metadata of a rejection by a manager that is stopping. The next manager on this host may accept
+/// the call. Repeat the call only if the rejection has [`UNTOUCHED_METADATA`] too.
 pub const NEXT_MANAGER_METADATA: &str = "muster-next-manager";
 
-/// Metadata of a refusal that concerns the id or the key that a host gives itself. The host may
+/// Metadata of a rejection that concerns the id or the key that a host gives itself. The host may
 /// join with others.
 pub const NOT_AS_SUCH_METADATA: &str = "muster-not-as-such";
 
-/// Metadata of a refusal that came before anything was done.
+/// Metadata of a rejection that came before anything was done.
 pub const UNTOUCHED_METADATA: &str = "muster-untouched";
 
-/// Metadata of a refusal after which the call may be repeated, on the leader at that time. The
+/// Metadata of a rejection after which the call may be repeated, on the leader at that time. The
 /// manager that forwards calls removes it.
 pub const REPEAT_METADATA: &str = "muster-repeat";

@@ -1,7 +1,7 @@
 //! The key that unlocks a manager after a start of its daemon: `MSTKEY-1-<key><checksum>`.
 //!
-//! The length is fixed and the last characters are a checksum, so a truncated or mistyped key is told
-//! apart from a wrong one. Pure.
+//! The length is fixed and the last characters are a checksum, so a truncated or mistyped key can be
+//! distinguished from a wrong one. Pure.
 
 use std::{fmt, str::FromStr};
 
@@ -11,7 +11,7 @@ const PREFIX: &str = "MSTKEY-1-";
 const KEY_BYTES: usize = 32;
 /// 36^50 > 2^256 > 36^49.
 const KEY_TEXT_LEN: usize = 50;
-/// 20 bits. One typing error in a million goes unnoticed here, and the manager then refuses the key.
+/// 20 bits. One typing error in a million goes unnoticed here, and the manager then rejects the key.
 const CHECKSUM_TEXT_LEN: usize = 4;
 
 #[derive(Clone, PartialEq, Eq)]
@@ -103,11 +103,11 @@ mod tests {
     }
 
     #[test]
-    fn other_secrets_are_told_apart() {
+    fn other_secrets_are_recognized() {
         for text in ["", "SWMKEY-1-abc", "MST-1-abc", "mstkey-1-a", "MSTKEY-1-é"] {
-            let refused = text.parse::<UnlockKey>().unwrap_err();
+            let rejected = text.parse::<UnlockKey>().unwrap_err();
             let is_key = text.starts_with(PREFIX);
-            assert_eq!(refused == InvalidKey::Mistyped, is_key, "{text}");
+            assert_eq!(rejected == InvalidKey::Mistyped, is_key, "{text}");
         }
     }
 }

@@ -39,7 +39,7 @@ fn text() -> impl Strategy<Value = String> {
     prop_oneof!["[a-z]{0,8}", any::<String>()]
 }
 
-fn texts() -> impl Strategy<Value = Vec<String>> {
+fn strings() -> impl Strategy<Value = Vec<String>> {
     vec(text(), 0..4)
 }
 
@@ -70,7 +70,7 @@ fn service_id() -> impl Strategy<Value = ServiceId> {
 
 fn health() -> impl Strategy<Value = (HealthPolicy, HealthTiming)> {
     let probe = prop_oneof![
-        (texts(), any::<bool>()).prop_map(|(argv, shell)| Probe::Command { argv, shell }),
+        (strings(), any::<bool>()).prop_map(|(argv, shell)| Probe::Command { argv, shell }),
         (any::<u16>(), text()).prop_map(|(port, path)| Probe::Http { port, path }),
         any::<u16>().prop_map(|port| Probe::Tcp { port }),
     ];
@@ -117,7 +117,7 @@ fn ulimit() -> impl Strategy<Value = Ulimit> {
 
 fn dns() -> impl Strategy<Value = DnsConfig> {
     let servers = vec(any::<std::net::IpAddr>(), 0..3);
-    (servers, texts(), texts()).prop_map(|(servers, search, options)| DnsConfig {
+    (servers, strings(), strings()).prop_map(|(servers, search, options)| DnsConfig {
         servers,
         search,
         options,
@@ -126,9 +126,9 @@ fn dns() -> impl Strategy<Value = DnsConfig> {
 
 fn container() -> impl Strategy<Value = ContainerSpec> {
     let process = (
-        texts(),
-        texts(),
-        texts(),
+        strings(),
+        strings(),
+        strings(),
         option::of(text()),
         option::of(text()),
         option::of(text()),
@@ -136,12 +136,12 @@ fn container() -> impl Strategy<Value = ContainerSpec> {
     let privileges = (
         any::<bool>(),
         any::<bool>(),
-        texts(),
-        texts(),
+        strings(),
+        strings(),
         vec(ulimit(), 0..3),
     );
-    let names = (texts(), dns(), vec(file_mount(), 0..3), engine_options());
-    let ending = (option::of(text()), duration(), health(), names);
+    let names = (strings(), dns(), vec(file_mount(), 0..3), engine_options());
+    let lifecycle = (option::of(text()), duration(), health(), names);
     (
         text(),
         pin(),
@@ -149,13 +149,13 @@ fn container() -> impl Strategy<Value = ContainerSpec> {
         vec(mount(), 0..3),
         process,
         privileges,
-        ending,
+        lifecycle,
     )
         .prop_map(
-            |(image, pin, labels, mounts, process, privileges, ending)| {
+            |(image, pin, labels, mounts, process, privileges, lifecycle)| {
                 let (entrypoint, args, env, workdir, user, hostname) = process;
                 let (read_only, init, cap_add, cap_drop, ulimits) = privileges;
-                let (stop_signal, stop_grace_period, (health, health_timing), names) = ending;
+                let (stop_signal, stop_grace_period, (health, health_timing), names) = lifecycle;
                 let (hosts, dns, files, options) = names;
                 ContainerSpec {
                     image,
@@ -352,6 +352,7 @@ fn update() -> impl Strategy<Value = UpdateConfig> {
                 canary,
             )| {
                 UpdateConfig {
+                    analysis: None,
                     parallelism,
                     delay,
                     failure_action,
@@ -366,7 +367,11 @@ fn update() -> impl Strategy<Value = UpdateConfig> {
 }
 
 fn endpoint() -> impl Strategy<Value = EndpointSpec> {
-    (vec(port(), 0..4), endpoint_mode()).prop_map(|(ports, mode)| EndpointSpec { ports, mode })
+    (vec(port(), 0..4), endpoint_mode()).prop_map(|(ports, mode)| EndpointSpec {
+        routes: Vec::new(),
+        ports,
+        mode,
+    })
 }
 
 pub(crate) fn service_spec() -> impl Strategy<Value = ServiceSpec> {

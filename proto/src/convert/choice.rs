@@ -1,4 +1,4 @@
-//! Enums. On the wire, the value zero means that the field was not set, and is refused.
+//! Enums. On the wire, the value zero means that the field was not set, and is rejected.
 
 use muster_types::{
     endpoint, event, file, isolation, mount, node, practice, progress, restart, rollout,
@@ -42,7 +42,7 @@ same_variants! {
     practice::Practice => Practice {
         PinnedImages, HealthChecks, MemoryLimits, NonRoot, NoPlainPasswords,
     }
-    event::Reason => EventReason {
+    event::TaskEventReason => EventReason {
         ServiceRemoved, ScaledDown, NewVersion, RolledBack, NodeDrained, NodeDown, NodeRemoved, Rebalanced, Failed,
         Ended, Superseded,
     }
@@ -55,6 +55,7 @@ same_variants! {
     }
     task_state::DesiredState => DesiredState { Ready, Running, Shutdown, Remove }
     node::Role => Role { Worker, Manager }
+    muster_types::problem::SubjectKind => SubjectKind { Cluster, Node, Stack, Service, Volume }
     node::Availability => Availability { Active, Pause, Drain }
     node::NodeState => NodeState { Unknown, Ready, Down }
     waiting::WaitingReason => WaitingReason {
@@ -77,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn unset_is_refused() {
+    fn unset_is_rejected() {
         let error = TaskState::try_from(v1::TaskState::Unspecified).expect_err("nobody set it");
         assert_eq!(error.within("state").to_string(), "state is not set");
     }

@@ -12,32 +12,58 @@ use crate::v1::{self, health_check, health_policy, image_pin};
 
 impl From<&ContainerSpec> for v1::ContainerSpec {
     fn from(domain: &ContainerSpec) -> Self {
+        let ContainerSpec {
+            image,
+            pin,
+            labels,
+            entrypoint,
+            args,
+            env,
+            workdir,
+            user,
+            hostname,
+            mounts,
+            read_only,
+            init,
+            cap_add,
+            cap_drop,
+            ulimits,
+            stop_signal,
+            stop_grace_period,
+            health,
+            health_timing,
+            hosts,
+            dns,
+            files,
+            options,
+            no_new_privileges,
+        } = domain;
         Self {
-            image: domain.image.clone(),
-            pin: domain.pin.as_ref().map(Into::into),
-            labels: domain.labels.clone(),
-            entrypoint: domain.entrypoint.clone(),
-            args: domain.args.clone(),
-            env: domain.env.clone(),
-            workdir: domain.workdir.clone(),
-            user: domain.user.clone(),
-            hostname: domain.hostname.clone(),
-            mounts: domain.mounts.iter().map(Into::into).collect(),
-            read_only: domain.read_only,
-            init: domain.init,
-            cap_add: domain.cap_add.clone(),
-            cap_drop: domain.cap_drop.clone(),
-            ulimits: domain.ulimits.iter().map(Into::into).collect(),
-            stop_signal: domain.stop_signal.clone(),
-            stop_grace_period_ms: field::to_millis(domain.stop_grace_period),
+            image: image.clone(),
+            pin: pin.as_ref().map(Into::into),
+            labels: labels.clone(),
+            entrypoint: entrypoint.clone(),
+            args: args.clone(),
+            env: env.clone(),
+            workdir: workdir.clone(),
+            user: user.clone(),
+            hostname: hostname.clone(),
+            mounts: mounts.iter().map(Into::into).collect(),
+            read_only: *read_only,
+            init: *init,
+            cap_add: cap_add.clone(),
+            cap_drop: cap_drop.clone(),
+            ulimits: ulimits.iter().map(Into::into).collect(),
+            stop_signal: stop_signal.clone(),
+            stop_grace_period_ms: field::to_millis(*stop_grace_period),
             health: Some(v1::HealthPolicy {
-                policy: Some(policy(&domain.health, domain.health_timing)),
+                policy: Some(policy(health, *health_timing)),
             }),
-            hosts: domain.hosts.clone(),
-            dns: (!domain.dns.is_empty()).then(|| (&domain.dns).into()),
-            files: domain.files.iter().map(Into::into).collect(),
-            options: (!domain.options.is_default()).then(|| (&domain.options).into()),
-            no_new_privileges: domain.no_new_privileges,
+            hosts: hosts.clone(),
+            dns: (!dns.is_empty()).then(|| (dns).into()),
+            files: files.iter().map(Into::into).collect(),
+            options: (!options.is_default()).then(|| (options).into()),
+            no_new_privileges: *no_new_privileges,
         }
     }
 }
@@ -45,7 +71,7 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
 impl TryFrom<v1::ContainerSpec> for ContainerSpec {
     type Error = ConvertError;
     fn try_from(wire: v1::ContainerSpec) -> Result<Self> {
-        let Health(health, health_timing) = field::required("health", wire.health)?;
+        let HealthSettings(health, health_timing) = field::required("health", wire.health)?;
         Ok(Self {
             image: wire.image,
             pin: field::optional("pin", wire.pin)?,
@@ -77,15 +103,24 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
 
 impl From<&EngineOptions> for v1::EngineOptions {
     fn from(domain: &EngineOptions) -> Self {
+        let EngineOptions {
+            sysctls,
+            log,
+            tty,
+            stdin_open,
+            groups,
+            oom_score_adj,
+            host_network,
+        } = domain;
         Self {
-            sysctls: domain.sysctls.clone(),
-            log_driver: domain.log.name.clone(),
-            log_options: domain.log.options.clone(),
-            tty: domain.tty,
-            stdin_open: domain.stdin_open,
-            groups: domain.groups.clone(),
-            oom_score_adj: domain.oom_score_adj,
-            host_network: domain.host_network,
+            sysctls: sysctls.clone(),
+            log_driver: log.name.clone(),
+            log_options: log.options.clone(),
+            tty: *tty,
+            stdin_open: *stdin_open,
+            groups: groups.clone(),
+            oom_score_adj: *oom_score_adj,
+            host_network: *host_network,
         }
     }
 }
@@ -164,7 +199,7 @@ fn policy(health: &HealthPolicy, timing: HealthTiming) -> health_policy::Policy 
 }
 
 /// Moves the timing of an image's check to a field that agents of the first release ignore. They
-/// refuse `tuned`, and with it all their assignments.
+/// reject `tuned`, and with it all their assignments.
 pub(super) fn for_agents(spec: &mut v1::TaskSpec) {
     let health = spec
         .container
@@ -180,9 +215,9 @@ pub(super) fn for_agents(spec: &mut v1::TaskSpec) {
 }
 
 /// Health settings of one message. The domain has two fields for them.
-struct Health(HealthPolicy, HealthTiming);
+struct HealthSettings(HealthPolicy, HealthTiming);
 
-impl TryFrom<v1::HealthPolicy> for Health {
+impl TryFrom<v1::HealthPolicy> for HealthSettings {
     type Error = ConvertError;
     fn try_from(wire: v1::HealthPolicy) -> Result<Self> {
         let mut tuned = None;
@@ -300,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_manager_refuses_a_timing_and_an_older_agent_ignores_it() {
+    fn an_older_manager_rejects_a_timing_and_an_older_agent_ignores_it() {
         let mut service = ServiceSpec::new("web", "app:1");
         service.task.container.health_timing.retries = Some(9);
         let mut wire = v1::TaskSpec::from(&service.task);

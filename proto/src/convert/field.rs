@@ -5,7 +5,7 @@ use std::{net::Ipv4Addr, str::FromStr, time::Duration};
 use muster_types::{
     as_written::AsWritten,
     network::Subnet,
-    parse::{ParseError, Quoted},
+    parse::{ParseError, QuotedInput},
     time::{DURATION_MAX, Timestamp},
 };
 
@@ -58,13 +58,13 @@ pub(super) fn as_written(wire: String) -> Result<AsWritten> {
     Ok(AsWritten(wire))
 }
 
-/// Converts a list of texts with a parser for user input.
+/// Converts a list of strings with a parser for user input.
 pub(super) fn parsed<T>(
     field: &str,
-    texts: &[String],
+    strings: &[String],
     parse: fn(&str) -> std::result::Result<T, ParseError>,
 ) -> Result<Vec<T>> {
-    let each = texts.iter().enumerate();
+    let each = strings.iter().enumerate();
     each.map(|(place, text)| {
         parse(text).map_err(|error| {
             ConvertError::new(
@@ -78,8 +78,12 @@ pub(super) fn parsed<T>(
 
 /// Parses a value that has exactly one text form, such as an id or an address.
 pub(super) fn text<T: FromStr>(field: &str, text: &str, kind: &str) -> Result<T> {
-    text.parse()
-        .map_err(|_| ConvertError::new(field, format!("is {}, which is not {kind}", Quoted(text))))
+    text.parse().map_err(|_| {
+        ConvertError::new(
+            field,
+            format!("is {}, which is not {kind}", QuotedInput(text)),
+        )
+    })
 }
 
 pub(super) fn subnet(field: &str, wire: &str) -> Result<Subnet> {
@@ -94,7 +98,7 @@ pub(super) fn id<T: FromStr>(field: &str, wire: &str) -> Result<T> {
     text(field, wire, "an id")
 }
 
-/// Converts an enum. Refuses the unspecified value and values of later versions.
+/// Converts an enum. Rejects the unspecified value and values of later versions.
 pub(super) fn choice<W: TryFrom<i32>, D: TryFrom<W, Error = ConvertError>>(
     field: &str,
     wire: i32,

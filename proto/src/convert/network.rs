@@ -1,4 +1,4 @@
-//! Networks, and the parts of them that nodes are told.
+//! Networks, and each node's view of them.
 
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@
 use muster_types::{
     endpoint::ClosedPort,
     node::{EngineHealth, Node, NodeChange, NodeDescription, NodeState},
-    task::Settings,
+    task::SettingsLevel,
     time::Timestamp,
     version::RaftId,
 };
@@ -54,7 +54,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             muster_version: wire.muster_version,
             networking: field::optional("networking", wire.networking)?.unwrap_or_default(),
             takes_files: wire.takes_files,
-            settings: Settings::known(wire.settings),
+            settings: SettingsLevel::known(wire.settings),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Placement. Constraints and preferences are sent in the user's notation, so that all clients
+//! Placement. Constraints and preferences are sent in the user's notation, so all clients
 //! display the same text.
 
 use muster_types::{

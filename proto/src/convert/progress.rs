@@ -91,7 +91,7 @@ impl From<&ServiceProgress> for v1::ServiceProgress {
     }
 }
 
-/// Returns how a change ended, or `None` while it is in progress.
+/// Returns the outcome of a change, or `None` while it is in progress.
 pub fn service_outcome(wire: &v1::ServiceProgress) -> Result<Option<ServiceOutcome>> {
     let known = Wire::try_from(wire.outcome).map_err(|_| {
         let wrong = format!("is {}, which this version does not know", wire.outcome);

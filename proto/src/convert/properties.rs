@@ -1,5 +1,5 @@
 //! Properties of all messages: a round trip over the wire changes nothing, and damaged messages are
-//! refused without a panic.
+//! rejected without a panic.
 
 use muster_types::{
     assignment::{Assignment, IngressService, TaskReport},
@@ -25,7 +25,7 @@ fn sent<W: Message + Default + for<'a> From<&'a D>, D: TryFrom<W, Error = Conver
 
 /// One way to damage bytes.
 #[derive(Clone, Debug)]
-enum Damage {
+enum Corruption {
     Set(Index, u8),
     Insert(Index, u8),
     Cut(Index),
@@ -33,31 +33,31 @@ enum Damage {
     Repeat(Index),
 }
 
-fn damage() -> impl Strategy<Value = Damage> {
+fn damage() -> impl Strategy<Value = Corruption> {
     prop_oneof![
-        any::<(Index, u8)>().prop_map(|(at, byte)| Damage::Set(at, byte)),
-        any::<(Index, u8)>().prop_map(|(at, byte)| Damage::Insert(at, byte)),
-        any::<Index>().prop_map(Damage::Cut),
-        any::<Index>().prop_map(Damage::Repeat),
+        any::<(Index, u8)>().prop_map(|(at, byte)| Corruption::Set(at, byte)),
+        any::<(Index, u8)>().prop_map(|(at, byte)| Corruption::Insert(at, byte)),
+        any::<Index>().prop_map(Corruption::Cut),
+        any::<Index>().prop_map(Corruption::Repeat),
     ]
 }
 
-fn damaged(mut bytes: Vec<u8>, damages: &[Damage]) -> Vec<u8> {
+fn damaged(mut bytes: Vec<u8>, damages: &[Corruption]) -> Vec<u8> {
     for damage in damages {
         if bytes.is_empty() {
             break;
         }
         match damage {
-            Damage::Set(at, byte) => *at.get_mut(&mut bytes) = *byte,
-            Damage::Insert(at, byte) => bytes.insert(at.index(bytes.len()), *byte),
-            Damage::Cut(at) => bytes.truncate(at.index(bytes.len())),
-            Damage::Repeat(at) => bytes.extend_from_within(at.index(bytes.len())..),
+            Corruption::Set(at, byte) => *at.get_mut(&mut bytes) = *byte,
+            Corruption::Insert(at, byte) => bytes.insert(at.index(bytes.len()), *byte),
+            Corruption::Cut(at) => bytes.truncate(at.index(bytes.len())),
+            Corruption::Repeat(at) => bytes.extend_from_within(at.index(bytes.len())..),
         }
     }
     bytes
 }
 
-/// Checks arbitrary bytes. They may be no message, a refused message, or a message whose domain
+/// Checks arbitrary bytes. They may be no message, a rejected message, or a message whose domain
 /// value survives a round trip.
 fn survives<W, D>(bytes: &[u8])
 where
@@ -134,7 +134,7 @@ proptest! {
         prop_assert_eq!(sent::<v1::ClosedPort, _>(&port), port);
     }
 
-    /// Every spec that can arrive is accepted, or refused with a message.
+    /// Every spec that can arrive is accepted, or rejected with a message.
     #[test]
     fn any_spec_is_judged(spec in any::service_spec()) {
         if let Err(invalid) = validate::service_spec(&spec, spec_bytes(&spec)) {

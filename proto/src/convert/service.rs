@@ -1,8 +1,10 @@
 //! Services: the spec in both directions, and the service object to the wire.
 
 use muster_types::{
+    canary::{CanaryAnalysis, Percent},
     endpoint::{ClosedPort, ClosedReason, EndpointSpec, PortConfig},
     network::EndpointMode,
+    parse,
     rollout::UpdateConfig,
     service::{JobRun, Mode, Service, ServiceSpec},
 };
@@ -13,20 +15,36 @@ use crate::v1::{self, mode};
 
 impl From<&ServiceSpec> for v1::ServiceSpec {
     fn from(domain: &ServiceSpec) -> Self {
+        let ServiceSpec {
+            name,
+            labels,
+            task,
+            mode,
+            update,
+            rollback,
+            endpoint,
+            as_written,
+            // No client sees them.
+            credentials: _,
+        } = domain;
         Self {
-            name: domain.name.clone(),
-            labels: domain.labels.clone(),
-            task: Some((&domain.task).into()),
-            mode: Some((&domain.mode).into()),
-            update: Some((&domain.update).into()),
-            rollback: Some((&domain.rollback).into()),
-            ports: domain.endpoint.ports.iter().map(Into::into).collect(),
-            endpoint_mode: match domain.endpoint.mode {
-                // Managers of the first release refuse no spec for a value that they do not know.
+            name: name.clone(),
+            labels: labels.clone(),
+            task: Some((task).into()),
+            mode: Some((mode).into()),
+            update: Some((update).into()),
+            rollback: Some((rollback).into()),
+            ports: endpoint.ports.iter().map(Into::into).collect(),
+            endpoint_mode: match endpoint.mode {
+                // Managers of the first release reject no spec for a value that they do not know.
                 EndpointMode::VirtualAddress => v1::EndpointMode::Unspecified.into(),
                 EndpointMode::RoundRobin => v1::EndpointMode::Dnsrr.into(),
             },
-            as_written: Some(domain.as_written.0.clone()),
+            as_written: Some(as_written.0.clone()),
+            routing: Some(v1::ServiceRouting {
+                routes: endpoint.routes.iter().map(ToString::to_string).collect(),
+                analysis: update.analysis.as_ref().map(Into::into),
+            }),
         }
     }
 }
@@ -34,15 +52,20 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
 impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     type Error = ConvertError;
     fn try_from(wire: v1::ServiceSpec) -> Result<Self> {
+        let routing = wire.routing.unwrap_or_default();
         Ok(Self {
             name: wire.name,
             labels: wire.labels,
             task: field::required("task", wire.task)?,
             mode: field::required("mode", wire.mode)?,
-            update: field::required("update", wire.update)?,
+            update: UpdateConfig {
+                analysis: field::optional("routing.analysis", routing.analysis)?,
+                ..field::required("update", wire.update)?
+            },
             rollback: field::required("rollback", wire.rollback)?,
             endpoint: EndpointSpec {
                 ports: field::list("ports", wire.ports)?,
+                routes: field::parsed("routing.routes", &routing.routes, parse::route)?,
                 mode: match v1::EndpointMode::try_from(wire.endpoint_mode) {
                     Ok(v1::EndpointMode::Unspecified | v1::EndpointMode::Vip) => {
                         EndpointMode::VirtualAddress
@@ -127,7 +150,7 @@ impl From<&UpdateConfig> for v1::UpdateConfig {
 impl TryFrom<v1::UpdateConfig> for UpdateConfig {
     type Error = ConvertError;
     fn try_from(wire: v1::UpdateConfig) -> Result<Self> {
-        // Refuses NaN, too.
+        // Rejects NaN, too.
         if !(0.0..=1.0).contains(&wire.max_failure_ratio) {
             let wrong = format!("is {}, which is not from 0 to 1", wire.max_failure_ratio);
             return Err(ConvertError::new("max_failure_ratio", wrong));
@@ -144,6 +167,32 @@ impl TryFrom<v1::UpdateConfig> for UpdateConfig {
             order: field::choice::<v1::UpdateOrder, _>("order", wire.order)?,
             progress_deadline: field::duration("progress_deadline_ms", wire.progress_deadline_ms)?,
             canary: wire.canary,
+            // The spec has it beside the routes.
+            analysis: None,
+        })
+    }
+}
+
+impl From<&CanaryAnalysis> for v1::CanaryAnalysis {
+    fn from(domain: &CanaryAnalysis) -> Self {
+        Self {
+            weight: domain.weight.0,
+            max_errors: domain.max_errors.0,
+            max_slowdown: domain.max_slowdown.0,
+            duration_ms: field::to_millis(domain.duration),
+        }
+    }
+}
+
+impl TryFrom<v1::CanaryAnalysis> for CanaryAnalysis {
+    type Error = ConvertError;
+
+    fn try_from(wire: v1::CanaryAnalysis) -> Result<Self> {
+        Ok(Self {
+            weight: Percent(wire.weight),
+            max_errors: Percent(wire.max_errors),
+            max_slowdown: Percent(wire.max_slowdown),
+            duration: field::duration("duration_ms", wire.duration_ms)?,
         })
     }
 }
@@ -201,7 +250,7 @@ impl TryFrom<v1::ClosedPort> for ClosedPort {
     }
 }
 
-/// Returns the spec for an answer. Clients without jobs require a mode that they know.
+/// Returns the spec for a response. Clients without jobs require a mode that they know.
 fn stored(domain: &ServiceSpec) -> v1::ServiceSpec {
     let mut spec = v1::ServiceSpec::from(domain);
     if let Some(mode) = spec.mode.as_mut()
@@ -260,10 +309,10 @@ pub fn spec_bytes(spec: &ServiceSpec) -> usize {
 mod tests {
     use super::*;
 
-    /// Older managers need a mode that they know, and refuse the spec without one. Older clients
+    /// Older managers need a mode that they know, and reject the spec without one. Older clients
     /// need one, too, to list services.
     #[test]
-    fn only_answers_tell_older_versions_what_resembles_a_job() {
+    fn only_responses_carry_a_fallback_mode_for_jobs() {
         let mut spec = ServiceSpec::new("import", "app:1");
         spec.mode = Mode::ReplicatedJob {
             completions: 3,
@@ -271,10 +320,10 @@ mod tests {
         };
         let sent = v1::ServiceSpec::from(&spec).mode.expect("a mode");
         assert_eq!(sent.mode, None);
-        let answered = stored(&spec).mode.expect("a mode");
+        let response = stored(&spec).mode.expect("a mode");
         let resembles = mode::Mode::Replicated(mode::Replicated { replicas: 3 });
-        assert_eq!(answered.mode, Some(resembles));
-        for wire in [sent, answered] {
+        assert_eq!(response.mode, Some(resembles));
+        for wire in [sent, response] {
             assert_eq!(Mode::try_from(wire).ok(), Some(spec.mode));
         }
     }

@@ -12,15 +12,24 @@ use crate::v1::{self, slot};
 
 impl From<&TaskSpec> for v1::TaskSpec {
     fn from(domain: &TaskSpec) -> Self {
+        let TaskSpec {
+            container,
+            resources,
+            restart,
+            placement,
+            force_update,
+            on_isolation,
+            networks,
+        } = domain;
         Self {
-            container: Some((&domain.container).into()),
-            limits: Some((&domain.resources.limits).into()),
-            reservations: Some((&domain.resources.reservations).into()),
-            restart: Some((&domain.restart).into()),
-            placement: Some((&domain.placement).into()),
-            force_update: domain.force_update,
-            on_isolation: v1::OnIsolation::from(domain.on_isolation).into(),
-            networks: domain.networks.iter().map(Into::into).collect(),
+            container: Some((container).into()),
+            limits: Some((&resources.limits).into()),
+            reservations: Some((&resources.reservations).into()),
+            restart: Some((restart).into()),
+            placement: Some((placement).into()),
+            force_update: *force_update,
+            on_isolation: v1::OnIsolation::from(*on_isolation).into(),
+            networks: networks.iter().map(Into::into).collect(),
         }
     }
 }
@@ -188,7 +197,7 @@ impl From<&Task> for v1::Task {
     }
 }
 
-/// Returns the reason as text. Clients of the first release compare the text for
+/// Returns the reason as a string. Clients of the first release compare the string for
 /// [`WaitingReason::Turn`] with their own copy. Newer clients use `waiting_reason`.
 fn waiting_text(waiting: &WaitingOn) -> String {
     match waiting.reason() {

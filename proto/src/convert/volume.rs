@@ -1,6 +1,6 @@
 //! Pinned volumes between managers and agents.
 
-use muster_types::volume::{Claim, Content, Marker, VolumeCopy};
+use muster_types::volume::{Claim, ExpectedContent, Marker, VolumeCopy};
 
 use super::{ConvertError, Result, field};
 use crate::v1::{self, volume_claim};
@@ -28,11 +28,11 @@ impl TryFrom<v1::VolumeMarker> for Marker {
 impl From<&Claim> for v1::VolumeClaim {
     fn from(domain: &Claim) -> Self {
         let (content, upload) = match domain.content {
-            Content::New => (volume_claim::Content::New, None),
-            Content::Reset => (volume_claim::Content::Reset, None),
-            Content::Existing => (volume_claim::Content::Existing, None),
-            Content::Imported(upload) => (volume_claim::Content::Imported, Some(upload)),
-            Content::Marked => (volume_claim::Content::Marked, None),
+            ExpectedContent::New => (volume_claim::Content::New, None),
+            ExpectedContent::Reset => (volume_claim::Content::Reset, None),
+            ExpectedContent::Existing => (volume_claim::Content::Existing, None),
+            ExpectedContent::Imported(upload) => (volume_claim::Content::Imported, Some(upload)),
+            ExpectedContent::Marked => (volume_claim::Content::Marked, None),
         };
         Self {
             name: domain.name.clone(),
@@ -48,14 +48,16 @@ impl TryFrom<v1::VolumeClaim> for Claim {
 
     fn try_from(wire: v1::VolumeClaim) -> Result<Self> {
         let content = match wire.content() {
-            volume_claim::Content::New => Content::New,
-            volume_claim::Content::Reset => Content::Reset,
-            volume_claim::Content::Existing => Content::Existing,
+            volume_claim::Content::New => ExpectedContent::New,
+            volume_claim::Content::Reset => ExpectedContent::Reset,
+            volume_claim::Content::Existing => ExpectedContent::Existing,
             volume_claim::Content::Imported => {
-                Content::Imported(field::id("upload_id", &wire.upload_id)?)
+                ExpectedContent::Imported(field::id("upload_id", &wire.upload_id)?)
             }
             // The strictest reading is safe for content of later versions.
-            volume_claim::Content::Marked | volume_claim::Content::Unspecified => Content::Marked,
+            volume_claim::Content::Marked | volume_claim::Content::Unspecified => {
+                ExpectedContent::Marked
+            }
         };
         Ok(Self {
             marker: field::required("marker", wire.marker)?,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     as_written::AsWritten,
-    file::Sealed,
+    file::SealedContent,
     id::ClusterId,
     network::AddressPool,
     practice::Practice,
@@ -16,7 +16,7 @@ use crate::{
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSpec {
-    /// Number of ended tasks kept for each slot.
+    /// Number of finished tasks kept for each slot.
     pub task_history_limit: u32,
     /// Maximum time between two heartbeats. Agents send heartbeats more often if fewer than ten
     /// would fit into a lease.
@@ -27,7 +27,7 @@ pub struct ClusterSpec {
     pub default_memory_limit_bytes: u64,
     /// Process limit of services that set none. Zero means no limit.
     pub default_pids_limit: u64,
-    /// Validity period of node certificates. Nodes renew their certificates well before it ends.
+    /// Validity period of node certificates. Nodes renew their certificates well before it expires.
     pub certificate_validity: Duration,
     /// Moves tasks to nodes that join or come back, a few at a time.
     #[serde(default, skip_serializing_if = "is_off")]
@@ -35,7 +35,7 @@ pub struct ClusterSpec {
     /// Subnets of networks whose spec has none.
     #[serde(default, skip_serializing_if = "AddressPool::is_default")]
     pub address_pool: AddressPool,
-    /// New and changed services that break one of these are refused.
+    /// New and changed services that break one of these are rejected.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub required: BTreeSet<Practice>,
     #[serde(default, skip_serializing_if = "AsWritten::is_empty")]
@@ -50,7 +50,7 @@ pub(crate) fn on() -> bool {
 }
 
 impl ClusterSpec {
-    /// Maximum of `task_history_limit`. Longer histories are more than anybody looks through.
+    /// Maximum of `task_history_limit`. Longer histories are more than anybody reads.
     pub const TASK_HISTORY_MAX: u32 = 100;
 }
 
@@ -92,15 +92,15 @@ pub struct Cluster {
     /// The lease before the last change that shortened it.
     pub former_lease: Option<FormerLease>,
     /// Increases when the cluster is recovered or restored. Managers of an earlier incarnation are
-    /// refused.
+    /// rejected.
     pub incarnation: u64,
     /// The key that unlocks managers after a start, encrypted with the cluster key. `None` if they
     /// start without it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unlock_key: Option<Sealed>,
+    pub unlock_key: Option<SealedContent>,
 }
 
-/// A lease that agents got before a change. Agents that have not heard of the change still rely on
+/// A lease that agents got before a change. Agents that have not received the change still rely on
 /// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerLease {

@@ -25,7 +25,7 @@ pub struct Ulimit {
 }
 
 impl Ulimit {
-    /// Returns whether the soft limit is above the hard limit. Kernels refuse such limits.
+    /// Returns whether the soft limit is above the hard limit. Kernels reject such limits.
     #[must_use]
     pub fn is_inverted(&self) -> bool {
         self.hard != -1 && (self.soft == -1 || self.soft > self.hard)
@@ -35,7 +35,7 @@ impl Ulimit {
 /// Resolution of names in the container. Empty lists leave the choice to the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DnsConfig {
-    /// Name servers for names outside of the cluster.
+    /// DNS servers for names outside of the cluster.
     pub servers: Vec<IpAddr>,
     pub search: Vec<String>,
     /// Options of `resolv.conf`.
@@ -93,7 +93,7 @@ pub struct ContainerSpec {
     pub files: Vec<FileMount>,
     #[serde(default, skip_serializing_if = "EngineOptions::is_default")]
     pub options: EngineOptions,
-    /// Keeps setuid programs and file capabilities from gaining privileges. `None` uses the cluster's
+    /// Keeps setuid binaries and file capabilities from gaining privileges. `None` uses the cluster's
     /// default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_new_privileges: Option<bool>,

@@ -4,7 +4,7 @@ use std::{fmt, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::network::EndpointMode;
+use crate::{network::EndpointMode, route::Route};
 
 /// SCTP is missing, because the ingress does not support it.
 #[derive(
@@ -76,6 +76,25 @@ pub struct ClosedPort {
     pub reason: ClosedReason,
 }
 
+/// Formats the sentence for the node's log and description.
+impl fmt::Display for ClosedPort {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.protocol {
+            Protocol::Tcp => write!(out, "port {}", self.port)?,
+            Protocol::Udp => write!(out, "port {}/udp", self.port)?,
+        }
+        match &self.reason {
+            ClosedReason::InUse => out.write_str(
+                " is already in use by another process on this host; stop that process or publish another port",
+            ),
+            ClosedReason::Other(error) => write!(
+                out,
+                " cannot be opened on this host: {error}; fix the cause there or publish another port"
+            ),
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClosedReason {
     /// Another process on the host listens on the port.
@@ -90,6 +109,8 @@ pub struct EndpointSpec {
     /// Applies to the service's name in its networks.
     #[serde(default, skip_serializing_if = "EndpointMode::is_default")]
     pub mode: EndpointMode,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<Route>,
 }
 
 impl EndpointSpec {

@@ -13,9 +13,9 @@ pub struct EngineOptions {
     /// Kernel settings of the container's own namespaces.
     pub sysctls: BTreeMap<String, String>,
     pub log: LogDriver,
-    /// Gives the program a terminal.
+    /// Gives the process a terminal.
     pub tty: bool,
-    /// Keeps the program's standard input open.
+    /// Keeps the process's standard input open.
     pub stdin_open: bool,
     /// Additional groups of the container's user, as names or numbers.
     pub groups: Vec<String>,

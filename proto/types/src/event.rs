@@ -10,7 +10,7 @@ use crate::id::{ClusterId, FileId, NetworkId, NodeId, ServiceId, TaskId};
 
 /// The object that an event is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Subject {
+pub enum EventSubject {
     Cluster(ClusterId),
     Service(ServiceId),
     /// The rollout of this service.
@@ -23,7 +23,7 @@ pub enum Subject {
     Volume(VolumeId),
 }
 
-impl Subject {
+impl EventSubject {
     /// Types as users write them in `--filter type=…`.
     pub const TYPES: [&'static str; 9] = [
         "cluster", "service", "rollout", "task", "node", "network", "secret", "config", "volume",
@@ -32,28 +32,28 @@ impl Subject {
     #[must_use]
     pub fn type_name(self) -> &'static str {
         match self {
-            Subject::Cluster(_) => "cluster",
-            Subject::Service(_) => "service",
-            Subject::Rollout(_) => "rollout",
-            Subject::Task(_) => "task",
-            Subject::Node(_) => "node",
-            Subject::Network(_) => "network",
-            Subject::Secret(_) => "secret",
-            Subject::Config(_) => "config",
-            Subject::Volume(_) => "volume",
+            EventSubject::Cluster(_) => "cluster",
+            EventSubject::Service(_) => "service",
+            EventSubject::Rollout(_) => "rollout",
+            EventSubject::Task(_) => "task",
+            EventSubject::Node(_) => "node",
+            EventSubject::Network(_) => "network",
+            EventSubject::Secret(_) => "secret",
+            EventSubject::Config(_) => "config",
+            EventSubject::Volume(_) => "volume",
         }
     }
 
     #[must_use]
     pub fn id(self) -> String {
         match self {
-            Subject::Cluster(id) => id.to_string(),
-            Subject::Service(id) | Subject::Rollout(id) => id.to_string(),
-            Subject::Task(id) => id.to_string(),
-            Subject::Node(id) => id.to_string(),
-            Subject::Network(id) => id.to_string(),
-            Subject::Volume(id) => id.to_string(),
-            Subject::Secret(id) | Subject::Config(id) => id.to_string(),
+            EventSubject::Cluster(id) => id.to_string(),
+            EventSubject::Service(id) | EventSubject::Rollout(id) => id.to_string(),
+            EventSubject::Task(id) => id.to_string(),
+            EventSubject::Node(id) => id.to_string(),
+            EventSubject::Network(id) => id.to_string(),
+            EventSubject::Volume(id) => id.to_string(),
+            EventSubject::Secret(id) | EventSubject::Config(id) => id.to_string(),
         }
     }
 }
@@ -89,18 +89,18 @@ actions! {
     Wait = "wait",
     /// A task runs, or a rollout begins.
     Start = "start",
-    /// A task was told to stop.
+    /// A task was requested to stop.
     Stop = "stop",
-    /// A task has stopped as it was told to.
+    /// A task has stopped as requested.
     Shutdown = "shutdown",
-    /// A task has ended by itself without an error, or a rollout is finished.
+    /// A task has exited by itself without an error, or a rollout is finished.
     Complete = "complete",
     Fail = "fail",
     /// The node could not run the task.
     Reject = "reject",
     /// The task's node is gone, and nobody knows what became of the task.
     Orphan = "orphan",
-    /// Somebody started a program in the task's container.
+    /// Somebody started a command in the task's container.
     Exec = "exec",
     Pause = "pause",
     Resume = "resume",
@@ -115,13 +115,17 @@ actions! {
     Disconnect = "disconnect",
     /// A new root certificate is being introduced, or has replaced the old one.
     RotateCa = "rotate-ca",
+    /// A host of a route has got a certificate.
+    Certify = "certify",
+    /// A scheduled backup is missing.
+    Overdue = "overdue",
     /// The manager does not know everything that happened before this event.
     Gap = "gap",
 }
 
 /// Reason why a task has to stop, or why it needed a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum TaskEventReason {
     ServiceRemoved,
     ScaledDown,
     NewVersion,
@@ -136,47 +140,47 @@ pub enum Reason {
 }
 
 /// Formats the reason as a part of a sentence about the task.
-impl fmt::Display for Reason {
+impl fmt::Display for TaskEventReason {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.pad(match self {
-            Reason::ServiceRemoved => "its service was removed",
-            Reason::ScaledDown => "the service needs fewer tasks",
-            Reason::NewVersion => "the service has a new version",
-            Reason::RolledBack => "the service returns to its previous version",
-            Reason::NodeDrained => "its node is drained",
-            Reason::NodeDown => "its node is down",
-            Reason::NodeRemoved => "its node left the cluster",
-            Reason::Rebalanced => "it moves to another node",
-            Reason::Failed => "it failed",
-            Reason::Ended => "it ended",
-            Reason::Superseded => "another task has taken its place",
+            TaskEventReason::ServiceRemoved => "its service was removed",
+            TaskEventReason::ScaledDown => "the service needs fewer tasks",
+            TaskEventReason::NewVersion => "the service has a new version",
+            TaskEventReason::RolledBack => "the service returns to its previous version",
+            TaskEventReason::NodeDrained => "its node is drained",
+            TaskEventReason::NodeDown => "its node is down",
+            TaskEventReason::NodeRemoved => "its node left the cluster",
+            TaskEventReason::Rebalanced => "it moves to another node",
+            TaskEventReason::Failed => "it failed",
+            TaskEventReason::Ended => "it exited",
+            TaskEventReason::Superseded => "another task has taken its place",
         })
     }
 }
 
 /// An object beside the one that an event is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Related<Id> {
+pub struct RelatedObject<Id> {
     pub id: Id,
     pub name: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    pub subject: Subject,
+    pub subject: EventSubject,
     pub action: Action,
-    /// Name of the object. That of a task is `web.3`. Empty for a node that was never heard from.
+    /// Name of the object. That of a task is `web.3`. Empty for a node that has never connected.
     pub name: String,
     /// The service of a task.
-    pub service: Option<Related<ServiceId>>,
+    pub service: Option<RelatedObject<ServiceId>>,
     /// The node of a task.
-    pub node: Option<Related<NodeId>>,
+    pub node: Option<RelatedObject<NodeId>>,
     /// Labels of the object. Tasks and rollouts have those of their service.
     pub labels: BTreeMap<String, String>,
     /// Facts about the event. A setting that changed has two, such as `image.old` and `image.new`. The
     /// names are those of Docker's events where Docker has the same.
     pub attributes: BTreeMap<&'static str, String>,
-    pub reason: Option<Reason>,
+    pub reason: Option<TaskEventReason>,
     /// An error, or a message of the planner. Can be empty.
     pub details: String,
 }
@@ -186,7 +190,7 @@ impl Event {
     pub const LABEL_BYTES_MAX: usize = 1_024;
 
     #[must_use]
-    pub fn new(subject: Subject, action: Action, name: impl Into<String>) -> Self {
+    pub fn new(subject: EventSubject, action: Action, name: impl Into<String>) -> Self {
         Self {
             subject,
             action,
@@ -229,7 +233,7 @@ mod tests {
         let label = |key: &str, bytes: usize| (key.to_owned(), "x".repeat(bytes));
         let labels = [label("a", 1_000), label("b", 100), label("c", 10)].into();
         let event = Event::new(
-            Subject::Service(ServiceId::from_bits(1)),
+            EventSubject::Service(ServiceId::from_bits(1)),
             Action::Create,
             "web",
         );

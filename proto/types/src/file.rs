@@ -1,7 +1,7 @@
 //! Stored files: secrets and configs. The cluster keeps them encrypted, and mounts them into the
 //! containers of services.
 //!
-//! A file has revisions. Each service uses one of them, so that a rollback restores the content
+//! A file has revisions. Each service uses one of them, so a rollback restores the content
 //! too. Managers seal and open the content. This module never sees it.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
@@ -35,8 +35,8 @@ impl FileKind {
         }
     }
 
-    /// Returns the folder in the container from which relative targets start.
-    fn folder(self) -> &'static str {
+    /// Returns the directory in the container from which relative targets start.
+    fn dir(self) -> &'static str {
         match self {
             FileKind::Secret => "/run/secrets",
             FileKind::Config => "",
@@ -81,28 +81,36 @@ pub struct StoredFile {
     pub updated_at: Timestamp,
     pub spec: FileSpec,
     /// The newest revision, and the earlier ones that are still in use.
-    pub revisions: BTreeMap<Revision, Sealed>,
+    pub revisions: BTreeMap<Revision, SealedContent>,
     /// Number of the next revision.
     pub next: Revision,
+    /// The revision that counts as the newest, because the rollback of a stack has returned to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<Revision>,
 }
 
 impl StoredFile {
     /// Returns the number of the newest revision.
     #[must_use]
     pub fn newest(&self) -> Revision {
-        self.revisions
-            .keys()
-            .next_back()
-            .copied()
-            .unwrap_or_default()
+        let last = || self.revisions.keys().next_back().copied();
+        self.restored.or_else(last).unwrap_or_default()
+    }
+
+    #[must_use]
+    pub fn newest_pin(&self) -> FilePin {
+        FilePin {
+            file_id: self.id,
+            revision: self.newest(),
+        }
     }
 }
 
 /// Encrypted content. Copies share the bytes.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Sealed(Arc<[u8]>);
+pub struct SealedContent(Arc<[u8]>);
 
-impl Sealed {
+impl SealedContent {
     #[must_use]
     pub fn new(bytes: Vec<u8>) -> Self {
         Self(bytes.into())
@@ -114,23 +122,23 @@ impl Sealed {
     }
 }
 
-impl fmt::Debug for Sealed {
+impl fmt::Debug for SealedContent {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "Sealed({} bytes)", self.0.len())
+        write!(out, "SealedContent({} bytes)", self.0.len())
     }
 }
 
 /// As one run of bytes. A list of numbers would be half as large again in the log.
-impl Serialize for Sealed {
+impl Serialize for SealedContent {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         out.serialize_bytes(&self.0)
     }
 }
 
-impl<'de> Deserialize<'de> for Sealed {
+impl<'de> Deserialize<'de> for SealedContent {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Bytes;
-        impl<'de> Visitor<'de> for Bytes {
+        struct BytesVisitor;
+        impl<'de> Visitor<'de> for BytesVisitor {
             type Value = Vec<u8>;
 
             fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -153,7 +161,7 @@ impl<'de> Deserialize<'de> for Sealed {
                 Ok(bytes)
             }
         }
-        from.deserialize_byte_buf(Bytes).map(Self::new)
+        from.deserialize_byte_buf(BytesVisitor).map(Self::new)
     }
 }
 
@@ -164,7 +172,7 @@ pub enum ContentChange {
     /// Services with an earlier revision are updated to the newest one.
     RolledOut,
     /// Becomes the newest revision, and all services are updated to it.
-    New(Sealed),
+    New(SealedContent),
 }
 
 /// One revision of a file.
@@ -223,7 +231,7 @@ impl FileMount {
         if self.target.starts_with('/') {
             plain_path(&self.target)
         } else {
-            plain_path(&format!("{}/{}", self.kind.folder(), self.target))
+            plain_path(&format!("{}/{}", self.kind.dir(), self.target))
         }
     }
 }
@@ -233,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn relative_targets_have_a_folder_for_each_kind() {
+    fn relative_targets_have_a_directory_for_each_kind() {
         let path = |kind, target: &str| {
             let mount = FileMount {
                 target: target.to_owned(),
@@ -250,7 +258,7 @@ mod tests {
 
     #[test]
     fn sealed_content_is_not_printed() {
-        let sealed = Sealed::new(b"abc".to_vec());
-        assert_eq!(format!("{sealed:?}"), "Sealed(3 bytes)");
+        let sealed = SealedContent::new(b"abc".to_vec());
+        assert_eq!(format!("{sealed:?}"), "SealedContent(3 bytes)");
     }
 }

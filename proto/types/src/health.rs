@@ -18,7 +18,7 @@ pub enum Probe {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HealthCheck {
     pub probe: Probe,
-    /// Pause between the end of one probe and the start of the next. Until the first pass, probes
+    /// Delay between the end of one probe and the start of the next. Until the first pass, probes
     /// may run more often.
     pub interval: Duration,
     pub timeout: Duration,

@@ -15,12 +15,12 @@ pub const ID_TEXT_LEN: usize = 25;
 #[error("an id is {ID_TEXT_LEN} characters of 0-9 and a-z")]
 pub struct InvalidId;
 
-/// Number of digits that fit into 64 bits. Processors divide 64-bit numbers many times faster than
+/// Number of digits that fit into 64 bits. CPUs divide 64-bit numbers many times faster than
 /// 128-bit numbers.
 const HALF_DIGITS: usize = 12;
 const HALF: u128 = 36_u128.pow(12);
 
-/// Passes the text of an id on without memory of its own.
+/// Passes an id on as a string without allocating.
 fn with_base36<T>(bits: u128, take: impl FnOnce(&str) -> T) -> T {
     let mut text = [b'0'; ID_TEXT_LEN];
     let mut rest = bits;
@@ -127,6 +127,8 @@ object_id! {
     VolumeId,
     /// Id of an archive that a node has unpacked for a volume.
     UploadId,
+    /// Id of a move, a backup or a restore.
+    OperationId,
     /// Task id. A task is one attempt to fill one slot on one node.
     TaskId,
 }
@@ -160,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn other_text_is_refused() {
+    fn other_text_is_rejected() {
         for text in [
             "",
             "abc",

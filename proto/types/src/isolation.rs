@@ -14,7 +14,7 @@ pub enum OnIsolation {
     #[default]
     Keep,
     /// At most one task of the slot runs in the whole cluster. The task stops when the node's lease
-    /// and [`ISOLATION_SLACK`] are over. Both count from the time at which the last answered
+    /// and [`ISOLATION_SLACK`] are over. Both count from the time at which the last acknowledged
     /// heartbeat was sent.
     Stop,
 }
@@ -22,8 +22,8 @@ pub enum OnIsolation {
 /// Time by which an agent lets such tasks run longer than its lease. Managers wait for it as well.
 ///
 /// The slack keeps network cuts that are shorter than a lease from restarting tasks. The time
-/// between the last answer before a cut and the first answer after it is longer than the cut
-/// itself: by up to a heartbeat interval and the answer's travel time, and by one second in which
+/// between the last response before a cut and the first one after it is longer than the cut
+/// itself: by up to a heartbeat interval and the response's travel time, and by one second in which
 /// the kernel does not repeat its lookup of the other host (ARP).
 pub const ISOLATION_SLACK: Duration = Duration::from_secs(1);
 

@@ -105,7 +105,7 @@ impl VolumeOptions {
 pub struct BindOptions {
     /// `None` stands for the engine's default, `rprivate`.
     pub propagation: Option<Propagation>,
-    /// Creates a missing folder on the host. Without it, the task fails.
+    /// Creates a missing directory on the host. Without it, the task fails.
     pub create_source: bool,
 }
 
@@ -116,7 +116,7 @@ impl BindOptions {
     }
 }
 
-/// Tells whether file systems that are mounted below a folder later appear on the other side.
+/// Whether file systems that are mounted below a directory later appear on the other side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Propagation {
     Private,
@@ -198,7 +198,7 @@ impl Mount {
         matches!(&self.source, MountSource::Tmpfs { options, .. } if !options.is_empty())
     }
 
-    /// Returns whether agents and managers without [`crate::task::Settings::Applications`] would
+    /// Returns whether agents and managers without [`crate::task::SettingsLevel::Applications`] would
     /// misread the mount.
     #[must_use]
     pub fn is_newer(&self) -> bool {
@@ -231,7 +231,7 @@ pub fn is_tmpfs_option(option: &str) -> bool {
     }
 }
 
-/// Removes redundant slashes and `.` components from an absolute path. Returns other texts
+/// Removes redundant slashes and `.` components from an absolute path. Returns other strings
 /// unchanged.
 #[must_use]
 pub fn plain_path(path: &str) -> String {

@@ -1,4 +1,4 @@
-//! Networks that span the cluster, and the part of them that each node is told.
+//! Networks that span the cluster, and each node's view of them.
 //!
 //! Managers allocate every number: the subnet, an address for each node (its gateway address), for
 //! each task, and a virtual address for each service. Nodes derive everything else from them.
@@ -32,7 +32,7 @@ pub struct Subnet {
 pub enum InvalidSubnet {
     #[error("it is not an IPv4 address with the length of its prefix")]
     Form,
-    /// The text names an address inside of the subnet instead of its first one.
+    /// The input names an address inside of the subnet instead of its first one.
     #[error("its first address is {0}")]
     NotFirst(Subnet),
 }
@@ -330,14 +330,14 @@ pub struct NetworkAddress {
     pub address: Ipv4Addr,
 }
 
-/// A network as one of its nodes is told. Only nodes with a task in the network are told.
+/// One node's view of a network. Only nodes with a task in the network receive it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeNetwork {
     pub id: NetworkId,
     pub name: String,
     pub number: u32,
     pub subnet: Subnet,
-    /// The node's own address in the network. Containers use it as gateway and as name server.
+    /// The node's own address in the network. Containers use it as gateway and as DNS server.
     pub gateway: Ipv4Addr,
     /// Address at which other nodes reach this one: `host:port`.
     pub node_address: String,
@@ -346,7 +346,7 @@ pub struct NodeNetwork {
     pub mtu: u16,
     /// The other nodes of the network, in order of id.
     pub peers: Vec<NetworkPeer>,
-    /// Containers of the told node that were started without Muster.
+    /// Containers of the receiving node that were started without Muster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub containers: Vec<AttachedContainer>,
 }
@@ -360,7 +360,7 @@ pub struct NetworkPeer {
     pub gateway: Ipv4Addr,
 }
 
-/// A service in a network, as the network's nodes are told.
+/// A service in a network, as sent to the network's nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkService {
     pub network_id: NetworkId,
@@ -394,7 +394,7 @@ pub struct NetworkTask {
     pub names: Vec<String>,
 }
 
-/// Tells whether a task will keep answering at its address.
+/// Whether a task will keep responding at its address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Presence {
     /// The task starts or runs.
@@ -404,7 +404,7 @@ pub enum Presence {
     Stopping,
     /// The lease of the task's node has expired. Its host may still run it.
     NodeDown,
-    /// The task has ended, or its host does not answer. Each node finds this out for itself.
+    /// The task has exited, or its host does not respond. Each node detects this itself.
     Gone,
 }
 
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn texts() {
+    fn parses_and_displays() {
         for text in ["0.0.0.0/0", "10.0.0.0/8", "10.1.2.0/24", "10.1.2.3/32"] {
             assert_eq!(subnet(text).to_string(), text);
         }

@@ -10,7 +10,7 @@ use crate::{
     id::NodeId,
     network::Networking,
     resources::Resources,
-    task::Settings,
+    task::SettingsLevel,
     time::Timestamp,
     trust::{Digest, NodeCertificate},
     version::{RaftId, Version},
@@ -62,7 +62,7 @@ pub struct NodeChange {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EngineHealth {
     Ok,
-    /// Holds the reason, as a text for the user.
+    /// Holds the reason, as a message for the user.
     Unavailable(String),
 }
 
@@ -87,8 +87,8 @@ pub struct NodeDescription {
     #[serde(default, skip_serializing_if = "is_off")]
     pub takes_files: bool,
     /// Newest settings of tasks that the node's version knows.
-    #[serde(default, skip_serializing_if = "Settings::is_first")]
-    pub settings: Settings,
+    #[serde(default, skip_serializing_if = "SettingsLevel::is_first")]
+    pub settings: SettingsLevel,
 }
 
 #[expect(
@@ -119,7 +119,7 @@ pub struct Node {
     /// Newest format of log entries that the node's version of Muster reads.
     pub log_format: u16,
     /// Last sign of life of a node that is down, as recorded by the leader that lost it. Leaders
-    /// that were elected later have never heard from the node. `None` while the node is up.
+    /// that were elected later have never seen the node. `None` while the node is up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_seen: Option<Timestamp>,
 }
@@ -134,8 +134,8 @@ impl Node {
     }
 }
 
-/// Expected state of a node, apart from its tasks. A node in another state asks the managers for
-/// what it lacks.
+/// Expected state of a node, apart from its tasks. A node in another state requests what it
+/// lacks from the managers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeOrders {
     pub role: Role,

@@ -1,8 +1,8 @@
 //! Parsers for user input that read it like the docker CLI.
 //!
 //! The command line calls them for flags, and [`muster_proto::convert`] for the few values that are
-//! sent as text. Each kind of text has its own file. A parser accepts a text as a whole or refuses
-//! it with a [`ParseError`]. Parsers look nothing up, and leave it to [`crate::validate`] to check
+//! sent as strings. Each format has its own file. A parser accepts its input as a whole or rejects
+//! it with a [`ParseError`]. Parsers do no lookups, and leave it to [`crate::validate`] to check
 //! whether values fit together.
 
 mod address;
@@ -27,6 +27,7 @@ mod pair;
 mod pasted;
 mod port;
 mod registry;
+mod route;
 mod security;
 mod signal;
 mod truth;
@@ -45,7 +46,7 @@ pub(crate) use dns_name::is_dns_name;
 pub use duration::duration;
 pub use encoding::decode;
 pub use env::{EnvEntry, env};
-pub use env_file::{EnvFile, EnvFileError, Oddity, VariableLine, env_file};
+pub use env_file::{EnvFile, EnvFileError, ValueWarning, VariableLine, env_file};
 pub use file::{config, secret};
 pub use health::{health_http, health_tcp};
 pub use image::{ImageReference, image};
@@ -58,30 +59,31 @@ pub use pair::{log_option, sysctl};
 pub use pasted::{is_long_dash, is_typographic_quote, without_typographic_quotes};
 pub use port::port;
 pub use registry::registry;
+pub use route::{address_range, percent, route, route_host, route_name};
 pub use security::{NO_NEW_PRIVILEGES, no_new_privileges};
 pub use signal::{signal, signal_number};
 pub use truth::truth;
 pub use ulimit::{ULIMIT_NAMES, ulimit};
 
-/// Reason why a text was refused:
+/// Reason why a string was rejected:
 /// `invalid duration "10": it has no unit; write it like 10s, 1m30s or 500ms`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid {what} {}: {wrong}; {accepted}", Quoted(text))]
+#[error("invalid {what} {}: {wrong}; {accepted}", QuotedInput(text))]
 pub struct ParseError {
     /// Kind of text that was expected: `duration`.
     pub what: &'static str,
     pub text: String,
     /// Description of the mistake.
     pub wrong: String,
-    /// Description of the accepted texts.
+    /// Description of the accepted format.
     pub accepted: String,
 }
 
 impl ParseError {
-    /// Creates an error. `wrong` is the mistake that the parser found. If the text has characters
+    /// Creates an error. `wrong` is the mistake that the parser found. If the input has characters
     /// that were copied by accident, an explanation of those replaces `wrong`, because it says
     /// more.
-    fn new(
+    pub(crate) fn new(
         what: &'static str,
         text: &str,
         wrong: impl Into<String>,
@@ -108,7 +110,7 @@ fn wrong_name(name: &str) -> Option<String> {
     }
 }
 
-/// Returns the scheme of a URL, such as `https` for `https://docker.io`. For texts that must not be
+/// Returns the scheme of a URL, such as `https` for `https://docker.io`. For values that must not be
 /// URLs.
 fn scheme(text: &str) -> Option<&str> {
     let (scheme, _) = text.split_once("://")?;
@@ -119,7 +121,7 @@ fn scheme(text: &str) -> Option<&str> {
     .then_some(scheme)
 }
 
-/// Returns whether the text is a negative value with any unit, such as `-1` or `-5s`. A flag that
+/// Returns whether the string is a negative value with any unit, such as `-1` or `-5s`. A flag that
 /// was taken for a value is not negative.
 fn is_negative(text: &str) -> bool {
     text.strip_prefix('-')
@@ -129,13 +131,13 @@ fn is_negative(text: &str) -> bool {
 /// Displays a user's text in an error: in quotes, without control characters that could move a
 /// terminal's cursor, and shortened so that it does not hide the sentence around it.
 #[derive(Clone, Copy, Debug)]
-pub struct Quoted<'a>(pub &'a str);
+pub struct QuotedInput<'a>(pub &'a str);
 
-impl Quoted<'_> {
+impl QuotedInput<'_> {
     const CHARS_MAX: usize = 120;
 }
 
-impl fmt::Display for Quoted<'_> {
+impl fmt::Display for QuotedInput<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.char_indices().nth(Self::CHARS_MAX) {
             Some((end, _)) => write!(out, "{:?}…", &self.0[..end]),
@@ -146,20 +148,23 @@ impl fmt::Display for Quoted<'_> {
 
 #[cfg(test)]
 pub(crate) mod check {
-    //! Checks for tables of good and bad texts.
+    //! Checks for tables of valid and invalid inputs.
     use std::fmt::Debug;
 
     use super::ParseError;
 
-    /// Checks that every text is refused with an error that names it.
-    pub(crate) fn refused<T: Debug>(read: impl Fn(&str) -> Result<T, ParseError>, texts: &[&str]) {
-        for text in texts {
+    /// Checks that every text is rejected with an error that names it.
+    pub(crate) fn rejected<T: Debug>(
+        read: impl Fn(&str) -> Result<T, ParseError>,
+        inputs: &[&str],
+    ) {
+        for text in inputs {
             let error = read(text).expect_err(text);
             assert_eq!(error.text, *text);
         }
     }
 
-    /// Checks that `text` is refused with the message `expected`.
+    /// Checks that `text` is rejected with the message `expected`.
     pub(crate) fn says<T: Debug>(
         read: impl Fn(&str) -> Result<T, ParseError>,
         text: &str,
@@ -177,57 +182,60 @@ mod tests {
 
     #[test]
     fn a_quoted_text_is_short_and_cannot_move_the_cursor() {
-        assert_eq!(Quoted("a\u{1b}[2J\n").to_string(), r#""a\u{1b}[2J\n""#);
-        assert_eq!(Quoted(&"é".repeat(5_000)).to_string().chars().count(), 123);
+        assert_eq!(QuotedInput("a\u{1b}[2J\n").to_string(), r#""a\u{1b}[2J\n""#);
+        assert_eq!(
+            QuotedInput(&"é".repeat(5_000)).to_string().chars().count(),
+            123
+        );
     }
 
-    /// Texts that pass the first check of some parser, and arbitrary texts.
+    /// Strings that pass the first check of some parser, and arbitrary strings.
     fn text() -> impl Strategy<Value = String> {
         let near = "(node\\.(ip|id|role|labels\\.)|spread|nofile|target|type|SIG|RTMIN|\\[)?[-=!:/@.,0-9a-zé ]{0,24}";
         prop_oneof![near, any::<String>()]
     }
 
-    fn refusal<T>(read: Result<T, ParseError>) -> Option<ParseError> {
+    fn rejection<T>(read: Result<T, ParseError>) -> Option<ParseError> {
         read.err()
     }
 
     proptest! {
-        /// Every text is parsed or refused with a message, and never causes a panic.
+        /// Every text is parsed or rejected with a message, and never causes a panic.
         #[test]
         fn any_text_is_survived(text in text()) {
-            let refusals = [
-                refusal(address(&text)),
-                refusal(attachment(&text)),
-                refusal(host_entry(&text)),
-                refusal(subnet(&text)),
-                refusal(ip(&text)),
-                refusal(ipv4(&text)),
-                refusal(availability(&text)),
-                refusal(constraint(&text)),
-                refusal(sent_constraint(&text)),
-                refusal(cpus(&text)),
-                refusal(duration(&text)),
-                refusal(env(&text)),
-                refusal(health_http(&text)),
-                refusal(health_tcp(&text)),
-                refusal(image(&text)),
-                refusal(key_value(&text)),
-                refusal(log_option(&text)),
-                refusal(memory(&text)),
-                refusal(mount(&text)),
-                refusal(port(&text)),
-                refusal(preference(&text)),
-                refusal(ratio(&text)),
-                refusal(replicas(&text)),
-                refusal(scale(&text)),
-                refusal(signal(&text)),
-                refusal(truth(&text)),
-                refusal(ulimit(&text)),
-                refusal(whole(&text, 1..=500_u32)),
+            let rejections = [
+                rejection(address(&text)),
+                rejection(attachment(&text)),
+                rejection(host_entry(&text)),
+                rejection(subnet(&text)),
+                rejection(ip(&text)),
+                rejection(ipv4(&text)),
+                rejection(availability(&text)),
+                rejection(constraint(&text)),
+                rejection(sent_constraint(&text)),
+                rejection(cpus(&text)),
+                rejection(duration(&text)),
+                rejection(env(&text)),
+                rejection(health_http(&text)),
+                rejection(health_tcp(&text)),
+                rejection(image(&text)),
+                rejection(key_value(&text)),
+                rejection(log_option(&text)),
+                rejection(memory(&text)),
+                rejection(mount(&text)),
+                rejection(port(&text)),
+                rejection(preference(&text)),
+                rejection(ratio(&text)),
+                rejection(replicas(&text)),
+                rejection(scale(&text)),
+                rejection(signal(&text)),
+                rejection(truth(&text)),
+                rejection(ulimit(&text)),
+                rejection(whole(&text, 1..=500_u32)),
             ];
-            for refusal in refusals.into_iter().flatten() {
-                prop_assert!(!refusal.wrong.is_empty() && !refusal.accepted.is_empty(), "{refusal}");
-                prop_assert!(!refusal.to_string().contains(char::is_control), "{refusal}");
+            for rejection in rejections.into_iter().flatten() {
+                prop_assert!(!rejection.wrong.is_empty() && !rejection.accepted.is_empty(), "{rejection}");
+                prop_assert!(!rejection.to_string().contains(char::is_control), "{rejection}");
             }
         }
     }

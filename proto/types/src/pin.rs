@@ -24,7 +24,7 @@ pub struct Resolution {
     /// Platforms that the registry lists for the image. Empty if they are unknown.
     pub platforms: Vec<Platform>,
     /// Set if the registry gave no digest. The pin is then the one that the host last knew.
-    pub stale: Option<Unresolved>,
+    pub stale: Option<ResolveError>,
 }
 
 impl From<ImagePin> for Resolution {
@@ -37,18 +37,18 @@ impl From<ImagePin> for Resolution {
     }
 }
 
-/// Reason why a tag cannot be resolved, in the words of the engine or registry that was asked. The
+/// Reason why a tag cannot be resolved, as reported by the engine or registry. The
 /// manager decides what this means for a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unresolved {
+pub enum ResolveError {
     /// This host does not have the image, and its registry has no image of that name.
     Missing(String),
-    /// This host does not have the image, and its registry requires a login for it. Some registries
-    /// also answer this way for images that they do not have.
+    /// This host does not have the image, and its registry requires credentials for it. Some registries
+    /// also respond this way for images that they do not have.
     Denied(String),
     /// This host does not have the image, and its registry cannot be reached.
     Unreachable(String),
-    /// Any other obstacle, such as an unavailable engine or an invalid answer.
+    /// Any other error, such as an unavailable engine or an invalid response.
     Unknown(String),
 }
 

@@ -2,11 +2,11 @@
 //! `{{.Task.Slot}}` stands for the number of each task's slot.
 //!
 //! A spec keeps placeholders as they were written. Managers fill them in when they assign a task to
-//! a node, so that placeholders work on nodes of every version. [`crate::validate`] checks a spec
+//! a node, so placeholders work on nodes of every version. [`crate::validate`] checks a spec
 //! with example values.
 //!
-//! Swarm reads these texts as Go templates. In a text with plain placeholders only, other braces are
-//! part of the user's text, for programs with templates of their own. A text that uses a placeholder in
+//! Swarm reads these strings as Go templates. In one with plain placeholders only, other braces are
+//! literal, for applications with templates of their own. A string that uses a placeholder in
 //! a condition or a function is a [`template`] as a whole.
 
 pub mod content;
@@ -60,22 +60,22 @@ const NAMES: [(&str, Field); 10] = [
     (".Task.Slot", Field::TaskSlot),
 ];
 
-/// One part of a text. The pieces of a text follow each other without gaps.
+/// One part of a string. The pieces follow each other without gaps.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Piece<'a> {
+enum Segment<'a> {
     Text(&'a str),
     Named(Field),
     /// `{{index .Service.Labels "key"}}`
     ServiceLabel(String),
     /// `{{"{{"}}`: literal braces.
     Literal(String),
-    /// A text that begins like a placeholder but is none.
+    /// A string that begins like a placeholder but is none.
     Misspelt(&'a str),
 }
 
 /// Values of the placeholders for one task.
 #[derive(Clone, Copy, Debug)]
-pub struct Values<'a> {
+pub struct PlaceholderValues<'a> {
     pub service_id: ServiceId,
     pub service_name: &'a str,
     pub service_labels: &'a BTreeMap<String, String>,
@@ -87,7 +87,7 @@ pub struct Values<'a> {
     pub slot: Slot,
 }
 
-impl<'a> Values<'a> {
+impl<'a> PlaceholderValues<'a> {
     /// Returns example values for a spec that has no task yet. Unknown values are as short and
     /// plain as possible.
     pub(crate) fn example(spec: &'a ServiceSpec) -> Self {
@@ -108,7 +108,7 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// Fills in all placeholders of a text.
+    /// Fills in all placeholders of a string.
     #[must_use]
     pub fn fill<'t>(&self, text: &'t str) -> Cow<'t, str> {
         if !text.contains("{{") {
@@ -125,12 +125,12 @@ impl<'a> Values<'a> {
                 .map_or(Cow::Borrowed(text), Cow::Owned);
         }
         let filled = pieces(text).into_iter().map(|piece| match piece {
-            Piece::Text(text) | Piece::Misspelt(text) => Cow::Borrowed(text),
-            Piece::Named(name) => Cow::Owned(self.of(name)),
-            Piece::ServiceLabel(key) => {
+            Segment::Text(text) | Segment::Misspelt(text) => Cow::Borrowed(text),
+            Segment::Named(name) => Cow::Owned(self.of(name)),
+            Segment::ServiceLabel(key) => {
                 Cow::Owned(self.service_labels.get(&key).cloned().unwrap_or_default())
             }
-            Piece::Literal(text) => Cow::Owned(text),
+            Segment::Literal(text) => Cow::Owned(text),
         });
         Cow::Owned(filled.collect())
     }
@@ -139,7 +139,7 @@ impl<'a> Values<'a> {
     /// and the sources and targets of mounts. Returns `None` if there are no placeholders.
     #[must_use]
     pub fn fill_container(&self, spec: &ContainerSpec) -> Option<ContainerSpec> {
-        texts(spec)
+        strings(spec)
             .any(|text| text.contains("{{"))
             .then(|| ContainerSpec {
                 env: spec
@@ -227,8 +227,8 @@ pub fn are_in_names(spec: &ContainerSpec) -> bool {
     names(spec).any(|text| text.contains("{{"))
 }
 
-/// Returns all texts in which placeholders are filled in.
-fn texts(spec: &ContainerSpec) -> impl Iterator<Item = &str> {
+/// Returns all strings in which placeholders are filled in.
+fn strings(spec: &ContainerSpec) -> impl Iterator<Item = &str> {
     spec.env.iter().map(String::as_str).chain(names(spec))
 }
 
@@ -250,7 +250,7 @@ fn names(spec: &ContainerSpec) -> impl Iterator<Item = &str> {
     spec.hostname.iter().chain(mounts).map(String::as_str)
 }
 
-/// Returns the first part of the text that looks like a placeholder but is none.
+/// Returns the first part of the string that looks like a placeholder but is none.
 #[must_use]
 pub fn misspelt(text: &str) -> Option<&str> {
     match template(text)?.err()? {
@@ -264,7 +264,7 @@ pub fn misspelt(text: &str) -> Option<&str> {
     }
 }
 
-/// Returns whether the text has conditions or functions, which earlier versions refuse.
+/// Returns whether the string has conditions or functions, which earlier versions reject.
 #[must_use]
 pub fn has_logic(text: &str) -> bool {
     matches!(template(text), Some(Ok(_)))
@@ -280,7 +280,7 @@ pub fn has_any_logic(spec: &ContainerSpec) -> bool {
     values.chain(names(spec)).any(has_logic)
 }
 
-/// Parses the text as a template. Returns `None` if it has nothing but plain placeholders.
+/// Parses the string as a template. Returns `None` if it has nothing but plain placeholders.
 fn template(text: &str) -> Option<Result<Template<'_>, SyntaxError<'_>>> {
     first_unknown(text).map(|_| Template::parse(text, Dialect::Spec))
 }
@@ -288,12 +288,14 @@ fn template(text: &str) -> Option<Result<Template<'_>, SyntaxError<'_>>> {
 /// Returns the first action that names a value of Muster's, but is no plain placeholder.
 fn first_unknown(text: &str) -> Option<&str> {
     pieces(text).into_iter().find_map(|piece| match piece {
-        Piece::Misspelt(text) => Some(text),
-        Piece::Text(_) | Piece::Named(_) | Piece::ServiceLabel(_) | Piece::Literal(_) => None,
+        Segment::Misspelt(text) => Some(text),
+        Segment::Text(_) | Segment::Named(_) | Segment::ServiceLabel(_) | Segment::Literal(_) => {
+            None
+        }
     })
 }
 
-fn pieces(text: &str) -> Vec<Piece<'_>> {
+fn pieces(text: &str) -> Vec<Segment<'_>> {
     let mut pieces = Vec::new();
     let mut rest = text;
     while let Some(start) = rest.find("{{") {
@@ -301,26 +303,26 @@ fn pieces(text: &str) -> Vec<Piece<'_>> {
         let row = rest[start..].bytes().take_while(|b| *b == b'{').count();
         let (before, braces) = rest.split_at(start + row - 2);
         if !before.is_empty() {
-            pieces.push(Piece::Text(before));
+            pieces.push(Segment::Text(before));
         }
         let (piece, after) = match length(&braces[2..]) {
             Some(length) => {
                 let (whole, after) = braces.split_at(length + 4);
                 (piece(whole, &braces[2..length + 2]), after)
             }
-            None if begins_with_ours(&braces[2..]) => (Piece::Misspelt(braces), ""),
-            None => (Piece::Text(&braces[..2]), &braces[2..]),
+            None if begins_with_ours(&braces[2..]) => (Segment::Misspelt(braces), ""),
+            None => (Segment::Text(&braces[..2]), &braces[2..]),
         };
         pieces.push(piece);
         rest = after;
     }
     if !rest.is_empty() {
-        pieces.push(Piece::Text(rest));
+        pieces.push(Segment::Text(rest));
     }
     pieces
 }
 
-/// Returns the length of the text between the braces. Returns `None` if the braces are not closed,
+/// Returns the length of the part between the braces. Returns `None` if the braces are not closed,
 /// or if other braces open first.
 fn length(inside: &str) -> Option<usize> {
     let mut rest = inside;
@@ -343,26 +345,26 @@ fn length(inside: &str) -> Option<usize> {
     }
 }
 
-fn piece<'a>(whole: &'a str, inside: &str) -> Piece<'a> {
+fn piece<'a>(whole: &'a str, inside: &str) -> Segment<'a> {
     let inside = inside.trim();
     if let Some((_, name)) = NAMES.iter().find(|(known, _)| *known == inside) {
-        return Piece::Named(*name);
+        return Segment::Named(*name);
     }
     if let Some(key) = service_label(inside) {
-        return Piece::ServiceLabel(key);
+        return Segment::ServiceLabel(key);
     }
     let mut is_misspelt = is_meant(inside);
     if let Some((literal, "")) = literal::split(inside) {
         match literal.text() {
-            Some(text) if text.contains("{{") => return Piece::Literal(text),
+            Some(text) if text.contains("{{") => return Segment::Literal(text),
             Some(_) => {}
             None => is_misspelt |= inside.contains("{{"),
         }
     }
     if is_misspelt {
-        Piece::Misspelt(whole)
+        Segment::Misspelt(whole)
     } else {
-        Piece::Text(whole)
+        Segment::Text(whole)
     }
 }
 
@@ -379,7 +381,7 @@ fn service_label(inside: &str) -> Option<String> {
     }
 }
 
-/// Returns whether the text contains a field of Muster's, or one of its names in another case or
+/// Returns whether the string contains a field of Muster's, or one of its names in another case or
 /// without the leading dot.
 fn is_meant(inside: &str) -> bool {
     let is_name = NAMES
@@ -415,8 +417,8 @@ mod tests {
         .into()
     }
 
-    fn values(labels: &BTreeMap<String, String>) -> Values<'_> {
-        Values {
+    fn values(labels: &BTreeMap<String, String>) -> PlaceholderValues<'_> {
+        PlaceholderValues {
             service_id: ServiceId::from_bits(1),
             service_name: "web",
             service_labels: labels,
@@ -465,7 +467,7 @@ mod tests {
             assert_eq!(values(&labels).fill(text), expected, "{text}");
             assert_eq!(misspelt(text), None, "{text}");
         }
-        let global = Values {
+        let global = PlaceholderValues {
             slot: Slot::Node(NodeId::from_bits(2)),
             ..values(&labels)
         };
@@ -587,11 +589,11 @@ mod tests {
             let mut rest = text.as_str();
             for piece in pieces(&text) {
                 let length = match piece {
-                    Piece::Text(text) | Piece::Misspelt(text) => {
+                    Segment::Text(text) | Segment::Misspelt(text) => {
                         prop_assert!(rest.starts_with(text));
                         text.len()
                     }
-                    Piece::Named(_) | Piece::ServiceLabel(_) | Piece::Literal(_) => {
+                    Segment::Named(_) | Segment::ServiceLabel(_) | Segment::Literal(_) => {
                         prop_assert!(rest.starts_with("{{"));
                         4 + length(&rest[2..]).expect("it is closed")
                     }

@@ -36,7 +36,7 @@ pub enum Practice {
 
 /// The way in which a spec does not follow a practice.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Breach {
+pub enum PracticeViolation {
     /// The image's name has neither the tag of a version nor a digest.
     NoVersion {
         image: String,
@@ -77,50 +77,49 @@ impl Practice {
 
     /// Returns how the spec breaks the practice.
     #[must_use]
-    pub fn breach(self, spec: &ServiceSpec) -> Option<Breach> {
+    pub fn breach(self, spec: &ServiceSpec) -> Option<PracticeViolation> {
         let container = &spec.task.container;
         match self {
             Practice::PinnedImages => parse::image(&container.image)
                 .is_ok_and(|image| ImageReference::is_unpinned(&image))
-                .then(|| Breach::NoVersion {
+                .then(|| PracticeViolation::NoVersion {
                     image: container.image.clone(),
                 }),
             Practice::HealthChecks => {
                 let has_check = matches!(container.health, HealthPolicy::Check(_));
-                (!has_check && !runs_once(spec)).then_some(Breach::NoHealthCheck)
+                (!has_check && !runs_once(spec)).then_some(PracticeViolation::NoHealthCheck)
             }
-            Practice::MemoryLimits => {
-                (spec.task.resources.limits.memory_bytes == 0).then_some(Breach::NoMemoryLimit)
-            }
+            Practice::MemoryLimits => (spec.task.resources.limits.memory_bytes == 0)
+                .then_some(PracticeViolation::NoMemoryLimit),
             Practice::NonRoot => match container.user.as_deref() {
-                None => Some(Breach::UnknownUser),
-                Some(user) => is_root(user).then(|| Breach::Root {
+                None => Some(PracticeViolation::UnknownUser),
+                Some(user) => is_root(user).then(|| PracticeViolation::Root {
                     user: user.to_owned(),
                 }),
             },
             Practice::NoPlainPasswords => {
                 let variables = passwords(container);
-                (!variables.is_empty()).then_some(Breach::PlainPasswords { variables })
+                (!variables.is_empty()).then_some(PracticeViolation::PlainPasswords { variables })
             }
         }
     }
 }
 
-/// Returns the breaches for which a cluster refuses `spec`. An update that leaves everything that is
-/// judged as it was is never refused, so that services from before a requirement can be scaled.
+/// Returns the breaches for which a cluster rejects `spec`. An update that leaves everything that is
+/// judged as it was is never rejected, so services from before a requirement can be scaled.
 #[must_use]
-pub fn refusals(
+pub fn rejections(
     required: &BTreeSet<Practice>,
     before: Option<&ServiceSpec>,
     spec: &ServiceSpec,
-) -> Vec<Refused> {
-    if before.is_some_and(|before| judged(before) == judged(spec)) {
+) -> Vec<PracticeError> {
+    if required.is_empty() || before.is_some_and(|before| judged(before) == judged(spec)) {
         return Vec::new();
     }
     let breaches = required.iter();
     breaches
         .filter_map(|practice| {
-            Some(Refused {
+            Some(PracticeError {
                 service: spec.name.clone(),
                 practice: *practice,
                 breach: practice.breach(spec)?,
@@ -129,7 +128,7 @@ pub fn refusals(
         .collect()
 }
 
-/// Returns everything that the practices look at, or that runs in new containers.
+/// Returns everything that the practices check, or that runs in new containers.
 fn judged(spec: &ServiceSpec) -> (ContainerSpec, u64, bool) {
     let mut container = spec.task.container.clone();
     // Managers choose the pins, and know which files have placeholders.
@@ -141,38 +140,38 @@ fn judged(spec: &ServiceSpec) -> (ContainerSpec, u64, bool) {
     (container, memory_bytes, runs_once(spec))
 }
 
-/// A service that a cluster refuses. Displayed as a sentence with the next step.
+/// A service that a cluster rejects. Displayed as a sentence with the next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct PracticeError {
     service: String,
     practice: Practice,
-    breach: Breach,
+    breach: PracticeViolation,
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for PracticeError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (wrong, next) = match &self.breach {
-            Breach::NoVersion { image } => (
+            PracticeViolation::NoVersion { image } => (
                 format!("image {image} names no version"),
                 "add the tag of a version, like app:1.0.0",
             ),
-            Breach::NoHealthCheck => (
+            PracticeViolation::NoHealthCheck => (
                 "there is no health check in its settings".to_owned(),
                 "add --health-cmd, --health-http or --health-tcp, or healthcheck to the Compose file",
             ),
-            Breach::NoMemoryLimit => (
+            PracticeViolation::NoMemoryLimit => (
                 "there is no memory limit in its settings".to_owned(),
                 "add --limit-memory, or deploy.resources.limits.memory to the Compose file",
             ),
-            Breach::Root { user } => (
+            PracticeViolation::Root { user } => (
                 format!("it runs as {user}"),
                 "choose another user, like --user 1000:1000",
             ),
-            Breach::UnknownUser => (
+            PracticeViolation::UnknownUser => (
                 "it runs as the user of its image, which can be root".to_owned(),
                 "name a user, like --user 1000:1000, or user in the Compose file",
             ),
-            Breach::PlainPasswords { variables } => (
+            PracticeViolation::PlainPasswords { variables } => (
                 format!(
                     "everyone who can inspect it can read {}",
                     variables.join(", ")
@@ -194,7 +193,7 @@ impl fmt::Display for Practice {
     }
 }
 
-/// Returns whether the tasks end and are not replaced. Nobody connects to such tasks.
+/// Returns whether the tasks run to completion and are not replaced. Nobody connects to such tasks.
 fn runs_once(spec: &ServiceSpec) -> bool {
     match spec.mode {
         Mode::Replicated { .. } | Mode::Global => {
@@ -258,16 +257,16 @@ mod tests {
 
     #[test]
     fn each_broken_point_has_its_sentence() {
-        assert_eq!(refusals(&all(), None, &good()), []);
+        assert_eq!(rejections(&all(), None, &good()), []);
         let mut spec = ServiceSpec::new("web", "app");
         spec.task.container.env = vec!["DB_PASSWORD=geheim".to_owned()];
-        let mut said: Vec<String> = refusals(&all(), None, &spec)
+        let mut said: Vec<String> = rejections(&all(), None, &spec)
             .iter()
             .map(ToString::to_string)
             .collect();
         spec.task.container.user = Some("00:1".to_owned());
         let required = [Practice::NonRoot].into();
-        let root = refusals(&required, None, &spec);
+        let root = rejections(&required, None, &spec);
         said.extend(root.iter().map(ToString::to_string));
         expect![[r#"
             service web breaks pinned-images, which this cluster requires: image app names no version; add the tag of a version, like app:1.0.0
@@ -284,9 +283,9 @@ mod tests {
         let mut scaled = before.clone();
         scaled.mode = Mode::Replicated { replicas: 9 };
         scaled.task.force_update = 1;
-        assert_eq!(refusals(&all(), Some(&before), &scaled), []);
+        assert_eq!(rejections(&all(), Some(&before), &scaled), []);
         scaled.task.container.args.push("--fast".to_owned());
-        assert_eq!(refusals(&all(), Some(&before), &scaled).len(), 4);
+        assert_eq!(rejections(&all(), Some(&before), &scaled).len(), 4);
     }
 
     #[test]
@@ -296,7 +295,7 @@ mod tests {
         wanted.task.container.files.push(file);
         let mut stored = wanted.clone();
         stored.task.container.files[0].has_placeholders = true;
-        assert_eq!(refusals(&all(), Some(&stored), &wanted), []);
+        assert_eq!(rejections(&all(), Some(&stored), &wanted), []);
     }
 
     #[test]
@@ -306,16 +305,16 @@ mod tests {
         before.task.restart.condition = RestartCondition::None;
         let mut spec = before.clone();
         spec.task.restart.condition = RestartCondition::Any;
-        let refused = refusals(&all(), Some(&before), &spec);
+        let rejected = rejections(&all(), Some(&before), &spec);
         assert!(
             matches!(
-                refused[..],
-                [Refused {
+                rejected[..],
+                [PracticeError {
                     practice: Practice::HealthChecks,
                     ..
                 }]
             ),
-            "{refused:?}"
+            "{rejected:?}"
         );
     }
 
@@ -325,7 +324,7 @@ mod tests {
         spec.task.container.health = HealthPolicy::Disabled;
         assert_eq!(
             Practice::HealthChecks.breach(&spec),
-            Some(Breach::NoHealthCheck)
+            Some(PracticeViolation::NoHealthCheck)
         );
         spec.task.restart.condition = RestartCondition::None;
         assert_eq!(Practice::HealthChecks.breach(&spec), None);

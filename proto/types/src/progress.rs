@@ -1,5 +1,7 @@
 //! Progress of a change, as managers judge it. Clients display it, and decide nothing themselves.
 
+use serde::{Deserialize, Serialize};
+
 use crate::{
     endpoint::PortConfig,
     id::{NodeId, ServiceId, TaskId},
@@ -10,7 +12,7 @@ use crate::{
 };
 
 /// A change of a service whose progress is followed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceChange {
     /// Version of the service that contains the change.
     pub version: Version,
@@ -27,7 +29,7 @@ pub struct ServiceChange {
 
 /// A rollout from before the change, whose outcome says nothing about the change. If the service
 /// still has the same rollout, the change started none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EarlierRollout {
     /// Identifies the rollout. A rollout that is resumed gets a new start time.
     pub started_at: Timestamp,
@@ -53,13 +55,13 @@ pub enum SlotPhase {
     Missing,
     /// A task that counts is on its way.
     Underway,
-    /// The last attempt failed, and the next one waits for the end of the restart delay.
+    /// The last attempt failed, and the next one waits for the restart delay to expire.
     Restarting,
     /// No node accepts the task.
     Blocked,
     /// A task that counts is running and ready.
     Running,
-    /// The task ended successfully, and no other task follows.
+    /// The task exited successfully, and no other task follows.
     Complete,
     /// The task failed, and no other task follows.
     GivenUp,
@@ -71,14 +73,14 @@ pub struct SlotProgress {
     pub phase: SlotPhase,
     /// The task that determines the phase.
     pub task: Option<TaskId>,
-    /// The newest task that counts and ended without being told to. This includes successful ends,
-    /// because a task that should run forever must not end at all.
+    /// The newest task that counts and exited without a stop request. This includes successful exits,
+    /// because a task that should run forever must not exit at all.
     pub last_failure: Option<TaskId>,
     /// A task of another version, which does not count, serves in this slot.
     pub serves_otherwise: bool,
 }
 
-/// How a followed change of a service ended.
+/// The outcome of a followed change of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceOutcome {
     /// Every slot is served.

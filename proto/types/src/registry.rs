@@ -1,4 +1,4 @@
-//! Registries of images, and the logins that the cluster keeps for them.
+//! Registries of images, and the credentials that the cluster keeps for them.
 //!
 //! Credentials belong to one service, or to a whole registry. The cluster keeps their secret encrypted,
 //! and gives it to a node that pulls an image with them.
@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{file::Sealed, parse, time::Timestamp, version::Version};
+use crate::{file::SealedContent, parse, time::Timestamp, version::Version};
 
 /// Names of Docker Hub. Images without a registry are there.
 const HUB: &str = "docker.io";
@@ -49,8 +49,8 @@ impl Registry {
         &self.0
     }
 
-    /// Returns the name of the registry in Docker's configuration, for programs that keep docker's
-    /// logins, and in requests to Docker Engine.
+    /// Returns the name of the registry in Docker's configuration, for Docker's credential
+    /// helpers, and in requests to Docker Engine.
     #[must_use]
     pub fn in_docker(&self) -> &str {
         match self.0.as_str() {
@@ -66,15 +66,15 @@ impl fmt::Display for Registry {
     }
 }
 
-/// Login of a user at a registry.
+/// Credentials of a user at a registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Login {
+pub struct RegistryCredentials {
     pub registry: Registry,
     pub username: String,
-    pub secret: LoginSecret,
+    pub secret: RegistrySecret,
 }
 
-impl Login {
+impl RegistryCredentials {
     /// Returns the name of the user as people read it. A token names its user only to the registry.
     #[must_use]
     pub fn user(&self) -> &str {
@@ -93,30 +93,30 @@ pub fn shown_user(username: &str) -> &str {
 
 /// Proof of a user's identity. Its Debug output contains no part of it.
 #[derive(Clone, PartialEq, Eq)]
-pub enum LoginSecret {
+pub enum RegistrySecret {
     Password(String),
     /// A token that some registries issue in exchange for a password.
     IdentityToken(String),
 }
 
-impl fmt::Debug for LoginSecret {
+impl fmt::Debug for RegistrySecret {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
-            LoginSecret::Password(_) => "Password(..)",
-            LoginSecret::IdentityToken(_) => "IdentityToken(..)",
+            RegistrySecret::Password(_) => "Password(..)",
+            RegistrySecret::IdentityToken(_) => "IdentityToken(..)",
         })
     }
 }
 
-/// A login in the replicated state.
+/// Credentials in the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredLogin {
+pub struct StoredCredentials {
     pub registry: Registry,
     pub version: Version,
     /// Time of the last login.
     pub created_at: Timestamp,
     pub username: String,
-    pub secret: Sealed,
+    pub secret: SealedContent,
 }
 
 /// Credentials for the image of one service, in the replicated state.
@@ -124,15 +124,15 @@ pub struct StoredLogin {
 pub struct ServiceCredentials {
     pub registry: Registry,
     pub username: String,
-    pub secret: Sealed,
+    pub secret: SealedContent,
 }
 
-/// Reason why a registry did not confirm a login, in the words of the engine or registry.
+/// Reason why a registry did not confirm credentials, as reported by the engine or registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unconfirmed {
-    /// The registry refuses the login.
-    Refused(String),
-    /// The registry could not be asked.
+pub enum CredentialsError {
+    /// The registry rejects the credentials.
+    Rejected(String),
+    /// The registry could not be queried.
     Unknown(String),
 }
 
@@ -169,13 +169,13 @@ mod tests {
     }
 
     #[test]
-    fn secrets_of_logins_are_not_printed() {
-        let login = Login {
+    fn registry_secrets_are_not_printed() {
+        let credentials = RegistryCredentials {
             registry: Registry::docker_hub(),
             username: "anna".to_owned(),
-            secret: LoginSecret::Password("hunter2".to_owned()),
+            secret: RegistrySecret::Password("hunter2".to_owned()),
         };
-        let shown = format!("{login:?}");
+        let shown = format!("{credentials:?}");
         assert!(
             shown.contains("anna") && !shown.contains("hunter2"),
             "{shown}"

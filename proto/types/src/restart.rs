@@ -1,4 +1,4 @@
-//! Restart policy: the conditions and the delay for a new task after one has ended in its slot.
+//! Restart policy: the conditions and the delay for a new task after one has exited in its slot.
 
 use std::{fmt, time::Duration};
 
@@ -17,7 +17,7 @@ pub enum RestartCondition {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RestartPolicy {
     pub condition: RestartCondition,
-    /// Fixed pause before each restart. `None` uses [`RestartPolicy::backoff`].
+    /// Fixed delay before each restart. `None` uses [`RestartPolicy::backoff`].
     pub delay: Option<Duration>,
     /// `None` means no limit.
     pub max_attempts: Option<u32>,
@@ -29,18 +29,18 @@ impl RestartPolicy {
     pub const BACKOFF_FIRST: Duration = Duration::from_millis(500);
     pub const BACKOFF_MAX: Duration = Duration::from_secs(60);
     /// Minimum time between the starts of tasks that fail one after the other, even if the
-    /// requested pause is shorter.
+    /// requested delay is shorter.
     pub const LOOP_MIN: Duration = Duration::from_secs(1);
     /// Earlier failures are forgotten after a task has run this long.
     pub const STABLE_AFTER: Duration = Duration::from_secs(60);
     /// Time between two messages in which an agent reports on a slot in a crash loop. Managers may
-    /// hear of a task's end this much later.
-    pub const LOOP_PAUSE: Duration = Duration::from_secs(1);
+    /// learn of a task's exit this much later.
+    pub const LOOP_REPORT_INTERVAL: Duration = Duration::from_secs(1);
     /// Time after a failure for which a slot counts as in a crash loop. It is longer than the
     /// longest back-off, to leave some time for the attempt itself.
     pub const LOOP_MEMORY: Duration = Duration::from_secs(2 * Self::BACKOFF_MAX.as_secs());
 
-    /// Returns the pause before the restart that follows `failures` failures in a row. It doubles
+    /// Returns the delay before the restart that follows `failures` failures in a row. It doubles
     /// each time, up to a maximum.
     #[must_use]
     pub fn backoff(failures: u32) -> Duration {
@@ -51,7 +51,7 @@ impl RestartPolicy {
     }
 }
 
-/// Earlier attempts to fill a slot. Each task hands the record to the next one, so that it survives
+/// Earlier attempts to fill a slot. Each task hands the record to the next one, so it survives
 /// the removal of the earlier tasks' rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartRecord {

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    canary::{AnalysisState, CanaryAnalysis},
     id::{NodeId, TaskId},
     task::{Evidence, Slot},
     time::Timestamp,
@@ -18,7 +19,7 @@ pub enum UpdateOrder {
     #[default]
     Auto,
     StartFirst,
-    /// The old task has ended before the new one starts.
+    /// The old task has stopped before the new one starts.
     StopFirst,
 }
 
@@ -27,7 +28,7 @@ pub enum FailureAction {
     Pause,
     Continue,
     /// The default. Swarm's default is pause, which leaves a half-updated service until someone
-    /// looks.
+    /// intervenes.
     #[default]
     Rollback,
 }
@@ -36,7 +37,7 @@ pub enum FailureAction {
 pub struct UpdateConfig {
     /// Number of slots that are replaced at once. Zero means all.
     pub parallelism: u32,
-    /// Pause between the completion of a slot and the start of the next one.
+    /// Delay between the completion of a slot and the start of the next one.
     pub delay: Duration,
     pub failure_action: FailureAction,
     /// A new task that fails within this time after it became ready counts as a failure of the
@@ -48,8 +49,11 @@ pub struct UpdateConfig {
     /// The rollout fails if no slot is completed for this long. Zero means no deadline.
     pub progress_deadline: Duration,
     /// Number of slots that each update replaces first. After their promotion, the update continues
-    /// with the other slots, or ends if there are none. Zero disables canaries.
+    /// with the other slots, or completes if there are none. Zero disables canaries.
     pub canary: u32,
+    /// Without it, a user promotes the canaries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub analysis: Option<CanaryAnalysis>,
 }
 
 impl UpdateConfig {
@@ -68,6 +72,7 @@ impl Default for UpdateConfig {
             order: UpdateOrder::default(),
             progress_deadline: Self::PROGRESS_DEADLINE,
             canary: 0,
+            analysis: None,
         }
     }
 }
@@ -121,7 +126,7 @@ impl RolloutState {
 
 /// Reason why a rollout is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Hold {
+pub enum PauseReason {
     /// Something failed and has to be fixed.
     Failure,
     /// A user paused the rollout and has to resume it.
@@ -130,13 +135,13 @@ pub enum Hold {
     Canary,
 }
 
-impl Hold {
+impl PauseReason {
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
-            Hold::Failure => "failure",
-            Hold::ByHand => "by-hand",
-            Hold::Canary => "canary",
+            PauseReason::Failure => "failure",
+            PauseReason::ByHand => "by-hand",
+            PauseReason::Canary => "canary",
         }
     }
 }
@@ -145,7 +150,7 @@ impl Hold {
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub enum Trust {
+pub enum RolloutConfidence {
     /// No other slots are replaced until the first batch has survived the monitor window.
     #[default]
     Unproven,
@@ -166,7 +171,7 @@ pub struct RolloutFailure {
     pub evidence: Option<Box<Evidence>>,
 }
 
-/// Progress of a rollout. It is replicated with the service, so that a new leader continues where
+/// Progress of a rollout. It is replicated with the service, so a new leader continues where
 /// the old one stopped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
@@ -176,23 +181,26 @@ pub struct Rollout {
     pub completed_at: Option<Timestamp>,
     /// Time at which a slot was last completed. The progress deadline counts from here.
     pub progressed_at: Timestamp,
-    /// Slots whose new task became ready at least once, or ended as intended.
+    /// Slots whose new task became ready at least once, or exited as intended.
     pub done: BTreeSet<Slot>,
     /// Slots whose new task failed before or within the monitor window.
     pub failed: BTreeSet<Slot>,
     /// The first failures, at most [`Rollout::FAILURES_MAX`]. The failures of a rollback begin with
     /// some of those that caused it.
     pub failures: Vec<RolloutFailure>,
-    /// Reason for the state, as a text for the user.
+    /// Reason for the state, as a message for the user.
     pub message: String,
     /// Set while the rollout is paused.
-    pub hold: Option<Hold>,
-    pub trust: Trust,
+    pub hold: Option<PauseReason>,
+    pub trust: RolloutConfidence,
     /// Slots that the rollout replaced before its promotion, if the service uses canaries.
     pub canaries: BTreeSet<Slot>,
     /// Slots whose container fits the new template, but whose node does not.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unfit: BTreeSet<Slot>,
+    /// A rollback keeps that of the update which has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub analysis: Option<AnalysisState>,
 }
 
 impl Rollout {

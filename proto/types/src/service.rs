@@ -15,7 +15,7 @@ use crate::{
     network::NetworkAddress,
     registry::ServiceCredentials,
     rollout::{Rollout, UpdateConfig},
-    task::{Settings, Slot, Task, TaskSpec, Template},
+    task::{SettingsLevel, Slot, Task, TaskSpec, Template},
     time::Timestamp,
     version::{TemplateVersion, Version},
 };
@@ -44,7 +44,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// Returns whether the tasks are to end. A task that succeeded is never run again.
+    /// Returns whether the tasks run to completion. A task that succeeded is never run again.
     #[must_use]
     pub fn is_job(self) -> bool {
         match self {
@@ -99,13 +99,39 @@ impl ServiceSpec {
 
     /// Returns the generation of the newest setting that managers have to know.
     #[must_use]
-    pub fn settings(&self) -> Settings {
-        let of_mode = if self.mode.is_job() {
-            Settings::Applications
+    pub fn settings(&self) -> SettingsLevel {
+        // A new field needs a level here if older managers must not ignore it.
+        let ServiceSpec {
+            task,
+            mode,
+            name: _,
+            labels: _,
+            update: _,
+            rollback: _,
+            endpoint: _,
+            as_written: _,
+            credentials: _,
+        } = self;
+        let of_mode = if mode.is_job() {
+            SettingsLevel::Applications
         } else {
-            Settings::First
+            SettingsLevel::First
         };
-        of_mode.max(self.task.settings())
+        of_mode.max(task.settings())
+    }
+
+    /// Returns whether the spec has settings that came with routes.
+    #[must_use]
+    pub fn uses_routing(&self) -> bool {
+        !self.endpoint.routes.is_empty() || self.update.analysis.is_some()
+    }
+
+    /// Returns whether the labels expose the service to Traefik.
+    #[must_use]
+    pub fn enables_traefik(&self) -> bool {
+        self.labels
+            .get("traefik.enable")
+            .is_some_and(|value| crate::parse::truth(value) == Ok(true))
     }
 
     /// Returns the stack of the service, and the service's name without the stack's: `shop` and `web` for
@@ -137,7 +163,7 @@ impl ServiceSpec {
     /// Returns whether `template` equals [`ServiceSpec::template`], without creating the latter.
     #[must_use]
     pub fn is_of(&self, template: &Template) -> bool {
-        // Destructured, so that this code does not compile if it misses a field that is added
+        // Destructured so that this code does not compile if it misses a field that is added
         // later.
         let Template { spec, host_ports } = template;
         *spec == self.task && host_ports.iter().eq(self.endpoint.host_ports())
@@ -174,7 +200,7 @@ pub struct Service {
     pub run: Option<Arc<JobRun>>,
 }
 
-/// The latest run of a job. It counts the successes, because the rows of ended tasks are deleted at
+/// The latest run of a job. It counts the successes, because the rows of finished tasks are deleted at
 /// some time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRun {

@@ -1,6 +1,6 @@
 //! Formats values for users like the docker CLI. The counterpart of [`crate::parse`].
 //!
-//! Used for all texts that people read: command-line output and messages. This module reads no
+//! Used for all text that people read: command-line output and messages. This module reads no
 //! clock and no terminal. Layout and colour are up to the caller.
 
 mod age;
@@ -22,5 +22,17 @@ pub fn counted(count: usize, noun: &str) -> String {
         format!("1 {noun}")
     } else {
         format!("{count} {noun}s")
+    }
+}
+
+/// Returns text such as `web.1, web.2 and web.3`, or the first `max` names and the number of the
+/// others.
+#[must_use]
+pub fn listed(names: &[String], max: usize) -> String {
+    match names {
+        [] => String::new(),
+        [only] => only.clone(),
+        [first @ .., last] if names.len() <= max => format!("{} and {last}", first.join(", ")),
+        _ => format!("{} and {} more", names[..max].join(", "), names.len() - max),
     }
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     container::ContainerSpec,
     endpoint::PortConfig,
+    engine_options::EngineOptions,
     id::{NodeId, ServiceId, TaskId},
     isolation::OnIsolation,
     mount::Mount,
@@ -27,7 +28,7 @@ use crate::{
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub enum Settings {
+pub enum SettingsLevel {
     #[default]
     First,
     /// Settings that applications from Compose files need.
@@ -37,16 +38,16 @@ pub enum Settings {
     Compatibility,
 }
 
-impl Settings {
-    pub const NEWEST: Settings = Settings::Compatibility;
+impl SettingsLevel {
+    pub const NEWEST: SettingsLevel = SettingsLevel::Compatibility;
 
     /// Returns the number of the generation on the wire.
     #[must_use]
     pub fn number(self) -> u32 {
         match self {
-            Settings::First => 0,
-            Settings::Applications => 1,
-            Settings::Compatibility => 2,
+            SettingsLevel::First => 0,
+            SettingsLevel::Applications => 1,
+            SettingsLevel::Compatibility => 2,
         }
     }
 
@@ -54,9 +55,9 @@ impl Settings {
     #[must_use]
     pub fn known(number: u32) -> Self {
         match number {
-            0 => Settings::First,
-            1 => Settings::Applications,
-            _ => Settings::Compatibility,
+            0 => SettingsLevel::First,
+            1 => SettingsLevel::Applications,
+            _ => SettingsLevel::Compatibility,
         }
     }
 
@@ -65,7 +66,7 @@ impl Settings {
         reason = "serde passes a reference"
     )]
     pub(crate) fn is_first(&self) -> bool {
-        *self == Settings::First
+        *self == SettingsLevel::First
     }
 }
 
@@ -76,7 +77,7 @@ pub struct TaskSpec {
     pub resources: ResourceRequirements,
     pub restart: RestartPolicy,
     pub placement: Placement,
-    /// Incremented by `--force`. It makes an otherwise equal template different, so that new tasks
+    /// Incremented by `--force`. It makes an otherwise equal template different, so new tasks
     /// are created.
     pub force_update: u64,
     pub on_isolation: OnIsolation,
@@ -101,22 +102,67 @@ impl TaskSpec {
 
     /// Returns the generation of the newest setting that the spec uses.
     #[must_use]
-    pub fn settings(&self) -> Settings {
-        let container = &self.container;
-        if container.no_new_privileges.is_some()
+    pub fn settings(&self) -> SettingsLevel {
+        // A new field needs a level here if older managers or agents must not ignore it.
+        let TaskSpec {
+            container,
+            resources: _,
+            restart: _,
+            placement: _,
+            force_update: _,
+            on_isolation: _,
+            networks: _,
+        } = self;
+        let ContainerSpec {
+            mounts,
+            files,
+            options,
+            no_new_privileges,
+            image: _,
+            pin: _,
+            labels: _,
+            entrypoint: _,
+            args: _,
+            env: _,
+            workdir: _,
+            user: _,
+            hostname: _,
+            read_only: _,
+            init: _,
+            cap_add: _,
+            cap_drop: _,
+            ulimits: _,
+            stop_signal: _,
+            stop_grace_period: _,
+            health: _,
+            health_timing: _,
+            hosts: _,
+            dns: _,
+        } = container;
+        // A new option is newer than `Applications`, and needs a level of its own.
+        let EngineOptions {
+            sysctls: _,
+            log: _,
+            tty: _,
+            stdin_open: _,
+            groups: _,
+            oom_score_adj: _,
+            host_network: _,
+        } = options;
+        if no_new_privileges.is_some()
             || container.clears_entrypoint()
-            || container.mounts.iter().any(Mount::has_tmpfs_options)
+            || mounts.iter().any(Mount::has_tmpfs_options)
             || placeholder::has_any_logic(container)
         {
-            return Settings::Compatibility;
+            return SettingsLevel::Compatibility;
         }
-        if !container.options.is_default()
-            || container.mounts.iter().any(Mount::is_newer)
-            || container.files.iter().any(|file| file.has_placeholders)
+        if !options.is_default()
+            || mounts.iter().any(Mount::is_newer)
+            || files.iter().any(|file| file.has_placeholders)
         {
-            return Settings::Applications;
+            return SettingsLevel::Applications;
         }
-        Settings::First
+        SettingsLevel::First
     }
 
     /// Returns the names of the networks, in order.
@@ -143,7 +189,7 @@ impl Template {
     /// them if the agent cannot, and knows only the grace period on the container's label.
     #[must_use]
     pub fn has_container_of(&self, other: &Template) -> bool {
-        // Destructured, so that this code does not compile if it misses a field that is added
+        // Destructured so that this code does not compile if it misses a field that is added
         // later.
         let Template { spec, host_ports } = self;
         let TaskSpec {
@@ -196,12 +242,12 @@ pub enum Slot {
     Node(NodeId),
 }
 
-/// Traces of a task that ended by itself, to find out why. The code that creates them keeps to the
+/// Traces of a task that exited by itself, to find out why. The code that creates them keeps to the
 /// limits below.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
     pub log_tail: Vec<String>,
-    /// Output of the health check that ended the task. The task's error contains it too.
+    /// Output of the health check that terminated the task. The task's error contains it too.
     pub health: Option<String>,
     pub oom_killed: bool,
 }
@@ -211,7 +257,7 @@ impl Evidence {
     /// Maximum length of each log line and of the health output.
     pub const TEXT_BYTES_MAX: usize = 512;
 
-    /// Returns whether a health check or a lack of memory ended the task. Its error may then name only
+    /// Returns whether a health check or a lack of memory terminated the task. Its error may then name only
     /// that cause. The error of any other task with an exit code names the code.
     #[must_use]
     pub fn has_cause(&self) -> bool {
@@ -225,7 +271,7 @@ pub struct TaskStatus {
     /// Time at which `state` was entered. States that managers set have the leader's time, and
     /// states that agents report have the agent's.
     pub at: Timestamp,
-    /// Time at which the task became Running. Remains after the task has ended.
+    /// Time at which the task became Running. Remains after the task has finished.
     pub running_at: Option<Timestamp>,
     /// The current step, in a few words.
     pub message: String,
@@ -290,19 +336,19 @@ pub struct Task {
     /// Hostname of the task's node, set when the node has left the cluster.
     pub node_hostname: Option<String>,
     /// Addresses of the task in its networks, in the order of its spec. Empty until it has a node.
-    /// They are free again once the agent reports the task's end.
+    /// They are free again once the agent reports that the task has finished.
     pub addresses: Vec<NetworkAddress>,
 }
 
 impl Task {
-    /// Returns whether the task has not ended and is to run, at once or after its release.
+    /// Returns whether the task has not finished and is to run, at once or after its release.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.desired <= DesiredState::Running && !self.status.state.is_final()
     }
 
     /// Returns whether the task occupies resources and ports of its node. It does until the agent
-    /// reports its end.
+    /// reports that it has finished.
     #[must_use]
     pub fn holds_resources(&self) -> bool {
         self.node_id.is_some() && !self.status.state.is_final()

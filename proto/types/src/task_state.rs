@@ -1,7 +1,7 @@
 //! The ordered list of task states, and the component that moves a task on from each of them (after
 //! SwarmKit's `design/task_model.md`).
 //!
-//! A task's state only moves forward. No match on it has a wildcard arm, so that a new state breaks
+//! A task's state only moves forward. No match on it has a wildcard arm, so a new state breaks
 //! compilation wherever it matters.
 
 use std::fmt;
@@ -17,7 +17,7 @@ pub enum TaskState {
     New,
     /// Waits for a node.
     Pending,
-    /// Has a node that has not heard of the task yet.
+    /// Has a node that has not received the task yet.
     Assigned,
     /// The agent has the task on disk.
     Accepted,
@@ -29,21 +29,21 @@ pub enum TaskState {
     Starting,
     /// Runs and is ready for traffic.
     Running,
-    /// Ended by itself, successfully.
+    /// Exited by itself, successfully.
     Complete,
-    /// Ended because it was told to.
+    /// Stopped on request.
     Shutdown,
-    /// Ended by itself, unsuccessfully.
+    /// Exited by itself, unsuccessfully.
     Failed,
     /// Could not start on its node.
     Rejected,
-    /// Its node was lost, so the end of the task is unknown.
+    /// Its node was lost, so the outcome of the task is unknown.
     Orphaned,
 }
 
 /// Component that may move a task out of a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Owner {
+pub enum StateOwner {
     Allocator,
     Scheduler,
     Agent,
@@ -82,31 +82,31 @@ impl TaskState {
     ];
 
     #[must_use]
-    pub fn owner(self) -> Owner {
+    pub fn owner(self) -> StateOwner {
         match self {
-            TaskState::New => Owner::Allocator,
-            TaskState::Pending => Owner::Scheduler,
+            TaskState::New => StateOwner::Allocator,
+            TaskState::Pending => StateOwner::Scheduler,
             TaskState::Assigned
             | TaskState::Accepted
             | TaskState::Preparing
             | TaskState::Ready
             | TaskState::Starting
-            | TaskState::Running => Owner::Agent,
+            | TaskState::Running => StateOwner::Agent,
             TaskState::Complete
             | TaskState::Shutdown
             | TaskState::Failed
             | TaskState::Rejected
-            | TaskState::Orphaned => Owner::Nobody,
+            | TaskState::Orphaned => StateOwner::Nobody,
         }
     }
 
     /// Returns whether the task's container has stopped running, as far as anyone can know.
     #[must_use]
     pub fn is_final(self) -> bool {
-        self.owner() == Owner::Nobody
+        self.owner() == StateOwner::Nobody
     }
 
-    /// Returns whether rollouts and restart policies count this end as a failure.
+    /// Returns whether rollouts and restart policies count this terminal state as a failure.
     #[must_use]
     pub fn is_failure(self) -> bool {
         match self {
@@ -124,8 +124,8 @@ impl TaskState {
         }
     }
 
-    /// Returns whether the agent can report this end and the service did not want it. A task that
-    /// is to run forever has failed if it ends, whatever its exit code.
+    /// Returns whether the agent can report this terminal state and it is unwanted. A task that
+    /// is to run forever has failed if it exits, whatever its exit code.
     #[must_use]
     pub fn failed_by_itself(self, condition: RestartCondition) -> bool {
         match self {

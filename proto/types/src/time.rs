@@ -16,7 +16,7 @@ pub struct Timestamp(u64);
 
 impl Timestamp {
     pub const EPOCH: Timestamp = Timestamp(0);
-    /// Last moment of the year 9999. The text form of later times would need another digit.
+    /// Last moment of the year 9999. The string form of later times would need another digit.
     pub const MAX: Timestamp = Timestamp(253_402_300_799_999);
 
     #[must_use]

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-/// Upper limits of the classes. One more class has no limit. Few classes are enough to tell fast from
+/// Upper limits of the classes. One more class has no limit. Few classes separate fast from
 /// slow, and each one is a time series of its own.
 pub const CLASSES: [Duration; 7] = [
     Duration::from_millis(1),

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_ends_by_time_or_by_use() {
+    fn token_expires_by_time_or_use() {
         let token = Token {
             id: TokenId::from_bits(1),
             role: Role::Worker,

@@ -2,19 +2,19 @@
 //! this module.
 //!
 //! The command line validates specs to report mistakes before it sends anything. Managers always
-//! validate them, so that no invalid spec reaches the log. Each part of a spec has its own file.
+//! validate them, so no invalid spec reaches the log. Each part of a spec has its own file.
 //!
-//! Validation looks at a single spec. Managers check what depends on the rest of the cluster, such
+//! Validation checks a single spec. Managers check what depends on the rest of the cluster, such
 //! as a name or port that is taken, or a node that could run the task. A host that can pull an
 //! image finds out whether it exists.
 
 mod cluster;
 mod container;
+mod credentials;
 mod files;
 mod health;
 mod job;
 mod labels;
-mod login;
 mod mounts;
 mod networks;
 mod placeholders;
@@ -22,6 +22,7 @@ mod placement;
 mod ports;
 mod resources;
 mod rollout;
+mod routes;
 #[cfg(test)]
 mod sentences;
 
@@ -29,10 +30,11 @@ use std::time::Duration;
 
 use crate::{
     node::NodeChange,
-    parse::Quoted,
-    placeholder::Values,
+    parse::QuotedInput,
+    placeholder::PlaceholderValues,
     service::{Mode, REPLICAS_MAX, ServiceSpec},
     show,
+    task::TaskSpec,
 };
 
 /// Maximum size of a spec's encoded message. Every manager has the spec in memory and in the log,
@@ -43,7 +45,7 @@ pub const SPEC_BYTES_MAX: usize = 256 << 10;
 /// them to the log.
 pub const NODE_LABELS_BYTES_MAX: usize = 64 << 10;
 
-/// Maximum length of a service's name. It is the limit of DNS labels, so that the name can become
+/// Maximum length of a service's name. It is the limit of DNS labels so that the name can become
 /// one.
 pub const NAME_BYTES_MAX: usize = 63;
 
@@ -51,24 +53,24 @@ pub const NAME_BYTES_MAX: usize = 63;
 /// and small enough to check quickly.
 pub const LIST_MAX: usize = 1024;
 
-/// Maximum stop grace period, and maximum pause in a health check. A task that takes a day to stop
+/// Maximum stop grace period, and maximum interval of a health check. A task that takes a day to stop
 /// is stuck.
 pub const TASK_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Maximum pause of a rollout or between restarts.
+/// Maximum delay of a rollout or between restarts.
 pub const SERVICE_WAIT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The rule that a spec breaks.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub struct Invalid {
+pub struct ValidationError {
     /// Path to the field, with the names of the wire types.
     pub field: String,
     /// Description of the mistake and of the remedy, for the user.
     pub text: String,
 }
 
-impl Invalid {
+impl ValidationError {
     fn new(field: impl Into<String>, happened: impl AsRef<str>, to_do: impl AsRef<str>) -> Self {
         Self {
             field: field.into(),
@@ -77,7 +79,7 @@ impl Invalid {
     }
 }
 
-type Result = std::result::Result<(), Invalid>;
+type Result = std::result::Result<(), ValidationError>;
 
 /// Returns the first rule that `spec` breaks. Its encoded message has `bytes` bytes.
 pub fn service_spec(spec: &ServiceSpec, bytes: usize) -> Result {
@@ -86,31 +88,56 @@ pub fn service_spec(spec: &ServiceSpec, bytes: usize) -> Result {
 }
 
 /// Checks that new variables have no misspelt placeholders. [`service_spec`] ignores them, because
-/// services may have older variables with such texts, which are passed on unchanged.
+/// services may have older variables with such values, which are passed on unchanged.
 pub fn new_variables(env: &[String]) -> Result {
     container::placeholders_of_environment(env)
 }
 
 fn rules(spec: &ServiceSpec) -> Result {
-    service_name(&spec.name)?;
-    labels::check("labels", "service", &spec.labels)?;
-    mode(spec.mode)?;
-    container::check(&spec.task.container, &Values::example(spec))?;
-    resources::check(&spec.task.resources)?;
+    let ServiceSpec {
+        name,
+        labels,
+        task,
+        mode,
+        update,
+        rollback,
+        endpoint,
+        // The conversion from the wire limits its length.
+        as_written: _,
+        // Only managers set them.
+        credentials: _,
+    } = spec;
+    let TaskSpec {
+        container,
+        resources,
+        placement,
+        on_isolation,
+        networks,
+        // `restart` checks it.
+        restart: _,
+        // Every value is valid.
+        force_update: _,
+    } = task;
+    service_name(name)?;
+    labels::check("labels", "service", labels)?;
+    self::mode(*mode)?;
+    container::check(container, &PlaceholderValues::example(spec))?;
+    resources::check(resources)?;
     restart(spec)?;
     job::check(spec)?;
-    placement::check(&spec.task.placement, spec.mode)?;
-    rollout::check("update", &spec.update, spec.task.on_isolation)?;
-    rollout::check("rollback", &spec.rollback, spec.task.on_isolation)?;
-    networks::check_attachments(&spec.task.networks)?;
+    placement::check(placement, *mode)?;
+    rollout::check("update", update, *on_isolation)?;
+    rollout::check("rollback", rollback, *on_isolation)?;
+    networks::check_attachments(networks)?;
     networks::check_host(spec)?;
-    ports::check(&spec.endpoint)
+    routes::check(spec)?;
+    ports::check(endpoint)
 }
 
 fn size(bytes: usize) -> Result {
     if bytes > SPEC_BYTES_MAX {
         let limit = show::bytes(SPEC_BYTES_MAX as u64);
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "",
             format!(
                 "the service's spec takes {}, but the maximum is {limit}",
@@ -123,8 +150,8 @@ fn size(bytes: usize) -> Result {
 }
 
 pub use cluster::cluster_spec;
+pub use credentials::credentials;
 pub use files::{file_content, file_spec};
-pub use login::login;
 pub use mounts::named_volume;
 pub use networks::{foreign_container, network_spec};
 
@@ -138,7 +165,7 @@ pub fn node_change(change: &NodeChange) -> Result {
         .sum::<usize>();
     if bytes > NODE_LABELS_BYTES_MAX {
         let limit = show::bytes(NODE_LABELS_BYTES_MAX as u64);
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "labels",
             format!(
                 "the node's labels take {} together, but the maximum is {limit}",
@@ -157,7 +184,11 @@ pub fn service_name(name: &str) -> Result {
     let is_end = |b: Option<&u8>| b.is_some_and(u8::is_ascii_alphanumeric);
     let bytes = name.as_bytes();
     if name.is_empty() {
-        return Err(Invalid::new("name", "the service has no name", to_do));
+        return Err(ValidationError::new(
+            "name",
+            "the service has no name",
+            to_do,
+        ));
     }
     let inner = bytes
         .iter()
@@ -165,16 +196,16 @@ pub fn service_name(name: &str) -> Result {
     if bytes.len() <= NAME_BYTES_MAX && inner && is_end(bytes.first()) && is_end(bytes.last()) {
         return Ok(());
     }
-    Err(Invalid::new(
+    Err(ValidationError::new(
         "name",
-        format!("a service cannot be called {}", Quoted(name)),
+        format!("a service cannot be called {}", QuotedInput(name)),
         to_do,
     ))
 }
 
 fn mode(mode: Mode) -> Result {
     match mode {
-        Mode::Replicated { replicas } if replicas > REPLICAS_MAX => Err(Invalid::new(
+        Mode::Replicated { replicas } if replicas > REPLICAS_MAX => Err(ValidationError::new(
             "mode.replicated.replicas",
             format!("a service cannot have {replicas} replicas"),
             format!("use {REPLICAS_MAX} at most"),
@@ -191,14 +222,14 @@ fn restart(spec: &ServiceSpec) -> Result {
     let recent_max = u32::try_from(RestartRecord::RECENT_MAX).expect("a small constant");
     match restart.max_attempts {
         Some(0) => {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 "task.restart.max_attempts",
                 "a limit of 0 restarts cannot be set",
                 "leave it out for no limit, or use the restart condition none",
             ));
         }
         Some(attempts) if attempts > recent_max && !restart.window.is_zero() => {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 "task.restart.max_attempts",
                 format!("a limit of {attempts} restarts within a window is too high"),
                 format!("use {recent_max} at most, or no window"),
@@ -226,7 +257,7 @@ fn at_most(field: &str, what: &str, duration: Duration, max: Duration) -> Result
         return Ok(());
     }
     let shown = show::duration(duration);
-    Err(Invalid::new(
+    Err(ValidationError::new(
         field,
         format!("the {what} of {shown} is too long"),
         format!("use {} at most", show::duration(max)),
@@ -237,20 +268,20 @@ fn count(field: &str, what: &str, count: usize, max: usize) -> Result {
     if count <= max {
         return Ok(());
     }
-    Err(Invalid::new(
+    Err(ValidationError::new(
         field,
         format!("there are {count} {what}"),
         format!("keep to {max} at most"),
     ))
 }
 
-/// Refuses texts with a zero byte. The kernel would cut them off there.
-fn no_zero_byte<'a>(field: &str, what: &str, texts: impl IntoIterator<Item = &'a str>) -> Result {
-    match texts.into_iter().find(|text| text.contains('\0')) {
+/// Rejects strings with a zero byte. The kernel would cut them off there.
+fn no_zero_byte<'a>(field: &str, what: &str, values: impl IntoIterator<Item = &'a str>) -> Result {
+    match values.into_iter().find(|text| text.contains('\0')) {
         None => Ok(()),
-        Some(text) => Err(Invalid::new(
+        Some(text) => Err(ValidationError::new(
             field,
-            format!("the {what} {} holds a zero byte", Quoted(text)),
+            format!("the {what} {} holds a zero byte", QuotedInput(text)),
             "take it out",
         )),
     }

@@ -1,4 +1,4 @@
-//! Numbers with types of their own, so that they cannot be mistaken for one another.
+//! Numbers with types of their own, so they cannot be mistaken for one another.
 
 use std::fmt;
 

@@ -89,7 +89,7 @@ pub struct Volume {
     /// Set when the node has left the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_hostname: Option<String>,
-    pub content: Content,
+    pub content: ExpectedContent,
     /// The service at whose node the volume was bound, although other nodes may have data under its name.
     /// `volume adopt` clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -117,7 +117,7 @@ impl Volume {
 
 /// What the node of a volume must find for its present generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Content {
+pub enum ExpectedContent {
     /// No task has started yet. The node creates the volume.
     New,
     /// Like `New`, and the node sets data of earlier generations aside.
@@ -130,7 +130,7 @@ pub enum Content {
     Marked,
 }
 
-impl Content {
+impl ExpectedContent {
     /// Returns whether the loss of the node would be a loss of data.
     #[must_use]
     pub fn has_data(self) -> bool {
@@ -164,7 +164,7 @@ pub enum VolumeCopy {
 pub struct Claim {
     pub name: String,
     pub marker: Marker,
-    pub content: Content,
+    pub content: ExpectedContent,
 }
 
 #[cfg(test)]

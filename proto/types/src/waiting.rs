@@ -15,9 +15,9 @@ use crate::{
     time::Timestamp,
 };
 
-/// Reason why a filter refused some of the nodes.
+/// Reason why a filter rejected some of the nodes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Refusal {
+pub enum FilterFailure {
     NodeDown,
     /// The node has had no session with this leader yet.
     NodeUnknown,
@@ -26,12 +26,14 @@ pub enum Refusal {
     EngineUnavailable(String),
     /// Requested nanocpus, and the most that any of these nodes has free.
     Cpu {
-        asked: u64,
+        #[serde(rename = "asked")]
+        requested: u64,
         free_max: u64,
     },
     /// Requested bytes, and the most that any of these nodes has free.
     Memory {
-        asked: u64,
+        #[serde(rename = "asked")]
+        requested: u64,
         free_max: u64,
     },
     Constraint(Constraint),
@@ -47,19 +49,20 @@ pub enum Refusal {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WaitingOn {
-    /// No node passes every filter. Each refusal has the number of nodes that it applies to. The
+    /// No node passes every filter. Each rejection has the number of nodes that it applies to. The
     /// most frequent one comes first.
     NoSuitableNode {
         nodes: u32,
-        refusals: Vec<(u32, Refusal)>,
+        #[serde(rename = "refusals")]
+        rejections: Vec<(u32, FilterFailure)>,
     },
     /// No node of the cluster has ever had a session.
     NoNodes,
-    /// Pause of the restart policy.
+    /// Delay of the restart policy.
     RestartDelay { until: Timestamp },
-    /// With stop-first, the slot's old task has not ended yet.
+    /// With stop-first, the slot's old task has not stopped yet.
     Predecessor,
-    /// The task ended and the restart policy allows no further attempt.
+    /// The task exited and the restart policy allows no further attempt.
     RestartsUsedUp { max_attempts: u32 },
     /// At most one task of the slot may run, and the previous one is on a node that is cut off.
     /// That node stops it by `until`.
@@ -114,11 +117,11 @@ impl WaitingOn {
 
     /// Returns whether a task without a node gets one although nobody does anything.
     #[must_use]
-    pub fn ends_by_itself(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             WaitingOn::Volume { obstacle, .. } => matches!(
                 **obstacle,
-                VolumeObstacle::Writer { .. } | VolumeObstacle::Unconfirmed
+                VolumeObstacle::Writer { .. } | VolumeObstacle::Unconfirmed | VolumeObstacle::Held
             ),
             other => *other == WaitingOn::Predecessor,
         }
@@ -145,7 +148,7 @@ impl WaitingReason {
     /// Returns the reason as people read it at `now`, with the remaining time. Returns `None` for
     /// reasons without a known end.
     #[must_use]
-    pub fn told_at(self, now: Timestamp, until: Timestamp) -> Option<String> {
+    pub fn describe_at(self, now: Timestamp, until: Timestamp) -> Option<String> {
         // Whole seconds are precise enough for people.
         let left = || show::duration(Duration::from_secs(until.since(now).as_secs().max(1)));
         match self {
@@ -170,10 +173,11 @@ impl WaitingReason {
     }
 }
 
-impl Refusal {
-    /// Formats the refusal as the end of a sentence whose subject is this many nodes:
+impl FilterFailure {
+    /// Formats the rejection as the end of a sentence whose subject is this many nodes:
     /// `are drained`.
-    fn told_of(&self, nodes: u32) -> String {
+    #[must_use]
+    pub fn describe_for(&self, nodes: u32) -> String {
         let one = nodes == 1;
         let (is, has) = if one { ("is", "has") } else { ("are", "have") };
         let left = |free_max: u64, shown: String| match (free_max, one) {
@@ -182,43 +186,51 @@ impl Refusal {
             (_, false) => format!("{shown} free at most"),
         };
         match self {
-            Refusal::NodeDown => format!("{is} down"),
-            Refusal::NodeUnknown => format!("{has} not been heard from yet"),
-            Refusal::NodePaused => format!("{is} paused"),
-            Refusal::NodeDrained => format!("{is} drained"),
-            Refusal::EngineUnavailable(why) => format!("{has} no working engine ({why})"),
-            Refusal::Cpu { asked, free_max } => {
+            FilterFailure::NodeDown => format!("{is} down"),
+            FilterFailure::NodeUnknown => format!("{has} not been seen yet"),
+            FilterFailure::NodePaused => format!("{is} paused"),
+            FilterFailure::NodeDrained => format!("{is} drained"),
+            FilterFailure::EngineUnavailable(why) => format!("{has} no working engine ({why})"),
+            FilterFailure::Cpu {
+                requested,
+                free_max,
+            } => {
                 let left = left(*free_max, show::cpus(*free_max));
                 format!(
-                    "{has} too little cpu ({} asked for, {left})",
-                    show::cpus(*asked)
+                    "{has} too little cpu ({} requested, {left})",
+                    show::cpus(*requested)
                 )
             }
-            Refusal::Memory { asked, free_max } => {
+            FilterFailure::Memory {
+                requested,
+                free_max,
+            } => {
                 let left = left(*free_max, show::bytes(*free_max));
                 format!(
-                    "{has} too little memory ({} asked for, {left})",
-                    show::bytes(*asked)
+                    "{has} too little memory ({} requested, {left})",
+                    show::bytes(*requested)
                 )
             }
-            Refusal::Constraint(constraint) => {
+            FilterFailure::Constraint(constraint) => {
                 format!(
                     "{} the constraint {constraint}",
                     if one { "fails" } else { "fail" }
                 )
             }
-            Refusal::HostPort(port) => format!("{has} host port {port} in use"),
-            Refusal::MaxReplicas(max) => {
+            FilterFailure::HostPort(port) => format!("{has} host port {port} in use"),
+            FilterFailure::MaxReplicas(max) => {
                 format!(
                     "{is} at the limit of {max} replica{} per node",
                     if *max == 1 { "" } else { "s" }
                 )
             }
-            Refusal::NetworksUnavailable(why) => format!("cannot have the task's networks ({why})"),
-            Refusal::TooOld => format!(
+            FilterFailure::NetworksUnavailable(why) => {
+                format!("cannot have the task's networks ({why})")
+            }
+            FilterFailure::TooOld => format!(
                 "{has} a muster that does not know all settings of the task yet; update muster there if this lasts"
             ),
-            Refusal::Platform(platforms) => {
+            FilterFailure::Platform(platforms) => {
                 let platforms: Vec<String> = platforms.iter().map(ToString::to_string).collect();
                 format!(
                     "{has} an unsupported platform (the image is for {})",
@@ -242,11 +254,11 @@ fn subject(count: u32, nodes: u32) -> String {
 impl fmt::Display for WaitingOn {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            WaitingOn::NoSuitableNode { nodes, refusals } => {
+            WaitingOn::NoSuitableNode { nodes, rejections } => {
                 out.write_str("no node fits: ")?;
-                for (place, (count, refusal)) in refusals.iter().enumerate() {
+                for (place, (count, rejection)) in rejections.iter().enumerate() {
                     let separator = if place == 0 { "" } else { "; " };
-                    write!(out, "{separator}{} {}", subject(*count, *nodes), refusal.told_of(*count))?;
+                    write!(out, "{separator}{} {}", subject(*count, *nodes), rejection.describe_for(*count))?;
                 }
                 Ok(())
             }
@@ -282,55 +294,58 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_delay_is_told_as_a_span() {
+    fn delay_is_shown_as_remaining_time() {
         let at = Timestamp::from_millis;
         let restarts = |now| {
             WaitingReason::RestartDelay
-                .told_at(at(now), at(92_400))
+                .describe_at(at(now), at(92_400))
                 .unwrap()
         };
         assert_eq!(restarts(90_000), "restarts in 2s");
         assert_eq!(restarts(92_000), "restarts in 1s");
         assert_eq!(restarts(0), "restarts in 1m32s");
         assert_eq!(restarts(99_000), "restarts now");
-        assert_eq!(WaitingReason::NoNodes.told_at(at(0), at(1)), None);
+        assert_eq!(WaitingReason::NoNodes.describe_at(at(0), at(1)), None);
     }
 
-    fn told(nodes: u32, refusals: &[(u32, Refusal)]) -> String {
+    fn describe(nodes: u32, rejections: &[(u32, FilterFailure)]) -> String {
         WaitingOn::NoSuitableNode {
             nodes,
-            refusals: refusals.to_vec(),
+            rejections: rejections.to_vec(),
         }
         .to_string()
     }
 
     #[test]
-    fn nodes_that_do_not_fit_are_told_of_in_the_right_number() {
-        let memory = Refusal::Memory {
-            asked: 64 << 30,
+    fn filter_failures_use_singular_and_plural() {
+        let memory = FilterFailure::Memory {
+            requested: 64 << 30,
             free_max: 47 << 29,
         };
         let cases = [
             (
                 1,
-                "no node fits: the only one has too little memory (64GiB asked for, 23.5GiB free)",
+                "no node fits: the only one has too little memory (64GiB requested, 23.5GiB free)",
             ),
             (
                 2,
-                "no node fits: both have too little memory (64GiB asked for, 23.5GiB free at most)",
+                "no node fits: both have too little memory (64GiB requested, 23.5GiB free at most)",
             ),
             (
                 5,
-                "no node fits: all 5 have too little memory (64GiB asked for, 23.5GiB free at most)",
+                "no node fits: all 5 have too little memory (64GiB requested, 23.5GiB free at most)",
             ),
         ];
         for (nodes, expected) in cases {
-            assert_eq!(told(nodes, &[(nodes, memory.clone())]), expected);
+            assert_eq!(describe(nodes, &[(nodes, memory.clone())]), expected);
         }
         assert_eq!(
-            told(
+            describe(
                 4,
-                &[(3, Refusal::MaxReplicas(1)), (1, Refusal::NodeDrained)]
+                &[
+                    (3, FilterFailure::MaxReplicas(1)),
+                    (1, FilterFailure::NodeDrained)
+                ]
             ),
             "no node fits: 3 are at the limit of 1 replica per node; 1 is drained"
         );

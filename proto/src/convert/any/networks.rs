@@ -14,10 +14,10 @@ use muster_types::{
 };
 use proptest::{collection::vec, option, prelude::*, sample::select};
 
-use super::{labels, node_id, service_id, task_id, text, texts, timestamp};
+use super::{labels, node_id, service_id, strings, task_id, text, timestamp};
 
 pub(super) fn attachment() -> impl Strategy<Value = NetworkAttachment> {
-    (text(), texts()).prop_map(|(network, aliases)| NetworkAttachment { network, aliases })
+    (text(), strings()).prop_map(|(network, aliases)| NetworkAttachment { network, aliases })
 }
 
 fn network_id() -> impl Strategy<Value = NetworkId> {
@@ -52,7 +52,7 @@ pub(super) fn assigned_network() -> impl Strategy<Value = AssignedNetwork> {
 }
 
 fn container() -> impl Strategy<Value = AttachedContainer> {
-    let container = (text(), text(), texts(), vec(any::<IpAddr>(), 0..3));
+    let container = (text(), text(), strings(), vec(any::<IpAddr>(), 0..3));
     (task_id(), node_id(), any::<Ipv4Addr>(), container).prop_map(
         |(task_id, node_id, address, (id, name, aliases, name_servers))| AttachedContainer {
             task_id,
@@ -175,7 +175,7 @@ pub(crate) fn network_service() -> impl Strategy<Value = NetworkService> {
         task_id(),
         node_id(),
         any::<(Ipv4Addr, bool)>(),
-        texts(),
+        strings(),
         presence,
     );
     let task =
@@ -194,7 +194,7 @@ pub(crate) fn network_service() -> impl Strategy<Value = NetworkService> {
     (
         network_id(),
         service_id(),
-        texts(),
+        strings(),
         virtual_address,
         vec(task, 0..3),
     )

@@ -3,16 +3,16 @@
 use muster_types::{
     network::Networking,
     node::{EngineHealth, NodeDescription, NodeOrders, Role},
-    task::Settings,
+    task::SettingsLevel,
 };
 use proptest::{collection::vec, option, prelude::*, sample::select};
 
-use super::{labels, networks::subnet, node_id, resources, text, texts};
+use super::{labels, networks::subnet, node_id, resources, strings, text};
 
 pub(crate) fn node_orders() -> impl Strategy<Value = NodeOrders> {
     let role = select(vec![Role::Worker, Role::Manager]);
     let ids = || prop::collection::vec(node_id(), 0..3);
-    (role, text(), texts(), any::<bool>(), ids(), ids()).prop_map(
+    (role, text(), strings(), any::<bool>(), ids(), ids()).prop_map(
         |(role, roots_digest, managers, show_certificate, removed, manager_ids)| NodeOrders {
             role,
             roots_digest,
@@ -32,7 +32,10 @@ pub(crate) fn node_description() -> impl Strategy<Value = NodeDescription> {
     let host = (text(), text(), text(), resources());
     let engine = (text(), text(), labels(), health);
     let networking = (option::of(text()), vec(subnet(), 0..3));
-    let settings = prop_oneof![Just(Settings::First), Just(Settings::Applications)];
+    let settings = prop_oneof![
+        Just(SettingsLevel::First),
+        Just(SettingsLevel::Applications)
+    ];
     let networking = networking.prop_map(|(unavailable, subnets)| Networking {
         unavailable,
         subnets,
@@ -40,7 +43,7 @@ pub(crate) fn node_description() -> impl Strategy<Value = NodeDescription> {
     (
         host,
         engine,
-        texts(),
+        strings(),
         text(),
         (networking, any::<bool>(), settings),
     )

@@ -11,8 +11,8 @@ use muster_types::{
 use proptest::{collection::vec, option, prelude::*, sample::select};
 
 use super::{
-    limits, networks::assigned_network, node_id, port, service_id, task_id, task_spec, text, texts,
-    timestamp,
+    limits, networks::assigned_network, node_id, port, service_id, strings, task_id, task_spec,
+    text, timestamp,
 };
 
 fn slot() -> impl Strategy<Value = Slot> {
@@ -81,14 +81,15 @@ pub(crate) fn ingress_service() -> impl Strategy<Value = IngressService> {
 }
 
 fn status() -> impl Strategy<Value = TaskStatus> {
-    let evidence =
-        (texts(), option::of(text()), any::<bool>()).prop_map(|(log_tail, health, oom_killed)| {
+    let evidence = (strings(), option::of(text()), any::<bool>()).prop_map(
+        |(log_tail, health, oom_killed)| {
             Box::new(Evidence {
                 log_tail,
                 health,
                 oom_killed,
             })
-        });
+        },
+    );
     let times = (timestamp(), option::of(timestamp()));
     let words = (text(), option::of(text()), any::<Option<i32>>());
     let container = (

@@ -16,7 +16,7 @@ pub struct ForeignContainer {
     pub name: String,
     /// Further names of the container in this network.
     pub aliases: Vec<String>,
-    /// Name servers that the container was started with, instead of those of its host.
+    /// DNS servers that the container was started with, instead of those of its host.
     pub name_servers: Vec<IpAddr>,
 }
 
@@ -24,7 +24,7 @@ pub struct ForeignContainer {
 /// disconnected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttachedContainer {
-    /// Nodes are told of the container as if it were a task with this id.
+    /// Nodes see the container as if it were a task with this id.
     pub task_id: TaskId,
     pub node_id: NodeId,
     pub address: Ipv4Addr,

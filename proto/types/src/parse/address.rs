@@ -47,7 +47,7 @@ impl fmt::Display for Address {
 
 /// Parses `10.0.0.1:7377`, `host.example`, `[fe80::1]:7377` or `::1`.
 pub fn address(text: &str) -> Result<Address, ParseError> {
-    let refuse = |wrong: &str| {
+    let reject = |wrong: &str| {
         ParseError::new(
             "address",
             text,
@@ -74,29 +74,29 @@ pub fn address(text: &str) -> Result<Address, ParseError> {
         Some(rest) => {
             let (host, after) = rest
                 .split_once(']')
-                .ok_or_else(|| refuse("its bracket is not closed"))?;
+                .ok_or_else(|| reject("its bracket is not closed"))?;
             if host.parse::<Ipv6Addr>().is_err() {
-                return Err(refuse("the text in brackets is not an IPv6 address"));
+                return Err(reject("the part in brackets is not an IPv6 address"));
             }
             (host, after)
         }
         None => {
             let (host, after) = text.split_at(text.find(':').unwrap_or(text.len()));
             if host.is_empty() {
-                return Err(refuse("it names no host"));
+                return Err(reject("it names no host"));
             }
             if !is_host(host) {
-                return Err(refuse("its host is neither an address nor a name"));
+                return Err(reject("its host is neither an address nor a name"));
             }
             (host, after)
         }
     };
     let port = match after.strip_prefix(':') {
         Some(digits) => Some(
-            port::digits(digits).ok_or_else(|| refuse("its port is not a number up to 65535"))?,
+            port::digits(digits).ok_or_else(|| reject("its port is not a number up to 65535"))?,
         ),
         None if after.is_empty() => None,
-        None => return Err(refuse("the text after the host is not a port")),
+        None => return Err(reject("the part after the host is not a port")),
     };
     Ok(Address {
         host: host.to_owned(),
@@ -104,7 +104,7 @@ pub fn address(text: &str) -> Result<Address, ParseError> {
     })
 }
 
-/// Returns whether the text is an IPv4 address or a DNS name: labels of letters, digits and
+/// Returns whether the string is an IPv4 address or a DNS name: labels of letters, digits and
 /// hyphens.
 fn is_host(host: &str) -> bool {
     if host.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
@@ -153,8 +153,8 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(
+    fn rejected() {
+        check::rejected(
             address,
             &[
                 "",
@@ -169,7 +169,7 @@ mod tests {
                 "1.2.3.4.5",
             ],
         );
-        check::refused(
+        check::rejected(
             address,
             &["-host", "host_1", "http://host", "a b", "host:1:2", "a..b"],
         );

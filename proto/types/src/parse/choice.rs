@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn other_words_are_refused_with_the_list() {
+    fn other_words_are_rejected_with_the_list() {
         check::says(
             update_order,
             "first",
@@ -215,7 +215,7 @@ mod tests {
             "SCTP",
             r#"invalid protocol "SCTP": sctp is not supported, only tcp and udp are; write tcp or udp"#,
         );
-        check::refused(protocol, &["", "quic"]);
-        check::refused(failure_action, &["", "stop", " pause"]);
+        check::rejected(protocol, &["", "quic"]);
+        check::rejected(failure_action, &["", "stop", " pause"]);
     }
 }

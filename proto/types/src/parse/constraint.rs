@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{ParseError, Quoted, without_typographic_quotes};
+use super::{ParseError, QuotedInput, without_typographic_quotes};
 use crate::placement::{Comparison, Constraint, NodeField, SpreadOver};
 
 const WHAT: &str = "constraint";
@@ -49,11 +49,11 @@ fn read_constraint(
     text: &str,
     unquoted: impl Fn(&str) -> Result<&str, &'static str>,
 ) -> Result<Constraint, ParseError> {
-    let refuse = |wrong: String| ParseError::new(WHAT, text, wrong, ACCEPTED);
+    let reject = |wrong: String| ParseError::new(WHAT, text, wrong, ACCEPTED);
     let (at, comparison) =
-        first_sign(text).ok_or_else(|| refuse("it has neither == nor !=".to_owned()))?;
+        first_sign(text).ok_or_else(|| reject("it has neither == nor !=".to_owned()))?;
     let (field, value) = (text[..at].trim(), text[at + 2..].trim());
-    let field = read_field(field).map_err(refuse)?;
+    let field = read_field(field).map_err(reject)?;
     if value.is_empty() {
         let wrong = "it has no value to compare with";
         return Err(ParseError::new(
@@ -63,9 +63,9 @@ fn read_constraint(
             format!("write {EMPTY} for a label without a value"),
         ));
     }
-    let value = unquoted(value).map_err(|wrong| refuse(wrong.to_owned()))?;
+    let value = unquoted(value).map_err(|wrong| reject(wrong.to_owned()))?;
     if value.chars().any(char::is_control) {
-        return Err(refuse("its value has control characters".to_owned()));
+        return Err(reject("its value has control characters".to_owned()));
     }
     let known = match field {
         NodeField::Role => ["worker", "manager"]
@@ -80,7 +80,7 @@ fn read_constraint(
         | NodeField::EngineLabel(_) => true,
     };
     if !known {
-        return Err(refuse(format!("{field} cannot be {}", Quoted(value))));
+        return Err(reject(format!("{field} cannot be {}", QuotedInput(value))));
     }
     Ok(Constraint {
         field,
@@ -107,7 +107,7 @@ fn names_another(value: &str) -> bool {
 
 /// Parses `spread=node.labels.zone`.
 pub fn preference(text: &str) -> Result<SpreadOver, ParseError> {
-    let refuse = |wrong: String| {
+    let reject = |wrong: String| {
         ParseError::new(
             "placement preference",
             text,
@@ -117,10 +117,13 @@ pub fn preference(text: &str) -> Result<SpreadOver, ParseError> {
     };
     match text.split_once('=') {
         Some((strategy, field)) if strategy.trim().eq_ignore_ascii_case("spread") => {
-            read_field(field.trim()).map(SpreadOver).map_err(refuse)
+            read_field(field.trim()).map(SpreadOver).map_err(reject)
         }
-        Some((strategy, _)) => Err(refuse(format!("{} is not a strategy", Quoted(strategy)))),
-        None => Err(refuse("it names no strategy".to_owned())),
+        Some((strategy, _)) => Err(reject(format!(
+            "{} is not a strategy",
+            QuotedInput(strategy)
+        ))),
+        None => Err(reject("it names no strategy".to_owned())),
     }
 }
 
@@ -151,7 +154,7 @@ fn read_field(text: &str) -> Result<NodeField, String> {
         _ => label("node.labels.")
             .map(NodeField::Label)
             .or_else(|| label("engine.labels.").map(NodeField::EngineLabel))
-            .ok_or_else(|| format!("{} is not one of {FIELDS}", Quoted(text))),
+            .ok_or_else(|| format!("{} is not one of {FIELDS}", QuotedInput(text))),
     }
 }
 
@@ -213,7 +216,7 @@ mod tests {
             assert_eq!(read.value, value, "{text}");
             assert_eq!(sent_constraint(&read.to_string()), Ok(read), "{text}");
         }
-        check::refused(
+        check::rejected(
             constraint,
             &[
                 r#"node.labels.a=="b"#,
@@ -268,8 +271,8 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(
+    fn rejected() {
+        check::rejected(
             constraint,
             &[
                 "",
@@ -282,7 +285,7 @@ mod tests {
                 "a==b",
             ],
         );
-        check::refused(
+        check::rejected(
             constraint,
             &[
                 "node.role==boss",
@@ -313,7 +316,7 @@ mod tests {
             preference("Spread = engine.labels.rack"),
             Ok(SpreadOver(NodeField::EngineLabel("rack".into())))
         );
-        check::refused(
+        check::rejected(
             preference,
             &[
                 "",

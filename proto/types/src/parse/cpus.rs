@@ -7,18 +7,18 @@ const ACCEPTED: &str = "write it in cores, like 0.5 or 2";
 
 /// Parses a number of cores with at most nine decimals, and returns nanocpus.
 pub fn cpus(text: &str) -> Result<u64, ParseError> {
-    let refuse = |wrong: &str| ParseError::new("number of cpus", text, wrong, ACCEPTED);
+    let reject = |wrong: &str| ParseError::new("number of cpus", text, wrong, ACCEPTED);
     if is_negative(text) {
-        return Err(refuse("it is negative"));
+        return Err(reject("it is negative"));
     }
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let is_digits = |part: &str| part.bytes().all(|b| b.is_ascii_digit());
     if !is_digits(whole) || !is_digits(fraction) || (whole.is_empty() && fraction.is_empty()) {
-        return Err(refuse("it is not a decimal number"));
+        return Err(reject("it is not a decimal number"));
     }
     let fraction = fraction.trim_end_matches('0');
     if fraction.len() > 9 {
-        return Err(refuse("it has more than nine decimals"));
+        return Err(reject("it has more than nine decimals"));
     }
     let whole = if whole.is_empty() {
         Some(0)
@@ -29,7 +29,7 @@ pub fn cpus(text: &str) -> Result<u64, ParseError> {
     whole
         .and_then(|cores: u64| cores.checked_mul(NANO_CPUS_PER_CORE)?.checked_add(nanos))
         .filter(|total| *total <= NANO_CPUS_MAX)
-        .ok_or_else(|| refuse("it is more than any machine has"))
+        .ok_or_else(|| reject("it is more than any machine has"))
 }
 
 #[cfg(test)]
@@ -51,8 +51,8 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(
+    fn rejected() {
+        check::rejected(
             cpus,
             &[
                 "",
@@ -66,7 +66,7 @@ mod tests {
                 "1000001",
             ],
         );
-        check::refused(cpus, &["18446744073709551616", "NaN", "1.2.3", "+1"]);
+        check::rejected(cpus, &["18446744073709551616", "NaN", "1.2.3", "+1"]);
         check::says(
             cpus,
             "half",

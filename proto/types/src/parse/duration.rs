@@ -23,18 +23,18 @@ const UNITS: [(&str, u64); 9] = [
 /// Parses `10s`, `1m30s`, `1.5h`, `500ms` or `7d`. Only `0` needs no unit. A space may stand before
 /// and after a unit. Accepts whole milliseconds only, the precision of the wire.
 pub fn duration(text: &str) -> Result<Duration, ParseError> {
-    let refuse = |wrong: &str| ParseError::new("duration", text, wrong, ACCEPTED);
+    let reject = |wrong: &str| ParseError::new("duration", text, wrong, ACCEPTED);
     if text == "0" {
         return Ok(Duration::ZERO);
     }
     if is_negative(text) {
-        return Err(refuse("it is negative"));
+        return Err(reject("it is negative"));
     }
     if text.is_empty() {
-        return Err(refuse("it is empty"));
+        return Err(reject("it is empty"));
     }
     if text.ends_with(char::is_whitespace) {
-        return Err(refuse("there is a space at the end"));
+        return Err(reject("there is a space at the end"));
     }
     let mut rest = text;
     let mut nanos: u128 = 0;
@@ -44,14 +44,14 @@ pub fn duration(text: &str) -> Result<Duration, ParseError> {
             .unwrap_or(rest.len());
         let (number, after) = rest.split_at(end);
         if number.bytes().all(|b| b == b'.') || number.matches('.').count() > 1 {
-            return Err(refuse("it is not a number followed by a unit"));
+            return Err(reject("it is not a number followed by a unit"));
         }
         if after.starts_with(',') {
-            return Err(refuse("it has a comma where a point belongs"));
+            return Err(reject("it has a comma where a point belongs"));
         }
         let after = after.strip_prefix(' ').unwrap_or(after);
         if after.is_empty() {
-            return Err(refuse("it has no unit"));
+            return Err(reject("it has no unit"));
         }
         let (unit, after) = after.split_at(
             after
@@ -62,16 +62,16 @@ pub fn duration(text: &str) -> Result<Duration, ParseError> {
             .iter()
             .find(|(known, _)| known.eq_ignore_ascii_case(unit))
         else {
-            return Err(refuse("its unit is not one of ms, s, m, h and d"));
+            return Err(reject("its unit is not one of ms, s, m, h and d"));
         };
         nanos = scaled(number, *scale)
             .and_then(|part| nanos.checked_add(part))
             .filter(|sum| *sum <= DURATION_MAX.as_nanos())
-            .ok_or_else(|| refuse("it is longer than ten years"))?;
+            .ok_or_else(|| reject("it is longer than ten years"))?;
         rest = after.strip_prefix(' ').unwrap_or(after);
     }
     if !nanos.is_multiple_of(1_000_000) {
-        return Err(refuse("it is finer than a millisecond"));
+        return Err(reject("it is finer than a millisecond"));
     }
     let millis = u64::try_from(nanos / 1_000_000).expect("bounded by DURATION_MAX above");
     Ok(Duration::from_millis(millis))
@@ -126,15 +126,15 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(
+    fn rejected() {
+        check::rejected(
             duration,
             &[
                 "", "s", ".s", "1", "1s2", "-1s", "1.2.3s", "1w", "1 s ", " 1s", "1m  30s", "1us",
                 "1e3s", "٣s", "+1s",
             ],
         );
-        check::refused(
+        check::rejected(
             duration,
             &[
                 "99999999h",

@@ -4,9 +4,9 @@ use super::env_file::EnvFileError;
 
 const TO_DO: &str = "save the file as UTF-8";
 
-/// Decodes UTF-8, and UTF-16 if it is certain: the text has a byte order mark, or a zero byte
-/// beside its first character. A file in a code page such as Windows-1252 does not tell which one,
-/// so it is refused.
+/// Decodes UTF-8, and UTF-16 if it is certain: the input has a byte order mark, or a zero byte
+/// beside its first character. A file in a code page such as Windows-1252 does not name its encoding,
+/// so it is rejected.
 pub fn decode(bytes: &[u8]) -> Result<String, EnvFileError> {
     let (utf16, little_endian) = match bytes {
         [0xff, 0xfe, rest @ ..] => (rest, true),
@@ -15,9 +15,12 @@ pub fn decode(bytes: &[u8]) -> Result<String, EnvFileError> {
         [0, second, ..] if *second != 0 => (bytes, false),
         _ => return utf8(bytes),
     };
-    let units = utf16.chunks_exact(2).map(|pair| match little_endian {
-        true => u16::from_le_bytes([pair[0], pair[1]]),
-        false => u16::from_be_bytes([pair[0], pair[1]]),
+    let units = utf16.chunks_exact(2).map(|pair| {
+        if little_endian {
+            u16::from_le_bytes([pair[0], pair[1]])
+        } else {
+            u16::from_be_bytes([pair[0], pair[1]])
+        }
     });
     let text = char::decode_utf16(units)
         .collect::<Result<String, _>>()
@@ -74,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_are_refused_with_the_line() {
+    fn other_encodings_are_rejected_with_the_line() {
         for (bytes, line) in [
             (b"A=1\nNAME=J\xf6rg\n".as_slice(), 2),
             (b"A=1\r\n\r\n\xf6=1", 3),

@@ -15,27 +15,27 @@ pub enum EnvEntry {
 
 /// Parses `KEY=value` or `KEY`.
 pub fn env(text: &str) -> Result<EnvEntry, ParseError> {
-    let refuse = |wrong: &str| ParseError::new("environment entry", text, wrong, ACCEPTED);
+    let reject = |wrong: &str| ParseError::new("environment entry", text, wrong, ACCEPTED);
     let (key, value) = match text.split_once('=') {
         Some((key, value)) => (key, Some(value)),
         None => (text, None),
     };
     if key.is_empty() {
-        return Err(refuse("its name is empty"));
+        return Err(reject("its name is empty"));
     }
     if text.contains('\0') {
-        return Err(refuse("it has a zero byte"));
+        return Err(reject("it has a zero byte"));
     }
     if key != key.trim() {
-        return Err(refuse("there is a space beside its name"));
+        return Err(reject("there is a space beside its name"));
     }
     if let Some(wrong) = wrong_name(key) {
-        return Err(refuse(&wrong));
+        return Err(reject(&wrong));
     }
     match value {
         Some(_) => Ok(EnvEntry::Given(text.to_owned())),
         None if key.contains(char::is_whitespace) => {
-            Err(refuse("there is no = between its name and its value"))
+            Err(reject("there is no = between its name and its value"))
         }
         None => Ok(EnvEntry::FromCaller(text.to_owned())),
     }
@@ -54,8 +54,8 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(
+    fn rejected() {
+        check::rejected(
             env,
             &[
                 "",

@@ -3,9 +3,9 @@
 //! They are read like `docker run --env-file` reads them: each line is a variable, and everything
 //! after its first equals sign is the value. Compose and shells read the same files differently,
 //! because they remove quotes and comments. Values that they would read differently are reported as
-//! an [`Oddity`], so that the caller can warn about them.
+//! an [`ValueWarning`] so that the caller can warn about them.
 
-use super::{EnvEntry, Quoted, encoding, env, without_typographic_quotes};
+use super::{EnvEntry, QuotedInput, encoding, env, without_typographic_quotes};
 
 /// Contents of an env file, in the order of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub struct EnvFile {
     pub entries: Vec<EnvEntry>,
     /// Line number of each entry, starting at 1.
     pub lines: Vec<usize>,
-    pub oddities: Vec<(Oddity, VariableLine)>,
+    pub oddities: Vec<(ValueWarning, VariableLine)>,
 }
 
 /// A variable of the file, and its line number, starting at 1.
@@ -25,7 +25,7 @@ pub struct VariableLine {
 
 /// Part of a value that its author may not mean as such.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Oddity {
+pub enum ValueWarning {
     /// `"value"`
     Quotes,
     /// `“value”`
@@ -38,7 +38,7 @@ pub enum Oddity {
     CarriageReturn,
 }
 
-/// Reason why a file was refused.
+/// Reason why a file was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{wrong}; {to_do}")]
 pub struct EnvFileError {
@@ -77,7 +77,7 @@ pub fn env_file(bytes: &[u8]) -> Result<EnvFile, EnvFileError> {
                 at + 1,
                 format!(
                     "the quoted value of {} continues for {more} more line{}, but a variable must fit on one line",
-                    Quoted(name),
+                    QuotedInput(name),
                     if more == 1 { "" } else { "s" }
                 ),
                 "put the value into a file of its own and give --env NAME=\"$(cat FILE)\"",
@@ -95,7 +95,7 @@ pub fn env_file(bytes: &[u8]) -> Result<EnvFile, EnvFileError> {
     Ok(file)
 }
 
-/// Splits a text into lines. Lines end with LF, with CR and LF, or with CR if the text has no LF.
+/// Splits the input into lines. Lines end with LF, with CR and LF, or with CR if it has no LF.
 pub(super) fn lines(text: &str) -> impl Iterator<Item = &str> {
     let end = if text.contains('\n') { '\n' } else { '\r' };
     text.split_inclusive(end).map(move |line| {
@@ -117,12 +117,15 @@ fn entry(line: &str, name: &str) -> Result<EnvEntry, (String, &'static str)> {
     let to_do = "write it like KEY=value";
     if name.trim() != name && !name.trim().contains(char::is_whitespace) {
         return Err((
-            format!("there are spaces around the = of {}", Quoted(name.trim())),
+            format!(
+                "there are spaces around the = of {}",
+                QuotedInput(name.trim())
+            ),
             "take them out",
         ));
     }
     if name.contains(char::is_whitespace) {
-        return Err((format!("the name {} has spaces", Quoted(name)), to_do));
+        return Err((format!("the name {} has spaces", QuotedInput(name)), to_do));
     }
     env(line).map_err(|error| (error.wrong, to_do))
 }
@@ -152,29 +155,29 @@ fn lines_more(value: &str, below: &[&str]) -> Option<usize> {
     None
 }
 
-fn oddities(value: &str) -> Vec<Oddity> {
+fn oddities(value: &str) -> Vec<ValueWarning> {
     let trimmed = value.trim();
     let mut found = Vec::new();
     if trimmed != value {
-        found.push(Oddity::Spaces);
+        found.push(ValueWarning::Spaces);
     }
     let (quoted, rest) = after_quotes(trimmed);
     if quoted {
-        found.push(Oddity::Quotes);
+        found.push(ValueWarning::Quotes);
     }
     if without_typographic_quotes(trimmed).is_some() {
-        found.push(Oddity::TypographicQuotes);
+        found.push(ValueWarning::TypographicQuotes);
     }
     if rest.contains(" #") || rest.contains("\t#") {
-        found.push(Oddity::Comment);
+        found.push(ValueWarning::Comment);
     }
     if trimmed.contains('\r') {
-        found.push(Oddity::CarriageReturn);
+        found.push(ValueWarning::CarriageReturn);
     }
     found
 }
 
-/// Returns whether the value is in quotes, as a whole or up to a comment, and the text outside the
+/// Returns whether the value is in quotes, as a whole or up to a comment, and the part outside the
 /// quotes.
 fn after_quotes(value: &str) -> (bool, &str) {
     let Some(quote) = value.chars().next().filter(|c| matches!(c, '"' | '\'')) else {
@@ -238,7 +241,7 @@ mod tests {
 
     #[test]
     fn parts_that_other_readers_leave_out_are_kept_and_reported() {
-        use Oddity::{CarriageReturn, Comment, Quotes, Spaces, TypographicQuotes};
+        use ValueWarning::{CarriageReturn, Comment, Quotes, Spaces, TypographicQuotes};
         for (value, expected) in [
             ("\"two words\"", vec![Quotes]),
             ("'x' # why", vec![Quotes, Comment]),
@@ -258,7 +261,8 @@ mod tests {
         ] {
             let file = read(&format!("\nA={value}\n"));
             assert_eq!(file.entries, [given(&format!("A={value}"))]);
-            let found: Vec<Oddity> = file.oddities.iter().map(|(oddity, _)| *oddity).collect();
+            let found: Vec<ValueWarning> =
+                file.oddities.iter().map(|(oddity, _)| *oddity).collect();
             assert_eq!(found, expected, "{value:?}");
             assert!(
                 file.oddities.iter().all(|(_, place)| *place
@@ -272,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_with_the_line() {
+    fn rejected_with_the_line() {
         let said = |text: &str| {
             let error = env_file(text.as_bytes()).expect_err(text);
             format!("{}: {error}", error.line)

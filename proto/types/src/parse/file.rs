@@ -1,6 +1,6 @@
 //! Secrets and configs of a service, in the forms of `docker service create --secret`.
 
-use super::{ParseError, options::Options};
+use super::{ParseError, options::LongFormFields};
 use crate::file::{FileKind, FileMount};
 
 /// Parses `db`, or `source=db,target=/etc/db,uid=1000,gid=1000,mode=0400`.
@@ -23,9 +23,9 @@ fn mount(kind: FileKind, what: &'static str, text: &str) -> Result<FileMount, Pa
         }
         return Ok(FileMount::new(kind, text));
     }
-    let mut options = Options::read(what, text, ACCEPTED)?;
+    let mut options = LongFormFields::read(what, text, ACCEPTED)?;
     let Some(source) = options.take(&["source", "src"])? else {
-        return Err(options.refuse(format!("source is missing: the name of the {what}")));
+        return Err(options.reject(format!("source is missing: the name of the {what}")));
     };
     let mut mount = FileMount::new(kind, source);
     if let Some(target) = options.take(&["target", "dst", "destination"])? {
@@ -39,12 +39,12 @@ fn mount(kind: FileKind, what: &'static str, text: &str) -> Result<FileMount, Pa
                 .then(|| said.parse().ok());
             *owner = number
                 .flatten()
-                .ok_or_else(|| options.refuse(format!("{name} is not a number like 1000")))?;
+                .ok_or_else(|| options.reject(format!("{name} is not a number like 1000")))?;
         }
     }
     if let Some(said) = options.take(&["mode"])? {
         mount.mode =
-            mode(&said).ok_or_else(|| options.refuse("mode is not an octal mode such as 0440"))?;
+            mode(&said).ok_or_else(|| options.reject("mode is not an octal mode such as 0440"))?;
     }
     options.finish()?;
     Ok(mount)
@@ -84,8 +84,8 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(
+    fn rejected() {
+        check::rejected(
             secret,
             &[
                 "",

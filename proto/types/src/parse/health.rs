@@ -9,7 +9,7 @@ fn port_number(text: &str) -> Option<u16> {
 
 /// Parses `8080/healthz`, `:8080/healthz` or `8080`: a GET request to the container's own address.
 pub fn health_http(text: &str) -> Result<Probe, ParseError> {
-    let refuse = |wrong: &str| {
+    let reject = |wrong: &str| {
         ParseError::new(
             "http health check",
             text,
@@ -18,7 +18,7 @@ pub fn health_http(text: &str) -> Result<Probe, ParseError> {
         )
     };
     if text.contains("://") {
-        return Err(refuse(
+        return Err(reject(
             "it is a full URL, but the check uses the address of each task",
         ));
     }
@@ -28,9 +28,9 @@ pub fn health_http(text: &str) -> Result<Probe, ParseError> {
         None => (rest, "/"),
     };
     let port =
-        port_number(port).ok_or_else(|| refuse("it does not start with a port from 1 to 65535"))?;
+        port_number(port).ok_or_else(|| reject("it does not start with a port from 1 to 65535"))?;
     if !path.bytes().all(|b| b.is_ascii_graphic()) {
-        return Err(refuse(
+        return Err(reject(
             "its path has spaces or characters that need escaping",
         ));
     }
@@ -74,7 +74,7 @@ mod tests {
                 "{text}"
             );
         }
-        check::refused(
+        check::rejected(
             health_http,
             &[
                 "",
@@ -87,13 +87,13 @@ mod tests {
                 "80/a\r\nb",
             ],
         );
-        check::refused(health_http, &["host:80/x", "::80/x", "80x"]);
+        check::rejected(health_http, &["host:80/x", "::80/x", "80x"]);
     }
 
     #[test]
     fn tcp() {
         assert_eq!(health_tcp("5432"), Ok(Probe::Tcp { port: 5432 }));
         assert_eq!(health_tcp(":5432"), Ok(Probe::Tcp { port: 5432 }));
-        check::refused(health_tcp, &["", "0", "db:5432", "99999", "80/tcp"]);
+        check::rejected(health_tcp, &["", "0", "db:5432", "99999", "80/tcp"]);
     }
 }

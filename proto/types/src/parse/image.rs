@@ -24,7 +24,7 @@ pub struct ImageReference {
 
 impl ImageReference {
     /// Returns whether the reference leaves the version open. It may mean another image tomorrow,
-    /// and does not tell which one it means today.
+    /// and does not say which one it means today.
     #[must_use]
     pub fn is_unpinned(&self) -> bool {
         self.digest.is_none() && self.tag.as_deref().is_none_or(|tag| tag == "latest")
@@ -44,9 +44,27 @@ impl fmt::Display for ImageReference {
     }
 }
 
+/// Splits a reference into name, tag and digest without validating them, so it also accepts image ids.
+#[must_use]
+pub fn split(text: &str) -> (&str, Option<&str>, Option<&str>) {
+    let (rest, digest) = match text.split_once('@') {
+        Some((rest, digest)) => (rest, Some(digest)),
+        None => (text, None),
+    };
+    // A colon before the last slash belongs to the registry's port.
+    match rest
+        .rsplit_once('/')
+        .map_or(rest, |(_, last)| last)
+        .split_once(':')
+    {
+        Some((_, tag)) => (&rest[..rest.len() - tag.len() - 1], Some(tag), digest),
+        None => (rest, None, digest),
+    }
+}
+
 /// Parses `NAME[:TAG][@DIGEST]`.
 pub fn image(text: &str) -> Result<ImageReference, ParseError> {
-    let refuse = |wrong: &str| ParseError::new("image", text, wrong, ACCEPTED);
+    let reject = |wrong: &str| ParseError::new("image", text, wrong, ACCEPTED);
     if let Some(scheme) = super::scheme(text) {
         let wrong = format!("it starts with {scheme}://");
         return Err(ParseError::new(
@@ -56,44 +74,35 @@ pub fn image(text: &str) -> Result<ImageReference, ParseError> {
             format!("leave out {scheme}://"),
         ));
     }
-    let (rest, digest) = match text.split_once('@') {
-        Some((rest, digest)) => (rest, Some(digest)),
-        None => (text, None),
-    };
-    // A colon before the last slash belongs to the registry's port.
-    let last = rest.rfind('/').map_or(0, |slash| slash + 1);
-    let (name, tag) = match rest[last..].find(':') {
-        Some(colon) => (&rest[..last + colon], Some(&rest[last + colon + 1..])),
-        None => (rest, None),
-    };
+    let (name, tag, digest) = split(text);
     if name.is_empty() {
-        return Err(refuse("it has no name"));
+        return Err(reject("it has no name"));
     }
     if name.len() > NAME_BYTES_MAX {
-        return Err(refuse("its name is longer than 255 characters"));
+        return Err(reject("its name is longer than 255 characters"));
     }
     if name.len() == 64
         && name
             .bytes()
             .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
     {
-        return Err(refuse(
+        return Err(reject(
             "it is an image id, which may exist on one host only",
         ));
     }
     if let Err(wrong) = check_name(name) {
-        return Err(refuse(wrong));
+        return Err(reject(wrong));
     }
     if tag.is_some_and(str::is_empty) {
-        return Err(refuse("there is no tag after its colon"));
+        return Err(reject("there is no tag after its colon"));
     }
     if tag.is_some_and(|tag| !is_tag(tag)) {
-        return Err(refuse(
+        return Err(reject(
             "the tag may have letters, digits, _ . and - (128 at most)",
         ));
     }
     if digest.is_some_and(|digest| !is_digest(digest)) {
-        return Err(refuse(
+        return Err(reject(
             "its digest does not look like sha256: and 64 hexadecimal digits",
         ));
     }
@@ -235,15 +244,15 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(
+    fn rejected() {
+        check::rejected(
             image,
             &[
                 "", ":1", "App", "app:", "app:1:2", "app/", "/app", "a//b", "app:-1", "app:a b",
                 "a..b", "a___b", "-a", "a-",
             ],
         );
-        check::refused(
+        check::rejected(
             image,
             &[
                 "app@",
@@ -257,7 +266,7 @@ mod tests {
             ],
         );
         let long = "a".repeat(256);
-        check::refused(
+        check::rejected(
             image,
             &[&DIGEST[7..], &long, &format!("app:{}", &long[..129])],
         );

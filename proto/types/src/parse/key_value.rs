@@ -5,7 +5,7 @@ use super::ParseError;
 /// Parses `key=value`, or `key` alone for an empty value.
 pub fn key_value(text: &str) -> Result<(String, String), ParseError> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
-    let refuse = |wrong: &str| {
+    let reject = |wrong: &str| {
         Err(ParseError::new(
             "label",
             text,
@@ -14,13 +14,13 @@ pub fn key_value(text: &str) -> Result<(String, String), ParseError> {
         ))
     };
     if key.is_empty() {
-        return refuse("its name is empty");
+        return reject("its name is empty");
     }
     if key.contains(char::is_whitespace) {
-        return refuse("its name has spaces");
+        return reject("its name has spaces");
     }
     if let Some(wrong) = super::wrong_name(key) {
-        return refuse(&wrong);
+        return reject(&wrong);
     }
     Ok((key.to_owned(), value.to_owned()))
 }
@@ -43,7 +43,7 @@ mod tests {
                 "{text}"
             );
         }
-        check::refused(
+        check::rejected(
             key_value,
             &[
                 "",

@@ -7,22 +7,22 @@ const ACCEPTED: &str = "write it in bytes or like 512m, 1.5g or 64MiB";
 
 /// Parses an amount in bytes, or with Docker's suffixes b, k, m, g and t. All units are binary.
 pub fn memory(text: &str) -> Result<u64, ParseError> {
-    let refuse = |wrong: &str| ParseError::new("amount of memory", text, wrong, ACCEPTED);
+    let reject = |wrong: &str| ParseError::new("amount of memory", text, wrong, ACCEPTED);
     let end = text
         .find(|c: char| !c.is_ascii_digit() && c != '.')
         .unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     if is_negative(text) {
-        return Err(refuse("it is negative"));
+        return Err(reject("it is negative"));
     }
     if !number.starts_with(|c: char| c.is_ascii_digit())
         || number.ends_with('.')
         || number.matches('.').count() > 1
     {
-        return Err(refuse("it is not a number with a unit"));
+        return Err(reject("it is not a number with a unit"));
     }
     if unit.starts_with(',') {
-        return Err(refuse("it has a comma where a point belongs"));
+        return Err(reject("it has a comma where a point belongs"));
     }
     let unit = unit.strip_prefix(' ').unwrap_or(unit).to_ascii_lowercase();
     let shift = match unit.as_str() {
@@ -31,9 +31,9 @@ pub fn memory(text: &str) -> Result<u64, ParseError> {
         "m" | "mb" | "mi" | "mib" => 20,
         "g" | "gb" | "gi" | "gib" => 30,
         "t" | "tb" | "ti" | "tib" => 40,
-        _ => return Err(refuse("its unit is not one of b, k, m, g and t")),
+        _ => return Err(reject("its unit is not one of b, k, m, g and t")),
     };
-    bytes(number, shift).ok_or_else(|| refuse("it is more than any machine has"))
+    bytes(number, shift).ok_or_else(|| reject("it is more than any machine has"))
 }
 
 fn bytes(number: &str, shift: u32) -> Option<u64> {
@@ -83,8 +83,8 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(
+    fn rejected() {
+        check::rejected(
             memory,
             &[
                 "",
@@ -100,7 +100,7 @@ mod tests {
                 "99999999999t",
             ],
         );
-        check::refused(
+        check::rejected(
             memory,
             &[
                 "340282366920938463463374607431768211456",

@@ -1,6 +1,6 @@
 //! Mounts, in the form of `docker service create --mount`.
 
-use super::{ParseError, bind_propagation, memory, options::Options};
+use super::{ParseError, bind_propagation, memory, options::LongFormFields};
 use crate::mount::{BindOptions, Mount, MountSource, VolumeOptions, is_tmpfs_option, plain_path};
 
 const ACCEPTED: &str = "write it like type=volume,source=data,target=/data, type=bind,source=/srv,target=/srv,readonly \
@@ -11,7 +11,7 @@ const MODE_MAX: u32 = 0o7777;
 
 /// Parses `type=volume,source=data,target=/data,readonly`. The default type is volume.
 pub fn mount(text: &str) -> Result<Mount, ParseError> {
-    let mut options = Options::read("mount", text, ACCEPTED)?;
+    let mut options = LongFormFields::read("mount", text, ACCEPTED)?;
     let kind = options
         .take(&["type"])?
         .map_or_else(|| "volume".to_owned(), |kind| kind.to_ascii_lowercase());
@@ -19,7 +19,7 @@ pub fn mount(text: &str) -> Result<Mount, ParseError> {
     let target = options.take(&["target", "dst", "destination"])?;
     let read_only = options.take_flag(&["readonly", "ro"])?;
     let Some(target) = target else {
-        return Err(options.refuse("target is missing"));
+        return Err(options.reject("target is missing"));
     };
     let source = match (kind.as_str(), source) {
         // A volume without a name is a new one for each container, as in docker.
@@ -31,13 +31,13 @@ pub fn mount(text: &str) -> Result<Mount, ParseError> {
             path,
             options: bind(&mut options)?,
         },
-        ("bind", None) => return Err(options.refuse("source is missing: the path on the host")),
+        ("bind", None) => return Err(options.reject("source is missing: the path on the host")),
         ("tmpfs", None) => tmpfs(&mut options)?,
-        ("tmpfs", Some(_)) => return Err(options.refuse("a tmpfs has no source")),
+        ("tmpfs", Some(_)) => return Err(options.reject("a tmpfs has no source")),
         (other, _) => {
-            return Err(options.refuse(format!(
+            return Err(options.reject(format!(
                 "type {} is not one of volume, bind and tmpfs",
-                super::Quoted(other)
+                super::QuotedInput(other)
             )));
         }
     };
@@ -49,7 +49,7 @@ pub fn mount(text: &str) -> Result<Mount, ParseError> {
     })
 }
 
-fn volume(options: &mut Options<'_>) -> Result<VolumeOptions, ParseError> {
+fn volume(options: &mut LongFormFields<'_>) -> Result<VolumeOptions, ParseError> {
     let mut read = VolumeOptions {
         driver: options.take(&["volume-driver"])?.unwrap_or_default(),
         driver_options: options.take_pairs("volume-opt")?,
@@ -64,17 +64,17 @@ fn volume(options: &mut Options<'_>) -> Result<VolumeOptions, ParseError> {
         None => Ok(read),
         Some(_) => {
             Err(options
-                .refuse("muster mounts whole volumes only, so volume-subpath is not supported"))
+                .reject("muster mounts whole volumes only, so volume-subpath is not supported"))
         }
     }
 }
 
-fn bind(options: &mut Options<'_>) -> Result<BindOptions, ParseError> {
+fn bind(options: &mut LongFormFields<'_>) -> Result<BindOptions, ParseError> {
     let propagation = match options.take(&["bind-propagation"])? {
         Some(word) => Some(bind_propagation(&word).map_err(|error| {
-            options.refuse(format!(
+            options.reject(format!(
                 "{} is no propagation: {}",
-                super::Quoted(&word),
+                super::QuotedInput(&word),
                 error.accepted
             ))
         })?),
@@ -86,10 +86,10 @@ fn bind(options: &mut Options<'_>) -> Result<BindOptions, ParseError> {
     })
 }
 
-fn tmpfs(options: &mut Options<'_>) -> Result<MountSource, ParseError> {
+fn tmpfs(options: &mut LongFormFields<'_>) -> Result<MountSource, ParseError> {
     let size_bytes = match options.take(&["tmpfs-size"])? {
         Some(size) => memory(&size)
-            .map_err(|error| options.refuse(format!("in tmpfs-size, {}", error.wrong)))?,
+            .map_err(|error| options.reject(format!("in tmpfs-size, {}", error.wrong)))?,
         None => 0,
     };
     let mode = match options.take(&["tmpfs-mode"])? {
@@ -100,7 +100,7 @@ fn tmpfs(options: &mut Options<'_>) -> Result<MountSource, ParseError> {
                 .flatten()
                 .filter(|bits| *bits <= MODE_MAX);
             Some(
-                bits.ok_or_else(|| options.refuse("tmpfs-mode is not an octal mode such as 1777"))?,
+                bits.ok_or_else(|| options.reject("tmpfs-mode is not an octal mode such as 1777"))?,
             )
         }
         None => None,
@@ -113,7 +113,7 @@ fn tmpfs(options: &mut Options<'_>) -> Result<MountSource, ParseError> {
         if let Some(value) = options.take(&[&format!("tmpfs-{id}")])? {
             let option = format!("{id}={value}");
             if !is_tmpfs_option(&option) {
-                return Err(options.refuse(format!("tmpfs-{id} is not a number")));
+                return Err(options.reject(format!("tmpfs-{id} is not a number")));
             }
             others.push(option);
         }
@@ -184,8 +184,8 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(
+    fn rejected() {
+        check::rejected(
             mount,
             &[
                 "",
@@ -194,7 +194,7 @@ mod tests {
                 "type=npipe,source=a,target=/d",
             ],
         );
-        check::refused(
+        check::rejected(
             mount,
             &[
                 "type=tmpfs,source=a,target=/d",
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_volumes_and_folders() {
+    fn options_of_volumes_and_directories() {
         let source = |text: &str| mount(text).map(|mount| mount.source);
         let pairs = |list: &[(&str, &str)]| {
             let list = list.iter();

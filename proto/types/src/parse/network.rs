@@ -2,11 +2,11 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::{ParseError, is_dns_name, options::Options};
+use super::{ParseError, is_dns_name, options::LongFormFields};
 use crate::network::{InvalidSubnet, NetworkAttachment, Subnet};
 
-/// Parses `10.9.0.0/24`. A text without a prefix, or with an address inside of the subnet, is
-/// refused with the right text.
+/// Parses `10.9.0.0/24`. A value without a prefix, or with an address inside of the subnet, is
+/// rejected with the correct form in the error.
 pub fn subnet(text: &str) -> Result<Subnet, ParseError> {
     let accepted = "write it like 10.9.0.0/24";
     text.parse().map_err(|error| match error {
@@ -28,7 +28,7 @@ pub fn subnet(text: &str) -> Result<Subnet, ParseError> {
 
 /// Parses an IPv4 address, such as a gateway.
 pub fn ipv4(text: &str) -> Result<Ipv4Addr, ParseError> {
-    let refuse = || {
+    let reject = || {
         ParseError::new(
             "address",
             text,
@@ -36,12 +36,12 @@ pub fn ipv4(text: &str) -> Result<Ipv4Addr, ParseError> {
             "write it like 10.9.0.1",
         )
     };
-    text.parse().map_err(|_| refuse())
+    text.parse().map_err(|_| reject())
 }
 
-/// Parses the address of a name server.
+/// Parses the address of a DNS server.
 pub fn ip(text: &str) -> Result<IpAddr, ParseError> {
-    let refuse = || {
+    let reject = || {
         ParseError::new(
             "address",
             text,
@@ -49,7 +49,7 @@ pub fn ip(text: &str) -> Result<IpAddr, ParseError> {
             "write it like 10.0.0.2",
         )
     };
-    text.parse().map_err(|_| refuse())
+    text.parse().map_err(|_| reject())
 }
 
 /// Parses a network of a service: `app`, or `name=app,alias=db,alias=database`.
@@ -65,29 +65,29 @@ pub fn attachment(text: &str) -> Result<NetworkAttachment, ParseError> {
             aliases: Vec::new(),
         });
     }
-    let mut options = Options::read("network", text, ACCEPTED)?;
+    let mut options = LongFormFields::read("network", text, ACCEPTED)?;
     let aliases = options.take_all("alias")?;
     let Some(network) = options.take(&["name"])? else {
-        return Err(options.refuse("name is missing"));
+        return Err(options.reject("name is missing"));
     };
     options.finish()?;
     Ok(NetworkAttachment { network, aliases })
 }
 
 /// Parses a name with an address, such as `db:10.0.0.5`, for the hosts file of a container. Returns
-/// the text that an engine takes. The address may be `host-gateway`, which stands for the host.
+/// the form that an engine accepts. The address may be `host-gateway`, which stands for the host.
 pub fn host_entry(text: &str) -> Result<String, ParseError> {
-    let refuse = |wrong: &str| ParseError::new("host", text, wrong, "write it like db:10.0.0.5");
+    let reject = |wrong: &str| ParseError::new("host", text, wrong, "write it like db:10.0.0.5");
     let at = text
         .find([':', '='])
-        .ok_or_else(|| refuse("it has no address"))?;
+        .ok_or_else(|| reject("it has no address"))?;
     let (name, address) = (&text[..at], &text[at + 1..]);
     if !is_dns_name(name) {
-        return Err(refuse("the text before the address is not a host name"));
+        return Err(reject("the part before the address is not a host name"));
     }
     let bare = address.trim_start_matches('[').trim_end_matches(']');
     if address != "host-gateway" && bare.parse::<IpAddr>().is_err() {
-        return Err(refuse("the text after the name is not an IP address"));
+        return Err(reject("the part after the name is not an IP address"));
     }
     Ok(format!("{name}:{bare}"))
 }
@@ -107,7 +107,7 @@ mod tests {
             "10.9.0.5/24",
             "invalid subnet \"10.9.0.5/24\": it does not begin with the first address of the subnet; write 10.9.0.0/24",
         );
-        check::refused(subnet, &["", "10.9.0.0", "fd00::/8", "10.9.0.0/33"]);
+        check::rejected(subnet, &["", "10.9.0.0", "fd00::/8", "10.9.0.0/33"]);
     }
 
     #[test]
@@ -119,7 +119,7 @@ mod tests {
             read("name=app,alias=db,alias=database"),
             is("app", "db database")
         );
-        check::refused(
+        check::rejected(
             attachment,
             &["", "a,b", "alias=x", "name=", "name=a,b=c", "name=a,alias="],
         );
@@ -136,7 +136,7 @@ mod tests {
         ] {
             assert_eq!(host_entry(text).as_deref(), Ok(read));
         }
-        check::refused(
+        check::rejected(
             host_entry,
             &[
                 "",

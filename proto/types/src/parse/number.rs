@@ -23,7 +23,7 @@ where
     N: Copy + Display + PartialOrd + TryFrom<u64>,
 {
     let (least, most) = (*bounds.start(), *bounds.end());
-    let refuse = |wrong| {
+    let reject = |wrong| {
         ParseError::new(
             what,
             text,
@@ -32,23 +32,23 @@ where
         )
     };
     if is_negative(text) {
-        return Err(refuse("it is negative"));
+        return Err(reject("it is negative"));
     }
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(refuse("it is not a whole number"));
+        return Err(reject("it is not a whole number"));
     }
     let number = text
         .parse::<u64>()
         .ok()
         .and_then(|number| N::try_from(number).ok());
     match number.filter(|number| *number <= most) {
-        Some(number) if number < least => Err(refuse("it is too small")),
+        Some(number) if number < least => Err(reject("it is too small")),
         Some(number) => Ok(number),
-        None => Err(refuse("it is too large")),
+        None => Err(reject("it is too large")),
     }
 }
 
-/// Parses an adjustment of the kernel's choice when memory is short, such as `-500`.
+/// Parses an OOM score adjustment, such as `-500`.
 pub fn oom_score(text: &str) -> Result<i32, ParseError> {
     let score = text.parse().ok().filter(|_| !text.starts_with('+'));
     let score = score.filter(|score| (-OOM_SCORE_MAX..=OOM_SCORE_MAX).contains(score));
@@ -64,32 +64,32 @@ pub fn oom_score(text: &str) -> Result<i32, ParseError> {
 
 /// Parses `web=5` for `service scale`: the service and its number of replicas.
 pub fn scale(text: &str) -> Result<(String, u32), ParseError> {
-    let refuse = |wrong: String| ParseError::new("scale", text, wrong, "write it like web=5");
+    let reject = |wrong: String| ParseError::new("scale", text, wrong, "write it like web=5");
     let Some((service, count)) = text.split_once('=') else {
-        return Err(refuse("it has no =".to_owned()));
+        return Err(reject("it has no =".to_owned()));
     };
     if service.is_empty() {
-        return Err(refuse("it names no service".to_owned()));
+        return Err(reject("it names no service".to_owned()));
     }
     let count = replicas(count)
-        .map_err(|error| refuse(format!("in the number of replicas, {}", error.wrong)))?;
+        .map_err(|error| reject(format!("in the number of replicas, {}", error.wrong)))?;
     Ok((service.to_owned(), count))
 }
 
 /// Parses `0.2`: a ratio from 0 to 1.
 pub fn ratio(text: &str) -> Result<f32, ParseError> {
-    let refuse =
+    let reject =
         |wrong: &str| ParseError::new("ratio", text, wrong, "write a number from 0 to 1, like 0.2");
     if is_negative(text) {
-        return Err(refuse("it is negative"));
+        return Err(reject("it is negative"));
     }
     let plain = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     let ratio: f32 = if plain { text.parse().ok() } else { None }
-        .ok_or_else(|| refuse("it is not a decimal number"))?;
+        .ok_or_else(|| reject("it is not a decimal number"))?;
     if (0.0..=1.0).contains(&ratio) {
         Ok(ratio)
     } else {
-        Err(refuse("it is above 1"))
+        Err(reject("it is above 1"))
     }
 }
 
@@ -101,14 +101,14 @@ mod tests {
     fn scores_can_be_negative() {
         assert_eq!(oom_score("-1000"), Ok(-1000));
         assert_eq!(oom_score("0"), Ok(0));
-        check::refused(oom_score, &["", "1001", "-1001", "+1", "1.5", "high"]);
+        check::rejected(oom_score, &["", "1001", "-1001", "+1", "1.5", "high"]);
     }
 
     #[test]
     fn counts() {
         assert_eq!(replicas("0"), Ok(0));
         assert_eq!(replicas("10000"), Ok(10_000));
-        check::refused(
+        check::rejected(
             replicas,
             &[
                 "",
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn scales() {
         assert_eq!(scale("web=5"), Ok(("web".to_owned(), 5)));
-        check::refused(scale, &["", "web", "=5", "web=", "web=-1", "web=5=6"]);
+        check::rejected(scale, &["", "web", "=5", "web=", "web=-1", "web=5=6"]);
     }
 
     #[test]
@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(ratio("0"), Ok(0.0));
         assert_eq!(ratio(".5"), Ok(0.5));
         assert_eq!(ratio("1"), Ok(1.0));
-        check::refused(
+        check::rejected(
             ratio,
             &["", ".", "-0.1", "1.1", "NaN", "inf", "1e-3", "20%"],
         );

@@ -1,20 +1,20 @@
-//! The long form of ports and mounts: `key=value,key=value,flag`. It is a line of CSV, so that a
+//! The long form of ports and mounts: `key=value,key=value,flag`. It is a line of CSV, so a
 //! field or a value in quotes can contain commas.
 
 use std::collections::BTreeMap;
 
 use super::ParseError;
 
-/// Fields of one text, which are taken out by name. Fields that are left at the end are unknown.
+/// Fields of one value, which are taken out by name. Fields that are left at the end are unknown.
 #[derive(Debug)]
-pub(super) struct Options<'a> {
+pub(super) struct LongFormFields<'a> {
     what: &'static str,
     text: &'a str,
     accepted: &'static str,
     fields: Vec<(String, Option<String>)>,
 }
 
-impl<'a> Options<'a> {
+impl<'a> LongFormFields<'a> {
     pub(super) fn read(
         what: &'static str,
         text: &'a str,
@@ -27,7 +27,7 @@ impl<'a> Options<'a> {
             fields: Vec::new(),
         };
         let fields =
-            split(text).ok_or_else(|| options.refuse("one of its quotes is not closed"))?;
+            split(text).ok_or_else(|| options.reject("one of its quotes is not closed"))?;
         for field in fields {
             let (key, value) = match field.split_once('=') {
                 Some((key, value)) => (key, Some(value.trim().to_owned())),
@@ -35,14 +35,14 @@ impl<'a> Options<'a> {
             };
             let key = key.trim().to_ascii_lowercase();
             if key.is_empty() {
-                return Err(options.refuse("one of its fields has no name"));
+                return Err(options.reject("one of its fields has no name"));
             }
             options.fields.push((key, value));
         }
         Ok(options)
     }
 
-    pub(super) fn refuse(&self, wrong: impl Into<String>) -> ParseError {
+    pub(super) fn reject(&self, wrong: impl Into<String>) -> ParseError {
         ParseError::new(self.what, self.text, wrong, self.accepted)
     }
 
@@ -57,7 +57,7 @@ impl<'a> Options<'a> {
             .position(|(key, _)| names.contains(&key.as_str()))
         {
             if found.is_some() {
-                return Err(self.refuse(format!("{} is given twice", names[0])));
+                return Err(self.reject(format!("{} is given twice", names[0])));
             }
             found = Some(self.fields.remove(place));
         }
@@ -70,7 +70,7 @@ impl<'a> Options<'a> {
         match self.take_field(names)? {
             None => Ok(None),
             Some((_, Some(value))) if !value.is_empty() => Ok(Some(value)),
-            Some((key, _)) => Err(self.refuse(format!("{key} has no value"))),
+            Some((key, _)) => Err(self.reject(format!("{key} has no value"))),
         }
     }
 
@@ -86,7 +86,7 @@ impl<'a> Options<'a> {
             .map(|(_, value)| value.filter(|value| !value.is_empty()));
         values
             .collect::<Option<_>>()
-            .ok_or_else(|| self.refuse(format!("{name} has no value")))
+            .ok_or_else(|| self.reject(format!("{name} has no value")))
     }
 
     /// Takes out all fields with this name as pairs, `NAME=KEY=VALUE`. The last one of a key counts.
@@ -98,7 +98,7 @@ impl<'a> Options<'a> {
         for text in self.take_all(name)? {
             let (key, value) = text.split_once('=').unwrap_or((&text, ""));
             if key.trim().is_empty() {
-                return Err(self.refuse(format!("{name} has no name before its second =")));
+                return Err(self.reject(format!("{name} has no name before its second =")));
             }
             pairs.insert(key.to_owned(), value.to_owned());
         }
@@ -111,7 +111,7 @@ impl<'a> Options<'a> {
             None => Ok(false),
             Some((_, None)) => Ok(true),
             Some((key, Some(value))) => super::truth(&value)
-                .map_err(|_| self.refuse(format!("{key} is neither true nor false"))),
+                .map_err(|_| self.reject(format!("{key} is neither true nor false"))),
         }
     }
 
@@ -119,14 +119,14 @@ impl<'a> Options<'a> {
         match self.fields.first() {
             None => Ok(()),
             Some((key, _)) => {
-                Err(self.refuse(format!("{} is not a known field", super::Quoted(key))))
+                Err(self.reject(format!("{} is not a known field", super::QuotedInput(key))))
             }
         }
     }
 }
 
-/// Splits the text at commas. A quoted part can begin only at the start of a field or of its value.
-/// Two quotes inside it stand for one. Returns `None` if a quoted part does not end.
+/// Splits the input at commas. A quoted part can begin only at the start of a field or of its value.
+/// Two quotes inside it stand for one. Returns `None` if a quoted part is not closed.
 fn split(text: &str) -> Option<Vec<String>> {
     let (mut fields, mut field) = (Vec::new(), String::new());
     let mut is_quoted = false;

@@ -1,4 +1,4 @@
-//! Settings that the engine passes on as pairs of texts: `KEY=VALUE`.
+//! Settings that the engine passes on as pairs of strings: `KEY=VALUE`.
 
 use super::ParseError;
 
@@ -17,11 +17,11 @@ fn pair(
     text: &str,
     accepted: &'static str,
 ) -> Result<(String, String), ParseError> {
-    let refuse = |wrong: &str| Err(ParseError::new(what, text, wrong, accepted));
+    let reject = |wrong: &str| Err(ParseError::new(what, text, wrong, accepted));
     match text.split_once('=') {
-        None => refuse("it has no ="),
-        Some(("", _)) => refuse("its name is empty"),
-        Some((key, _)) if key.contains(char::is_whitespace) => refuse("its name has spaces"),
+        None => reject("it has no ="),
+        Some(("", _)) => reject("its name is empty"),
+        Some((key, _)) if key.contains(char::is_whitespace) => reject("its name has spaces"),
         Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
     }
 }
@@ -35,7 +35,7 @@ mod tests {
         let found = log_option("tag={{.Name}}=x y").expect("a value can have anything");
         assert_eq!(found, ("tag".to_owned(), "{{.Name}}=x y".to_owned()));
         assert!(log_option("max-size=").is_ok());
-        check::refused(sysctl, &["", "net.core.somaxconn", "=1", "a b=1"]);
+        check::rejected(sysctl, &["", "net.core.somaxconn", "=1", "a b=1"]);
         check::says(
             sysctl,
             "net.core.somaxconn",

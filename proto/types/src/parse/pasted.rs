@@ -1,6 +1,6 @@
-//! Characters that are in a text because it was copied from a chat, a web page or a word processor.
+//! Characters that are in a string because it was copied from a chat, a web page or a word processor.
 
-use super::Quoted;
+use super::QuotedInput;
 
 /// Quotation marks that shells do not treat as quotes.
 const QUOTES: [char; 12] = ['“', '”', '„', '‟', '‘', '’', '‚', '‛', '«', '»', '‹', '›'];
@@ -23,14 +23,14 @@ pub fn is_long_dash(c: char) -> bool {
     DASHES.contains(&c)
 }
 
-/// Returns the text without the typographic quotes around it, or `None` if there are none.
+/// Returns the string without the typographic quotes around it, or `None` if there are none.
 #[must_use]
 pub fn without_typographic_quotes(text: &str) -> Option<&str> {
     text.strip_prefix(is_typographic_quote)?
         .strip_suffix(is_typographic_quote)
 }
 
-/// Describes a character at either end of a name or value that nobody types there. If the text has
+/// Describes a character at either end of a name or value that nobody types there. If the input has
 /// an equals sign, only its first character is checked, because free text may follow the sign.
 pub(super) fn blemish(text: &str) -> Option<String> {
     let first = text.chars().next()?;
@@ -49,7 +49,7 @@ pub(super) fn blemish(text: &str) -> Option<String> {
     if let Some(invisible) = ends().find(|c| INVISIBLE.contains(c)) {
         return Some(format!(
             "it has the invisible character {}",
-            Quoted(invisible.encode_utf8(&mut [0; 4]))
+            QuotedInput(invisible.encode_utf8(&mut [0; 4]))
         ));
     }
     if first.is_whitespace() {

@@ -2,14 +2,14 @@
 
 use std::{net::IpAddr, ops::RangeInclusive};
 
-use super::{ParseError, choice, is_negative, options::Options};
+use super::{ParseError, choice, is_negative, options::LongFormFields};
 use crate::endpoint::{PortConfig, Protocol, PublishMode};
 
 const WHAT: &str = "port";
 const ACCEPTED: &str =
     "write it like 8000:80, 80, 8000-8002:80-82 or published=8000,target=80,mode=host,protocol=tcp";
 
-/// Parses one port, or several if the text has a range. A published port of zero has yet to be
+/// Parses one port, or several if the input has a range. A published port of zero has yet to be
 /// allocated.
 pub fn port(text: &str) -> Result<Vec<PortConfig>, ParseError> {
     if text.contains('=') {
@@ -19,16 +19,16 @@ pub fn port(text: &str) -> Result<Vec<PortConfig>, ParseError> {
     }
 }
 
-fn refuse(text: &str, wrong: impl Into<String>) -> ParseError {
+fn reject(text: &str, wrong: impl Into<String>) -> ParseError {
     ParseError::new(WHAT, text, wrong, ACCEPTED)
 }
 
 fn short(text: &str) -> Result<Vec<PortConfig>, ParseError> {
     if is_negative(text) {
-        return Err(refuse(text, "it is negative"));
+        return Err(reject(text, "it is negative"));
     }
     if is_list(text) {
-        return Err(refuse(
+        return Err(reject(
             text,
             "it holds several ports, and each needs a --publish of its own",
         ));
@@ -46,14 +46,14 @@ fn short(text: &str) -> Result<Vec<PortConfig>, ParseError> {
     };
     let targets = range(text, target)?;
     if *targets.start() == 0 {
-        return Err(refuse(text, "the port in the container is zero"));
+        return Err(reject(text, "the port in the container is zero"));
     }
     let published = match published {
         None => return Ok(targets.map(|target| config(protocol, target, 0)).collect()),
         Some(published) => range(text, published)?,
     };
     if *published.start() == 0 && published.len() > 1 {
-        return Err(refuse(text, "a range cannot start at zero"));
+        return Err(reject(text, "a range cannot start at zero"));
     }
     if targets.len() == 1 {
         return Ok(published
@@ -61,7 +61,7 @@ fn short(text: &str) -> Result<Vec<PortConfig>, ParseError> {
             .collect());
     }
     if published.len() != targets.len() {
-        return Err(refuse(text, "its two ranges differ in length"));
+        return Err(reject(text, "its two ranges differ in length"));
     }
     Ok(published
         .zip(targets)
@@ -69,7 +69,7 @@ fn short(text: &str) -> Result<Vec<PortConfig>, ParseError> {
         .collect())
 }
 
-/// Refuses an address in the short form, and shows the long form of the same port.
+/// Rejects an address in the short form, and shows the long form of the same port.
 fn has_address(text: &str, before: &str, target: &str, protocol: Protocol) -> ParseError {
     let (ip, published) = match before.rsplit_once(':') {
         Some((ip, published)) if !published.contains([']', '.']) => (ip, published),
@@ -111,7 +111,7 @@ fn range(text: &str, part: &str) -> Result<RangeInclusive<u16>, ParseError> {
     };
     let (first, last) = (number(text, first)?, number(text, last)?);
     if first > last {
-        return Err(refuse(text, "a range ends before it starts"));
+        return Err(reject(text, "a range ends before it starts"));
     }
     Ok(first..=last)
 }
@@ -126,30 +126,30 @@ pub(super) fn digits(text: &str) -> Option<u16> {
 
 fn number(text: &str, part: &str) -> Result<u16, ParseError> {
     digits(part).ok_or_else(|| {
-        refuse(
+        reject(
             text,
-            format!("{} is not a port from 0 to 65535", super::Quoted(part)),
+            format!("{} is not a port from 0 to 65535", super::QuotedInput(part)),
         )
     })
 }
 
 /// Parses a protocol. The error names the user's whole text, and not only the protocol.
 fn protocol(text: &str, name: &str) -> Result<Protocol, ParseError> {
-    choice::protocol(name).map_err(|error| refuse(text, error.wrong))
+    choice::protocol(name).map_err(|error| reject(text, error.wrong))
 }
 
 fn long(text: &str) -> Result<PortConfig, ParseError> {
-    let mut options = Options::read(WHAT, text, ACCEPTED)?;
+    let mut options = LongFormFields::read(WHAT, text, ACCEPTED)?;
     let host_ip = match options.take(&["host_ip", "host-ip"])? {
         Some(ip) => Some(address(&options, &ip)?),
         None => None,
     };
     let target = match options.take(&["target"])? {
         Some(target) => number(text, &target)?,
-        None => return Err(options.refuse("target is missing")),
+        None => return Err(options.reject("target is missing")),
     };
     if target == 0 {
-        return Err(options.refuse("the port in the container is zero"));
+        return Err(options.reject("the port in the container is zero"));
     }
     let published = options
         .take(&["published"])?
@@ -158,11 +158,11 @@ fn long(text: &str) -> Result<PortConfig, ParseError> {
         .take(&["protocol"])?
         .map_or(Ok(Protocol::Tcp), |name| protocol(text, &name))?;
     let mode = match options.take(&["mode"])? {
-        Some(name) => choice::publish_mode(&name).map_err(|error| options.refuse(error.wrong))?,
+        Some(name) => choice::publish_mode(&name).map_err(|error| options.reject(error.wrong))?,
         None => PublishMode::Ingress,
     };
     if host_ip.is_some() && mode != PublishMode::Host {
-        return Err(options.refuse(
+        return Err(options.reject(
             "it has an address, but a port in ingress mode is open on every address of every node; add mode=host",
         ));
     }
@@ -176,14 +176,14 @@ fn long(text: &str) -> Result<PortConfig, ParseError> {
     })
 }
 
-fn address(options: &Options<'_>, text: &str) -> Result<IpAddr, ParseError> {
+fn address(options: &LongFormFields<'_>, text: &str) -> Result<IpAddr, ParseError> {
     let inner = text
         .strip_prefix('[')
         .and_then(|text| text.strip_suffix(']'));
     inner
         .unwrap_or(text)
         .parse()
-        .map_err(|_| options.refuse(format!("{} is not an IP address", super::Quoted(text))))
+        .map_err(|_| options.reject(format!("{} is not an IP address", super::QuotedInput(text))))
 }
 
 #[cfg(test)]
@@ -236,15 +236,15 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(
+    fn rejected() {
+        check::rejected(
             port,
             &[
                 "", ":", "80:", ":80", "a:80", "80:b", "65536", "80:0", "0", "-1:80", "+1:80",
                 "1:80-81", "2-1:3-2",
             ],
         );
-        check::refused(
+        check::rejected(
             port,
             &[
                 "127.0.0.1:80:80",
@@ -255,7 +255,7 @@ mod tests {
                 "0-1:80",
             ],
         );
-        check::refused(
+        check::rejected(
             port,
             &[
                 "published=80",
@@ -266,7 +266,7 @@ mod tests {
                 "target=80,mode=both",
             ],
         );
-        check::refused(
+        check::rejected(
             port,
             &[
                 "target=80,,",
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_in_the_short_form_is_answered_with_the_long_form() {
+    fn address_in_short_form_suggests_long_form() {
         for (text, long) in [
             (
                 "10.0.0.5:53:53/udp",

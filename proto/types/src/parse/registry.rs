@@ -5,21 +5,21 @@ use crate::registry::Registry;
 
 const ACCEPTED: &str = "write it like registry.example:5000, or leave it out for Docker Hub";
 
-/// Parses `[http[s]://]HOST[:PORT][/PATH]`. Like docker, it ignores the scheme and the path: a login
-/// is for the whole registry.
+/// Parses `[http[s]://]HOST[:PORT][/PATH]`. Like docker, it ignores the scheme and the path: credentials
+/// apply to the whole registry.
 pub fn registry(text: &str) -> Result<Registry, ParseError> {
-    let refuse = |wrong: &str| ParseError::new("registry", text, wrong, ACCEPTED);
+    let reject = |wrong: &str| ParseError::new("registry", text, wrong, ACCEPTED);
     let address = match super::scheme(text) {
         Some("http" | "https") => text.split_once("://").map_or(text, |(_, rest)| rest),
-        Some(_) => return Err(refuse("its scheme is neither http nor https")),
+        Some(_) => return Err(reject("its scheme is neither http nor https")),
         None => text,
     };
     let host = address.split('/').next().unwrap_or_default();
     if host.is_empty() {
-        return Err(refuse("it has no host name"));
+        return Err(reject("it has no host name"));
     }
     if !is_domain(host) {
-        return Err(refuse("it is neither a host name nor an address"));
+        return Err(reject("it is neither a host name nor an address"));
     }
     Ok(Registry::new(host))
 }
@@ -48,8 +48,8 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(
+    fn rejected() {
+        check::rejected(
             registry,
             &["", "https://", "ftp://host", "a b", "host:x", "user@host"],
         );

@@ -9,7 +9,7 @@ const NAMES: [&str; 31] = [
     "XCPU", "XFSZ", "VTALRM", "PROF", "WINCH", "IO", "PWR", "SYS",
 ];
 
-/// Real-time signals that programs may use.
+/// Real-time signals that applications may use.
 const REAL_TIME: std::ops::RangeInclusive<u8> = 34..=64;
 
 /// Parses `SIGTERM`, `term` or `15`, and returns `SIGTERM`. Real-time signals are returned as
@@ -131,8 +131,8 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(
+    fn rejected() {
+        check::rejected(
             signal,
             &[
                 "", "SIG", "0", "32", "33", "65", "-9", "SIGFOO", "RTMIN+31", "RTMIN+", "SIG9",

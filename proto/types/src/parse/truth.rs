@@ -31,8 +31,8 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(truth, &["", "yes", "2", " true", "-1"]);
+    fn rejected() {
+        check::rejected(truth, &["", "yes", "2", " true", "-1"]);
         check::says(
             truth,
             "maybe",

@@ -1,6 +1,6 @@
 //! Resource limits of a container's processes: `nofile=1024:2048`.
 
-use super::{ParseError, Quoted};
+use super::{ParseError, QuotedInput};
 use crate::container::Ulimit;
 
 const ACCEPTED: &str = "write it like nofile=1024:2048 or nproc=512, with -1 for no limit";
@@ -26,20 +26,20 @@ pub const ULIMIT_NAMES: [&str; 15] = [
 
 /// Parses `NAME=SOFT[:HARD]`. The hard limit defaults to the soft limit.
 pub fn ulimit(text: &str) -> Result<Ulimit, ParseError> {
-    let refuse = |wrong: String| ParseError::new("ulimit", text, wrong, ACCEPTED);
+    let reject = |wrong: String| ParseError::new("ulimit", text, wrong, ACCEPTED);
     let Some((name, limits)) = text.split_once('=') else {
-        return Err(refuse("it has no =".to_owned()));
+        return Err(reject("it has no =".to_owned()));
     };
     if !ULIMIT_NAMES.contains(&name) {
-        return Err(refuse(format!(
+        return Err(reject(format!(
             "{} is not one of {}",
-            Quoted(name),
+            QuotedInput(name),
             ULIMIT_NAMES.join(", ")
         )));
     }
     let number = |part: &str| match part.parse::<i64>() {
         Ok(number) if number >= -1 && !part.starts_with('+') => Ok(number),
-        Ok(_) | Err(_) => Err(refuse(format!("{} is not a limit", Quoted(part)))),
+        Ok(_) | Err(_) => Err(reject(format!("{} is not a limit", QuotedInput(part)))),
     };
     let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
     let read = Ulimit {
@@ -48,7 +48,7 @@ pub fn ulimit(text: &str) -> Result<Ulimit, ParseError> {
         hard: number(hard)?,
     };
     if read.is_inverted() {
-        return Err(refuse("its soft limit is above its hard limit".to_owned()));
+        return Err(reject("its soft limit is above its hard limit".to_owned()));
     }
     Ok(read)
 }
@@ -78,8 +78,8 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
-        check::refused(
+    fn rejected() {
+        check::rejected(
             ulimit,
             &[
                 "",

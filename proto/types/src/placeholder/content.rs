@@ -2,14 +2,14 @@
 //! gets the content with its own values.
 //!
 //! Swarm reads such content as a Go template. Muster evaluates the subset that specs have, and `env`,
-//! `secret` and `config`. It refuses content with any other expression, such as `{{range …}}`, because
-//! a program would read a wrong file.
+//! `secret` and `config`. It rejects content with any other expression, such as `{{range …}}`, because
+//! an application would read a wrong file.
 
 use super::{
-    Values,
+    PlaceholderValues,
     template::{Dialect, Scope, SyntaxError, Template},
 };
-use crate::parse::Quoted;
+use crate::parse::QuotedInput;
 
 /// Maximum size of the content of one task. The content can name a large secret many times.
 pub const BYTES_MAX: usize = 1000 << 10;
@@ -23,7 +23,7 @@ const ACCEPTED: &str = "use placeholders like {{.Node.Hostname}}, and {{env \"NA
 pub struct ContentError(String);
 
 /// Returns the value of an expression.
-pub trait Lookup {
+pub trait ContentLookup {
     /// Returns an empty text for a variable that the container does not have, as in Swarm.
     fn env(&self, name: &str) -> String;
     /// Returns the content of the secret at this target in the container.
@@ -43,7 +43,7 @@ pub fn check(content: &[u8]) -> Result<(), ContentError> {
     parse(content).map(drop)
 }
 
-/// Returns whether the content has conditions or functions, which earlier versions refuse.
+/// Returns whether the content has conditions or functions, which earlier versions reject.
 #[must_use]
 pub fn has_logic(content: &[u8]) -> bool {
     parse(content).is_ok_and(|template| template.has_logic)
@@ -52,8 +52,8 @@ pub fn has_logic(content: &[u8]) -> bool {
 /// Returns the content with all values.
 pub fn fill(
     content: &[u8],
-    values: &Values<'_>,
-    lookup: &dyn Lookup,
+    values: &PlaceholderValues<'_>,
+    lookup: &dyn ContentLookup,
 ) -> Result<Vec<u8>, ContentError> {
     let scope = Scope {
         values,
@@ -66,7 +66,7 @@ pub fn fill(
 fn text(content: &[u8]) -> Result<&str, ContentError> {
     std::str::from_utf8(content).map_err(|_| {
         ContentError::new(
-            "content with placeholders has to be a text in UTF-8",
+            "content with placeholders has to be UTF-8 text",
             "convert it, or store it without --template-driver",
         )
     })
@@ -75,26 +75,29 @@ fn text(content: &[u8]) -> Result<&str, ContentError> {
 fn parse(content: &[u8]) -> Result<Template<'_>, ContentError> {
     Template::parse(text(content)?, Dialect::Content).map_err(|error| match error {
         SyntaxError::Unclosed(action) => {
-            let line = Quoted(action.lines().next().unwrap_or_default());
+            let line = QuotedInput(action.lines().next().unwrap_or_default());
             ContentError::new(format!("the braces of {line} are not closed"), ACCEPTED)
         }
         SyntaxError::Unknown(action) => ContentError::new(
             format!(
                 "muster does not know the placeholder {} of the content",
-                Quoted(action)
+                QuotedInput(action)
             ),
             ACCEPTED,
         ),
         SyntaxError::Escape(literal) => ContentError::new(
-            format!("{} has an escape that does not exist", Quoted(literal)),
-            r#"write a backslash as \\, or put the text between ` instead of ""#,
+            format!("{} has an escape that does not exist", QuotedInput(literal)),
+            r#"write a backslash as \\, or put the string between ` instead of ""#,
         ),
         SyntaxError::Unbalanced(action) => ContentError::new(
-            format!("{} of the content has no counterpart", Quoted(action)),
+            format!("{} of the content has no counterpart", QuotedInput(action)),
             "give each {{if …}} one {{end}}, and at most one {{else}}",
         ),
         SyntaxError::TooDeep(action) => ContentError::new(
-            format!("{} of the content is nested too deeply", Quoted(action)),
+            format!(
+                "{} of the content is nested too deeply",
+                QuotedInput(action)
+            ),
             "use fewer conditions and calls inside of each other",
         ),
     })
@@ -109,9 +112,9 @@ mod tests {
     use super::*;
     use crate::service::ServiceSpec;
 
-    struct Known;
+    struct FakeLookup;
 
-    impl Lookup for Known {
+    impl ContentLookup for FakeLookup {
         fn env(&self, name: &str) -> String {
             match name {
                 "DOMAIN" => "shop.example".to_owned(),
@@ -134,7 +137,11 @@ mod tests {
     fn filled(text: &str) -> Result<String, String> {
         let mut spec = ServiceSpec::new("web", "app:1");
         spec.labels = BTreeMap::from([("tier".to_owned(), "front".to_owned())]);
-        let expanded = fill(text.as_bytes(), &Values::example(&spec), &Known);
+        let expanded = fill(
+            text.as_bytes(),
+            &PlaceholderValues::example(&spec),
+            &FakeLookup,
+        );
         let expanded = expanded.map_err(|error| error.to_string())?;
         Ok(String::from_utf8(expanded).expect("text"))
     }
@@ -160,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_expressions_are_refused() {
+    fn unknown_expressions_are_rejected() {
         for template in [
             "{{range .Items}}x{{end}}",
             "{{ $labels.instance }}",

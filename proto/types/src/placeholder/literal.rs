@@ -1,6 +1,6 @@
-//! Texts in quotes, as Go's templates have them.
+//! String literals of Go's templates.
 
-/// A text in quotes, without them.
+/// A string literal without its quotes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Literal<'a> {
     inside: &'a str,
@@ -26,7 +26,7 @@ pub(super) fn split(text: &str) -> Option<(Literal<'_>, &str)> {
 }
 
 impl Literal<'_> {
-    /// Returns the text that the literal stands for, or `None` if Go would refuse an escape in it.
+    /// Returns the string that the literal stands for, or `None` if Go would reject an escape in it.
     pub(super) fn text(self) -> Option<String> {
         if !self.has_escapes {
             return Some(self.inside.to_owned());

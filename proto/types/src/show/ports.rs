@@ -68,8 +68,8 @@ mod tests {
 
     #[test]
     fn forms() {
-        let shown = |texts: &[&str]| {
-            let read: Vec<PortConfig> = texts
+        let shown = |inputs: &[&str]| {
+            let read: Vec<PortConfig> = inputs
                 .iter()
                 .flat_map(|text| parse::port(text).expect(text))
                 .collect();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Invalid, Result, networks};
+use super::{Result, ValidationError, networks};
 use crate::{cluster::ClusterSpec, resources::PIDS_MAX, show};
 
 /// With a shorter interval, heartbeats of a busy host would be late for irrelevant reasons.
@@ -25,7 +25,7 @@ const VALIDITY_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
 /// Returns the first rule that the settings break.
 pub fn cluster_spec(spec: &ClusterSpec) -> Result {
     if spec.task_history_limit > ClusterSpec::TASK_HISTORY_MAX {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "task_history_limit",
             format!(
                 "a history of {} tasks per slot is too long",
@@ -43,7 +43,7 @@ pub fn cluster_spec(spec: &ClusterSpec) -> Result {
     )?;
     let shortest = spec.heartbeat * LEASE_HEARTBEATS_MIN;
     if spec.lease < shortest {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "lease_ms",
             format!(
                 "a lease of {} does not outlast {LEASE_HEARTBEATS_MIN} heartbeats of {}",
@@ -66,7 +66,7 @@ pub fn cluster_spec(spec: &ClusterSpec) -> Result {
     )?;
     let memory = spec.default_memory_limit_bytes;
     if memory != 0 && memory < MEMORY_BYTES_MIN {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "default_memory_limit_bytes",
             format!(
                 "a default memory limit of {} is too small to run anything",
@@ -80,7 +80,7 @@ pub fn cluster_spec(spec: &ClusterSpec) -> Result {
     }
     let pids = spec.default_pids_limit;
     if pids != 0 && !(PIDS_MIN..=PIDS_MAX).contains(&pids) {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "default_pids_limit",
             format!("a default limit of {pids} processes cannot be set"),
             format!("use {PIDS_MIN} to {PIDS_MAX}, or 0 for none"),
@@ -94,7 +94,7 @@ fn between(field: &str, what: &str, found: Duration, min: Duration, max: Duratio
         return Ok(());
     }
     let wrong = if found < min { "short" } else { "long" };
-    Err(Invalid::new(
+    Err(ValidationError::new(
         field,
         format!("the {what} of {} is too {wrong}", show::duration(found)),
         format!("use {} to {}", show::duration(min), show::duration(max)),
@@ -106,14 +106,14 @@ mod tests {
     use super::*;
     use crate::network::Subnet;
 
-    fn refused(change: impl FnOnce(&mut ClusterSpec)) -> String {
+    fn rejected(change: impl FnOnce(&mut ClusterSpec)) -> String {
         let mut spec = ClusterSpec::default();
         change(&mut spec);
-        cluster_spec(&spec).expect_err("refused").text
+        cluster_spec(&spec).expect_err("rejected").text
     }
 
     #[test]
-    fn settings_that_cannot_work_are_refused() {
+    fn settings_that_cannot_work_are_rejected() {
         assert_eq!(cluster_spec(&ClusterSpec::default()), Ok(()));
         let ms = Duration::from_millis;
         let fast = ClusterSpec {
@@ -126,33 +126,34 @@ mod tests {
         };
         assert_eq!(cluster_spec(&fast), Ok(()));
         assert!(
-            refused(|spec| spec.heartbeat = ms(99))
+            rejected(|spec| spec.heartbeat = ms(99))
                 .contains("heartbeat of 99ms is too short; use 100ms to")
         );
-        assert!(refused(|spec| spec.heartbeat = ms(61_000)).contains("is too long"));
+        assert!(rejected(|spec| spec.heartbeat = ms(61_000)).contains("is too long"));
         assert!(
-            refused(|spec| spec.lease = ms(1_999))
+            rejected(|spec| spec.lease = ms(1_999))
                 .contains("use a lease of 2s at least, or a shorter")
         );
         assert!(
-            refused(|spec| spec.lease = Duration::ZERO)
+            rejected(|spec| spec.lease = Duration::ZERO)
                 .contains("a lease of 0s does not outlast 2 heartbeats of 1s")
         );
         assert!(
-            refused(|spec| spec.heartbeat = ms(2_000))
+            rejected(|spec| spec.heartbeat = ms(2_000))
                 .contains("2 heartbeats of 2s; use a lease of 4s at least")
         );
-        assert!(refused(|spec| spec.lease = Duration::MAX).contains("is too long"));
+        assert!(rejected(|spec| spec.lease = Duration::MAX).contains("is too long"));
         assert!(
-            refused(|spec| spec.certificate_validity = ms(9_999)).contains("too short; use 10s to")
+            rejected(|spec| spec.certificate_validity = ms(9_999))
+                .contains("too short; use 10s to")
         );
-        assert!(refused(|spec| spec.task_history_limit = 101).contains("use 100 at most"));
-        assert!(refused(|spec| spec.default_memory_limit_bytes = 1).contains("or 0 for none"));
-        assert!(refused(|spec| spec.default_pids_limit = 7).contains("or 0 for none"));
-        assert!(refused(|spec| spec.address_pool.prefix = 9).contains("use 10 to 30"));
-        assert!(refused(|spec| spec.address_pool.prefix = 31).contains("use 10 to 30"));
+        assert!(rejected(|spec| spec.task_history_limit = 101).contains("use 100 at most"));
+        assert!(rejected(|spec| spec.default_memory_limit_bytes = 1).contains("or 0 for none"));
+        assert!(rejected(|spec| spec.default_pids_limit = 7).contains("or 0 for none"));
+        assert!(rejected(|spec| spec.address_pool.prefix = 9).contains("use 10 to 30"));
+        assert!(rejected(|spec| spec.address_pool.prefix = 31).contains("use 10 to 30"));
         assert!(
-            refused(|spec| spec.address_pool.range = Subnet::around([224, 0, 0, 0].into(), 10))
+            rejected(|spec| spec.address_pool.range = Subnet::around([224, 0, 0, 0].into(), 10))
                 .contains("special meaning")
         );
     }

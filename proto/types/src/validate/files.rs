@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::{Invalid, Result, count, labels};
+use super::{Result, ValidationError, count, labels};
 use crate::{
     container::ContainerSpec,
     file::{FileKind, FileSpec},
     mount::plain_path,
-    parse::Quoted,
+    parse::QuotedInput,
     show,
 };
 
@@ -37,9 +37,9 @@ pub fn file_spec(spec: &FileSpec) -> Result {
         || !is_end(bytes.first())
         || !is_end(bytes.last())
     {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "name",
-            format!("a {kind} cannot be called {}", Quoted(name)),
+            format!("a {kind} cannot be called {}", QuotedInput(name)),
             format!(
                 "use up to {NAME_BYTES_MAX} letters, digits, -, _ and dots, with a letter or digit at each end"
             ),
@@ -51,7 +51,7 @@ pub fn file_spec(spec: &FileSpec) -> Result {
         .map(|(key, value)| key.len() + value.len())
         .sum();
     if size > LABELS_BYTES_MAX {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "labels",
             format!(
                 "the labels of {kind} {name} take {}",
@@ -67,14 +67,14 @@ pub fn file_spec(spec: &FileSpec) -> Result {
 pub fn file_content(kind: FileKind, name: &str, bytes: usize) -> Result {
     let max = kind.bytes_max();
     if bytes == 0 {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "content",
             format!("the content of {kind} {name} is empty"),
             "name a file with content, or - for standard input",
         ));
     }
     if bytes > max {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "content",
             format!(
                 "the content of {kind} {name} is larger than {}",
@@ -97,7 +97,7 @@ pub(super) fn check_mounts(container: &ContainerSpec) -> Result {
     for file in files {
         let (kind, name, path) = (file.kind, &file.name, file.path());
         if name.is_empty() {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 FIELD,
                 format!("a {kind} has no name"),
                 format!("name one that `muster {kind} ls` lists"),
@@ -106,27 +106,31 @@ pub(super) fn check_mounts(container: &ContainerSpec) -> Result {
         let is_inside = path.split('/').all(|part| part != "..");
         let is_file = !file.target.is_empty() && !file.target.ends_with('/') && path != "/";
         if !is_inside || !is_file || path.len() > PATH_BYTES_MAX || path.contains('\0') {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 FIELD,
                 format!(
                     "{kind} {} cannot be mounted at {}",
-                    Quoted(name),
-                    Quoted(&file.target)
+                    QuotedInput(name),
+                    QuotedInput(&file.target)
                 ),
                 "use the path of a file without ..",
             ));
         }
         if file.mode > 0o777 {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 FIELD,
-                format!("{:o} is not a mode of {kind} {}", file.mode, Quoted(name)),
+                format!(
+                    "{:o} is not a mode of {kind} {}",
+                    file.mode,
+                    QuotedInput(name)
+                ),
                 "use an octal mode such as 0440",
             ));
         }
         if !taken.insert(path.clone()) {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 FIELD,
-                format!("two files or mounts have the target {}", Quoted(&path)),
+                format!("two files or mounts have the target {}", QuotedInput(&path)),
                 "give each a path of its own, like source=db,target=other",
             ));
         }
@@ -172,7 +176,7 @@ mod tests {
 
     #[test]
     fn content_has_a_size_for_each_kind() {
-        let refused = |kind, bytes| {
+        let rejected = |kind, bytes| {
             file_content(kind, "db", bytes)
                 .expect_err("it breaks a rule")
                 .text
@@ -183,7 +187,7 @@ mod tests {
             the content of secret db is empty; name a file with content, or - for standard input
             the content of secret db is larger than 500KiB; store large files in a volume or in the image
             the content of config db is larger than 1000KiB; store large files in a volume or in the image"#]]
-        .assert_eq(&[refused(FileKind::Secret, 0), refused(FileKind::Secret, 512_001), refused(FileKind::Config, 1_024_001)].join("\n"));
+        .assert_eq(&[rejected(FileKind::Secret, 0), rejected(FileKind::Secret, 512_001), rejected(FileKind::Config, 1_024_001)].join("\n"));
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! The health check.
 
-use super::{Invalid, LIST_MAX, Result, TASK_WAIT_MAX, at_most, count, no_zero_byte};
+use super::{LIST_MAX, Result, TASK_WAIT_MAX, ValidationError, at_most, count, no_zero_byte};
 use crate::{
     container::ContainerSpec,
     health::{HealthPolicy, HealthTiming, Probe},
-    parse::Quoted,
+    parse::QuotedInput,
 };
 
 const PATH_BYTES_MAX: usize = 2048;
@@ -33,14 +33,14 @@ fn probe(probe: &Probe) -> Result {
             count(field, "words in the health check", argv.len(), LIST_MAX)?;
             no_zero_byte(field, "health check", argv.iter().map(String::as_str))?;
             if argv.first().is_none_or(String::is_empty) {
-                return Err(Invalid::new(
+                return Err(ValidationError::new(
                     field,
                     "the health check has no command",
                     "name one, or use --no-healthcheck",
                 ));
             }
             if *shell && argv.len() > 1 {
-                return Err(Invalid::new(
+                return Err(ValidationError::new(
                     field,
                     "the health check has more than one argument for the shell",
                     "write the command line as one argument",
@@ -56,9 +56,9 @@ fn probe(probe: &Probe) -> Result {
             {
                 return Ok(());
             }
-            Err(Invalid::new(
+            Err(ValidationError::new(
                 field,
-                format!("the health check cannot request {}", Quoted(path)),
+                format!("the health check cannot request {}", QuotedInput(path)),
                 format!(
                     "use a path that starts with /, without spaces, of up to {PATH_BYTES_MAX} characters"
                 ),
@@ -70,7 +70,7 @@ fn probe(probe: &Probe) -> Result {
 
 fn port_is_set(field: &str, port: u16) -> Result {
     match port {
-        0 => Err(Invalid::new(
+        0 => Err(ValidationError::new(
             field,
             "the health check has port 0",
             "name the port the container listens on",
@@ -88,7 +88,7 @@ fn timing(policy: &str, timing: HealthTiming) -> Result {
     ] {
         let Some(duration) = duration else { continue };
         if duration.is_zero() {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 path(field),
                 format!("the {what} is zero"),
                 "use 1ms or more",
@@ -104,7 +104,7 @@ fn timing(policy: &str, timing: HealthTiming) -> Result {
         TASK_WAIT_MAX,
     )?;
     match timing.retries {
-        Some(0) => Err(Invalid::new(
+        Some(0) => Err(ValidationError::new(
             path("retries"),
             "the health retries are 0",
             "use 1 or more",

@@ -1,6 +1,6 @@
-//! Jobs, and settings that have no meaning for tasks that are to end.
+//! Jobs, and settings that have no meaning for tasks that run to completion.
 
-use super::{Invalid, Result};
+use super::{Result, ValidationError};
 use crate::{
     restart::RestartCondition,
     rollout::UpdateConfig,
@@ -11,7 +11,7 @@ pub(super) fn check(spec: &ServiceSpec) -> Result {
     match spec.mode {
         Mode::Replicated { .. } | Mode::Global => return Ok(()),
         Mode::ReplicatedJob { completions, .. } if completions > REPLICAS_MAX => {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 "mode.job.completions",
                 format!("a job cannot have {completions} tasks"),
                 format!("use {REPLICAS_MAX} at most"),
@@ -21,7 +21,7 @@ pub(super) fn check(spec: &ServiceSpec) -> Result {
             max_concurrent: Some(0),
             ..
         } => {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 "mode.job.max_concurrent",
                 "a job with 0 tasks at a time never runs any",
                 "use 1 or more, or leave the limit out",
@@ -30,15 +30,15 @@ pub(super) fn check(spec: &ServiceSpec) -> Result {
         Mode::ReplicatedJob { .. } | Mode::GlobalJob => {}
     }
     if spec.task.restart.condition == RestartCondition::Any {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "task.restart.condition",
-            "a job cannot have the restart condition any, because its tasks are to end",
+            "a job cannot have the restart condition any, because its tasks run to completion",
             "use on-failure or none",
         ));
     }
     for (name, config) in [("update", &spec.update), ("rollback", &spec.rollback)] {
         if *config != UpdateConfig::default() {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 name,
                 format!(
                     "a job cannot have {name} settings, because a change runs all its tasks again"
@@ -83,7 +83,7 @@ mod tests {
             sentences += &format!("\n{}: {invalid}", invalid.field);
         }
         expect![[r#"
-            a job cannot have the restart condition any, because its tasks are to end; use on-failure or none
+            a job cannot have the restart condition any, because its tasks run to completion; use on-failure or none
             mode.job.completions: a job cannot have 10001 tasks; use 10000 at most
             mode.job.max_concurrent: a job with 0 tasks at a time never runs any; use 1 or more, or leave the limit out
             update: a job cannot have update settings, because a change runs all its tasks again; leave them out

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Invalid, LIST_MAX, Result, count};
-use crate::{container::ContainerSpec, parse::Quoted, show};
+use super::{LIST_MAX, Result, ValidationError, count};
+use crate::{container::ContainerSpec, parse::QuotedInput, show};
 
 const KEY_BYTES_MAX: usize = 255;
 /// Enough for the rules that proxies read from labels.
@@ -21,16 +21,19 @@ pub(super) fn check(field: &str, whose: &str, labels: &BTreeMap<String, String>)
             || key.len() > KEY_BYTES_MAX
             || key.contains(|c: char| c.is_whitespace() || c.is_control())
         {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 field,
-                format!("a {whose} label cannot be called {}", Quoted(key)),
+                format!("a {whose} label cannot be called {}", QuotedInput(key)),
                 format!("use 1 to {KEY_BYTES_MAX} characters without spaces"),
             ));
         }
         if value.len() > VALUE_BYTES_MAX {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 field,
-                format!("the value of the {whose} label {} is too long", Quoted(key)),
+                format!(
+                    "the value of the {whose} label {} is too long",
+                    QuotedInput(key)
+                ),
                 format!("keep it to {}", show::bytes(VALUE_BYTES_MAX as u64)),
             ));
         }
@@ -38,18 +41,18 @@ pub(super) fn check(field: &str, whose: &str, labels: &BTreeMap<String, String>)
     Ok(())
 }
 
-/// Refuses labels with a reserved name. The executor would replace the user's value with its own.
+/// Rejects labels with a reserved name. The executor would replace the user's value with its own.
 pub(super) fn none_reserved(field: &str, labels: &BTreeMap<String, String>) -> Result {
     match labels
         .keys()
         .find(|key| key.starts_with(ContainerSpec::RESERVED_LABELS))
     {
         None => Ok(()),
-        Some(key) => Err(Invalid::new(
+        Some(key) => Err(ValidationError::new(
             field,
             format!(
                 "the container label {} is reserved for the cluster",
-                Quoted(key)
+                QuotedInput(key)
             ),
             format!(
                 "use a name that does not start with {}",

@@ -3,11 +3,11 @@
 use crate::volume::{SCOPE_CLUSTER, SCOPE_LABEL, SCOPE_NODE};
 use std::collections::BTreeSet;
 
-use super::{Invalid, LIST_MAX, Result, count, labels, no_zero_byte, placeholders};
+use super::{LIST_MAX, Result, ValidationError, count, labels, no_zero_byte, placeholders};
 use crate::{
     mount::{Mount, MountSource, TMPFS_OPTIONS, VolumeOptions, is_tmpfs_option, plain_path},
-    parse::Quoted,
-    placeholder::Values,
+    parse::QuotedInput,
+    placeholder::PlaceholderValues,
 };
 
 /// The kernel has to set up every mount before the container can start.
@@ -17,14 +17,14 @@ const VOLUME_BYTES_MAX: usize = 255;
 const MODE_MAX: u32 = 0o7777;
 const FIELD: &str = "task.container.mounts";
 
-pub(super) fn check(mounts: &[Mount], example: &Values<'_>) -> Result {
+pub(super) fn check(mounts: &[Mount], example: &PlaceholderValues<'_>) -> Result {
     count(FIELD, "mounts", mounts.len(), MOUNTS_MAX)?;
     let mut targets = BTreeSet::new();
     for mount in mounts {
         placeholders::check(FIELD, &mount.target)?;
         let filled = example.fill_mount(mount);
         if !is_path(&filled.target) || plain_path(&filled.target) == "/" {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 FIELD,
                 format!(
                     "nothing can be mounted at {} in the container",
@@ -35,9 +35,9 @@ pub(super) fn check(mounts: &[Mount], example: &Values<'_>) -> Result {
         }
         let target = plain_path(&mount.target);
         if targets.contains(&target) {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 FIELD,
-                format!("two mounts have the target {}", Quoted(&target)),
+                format!("two mounts have the target {}", QuotedInput(&target)),
                 "give each a path of its own",
             ));
         }
@@ -66,11 +66,12 @@ fn volume(name: &str, filled: &str) -> Result {
     if name.is_empty() || is_volume_name(filled) {
         return Ok(());
     }
-    let to_do = match filled.contains('/') {
-        true => "use type=bind for a folder on the host",
-        false => "use 2 to 255 letters, digits, _, . and -, starting with a letter or digit",
+    let to_do = if filled.contains('/') {
+        "use type=bind for a directory on the host"
+    } else {
+        "use 2 to 255 letters, digits, _, . and -, starting with a letter or digit"
     };
-    Err(Invalid::new(
+    Err(ValidationError::new(
         FIELD,
         format!(
             "a volume cannot be called {}",
@@ -84,9 +85,9 @@ fn volume(name: &str, filled: &str) -> Result {
 pub fn named_volume(name: &str, labels: &std::collections::BTreeMap<String, String>) -> Result {
     if !is_volume_name(name) {
         let to_do = "use 2 to 255 letters, digits, _, . and -, starting with a letter or digit";
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "name",
-            format!("a volume cannot be called {}", Quoted(name)),
+            format!("a volume cannot be called {}", QuotedInput(name)),
             to_do,
         ));
     }
@@ -98,23 +99,23 @@ fn volume_options(options: &VolumeOptions) -> Result {
         .driver
         .contains(|c: char| c.is_whitespace() || c.is_control())
     {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             FIELD,
-            format!("{} is not a volume driver", Quoted(&options.driver)),
+            format!("{} is not a volume driver", QuotedInput(&options.driver)),
             "use local, or the name of a plugin that the nodes have",
         ));
     }
     labels::check(FIELD, "volume", &options.labels)?;
     if let Some(scope) = options.labels.get(SCOPE_LABEL) {
         if ![SCOPE_CLUSTER, SCOPE_NODE].contains(&scope.as_str()) {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 FIELD,
-                format!("{} is not a scope of a volume", Quoted(scope)),
+                format!("{} is not a scope of a volume", QuotedInput(scope)),
                 "use cluster or node",
             ));
         }
         if scope == SCOPE_CLUSTER && !options.is_local() {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 FIELD,
                 "a volume with a driver or with driver options cannot be pinned",
                 "remove its scope",
@@ -144,7 +145,7 @@ fn bind(path: &str, filled: &str) -> Result {
     if is_path(filled) {
         return Ok(());
     }
-    Err(Invalid::new(
+    Err(ValidationError::new(
         FIELD,
         format!(
             "{} is not a valid path on the host",
@@ -158,15 +159,15 @@ fn tmpfs(source: &MountSource) -> Result {
     match source {
         MountSource::Tmpfs {
             mode: Some(mode), ..
-        } if *mode > MODE_MAX => Err(Invalid::new(
+        } if *mode > MODE_MAX => Err(ValidationError::new(
             FIELD,
-            format!("{mode:o} is not a mode of a folder"),
+            format!("{mode:o} is not a mode of a directory"),
             "use an octal mode such as 1777",
         )),
         MountSource::Tmpfs { size_bytes, .. }
             if *size_bytes > crate::resources::MEMORY_BYTES_MAX =>
         {
-            Err(Invalid::new(
+            Err(ValidationError::new(
                 FIELD,
                 "a tmpfs is larger than any machine's memory",
                 "make it smaller",
@@ -176,9 +177,9 @@ fn tmpfs(source: &MountSource) -> Result {
             count(FIELD, "options of a tmpfs", options.len(), LIST_MAX)?;
             let unknown = options.iter().find(|option| !is_tmpfs_option(option));
             unknown.map_or(Ok(()), |option| {
-                Err(Invalid::new(
+                Err(ValidationError::new(
                     FIELD,
-                    format!("{} is not an option of a tmpfs", Quoted(option)),
+                    format!("{} is not an option of a tmpfs", QuotedInput(option)),
                     format!("choose from {TMPFS_OPTIONS}"),
                 ))
             })

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
-use super::{Invalid, LIST_MAX, NAME_BYTES_MAX, Result, count, labels};
+use super::{LIST_MAX, NAME_BYTES_MAX, Result, ValidationError, count, labels};
 use crate::{
     network::{AddressPool, ForeignContainer, NetworkAttachment, NetworkSpec, Subnet},
-    parse::Quoted,
+    parse::QuotedInput,
     service::ServiceSpec,
 };
 
@@ -19,7 +19,7 @@ const MTU_MIN: u16 = 576;
 const MTU_MAX: u16 = 9_000;
 /// Maximum length of a container's id and name. Ids have 64 characters.
 const CONTAINER_BYTES_MAX: usize = 255;
-/// Maximum number of further names and of name servers of one container, which every manager stores.
+/// Maximum number of further names and of DNS servers of one container, which every manager stores.
 const ALIASES_MAX: usize = 16;
 /// Names that docker gives to networks of another kind.
 const RESERVED: [&str; 5] = ["bridge", "default", "host", "ingress", "none"];
@@ -30,7 +30,7 @@ pub fn network_spec(spec: &NetworkSpec) -> Result {
     labels::check("labels", "network", &spec.labels)?;
     spec.subnet.map_or(Ok(()), subnet)?;
     if spec.subnet.is_none() && (spec.gateway.is_some() || spec.ip_range.is_some()) {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "subnet",
             "a gateway or a range of addresses needs a subnet",
             "add one, like --subnet 10.9.0.0/24",
@@ -39,7 +39,7 @@ pub fn network_spec(spec: &NetworkSpec) -> Result {
     if let (Some(within), Some(gateway)) = (spec.subnet, spec.gateway)
         && (!within.contains(gateway) || [within.first(), within.last()].contains(&gateway))
     {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "gateway",
             format!("{gateway} is not an address for a host in {within}"),
             "choose one between the first and the last address, or leave it out",
@@ -48,14 +48,14 @@ pub fn network_spec(spec: &NetworkSpec) -> Result {
     if let (Some(within), Some(range)) = (spec.subnet, spec.ip_range)
         && !within.covers(range)
     {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "ip_range",
             format!("the range {range} is not a part of {within}"),
             "choose a part of the subnet, or leave it out",
         ));
     }
     match spec.mtu {
-        Some(mtu) if !(MTU_MIN..=MTU_MAX).contains(&mtu) => Err(Invalid::new(
+        Some(mtu) if !(MTU_MIN..=MTU_MAX).contains(&mtu) => Err(ValidationError::new(
             "mtu",
             format!("packets cannot have a size of {mtu} bytes"),
             format!("use an MTU of {MTU_MIN} to {MTU_MAX}, or leave it out"),
@@ -74,14 +74,14 @@ fn name(name: &str) -> Result {
         || !is_end(bytes.first())
         || !is_end(bytes.last())
     {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "name",
-            format!("a network cannot be called {}", Quoted(name)),
+            format!("a network cannot be called {}", QuotedInput(name)),
             to_do,
         ));
     }
     if RESERVED.contains(&name.to_ascii_lowercase().as_str()) {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "name",
             format!("the name {name} stands for a network of docker's own"),
             "choose another name",
@@ -92,7 +92,7 @@ fn name(name: &str) -> Result {
 
 fn subnet(subnet: Subnet) -> Result {
     if !(PREFIX_MIN..=PREFIX_MAX).contains(&subnet.prefix()) {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "subnet",
             format!("subnet {subnet} has the wrong size"),
             format!("use a prefix of {PREFIX_MIN} to {PREFIX_MAX} bits, like 10.9.0.0/24"),
@@ -106,7 +106,7 @@ fn subnet(subnet: Subnet) -> Result {
             || address.octets()[0] >= 224
     };
     if is_special(first) || is_special(subnet.last()) {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "subnet",
             format!("the addresses of {subnet} have a special meaning"),
             "use private addresses, like 10.9.0.0/24",
@@ -122,7 +122,7 @@ pub(super) fn address_pool(pool: AddressPool) -> Result {
     if (shortest..=PREFIX_MAX).contains(&pool.prefix) {
         return Ok(());
     }
-    Err(Invalid::new(
+    Err(ValidationError::new(
         "address_pool",
         format!(
             "{} cannot be divided into subnets with a prefix of {} bits",
@@ -142,13 +142,14 @@ pub(super) fn check_host(spec: &ServiceSpec) -> Result {
         (false, _) => "task.networks",
         (true, false) => "ports",
     };
-    match spec.task.container.options.host_network {
-        false => Ok(()),
-        true => Err(Invalid::new(
+    if spec.task.container.options.host_network {
+        Err(ValidationError::new(
             field,
             "a service in the network of its nodes can have no other network and no published ports",
-            "leave them out, because its programs already listen at the addresses of the nodes",
-        )),
+            "leave them out, because its processes already listen at the addresses of the nodes",
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -159,24 +160,24 @@ pub(super) fn check_attachments(networks: &[NetworkAttachment]) -> Result {
     for attachment in networks {
         let network = &attachment.network;
         if network.is_empty() {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 field,
                 "a network has no name",
                 "name one that `muster network ls` lists",
             ));
         }
         if !known.insert(network) {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 field,
-                format!("network {} is given twice", Quoted(network)),
+                format!("network {} is given twice", QuotedInput(network)),
                 "leave one of them out",
             ));
         }
         count(field, "aliases", attachment.aliases.len(), LIST_MAX)?;
         if let Some(alias) = attachment.aliases.iter().find(|alias| !is_alias(alias)) {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 field,
-                format!("{} cannot be the alias of a service", Quoted(alias)),
+                format!("{} cannot be the alias of a service", QuotedInput(alias)),
                 "use letters, digits, -, _ and dots",
             ));
         }
@@ -194,7 +195,7 @@ pub fn foreign_container(container: &ForeignContainer) -> Result {
         name_servers,
     } = container;
     if id.is_empty() || id.len() > CONTAINER_BYTES_MAX || name.len() > CONTAINER_BYTES_MAX {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "container",
             format!("its id or its name does not have 1 to {CONTAINER_BYTES_MAX} characters"),
             "rename it with `docker rename`",
@@ -203,15 +204,15 @@ pub fn foreign_container(container: &ForeignContainer) -> Result {
     count("aliases", "aliases", aliases.len(), ALIASES_MAX)?;
     count(
         "name_servers",
-        "name servers",
+        "DNS servers",
         name_servers.len(),
         ALIASES_MAX,
     )?;
     match aliases.iter().find(|alias| !is_alias(alias)) {
         None => Ok(()),
-        Some(alias) => Err(Invalid::new(
+        Some(alias) => Err(ValidationError::new(
             "aliases",
-            format!("{} cannot be the alias of a container", Quoted(alias)),
+            format!("{} cannot be the alias of a container", QuotedInput(alias)),
             "use letters, digits, -, _ and dots",
         )),
     }
@@ -233,7 +234,7 @@ mod tests {
     use super::*;
     use crate::endpoint::{PortConfig, Protocol, PublishMode};
 
-    fn refused(change: impl FnOnce(&mut NetworkSpec)) -> String {
+    fn rejected(change: impl FnOnce(&mut NetworkSpec)) -> String {
         let mut spec = NetworkSpec::new("app");
         spec.subnet = "10.9.0.0/24".parse().ok();
         change(&mut spec);
@@ -244,35 +245,35 @@ mod tests {
     fn rules_of_networks() {
         assert_eq!(network_spec(&NetworkSpec::new("app_1.x")), Ok(()));
         let cases = [
-            (refused(|s| s.name.clear()), "cannot be called \"\""),
-            (refused(|s| s.name = "Host".into()), "docker's own"),
+            (rejected(|s| s.name.clear()), "cannot be called \"\""),
+            (rejected(|s| s.name = "Host".into()), "docker's own"),
             (
-                refused(|s| s.subnet = "10.9.0.0/31".parse().ok()),
+                rejected(|s| s.subnet = "10.9.0.0/31".parse().ok()),
                 "wrong size",
             ),
             (
-                refused(|s| s.subnet = "127.9.0.0/24".parse().ok()),
+                rejected(|s| s.subnet = "127.9.0.0/24".parse().ok()),
                 "special meaning",
             ),
             (
-                refused(|s| s.subnet = "224.0.0.0/8".parse().ok()),
+                rejected(|s| s.subnet = "224.0.0.0/8".parse().ok()),
                 "special meaning",
             ),
             (
-                refused(|s| s.gateway = Some([10, 9, 0, 0].into())),
+                rejected(|s| s.gateway = Some([10, 9, 0, 0].into())),
                 "not an address for a host",
             ),
             (
-                refused(|s| s.gateway = Some([10, 8, 0, 1].into())),
+                rejected(|s| s.gateway = Some([10, 8, 0, 1].into())),
                 "not an address for a host",
             ),
             (
-                refused(|s| s.ip_range = "10.0.0.0/8".parse().ok()),
+                rejected(|s| s.ip_range = "10.0.0.0/8".parse().ok()),
                 "not a part of",
             ),
-            (refused(|s| s.mtu = Some(500)), "576 to 9000"),
+            (rejected(|s| s.mtu = Some(500)), "576 to 9000"),
             (
-                refused(|s| {
+                rejected(|s| {
                     s.gateway = Some([10, 9, 0, 1].into());
                     s.subnet = None;
                 }),
@@ -339,8 +340,8 @@ mod tests {
             aliases: Vec::new(),
         });
         for (spec, field) in [(&spec, "task.networks"), (&published, "ports")] {
-            let refused = check_host(spec).map_err(|invalid| invalid.field);
-            assert_eq!(refused, Err(field.to_owned()));
+            let rejected = check_host(spec).map_err(|invalid| invalid.field);
+            assert_eq!(rejected, Err(field.to_owned()));
         }
         spec.task.container.options.host_network = false;
         assert_eq!(check_host(&spec), Ok(()));

@@ -1,25 +1,29 @@
 //! Swarm's placeholders, which specs keep as they were written.
 
-use super::{Invalid, Result};
-use crate::{parse::Quoted, placeholder};
+use super::{Result, ValidationError};
+use crate::{parse::QuotedInput, placeholder};
 
 /// Checks that no placeholder is misspelt.
 pub(super) fn check(field: &str, text: &str) -> Result {
     match placeholder::misspelt(text) {
         None => Ok(()),
-        Some(wrong) => Err(Invalid::new(
+        Some(wrong) => Err(ValidationError::new(
             field,
-            format!("muster cannot fill in the placeholder {}", Quoted(wrong)),
+            format!(
+                "muster cannot fill in the placeholder {}",
+                QuotedInput(wrong)
+            ),
             placeholder::ACCEPTED,
         )),
     }
 }
 
-/// Formats a user's text for a message. Includes the text with its placeholders filled in, if that
+/// Formats a user's value for a message. Includes the value with its placeholders filled in, if that
 /// is different.
 pub(super) fn shown(text: &str, filled: &str) -> String {
-    match text == filled {
-        true => Quoted(text).to_string(),
-        false => format!("{} (from {})", Quoted(filled), Quoted(text)),
+    if text == filled {
+        QuotedInput(text).to_string()
+    } else {
+        format!("{} (from {})", QuotedInput(filled), QuotedInput(text))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Invalid, Result, count};
+use super::{Result, ValidationError, count};
 use crate::endpoint::{EndpointSpec, PublishMode};
 
 /// Every ingress port is a listener on every node.
@@ -13,14 +13,14 @@ pub(super) fn check(endpoint: &EndpointSpec) -> Result {
     let mut unnumbered = BTreeSet::new();
     for (index, port) in endpoint.ports.iter().enumerate() {
         if port.target == 0 {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 "ports",
                 "a published port leads to port 0 of the container",
                 "name the port the container listens on",
             ));
         }
         if port.host_ip.is_some() && port.mode != PublishMode::Host {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 "ports",
                 format!(
                     "port {}/{} of the container is published on one address, but ingress mode uses every address",
@@ -33,7 +33,7 @@ pub(super) fn check(endpoint: &EndpointSpec) -> Result {
         // container.
         let earlier = &endpoint.ports[..index];
         if earlier.iter().any(|other| port.conflicts_with(other)) {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 "ports",
                 format!(
                     "port {}/{} is published twice",
@@ -43,7 +43,7 @@ pub(super) fn check(endpoint: &EndpointSpec) -> Result {
             ));
         }
         if port.published == 0 && !unnumbered.insert(port) {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 "ports",
                 format!(
                     "port {}/{} of the container is published twice without a fixed port",

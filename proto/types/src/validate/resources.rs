@@ -1,14 +1,14 @@
 //! Limits and reservations.
 
-use super::{Invalid, Result};
+use super::{Result, ValidationError};
 use crate::{
     resources::{MEMORY_BYTES_MAX, NANO_CPUS_MAX, PIDS_MAX, ResourceRequirements},
     show,
 };
 
-/// Docker Engine refuses lower limits.
+/// Docker Engine rejects lower limits.
 const MEMORY_LIMIT_BYTES_MIN: u64 = 6 << 20;
-/// The kernel refuses lower limits. They give a quota below 1 ms in the period of 100 ms that
+/// The kernel rejects lower limits. They give a quota below 1 ms in the period of 100 ms that
 /// Docker Engine sets.
 const LIMIT_NANO_CPUS_MIN: u64 = 10_000_000;
 
@@ -18,7 +18,7 @@ pub(super) fn check(resources: &ResourceRequirements) -> Result {
         if value <= max {
             Ok(())
         } else {
-            Err(Invalid::new(
+            Err(ValidationError::new(
                 field,
                 format!("the {what} is more than any machine has"),
                 "lower it",
@@ -56,7 +56,7 @@ pub(super) fn check(resources: &ResourceRequirements) -> Result {
         MEMORY_BYTES_MAX,
     )?;
     if (1..LIMIT_NANO_CPUS_MIN).contains(&limits.nano_cpus) {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "task.limits.nano_cpus",
             format!(
                 "a limit of {} cpu is too small to run anything",
@@ -66,7 +66,7 @@ pub(super) fn check(resources: &ResourceRequirements) -> Result {
         ));
     }
     if (1..MEMORY_LIMIT_BYTES_MIN).contains(&limits.memory_bytes) {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "task.limits.memory_bytes",
             format!(
                 "a memory limit of {} is too small to run anything",
@@ -82,7 +82,11 @@ pub(super) fn check(resources: &ResourceRequirements) -> Result {
             show::cpus(reservations.nano_cpus),
         );
         let happened = format!("the cpu limit of {limit} is below the {reserved} reserved");
-        return Err(Invalid::new("task.limits.nano_cpus", happened, to_do));
+        return Err(ValidationError::new(
+            "task.limits.nano_cpus",
+            happened,
+            to_do,
+        ));
     }
     if limits.memory_bytes != 0 && limits.memory_bytes < reservations.memory_bytes {
         let (limit, reserved) = (
@@ -90,7 +94,11 @@ pub(super) fn check(resources: &ResourceRequirements) -> Result {
             show::bytes(reservations.memory_bytes),
         );
         let happened = format!("the memory limit of {limit} is below the {reserved} reserved");
-        return Err(Invalid::new("task.limits.memory_bytes", happened, to_do));
+        return Err(ValidationError::new(
+            "task.limits.memory_bytes",
+            happened,
+            to_do,
+        ));
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Settings of updates and rollbacks.
 
-use super::{Invalid, Result, SERVICE_WAIT_MAX, at_most};
+use super::{Result, SERVICE_WAIT_MAX, ValidationError, at_most};
 use crate::{
     isolation::OnIsolation,
     rollout::{UpdateConfig, UpdateOrder},
@@ -10,7 +10,7 @@ use crate::{
 /// `kind` is `update` or `rollback`.
 pub(super) fn check(kind: &str, config: &UpdateConfig, on_isolation: OnIsolation) -> Result {
     if (config.order, on_isolation) == (UpdateOrder::StartFirst, OnIsolation::Stop) {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             format!("{kind}.order"),
             format!(
                 "the {kind} order start-first runs two tasks of a slot at once, but --on-isolation stop allows only one"
@@ -19,7 +19,7 @@ pub(super) fn check(kind: &str, config: &UpdateConfig, on_isolation: OnIsolation
         ));
     }
     if config.parallelism > REPLICAS_MAX {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             format!("{kind}.parallelism"),
             format!(
                 "the {kind} parallelism of {} is above the maximum number of replicas",
@@ -29,14 +29,14 @@ pub(super) fn check(kind: &str, config: &UpdateConfig, on_isolation: OnIsolation
         ));
     }
     if kind == "rollback" && config.canary > 0 {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "rollback.canary",
             "a rollback cannot have canaries, because it returns to a version that is known to work",
             "leave them out",
         ));
     }
     if config.canary > REPLICAS_MAX {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             format!("{kind}.canary"),
             format!(
                 "{} canaries are more than the maximum number of replicas",
@@ -45,9 +45,9 @@ pub(super) fn check(kind: &str, config: &UpdateConfig, on_isolation: OnIsolation
             "use one or a few",
         ));
     }
-    // Refuses NaN, too.
+    // Rejects NaN, too.
     if !(0.0..=1.0).contains(&config.max_failure_ratio) {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             format!("{kind}.max_failure_ratio"),
             format!(
                 "the {kind} failure ratio {} is not from 0 to 1",

@@ -344,14 +344,14 @@ fn every_rule_has_a_sentence() {
     for (place, change) in BROKEN.iter().enumerate() {
         let mut spec = ServiceSpec::new("web", "app:1.0");
         change(&mut spec);
-        told(&mut sentences, place, judged(&spec));
+        record(&mut sentences, place, judged(&spec));
     }
     for (place, change) in BROKEN_NODES.iter().enumerate() {
         let mut node = NodeChange::default();
         change(&mut node);
-        told(&mut sentences, place, node_change(&node));
+        record(&mut sentences, place, node_change(&node));
     }
-    told(
+    record(
         &mut sentences,
         0,
         new_variables(&["A=1".to_owned(), "B={{.Task.Foo}}".to_owned()]),
@@ -365,10 +365,10 @@ fn judged(spec: &ServiceSpec) -> Result {
     service_spec(spec, bytes)
 }
 
-fn told(sentences: &mut String, place: usize, judged: Result) {
+fn record(sentences: &mut String, place: usize, judged: Result) {
     match judged {
         Ok(()) => panic!("change {place} breaks no rule"),
-        Err(Invalid { field, text }) => {
+        Err(ValidationError { field, text }) => {
             let field = if field.is_empty() { "(spec)" } else { &field };
             writeln!(sentences, "{field}\n    {text}").expect("a String takes everything");
         }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::Refusal;
+use super::FilterFailure;
 
 /// Nodes are given by the names that users know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,7 +12,8 @@ pub enum VolumeObstacle {
     /// The volume's node does not take the task.
     Node {
         node: String,
-        refusal: Refusal,
+        #[serde(rename = "refusal")]
+        rejection: FilterFailure,
     },
     NodeRemoved {
         node: String,
@@ -38,6 +39,8 @@ pub enum VolumeObstacle {
     },
     /// After a restore or an upgrade, the nodes have not all reported their volumes yet.
     Unconfirmed,
+    /// A move, a backup or a restore has stopped the tasks of the volume.
+    Held,
 }
 
 impl VolumeObstacle {
@@ -46,19 +49,19 @@ impl VolumeObstacle {
     pub fn describe(&self, name: &str) -> String {
         let reset = format_args!("start empty with `muster volume reset {name}`");
         match self {
-            Self::Node { node, refusal } => {
-                let next = Next {
+            Self::Node { node, rejection } => {
+                let next = NextStep {
                     name,
                     node,
-                    refusal,
+                    rejection,
                 };
                 format!(
                     "volume {name} is on node {node}, which {}{next}",
-                    refusal.told_of(1)
+                    rejection.describe_for(1)
                 )
             }
             Self::NodeRemoved { node } => format!(
-                "volume {name} is on node {node}, which has left the cluster; join that host again, load a copy with \
+                "volume {name} is on node {node}, which has left the cluster; join that host again, restore a backup, load a copy with \
                  `muster volume import {name}`, or {reset}"
             ),
             Self::Missing { node } => format!(
@@ -76,13 +79,14 @@ impl VolumeObstacle {
                 other_node,
             } => format!(
                 "volume {name} is on node {node}, but volume {other} is on node {other_node}; move one of them with \
-                 `muster volume export` and `muster volume import --node`"
+                 `muster volume move`"
             ),
             Self::Writer { node, task } => {
                 format!(
                     "volume {name} on node {node} is in use until task {task} of a removed service has stopped"
                 )
             }
+            Self::Held => format!("volume {name} is being moved, backed up or restored"),
             Self::Unconfirmed => {
                 format!("the nodes have not all reported their copies of volume {name} yet")
             }
@@ -90,47 +94,47 @@ impl VolumeObstacle {
     }
 }
 
-/// The next step for a volume whose node refuses the task.
-struct Next<'a> {
+/// The next step for a volume whose node rejects the task.
+struct NextStep<'a> {
     name: &'a str,
     node: &'a str,
-    refusal: &'a Refusal,
+    rejection: &'a FilterFailure,
 }
 
-impl fmt::Display for Next<'_> {
+impl fmt::Display for NextStep<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             name,
             node,
-            refusal,
+            rejection,
         } = self;
-        let moving = "move the data with `muster volume export` and `muster volume import --node`";
-        match refusal {
-            Refusal::NodeDown => write!(
+        let moving = "move the data with `muster volume move`";
+        match rejection {
+            FilterFailure::NodeDown => write!(
                 out,
-                "; start that host, or give up the data with `muster volume reset {name}`"
+                "; start that host, run `muster volume restore {name}`, or give up the data with `muster volume reset {name}`"
             ),
-            Refusal::NodePaused | Refusal::NodeDrained => {
+            FilterFailure::NodePaused | FilterFailure::NodeDrained => {
                 write!(
                     out,
                     "; run `muster node update --availability active {node}`, or {moving}"
                 )
             }
-            Refusal::Constraint(_) => write!(out, "; change the constraint, or {moving}"),
-            Refusal::Platform(_) => write!(out, "; choose another image, or {moving}"),
-            Refusal::Cpu { .. }
-            | Refusal::Memory { .. }
-            | Refusal::HostPort(_)
-            | Refusal::MaxReplicas(_) => {
+            FilterFailure::Constraint(_) => write!(out, "; change the constraint, or {moving}"),
+            FilterFailure::Platform(_) => write!(out, "; choose another image, or {moving}"),
+            FilterFailure::Cpu { .. }
+            | FilterFailure::Memory { .. }
+            | FilterFailure::HostPort(_)
+            | FilterFailure::MaxReplicas(_) => {
                 write!(
                     out,
                     "; make room there, or give each replica a volume of its own with {{{{.Task.Slot}}}}"
                 )
             }
-            Refusal::NodeUnknown
-            | Refusal::EngineUnavailable(_)
-            | Refusal::NetworksUnavailable(_)
-            | Refusal::TooOld => Ok(()),
+            FilterFailure::NodeUnknown
+            | FilterFailure::EngineUnavailable(_)
+            | FilterFailure::NetworksUnavailable(_)
+            | FilterFailure::TooOld => Ok(()),
         }
     }
 }

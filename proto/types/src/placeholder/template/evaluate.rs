@@ -1,15 +1,15 @@
 //! Evaluates a template for one task.
 //!
 //! Values are compared and formatted by their text. `eq .Task.Slot 1` and `printf "%02d" .Task.Slot`
-//! therefore work, although Swarm's slot is a string and Go refuses both.
+//! therefore work, although Swarm's slot is a string and Go rejects both.
 
 use std::{borrow::Cow, fmt::Write};
 
 use super::{Expression, Function, Node, Template};
 use crate::{
     placeholder::{
-        Field, Values,
-        content::{ContentError, Lookup},
+        Field, PlaceholderValues,
+        content::{ContentError, ContentLookup},
     },
     show,
 };
@@ -20,9 +20,9 @@ const WIDTH_MAX: usize = 256;
 /// The inputs of an evaluation.
 #[derive(Clone, Copy)]
 pub(in crate::placeholder) struct Scope<'a> {
-    pub(in crate::placeholder) values: &'a Values<'a>,
+    pub(in crate::placeholder) values: &'a PlaceholderValues<'a>,
     /// `None` for a spec, whose templates cannot call `env`, `secret` or `config`.
-    pub(in crate::placeholder) lookup: Option<&'a dyn Lookup>,
+    pub(in crate::placeholder) lookup: Option<&'a dyn ContentLookup>,
     /// Maximum size of the output, and of all arguments of one call.
     pub(in crate::placeholder) bytes_max: usize,
 }
@@ -136,7 +136,7 @@ impl Scope<'_> {
             return Ok(Value::string(""));
         };
         let is_equal = || rest.iter().any(|other| other.text == first.text);
-        let look_up = |read: &dyn Fn(&dyn Lookup) -> Result<String, ContentError>| {
+        let look_up = |read: &dyn Fn(&dyn ContentLookup) -> Result<String, ContentError>| {
             self.lookup
                 .map_or(Ok(String::new()), read)
                 .map(Value::string)
@@ -213,14 +213,14 @@ mod tests {
     use proptest::prelude::*;
 
     use crate::{
-        placeholder::{Values, has_logic, misspelt},
+        placeholder::{PlaceholderValues, has_logic, misspelt},
         service::ServiceSpec,
     };
 
     fn filled(text: &str) -> String {
         let mut spec = ServiceSpec::new("db", "db:1");
         spec.labels.insert("zone".to_owned(), "a".to_owned());
-        Values::example(&spec).fill(text).into_owned()
+        PlaceholderValues::example(&spec).fill(text).into_owned()
     }
 
     #[test]

@@ -35,7 +35,7 @@ enum Token<'a> {
     Pipe,
 }
 
-/// The text between a pair of double braces.
+/// The tokens between a pair of double braces.
 struct Action<'a> {
     /// With its braces.
     source: &'a str,
@@ -139,7 +139,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// Returns the length of the text before the closing braces, which quotes can contain.
+/// Returns the length of the input before the closing braces, which quotes can contain.
 fn length(inside: &str) -> Option<usize> {
     let comment = inside.strip_prefix('-').unwrap_or(inside).trim_start();
     if comment.starts_with("/*") {

@@ -1,7 +1,7 @@
 //! Names of capabilities.
 
-use super::super::{Invalid, LIST_MAX, Result, count};
-use crate::parse::Quoted;
+use super::super::{LIST_MAX, Result, ValidationError, count};
+use crate::parse::QuotedInput;
 
 /// Linux's capabilities, in the order of their numbers.
 const NAMES: [&str; 41] = [
@@ -55,9 +55,9 @@ pub(super) fn check(field: &str, names: &[String]) -> Result {
         let upper = name.to_ascii_uppercase();
         let short = upper.strip_prefix("CAP_").unwrap_or(&upper);
         if short != "ALL" && !NAMES.contains(&short) {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 field,
-                format!("there is no capability {}", Quoted(name)),
+                format!("there is no capability {}", QuotedInput(name)),
                 "use a name like NET_ADMIN or CAP_SYS_TIME, or ALL",
             ));
         }

@@ -1,9 +1,11 @@
 //! Settings that only the engine acts on.
 
-use super::super::{Invalid, LIST_MAX, Result, count, no_zero_byte};
+use std::collections::BTreeMap;
+
+use super::super::{LIST_MAX, Result, ValidationError, count, no_zero_byte};
 use crate::{
-    engine_options::{EngineOptions, OOM_SCORE_MAX},
-    parse::Quoted,
+    engine_options::{EngineOptions, LogDriver, OOM_SCORE_MAX},
+    parse::QuotedInput,
 };
 
 /// Kernel settings that a container has for itself. All others belong to the whole node.
@@ -21,12 +23,23 @@ const SYSCTLS: [&str; 9] = [
 const SYSCTL_PREFIXES: [&str; 2] = ["net.", "fs.mqueue."];
 
 pub(super) fn check(options: &EngineOptions) -> Result {
-    sysctls(options)?;
-    log(options)?;
-    groups(options)?;
-    let score = options.oom_score_adj;
+    let EngineOptions {
+        sysctls,
+        log,
+        groups,
+        oom_score_adj,
+        // Every value is valid.
+        tty: _,
+        stdin_open: _,
+        // `networks::check_host` checks it.
+        host_network: _,
+    } = options;
+    check_sysctls(sysctls)?;
+    check_log(log)?;
+    check_groups(groups)?;
+    let score = *oom_score_adj;
     if !(-OOM_SCORE_MAX..=OOM_SCORE_MAX).contains(&score) {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "task.container.options.oom_score_adj",
             format!("an OOM score adjustment of {score} cannot be set"),
             format!("use -{OOM_SCORE_MAX} to {OOM_SCORE_MAX}"),
@@ -35,21 +48,21 @@ pub(super) fn check(options: &EngineOptions) -> Result {
     Ok(())
 }
 
-fn sysctls(options: &EngineOptions) -> Result {
+fn check_sysctls(sysctls: &BTreeMap<String, String>) -> Result {
     let field = "task.container.options.sysctls";
-    count(field, "sysctls", options.sysctls.len(), LIST_MAX)?;
-    for (name, value) in &options.sysctls {
+    count(field, "sysctls", sysctls.len(), LIST_MAX)?;
+    for (name, value) in sysctls {
         no_zero_byte(field, "sysctl", [name.as_str(), value])?;
         let is_own = SYSCTLS.contains(&name.as_str())
             || SYSCTL_PREFIXES
                 .iter()
                 .any(|prefix| name.starts_with(prefix));
         if !is_own {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 field,
                 format!(
                     "containers cannot set the sysctl {}, which belongs to the whole node",
-                    Quoted(name)
+                    QuotedInput(name)
                 ),
                 "set it on the nodes with `sysctl -w`, and remove it from the service",
             ));
@@ -58,16 +71,15 @@ fn sysctls(options: &EngineOptions) -> Result {
     Ok(())
 }
 
-fn log(options: &EngineOptions) -> Result {
+fn check_log(log: &LogDriver) -> Result {
     let field = "task.container.options.log";
-    let log = &options.log;
     if log
         .name
         .contains(|c: char| c.is_whitespace() || c.is_control())
     {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             field,
-            format!("{} is not a log driver", Quoted(&log.name)),
+            format!("{} is not a log driver", QuotedInput(&log.name)),
             "use a driver of the engine, like json-file, local or journald",
         ));
     }
@@ -77,16 +89,16 @@ fn log(options: &EngineOptions) -> Result {
         .try_for_each(|(key, value)| no_zero_byte(field, "log option", [key.as_str(), value]))
 }
 
-fn groups(options: &EngineOptions) -> Result {
+fn check_groups(groups: &[String]) -> Result {
     let field = "task.container.options.groups";
-    count(field, "groups", options.groups.len(), LIST_MAX)?;
+    count(field, "groups", groups.len(), LIST_MAX)?;
     let is_strange = |c: char| c.is_whitespace() || c.is_control() || c == ':';
     let strange = |group: &&String| group.is_empty() || group.contains(is_strange);
-    match options.groups.iter().find(strange) {
+    match groups.iter().find(strange) {
         None => Ok(()),
-        Some(group) => Err(Invalid::new(
+        Some(group) => Err(ValidationError::new(
             field,
-            format!("{} is not a group", Quoted(group)),
+            format!("{} is not a group", QuotedInput(group)),
             "write a name or a number, like video or 998",
         )),
     }

@@ -1,7 +1,9 @@
 //! Environment variables.
 
-use super::super::{Invalid, LIST_MAX, Result, count, no_zero_byte, placeholders as placeholder};
-use crate::{parse::Quoted, show};
+use super::super::{
+    LIST_MAX, Result, ValidationError, count, no_zero_byte, placeholders as placeholder,
+};
+use crate::{parse::QuotedInput, show};
 
 const FIELD: &str = "task.container.env";
 
@@ -17,22 +19,22 @@ pub(super) fn check(env: &[String]) -> Result {
     )?;
     for entry in env {
         if entry.is_empty() || entry.starts_with('=') {
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 FIELD,
                 format!(
                     "{} is an environment variable without a name",
-                    Quoted(entry)
+                    QuotedInput(entry)
                 ),
                 "write it like KEY=value",
             ));
         }
         if entry.len() > ENTRY_BYTES_MAX {
             let limit = show::bytes(ENTRY_BYTES_MAX as u64);
-            return Err(Invalid::new(
+            return Err(ValidationError::new(
                 FIELD,
                 format!(
                     "the environment variable {} is longer than {limit}",
-                    Quoted(entry)
+                    QuotedInput(entry)
                 ),
                 "move its value into a file of the image or a volume",
             ));

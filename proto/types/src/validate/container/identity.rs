@@ -1,19 +1,19 @@
 //! Identity of the process: user, working directory, host name.
 
-use super::super::{Invalid, Result, placeholders};
+use super::super::{Result, ValidationError, placeholders};
 use crate::{
     container::{ContainerSpec, HOSTNAME_BYTES_MAX},
-    parse::{Quoted, is_dns_name, is_typographic_quote},
-    placeholder::Values,
+    parse::{QuotedInput, is_dns_name, is_typographic_quote},
+    placeholder::PlaceholderValues,
 };
 
 const USER_BYTES_MAX: usize = 255;
 
-pub(super) fn check(container: &ContainerSpec, example: &Values<'_>) -> Result {
+pub(super) fn check(container: &ContainerSpec, example: &PlaceholderValues<'_>) -> Result {
     if let Some(user) = container.user.as_deref().filter(|user| !is_user(user)) {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "task.container.user",
-            format!("{} is not a user", Quoted(user)),
+            format!("{} is not a user", QuotedInput(user)),
             "write a name or a number, and a group after a colon if need be, like app or 1000:1000",
         ));
     }
@@ -22,11 +22,11 @@ pub(super) fn check(container: &ContainerSpec, example: &Values<'_>) -> Result {
         .as_deref()
         .filter(|path| !path.starts_with('/') || path.contains('\0'))
     {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "task.container.workdir",
             format!(
                 "the working directory {} is not an absolute path",
-                Quoted(workdir)
+                QuotedInput(workdir)
             ),
             "start it with /",
         ));
@@ -37,7 +37,7 @@ pub(super) fn check(container: &ContainerSpec, example: &Values<'_>) -> Result {
         .map_or(Ok(()), |name| hostname(name, example))
 }
 
-fn hostname(name: &str, example: &Values<'_>) -> Result {
+fn hostname(name: &str, example: &PlaceholderValues<'_>) -> Result {
     let field = "task.container.hostname";
     placeholders::check(field, name)?;
     let filled = example.fill(name);
@@ -45,14 +45,14 @@ fn hostname(name: &str, example: &Values<'_>) -> Result {
     if filled.len() <= HOSTNAME_BYTES_MAX && is_dns_name(&filled.replace('_', "0")) {
         return Ok(());
     }
-    Err(Invalid::new(
+    Err(ValidationError::new(
         field,
         format!("{} is not a host name", placeholders::shown(name, &filled)),
         "use up to 63 letters, digits, hyphens, underscores and dots, with a letter or digit at each end",
     ))
 }
 
-/// Returns whether the text is `USER[:GROUP]`. Both can be names or numbers.
+/// Returns whether the string is `USER[:GROUP]`. Both can be names or numbers.
 fn is_user(user: &str) -> bool {
     let is_strange = |c: char| c.is_whitespace() || c.is_control() || is_typographic_quote(c);
     let is_name = |name: &str| !name.is_empty() && !name.contains(is_strange);

@@ -1,15 +1,15 @@
 //! Names that the container knows: entries of its hosts file, and the settings of its resolver. They
-//! become lines of files, so no text may end a line.
+//! become lines of files, so none may contain a line break.
 
-use super::super::{Invalid, Result, count};
+use super::super::{Result, ValidationError, count};
 use crate::{
     container::ContainerSpec,
-    parse::{self, Quoted, is_dns_name},
+    parse::{self, QuotedInput, is_dns_name},
 };
 
 /// Enough for every database and every host of a small network.
 const HOSTS_MAX: usize = 256;
-/// Resolvers read at most three name servers and six search domains.
+/// Resolvers read at most three DNS servers and six search domains.
 const SERVERS_MAX: usize = 8;
 const SEARCH_MAX: usize = 6;
 const OPTIONS_MAX: usize = 16;
@@ -23,22 +23,22 @@ pub(super) fn check(container: &ContainerSpec) -> Result {
         HOSTS_MAX,
     )?;
     for host in &container.hosts {
-        parse::host_entry(host).map_err(|error| Invalid {
+        parse::host_entry(host).map_err(|error| ValidationError {
             field: field.to_owned(),
             text: error.to_string(),
         })?;
     }
     let dns = &container.dns;
     let field = "task.container.dns";
-    count(field, "name servers", dns.servers.len(), SERVERS_MAX)?;
+    count(field, "DNS servers", dns.servers.len(), SERVERS_MAX)?;
     count(field, "search domains", dns.search.len(), SEARCH_MAX)?;
     count(field, "resolver options", dns.options.len(), OPTIONS_MAX)?;
     // A single dot stands for no search domain, as in docker.
     let is_domain = |domain: &&String| *domain == "." || is_dns_name(domain.trim_end_matches('.'));
     if let Some(domain) = dns.search.iter().find(|domain| !is_domain(domain)) {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             field,
-            format!("{} is not a search domain", Quoted(domain)),
+            format!("{} is not a search domain", QuotedInput(domain)),
             "write it like example.org, or . for none",
         ));
     }
@@ -50,9 +50,9 @@ pub(super) fn check(container: &ContainerSpec) -> Result {
     };
     match dns.options.iter().find(|option| !is_option(option)) {
         None => Ok(()),
-        Some(option) => Err(Invalid::new(
+        Some(option) => Err(ValidationError::new(
             field,
-            format!("{} is not a resolver option", Quoted(option)),
+            format!("{} is not a resolver option", QuotedInput(option)),
             "write it like timeout:2; `man resolv.conf` lists them",
         )),
     }

@@ -1,4 +1,4 @@
-//! Invalid messages, and the field that each refusal names.
+//! Invalid messages, and the field that each rejection names.
 
 use muster_types::{
     assignment::{Assignment, Backend},
@@ -79,7 +79,7 @@ fn missing_fields_are_named() {
 }
 
 #[test]
-fn unset_and_unknown_choices_are_refused() {
+fn unset_and_unknown_choices_are_rejected() {
     update(|u| u.order = 0, "update.order is not set");
     update(
         |u| u.order = 77,
@@ -101,7 +101,7 @@ fn unset_and_unknown_choices_are_refused() {
 }
 
 #[test]
-fn numbers_out_of_range_are_refused() {
+fn numbers_out_of_range_are_rejected() {
     let port = |target, published| v1::PortConfig {
         protocol: v1::Protocol::Tcp.into(),
         target,
@@ -152,7 +152,7 @@ fn numbers_out_of_range_are_refused() {
 }
 
 #[test]
-fn unreadable_texts_are_refused() {
+fn unparsable_strings_are_rejected() {
     task(
         |t| t.placement.as_mut().expect("just made").constraints = vec!["node.zone".to_owned()],
         "task.placement.constraints[0] is not valid: invalid constraint \"node.zone\": it has neither == nor !=; write \
@@ -199,7 +199,7 @@ fn unreadable_texts_are_refused() {
 }
 
 #[test]
-fn a_lease_beyond_the_longest_duration_is_refused() {
+fn a_lease_beyond_the_longest_duration_is_rejected() {
     let wire = v1::ClusterSpec {
         lease_ms: u64::MAX,
         ..v1::ClusterSpec::from(&ClusterSpec::default())

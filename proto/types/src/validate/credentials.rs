@@ -1,9 +1,9 @@
-//! Logins at registries.
+//! Registry credentials.
 
-use super::{Invalid, Result};
+use super::{Result, ValidationError};
 use crate::{
-    parse::Quoted,
-    registry::{Login, LoginSecret},
+    parse::QuotedInput,
+    registry::{RegistryCredentials, RegistrySecret},
     show,
 };
 
@@ -12,41 +12,43 @@ const USERNAME_BYTES_MAX: usize = 256;
 /// The longest passwords are keys of service accounts, with about 2.5 KiB.
 const SECRET_BYTES_MAX: usize = 16 << 10;
 
-/// Returns the first rule that the login breaks. No message contains a part of its secret.
-pub fn login(login: &Login) -> Result {
-    let registry = &login.registry;
-    let (name, secret) = match &login.secret {
-        LoginSecret::Password(text) => ("password", text),
-        LoginSecret::IdentityToken(text) => ("identity token", text),
+/// Returns the first rule that the credentials break. No message contains a part of the secret.
+pub fn credentials(credentials: &RegistryCredentials) -> Result {
+    let registry = &credentials.registry;
+    let (name, secret) = match &credentials.secret {
+        RegistrySecret::Password(text) => ("password", text),
+        RegistrySecret::IdentityToken(text) => ("identity token", text),
     };
     // An identity token names its user itself.
-    let needs_user = matches!(login.secret, LoginSecret::Password(_));
-    if needs_user && login.username.is_empty() {
-        return Err(Invalid::new(
+    let needs_user = matches!(credentials.secret, RegistrySecret::Password(_));
+    if needs_user && credentials.username.is_empty() {
+        return Err(ValidationError::new(
             "username",
-            format!("the login at {registry} has no user name"),
+            format!("the credentials for {registry} have no user name"),
             "name one with --username",
         ));
     }
-    if login.username.len() > USERNAME_BYTES_MAX || login.username.contains(char::is_control) {
-        return Err(Invalid::new(
+    if credentials.username.len() > USERNAME_BYTES_MAX
+        || credentials.username.contains(char::is_control)
+    {
+        return Err(ValidationError::new(
             "username",
             format!(
                 "{} cannot be the name of a user at {registry}",
-                Quoted(&login.username)
+                QuotedInput(&credentials.username)
             ),
             format!("use up to {USERNAME_BYTES_MAX} characters on one line"),
         ));
     }
     if secret.is_empty() {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "secret",
             format!("the {name} for {registry} is empty"),
             "give the one that the registry issued",
         ));
     }
     if secret.len() > SECRET_BYTES_MAX {
-        return Err(Invalid::new(
+        return Err(ValidationError::new(
             "secret",
             format!(
                 "the {name} for {registry} is larger than {}",
@@ -65,28 +67,31 @@ mod tests {
 
     #[test]
     fn each_mistake_has_its_sentence() {
-        let said = |username: &str, secret: LoginSecret| {
-            let login = super::login(&Login {
+        let said = |username: &str, secret: RegistrySecret| {
+            let credentials = super::credentials(&RegistryCredentials {
                 registry: Registry::docker_hub(),
                 username: username.to_owned(),
                 secret,
             });
-            login.err().map(|invalid| invalid.text).unwrap_or_default()
+            credentials
+                .err()
+                .map(|invalid| invalid.text)
+                .unwrap_or_default()
         };
-        let password = |text: &str| LoginSecret::Password(text.to_owned());
-        let token = |text: &str| LoginSecret::IdentityToken(text.to_owned());
+        let password = |text: &str| RegistrySecret::Password(text.to_owned());
+        let token = |text: &str| RegistrySecret::IdentityToken(text.to_owned());
         assert_eq!(said("anna", password("hunter2")), "");
         assert_eq!(said("", token("abc")), "");
-        let texts = [
+        let messages = [
             said("", password("hunter2")),
             said("an\nna", password("hunter2")),
             said("anna", password("")),
             said("", token(&"a".repeat(SECRET_BYTES_MAX + 1))),
         ];
         expect_test::expect![[r#"
-            the login at docker.io has no user name; name one with --username
+            the credentials for docker.io have no user name; name one with --username
             "an\nna" cannot be the name of a user at docker.io; use up to 256 characters on one line
             the password for docker.io is empty; give the one that the registry issued
-            the identity token for docker.io is larger than 16KiB; check that it is the right one"#]].assert_eq(&texts.join("\n"));
+            the identity token for docker.io is larger than 16KiB; check that it is the right one"#]].assert_eq(&messages.join("\n"));
     }
 }

@@ -1,21 +1,21 @@
-//! Logins at registries.
+//! Registry credentials.
 
 use muster_types::{
     parse,
-    registry::{Login, LoginSecret, Registry, StoredLogin},
+    registry::{Registry, RegistryCredentials, RegistrySecret, StoredCredentials},
 };
 
 use super::{ConvertError, Result, field};
 use crate::v1;
 
-impl From<&LoginSecret> for v1::LoginSecret {
-    fn from(domain: &LoginSecret) -> Self {
+impl From<&RegistrySecret> for v1::LoginSecret {
+    fn from(domain: &RegistrySecret) -> Self {
         match domain.clone() {
-            LoginSecret::Password(password) => Self {
+            RegistrySecret::Password(password) => Self {
                 password,
                 ..Self::default()
             },
-            LoginSecret::IdentityToken(identity_token) => Self {
+            RegistrySecret::IdentityToken(identity_token) => Self {
                 identity_token,
                 ..Self::default()
             },
@@ -23,12 +23,12 @@ impl From<&LoginSecret> for v1::LoginSecret {
     }
 }
 
-impl TryFrom<v1::LoginSecret> for LoginSecret {
+impl TryFrom<v1::LoginSecret> for RegistrySecret {
     type Error = ConvertError;
     fn try_from(wire: v1::LoginSecret) -> Result<Self> {
         match (wire.password.is_empty(), wire.identity_token.is_empty()) {
-            (false, true) => Ok(LoginSecret::Password(wire.password)),
-            (true, false) => Ok(LoginSecret::IdentityToken(wire.identity_token)),
+            (false, true) => Ok(RegistrySecret::Password(wire.password)),
+            (true, false) => Ok(RegistrySecret::IdentityToken(wire.identity_token)),
             (true, true) => Err(ConvertError::new("password", "is missing")),
             (false, false) => Err(ConvertError::new(
                 "password",
@@ -38,8 +38,8 @@ impl TryFrom<v1::LoginSecret> for LoginSecret {
     }
 }
 
-impl From<&Login> for v1::Login {
-    fn from(domain: &Login) -> Self {
+impl From<&RegistryCredentials> for v1::Login {
+    fn from(domain: &RegistryCredentials) -> Self {
         Self {
             registry: domain.registry.to_string(),
             username: domain.username.clone(),
@@ -48,7 +48,7 @@ impl From<&Login> for v1::Login {
     }
 }
 
-impl TryFrom<v1::Login> for Login {
+impl TryFrom<v1::Login> for RegistryCredentials {
     type Error = ConvertError;
     fn try_from(wire: v1::Login) -> Result<Self> {
         Ok(Self {
@@ -65,8 +65,8 @@ pub fn registry(wire: &str) -> Result<Registry> {
         .map_err(|error| ConvertError::new("registry", format!("is not valid: {error}")))
 }
 
-impl From<&StoredLogin> for v1::StoredLogin {
-    fn from(domain: &StoredLogin) -> Self {
+impl From<&StoredCredentials> for v1::StoredLogin {
+    fn from(domain: &StoredCredentials) -> Self {
         Self {
             registry: domain.registry.to_string(),
             username: domain.username.clone(),
@@ -79,8 +79,8 @@ impl From<&StoredLogin> for v1::StoredLogin {
 mod tests {
     use super::*;
 
-    fn login(secret: LoginSecret) -> Login {
-        Login {
+    fn credentials(secret: RegistrySecret) -> RegistryCredentials {
+        RegistryCredentials {
             registry: Registry::of_image("ghcr.io/team/app:1"),
             username: "anna".to_owned(),
             secret,
@@ -88,29 +88,32 @@ mod tests {
     }
 
     #[test]
-    fn a_login_survives_the_wire() {
+    fn credentials_round_trip() {
         for secret in [
-            LoginSecret::Password("hunter2".to_owned()),
-            LoginSecret::IdentityToken("eyJ0".to_owned()),
+            RegistrySecret::Password("hunter2".to_owned()),
+            RegistrySecret::IdentityToken("eyJ0".to_owned()),
         ] {
-            let login = login(secret);
-            assert_eq!(Login::try_from(v1::Login::from(&login)), Ok(login));
+            let credentials = credentials(secret);
+            assert_eq!(
+                RegistryCredentials::try_from(v1::Login::from(&credentials)),
+                Ok(credentials)
+            );
         }
     }
 
     #[test]
-    fn a_login_has_exactly_one_secret() {
-        let refused = |password: &str, identity_token: &str| {
+    fn credentials_have_exactly_one_secret() {
+        let rejected = |password: &str, identity_token: &str| {
             let secret = v1::LoginSecret {
                 password: password.to_owned(),
                 identity_token: identity_token.to_owned(),
             };
-            let refused = LoginSecret::try_from(secret).expect_err("not one secret");
-            refused.to_string()
+            let rejected = RegistrySecret::try_from(secret).expect_err("not one secret");
+            rejected.to_string()
         };
-        assert_eq!(refused("", ""), "password is missing");
+        assert_eq!(rejected("", ""), "password is missing");
         assert_eq!(
-            refused("a", "b"),
+            rejected("a", "b"),
             "password is there together with an identity token"
         );
     }
@@ -118,7 +121,7 @@ mod tests {
     #[test]
     fn secrets_are_not_printed() {
         let request = v1::StoreLoginRequest {
-            login: Some((&login(LoginSecret::Password("hunter2".to_owned()))).into()),
+            login: Some((&credentials(RegistrySecret::Password("hunter2".to_owned()))).into()),
         };
         let shown = format!("{request:?}");
         assert!(

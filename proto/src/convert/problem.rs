@@ -1,0 +1,137 @@
+//! Problems. Each field of a cause travels in the wire field of the same name.
+
+use muster_types::{
+    endpoint::ClosedPort,
+    problem::{Problem, ProblemCause, ProblemSubject},
+    time::Timestamp,
+};
+
+use super::{ConvertError, Result, field};
+use crate::v1;
+
+/// A field of a cause whose wire type is `W`.
+trait CauseField<W>: Sized {
+    fn to_wire(&self) -> W;
+    fn from_wire(name: &str, wire: W) -> Result<Self>;
+}
+
+impl<T: Clone> CauseField<T> for T {
+    fn to_wire(&self) -> T {
+        self.clone()
+    }
+    fn from_wire(_: &str, wire: T) -> Result<Self> {
+        Ok(wire)
+    }
+}
+
+impl CauseField<u64> for Timestamp {
+    fn to_wire(&self) -> u64 {
+        self.millis()
+    }
+    fn from_wire(name: &str, wire: u64) -> Result<Self> {
+        field::timestamp(name, wire)
+    }
+}
+
+impl CauseField<Option<v1::ClosedPort>> for ClosedPort {
+    fn to_wire(&self) -> Option<v1::ClosedPort> {
+        Some(self.into())
+    }
+    fn from_wire(name: &str, wire: Option<v1::ClosedPort>) -> Result<Self> {
+        field::required(name, wire)
+    }
+}
+
+macro_rules! causes {
+    ($($variant:ident { $($field:ident),* })*) => {
+        fn cause_to_wire(cause: &ProblemCause) -> v1::Problem {
+            match cause {
+                $(ProblemCause::$variant { $($field),* } => v1::Problem {
+                    kind: v1::ProblemKind::$variant.into(),
+                    $($field: CauseField::to_wire($field),)*
+                    ..v1::Problem::default()
+                },)*
+                ProblemCause::Unknown => v1::Problem::default(),
+            }
+        }
+
+        fn cause_from_wire(wire: v1::Problem) -> Result<ProblemCause> {
+            Ok(match wire.kind() {
+                $(v1::ProblemKind::$variant => ProblemCause::$variant {
+                    $($field: CauseField::from_wire(stringify!($field), wire.$field)?,)*
+                },)*
+                v1::ProblemKind::Unspecified => ProblemCause::Unknown,
+            })
+        }
+    };
+}
+
+causes! {
+    NoLeader { detail }
+    QuorumAtRisk { working, managers }
+    RootRotationBlocked { nodes }
+    NodeDown {}
+    EngineUnavailable { detail }
+    NetworksUnavailable { detail }
+    NodeDegraded { detail }
+    ManagerLocked {}
+    ManagerUnreachable {}
+    ManagerDiskFull {}
+    CertificateNotRenewed { expires_at }
+    DrainStuck { tasks, detail }
+    DeploymentFailed { revision, detail }
+    DeploymentRolledBack { revision, detail }
+    RollbackFailed { revision, detail }
+    TasksUnplaced { tasks, detail }
+    NoEligibleNode { detail }
+    CrashLoop { tasks, detail }
+    TasksUnhealthy { tasks, detail }
+    TasksGivenUp { tasks, detail }
+    JobFailed { tasks, detail }
+    ReplicasMissing { tasks, detail }
+    RolloutFailed { detail }
+    RolloutPaused {}
+    CanaryWaiting {}
+    RolledBack { detail }
+    PortClosed { port, nodes }
+    VolumeNodeDown { node }
+    VolumeNodeRemoved { node }
+    VolumeMissing { node }
+    VolumeConflict { nodes }
+    BackupFailed { store, detail }
+    BackupOverdue { store }
+    RouteClosed { route, detail }
+    RoutePortClosed { port, nodes }
+    AcmeNotConfigured { route }
+    WildcardNotCertified { route }
+    OrderFailed { route, detail, retry_at }
+    OwnCertificateExpires { route, expires_at }
+}
+
+impl From<&Problem> for v1::Problem {
+    fn from(domain: &Problem) -> Self {
+        Self {
+            subject_kind: v1::SubjectKind::from(domain.subject.kind).into(),
+            subject_name: domain.subject.name.clone(),
+            stack: domain.stack.clone(),
+            since: domain.since.map(Timestamp::millis),
+            ..cause_to_wire(&domain.cause)
+        }
+    }
+}
+
+impl TryFrom<v1::Problem> for Problem {
+    type Error = ConvertError;
+    fn try_from(wire: v1::Problem) -> Result<Self> {
+        let since = wire.since.map(|since| field::timestamp("since", since));
+        Ok(Self {
+            subject: ProblemSubject {
+                kind: field::choice::<v1::SubjectKind, _>("subject_kind", wire.subject_kind)?,
+                name: wire.subject_name.clone(),
+            },
+            stack: wire.stack.clone(),
+            since: since.transpose()?,
+            cause: cause_from_wire(wire)?,
+        })
+    }
+}

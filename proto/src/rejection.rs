@@ -1,0 +1,112 @@
+//! Rejection reasons that clients act on. They travel in the metadata of a gRPC status, beside
+//! the message for people, so no client has to compare messages.
+//!
+//! Managers of the first release send no reason. They run beside newer ones during an upgrade, so the
+//! one of their messages that matters is recognized.
+
+use muster_types::id::NodeId;
+use tonic::{Status, metadata::MetadataValue};
+
+const METADATA: &str = "muster-reason";
+const MANAGER_RETIRED: &str = "manager-retired";
+const TASKS_STOPPING: &str = "tasks-stopping";
+const STACK_DEPLOYING: &str = "stack-deploying";
+const NODE_REMOVED: &str = "node-removed ";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RejectionReason {
+    /// This node was removed from the cluster.
+    NodeRemoved(NodeId),
+    /// The manager of the responding host was demoted or removed. Its node may be a worker now.
+    ManagerRetired,
+    /// The object can be removed once its last tasks have stopped.
+    TasksStopping,
+    /// The change can be repeated once the deployment of its stack has finished.
+    StackDeploying,
+}
+
+impl RejectionReason {
+    /// Adds the reason to a rejection.
+    pub fn mark(self, rejection: &mut Status) {
+        let value = match self {
+            RejectionReason::NodeRemoved(node) => format!("{NODE_REMOVED}{node}"),
+            RejectionReason::ManagerRetired => MANAGER_RETIRED.to_owned(),
+            RejectionReason::TasksStopping => TASKS_STOPPING.to_owned(),
+            RejectionReason::StackDeploying => STACK_DEPLOYING.to_owned(),
+        };
+        // Every value is plain ASCII.
+        if let Ok(value) = MetadataValue::try_from(value) {
+            rejection.metadata_mut().insert(METADATA, value);
+        }
+    }
+
+    /// Returns the reason of a rejection, if it has one that this version knows.
+    #[must_use]
+    pub fn of(rejection: &Status) -> Option<Self> {
+        let Some(value) = rejection.metadata().get(METADATA) else {
+            return Self::of_first_release(rejection.message());
+        };
+        let value = value.to_str().ok()?;
+        match value.strip_prefix(NODE_REMOVED) {
+            Some(node) => node.parse().ok().map(RejectionReason::NodeRemoved),
+            None => match value {
+                MANAGER_RETIRED => Some(RejectionReason::ManagerRetired),
+                TASKS_STOPPING => Some(RejectionReason::TasksStopping),
+                STACK_DEPLOYING => Some(RejectionReason::StackDeploying),
+                _ => None,
+            },
+        }
+    }
+}
+
+impl RejectionReason {
+    /// Reads the message of a manager of the first release.
+    fn of_first_release(said: &str) -> Option<Self> {
+        let node = said.strip_prefix("node ")?.strip_suffix(
+            " was removed from this cluster; run `muster leave --force` there and join it again",
+        )?;
+        node.parse().ok().map(RejectionReason::NodeRemoved)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_is_read_from_the_rejection_that_it_marks() {
+        for reason in [
+            RejectionReason::NodeRemoved(NodeId::from_bits(7)),
+            RejectionReason::ManagerRetired,
+            RejectionReason::TasksStopping,
+        ] {
+            let mut rejection = Status::failed_precondition("for people");
+            assert_eq!(RejectionReason::of(&rejection), None);
+            reason.mark(&mut rejection);
+            assert_eq!(RejectionReason::of(&rejection), Some(reason));
+        }
+    }
+
+    #[test]
+    fn the_first_release_says_that_a_node_was_removed() {
+        let node = NodeId::from_bits(7);
+        let rejection = Status::permission_denied(format!(
+            "node {node} was removed from this cluster; run `muster leave --force` there and join it again"
+        ));
+        assert_eq!(
+            RejectionReason::of(&rejection),
+            Some(RejectionReason::NodeRemoved(node))
+        );
+    }
+
+    #[test]
+    fn an_unknown_reason_is_none() {
+        for value in ["", "node-removed", "node-removed x", "of-a-later-version"] {
+            let mut rejection = Status::failed_precondition("for people");
+            rejection
+                .metadata_mut()
+                .insert(METADATA, MetadataValue::try_from(value).unwrap());
+            assert_eq!(RejectionReason::of(&rejection), None, "{value:?}");
+        }
+    }
+}

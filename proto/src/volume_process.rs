@@ -1,0 +1,30 @@
+//! What the daemon and its volume process agree on.
+//!
+//! Standard input is a socket for messages, each after its length in four bytes. The daemon sends a `VolumeJob` and
+//! at most one `VolumeJobRelease`, and receives `VolumeJobStatus`. Standard output is a socket for bulk data.
+
+use std::time::Duration;
+
+/// First argument of the process.
+pub const PROCESS: &str = "volume-process";
+
+/// Maximum time for which containers are frozen. Their clients wait meanwhile.
+pub const FREEZE_MAX: Duration = Duration::from_secs(10);
+
+#[must_use]
+pub fn frame(message: &impl prost::Message) -> Vec<u8> {
+    let bytes = message.encode_to_vec();
+    let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+    [&length.to_be_bytes(), bytes.as_slice()].concat()
+}
+
+/// Returns the content of a freezer's control file for a state, on cgroup v1 or v2.
+#[must_use]
+pub fn freezer_value(file: &str, is_frozen: bool) -> &'static str {
+    match (file.ends_with("freezer.state"), is_frozen) {
+        (true, true) => "FROZEN",
+        (true, false) => "THAWED",
+        (false, true) => "1",
+        (false, false) => "0",
+    }
+}

@@ -1,0 +1,266 @@
+//! Routes: `shop.example.com/api:8000,strip-path`, or `host=shop.example.com,path=/api,port=8000`.
+
+use std::net::IpAddr;
+
+use super::{ParseError, is_dns_name, options::LongFormFields};
+use crate::{
+    canary::Percent,
+    route::{AddressRange, BackendProtocol, Route, TlsMode},
+};
+
+const ACCEPTED: &str = "write HOST[/PATH]:PORT, like shop.example.com:8000, and after commas any of strip-path, sticky, \
+                        protocol=h2c, tls=auto|acme|local|off, basic-auth=SECRET, allow=SUBNET and redirect=HOST";
+const PATH_BYTES_MAX: usize = 255;
+
+pub fn route(text: &str) -> Result<Route, ParseError> {
+    let reject = |wrong: &str| ParseError::new("route", text, wrong, ACCEPTED);
+    let (first, options) = text.split_at(text.find(',').unwrap_or(text.len()));
+    if first.contains('=') {
+        return long_form(text);
+    }
+    if super::scheme(first).is_some() {
+        return Err(reject("it begins with a scheme"));
+    }
+    let (host, path, port) = split(first.trim());
+    let port = port.map(|port| format!(",port={port}")).unwrap_or_default();
+    long_form(&format!("host={host},path=/{path}{port}{options}"))
+        .map_err(|error| reject(&error.wrong))
+}
+
+/// Returns host, path without its first slash, and port. The port may also stand before the path, as in a URL.
+fn split(text: &str) -> (&str, &str, Option<&str>) {
+    fn cut_port(text: &str) -> (&str, Option<&str>) {
+        text.rsplit_once(':')
+            .filter(|_| !text.ends_with(']'))
+            .map_or((text, None), |(rest, port)| (rest, Some(port)))
+    }
+    let (host, path) = text.split_once('/').unwrap_or((text, ""));
+    match (cut_port(host), cut_port(path)) {
+        (_, (path, Some(port))) => (host, path, Some(port)),
+        ((host, port), _) => (host, path, port),
+    }
+}
+
+/// Returns the name of a route that is written with or without its other fields.
+pub fn route_name(text: &str) -> Result<String, ParseError> {
+    route(text)
+        .or_else(|error| route(&format!("{text},port=1")).map_err(|_| error))
+        .map(|route| route.name())
+}
+
+fn long_form(text: &str) -> Result<Route, ParseError> {
+    let mut fields = LongFormFields::read("route", text, ACCEPTED)?;
+    let reject = |wrong: &str| ParseError::new("route", text, wrong, ACCEPTED);
+    let host = fields
+        .take(&["host"])?
+        .ok_or_else(|| reject("it has no host"))?;
+    let port = |port: String| {
+        port.parse()
+            .ok()
+            .filter(|port| *port != 0)
+            .ok_or_else(|| reject("its port is not from 1 to 65535"))
+    };
+    let route = Route {
+        host: route_host(&host)
+            .map_err(|_| reject("its host is neither a DNS name in ASCII nor an IP address"))?,
+        path: fields
+            .take(&["path"])?
+            .unwrap_or_default()
+            .trim_end_matches('/')
+            .to_owned(),
+        port: fields
+            .take(&["port"])?
+            .map(port)
+            .transpose()?
+            .unwrap_or_default(),
+        protocol: match fields.take(&["protocol"])?.as_deref() {
+            None | Some("http") => BackendProtocol::Http,
+            Some("h2c") => BackendProtocol::H2c,
+            Some(_) => return Err(reject("its protocol is neither http nor h2c")),
+        },
+        strip_path: fields.take_flag(&["strip-path", "strip_path"])?,
+        redirect: fields
+            .take(&["redirect"])?
+            .map(|target| target.trim_end_matches('/').to_owned()),
+        tls: match fields.take(&["tls"])?.as_deref() {
+            None | Some("auto" | "true") => TlsMode::Auto,
+            Some("acme") => TlsMode::Acme,
+            Some("local") => TlsMode::Local,
+            Some("off" | "none" | "false") => TlsMode::Off,
+            Some(_) => return Err(reject("tls is not auto, acme, local or off")),
+        },
+        basic_auth: fields.take(&["basic-auth", "basic_auth"])?,
+        allow: fields
+            .take_all("allow")?
+            .iter()
+            .map(|range| address_range(range))
+            .collect::<Result<_, _>>()
+            .map_err(|_| reject("allow is neither an IP address nor a subnet"))?,
+        sticky: fields.take_flag(&["sticky"])?,
+    };
+    fields.finish()?;
+    mistake(&route).map_or(Ok(route), |wrong| Err(reject(wrong)))
+}
+
+fn mistake(route: &Route) -> Option<&'static str> {
+    if !is_path(&route.path) {
+        return Some(
+            "its path is not a prefix like /api/v1, of up to 255 letters, digits and -._~@+",
+        );
+    }
+    if route.strip_path && route.path.is_empty() {
+        return Some("it has no path to strip");
+    }
+    if route
+        .basic_auth
+        .as_deref()
+        .is_some_and(|name| !is_segment(name))
+    {
+        return Some("basic-auth is not the name of a secret");
+    }
+    let Some(target) = &route.redirect else {
+        return (route.port == 0).then_some("it has no port of the container");
+    };
+    let rest = ["https://", "http://"]
+        .iter()
+        .find_map(|scheme| target.strip_prefix(scheme))
+        .unwrap_or(target);
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let (host, _, port) = split(authority);
+    if route.port != 0 || route.sticky || route.protocol != BackendProtocol::Http {
+        Some("a redirect reaches no task, so it cannot have port, protocol or sticky")
+    } else if route_host(host).is_err()
+        || host.starts_with('*')
+        || !is_path(path)
+        || port.is_some_and(|port| port.parse::<u16>().is_err())
+    {
+        Some("redirect is neither a host nor a URL without a query")
+    } else {
+        (rest.eq_ignore_ascii_case(&route.host) && !route.strip_path)
+            .then_some("it redirects to itself")
+    }
+}
+
+fn is_path(path: &str) -> bool {
+    let mut segments = path.split('/');
+    path.len() <= PATH_BYTES_MAX && segments.next() == Some("") && segments.all(is_segment)
+}
+
+/// Clients need to encode none of these characters.
+fn is_segment(segment: &str) -> bool {
+    !matches!(segment, "" | "." | "..")
+        && segment
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._~@+".contains(&byte))
+}
+
+/// Returns the canonical form of a DNS name, a wildcard or an IP address.
+pub fn route_host(text: &str) -> Result<String, ParseError> {
+    let bare = text
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+        .unwrap_or(text);
+    if let Ok(address) = bare.parse::<IpAddr>() {
+        return Ok(address.to_string());
+    }
+    let name = text.strip_suffix('.').unwrap_or(text);
+    let has_numeric_end = name
+        .rsplit('.')
+        .next()
+        .is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
+    if is_dns_name(name.strip_prefix("*.").unwrap_or(name)) && !has_numeric_end {
+        return Ok(name.to_ascii_lowercase());
+    }
+    Err(ParseError::new(
+        "host",
+        text,
+        "it is neither a DNS name in ASCII nor an IP address",
+        "write it like shop.example.com",
+    ))
+}
+
+pub fn address_range(text: &str) -> Result<AddressRange, ParseError> {
+    let range = text
+        .trim()
+        .parse()
+        .or_else(|_| text.trim().parse::<IpAddr>().map(ipnet::IpNet::from));
+    range.map(|range| AddressRange(range.trunc())).map_err(|_| {
+        ParseError::new(
+            "subnet",
+            text,
+            "it is neither an IP address nor a subnet",
+            "write it like 10.0.0.0/8",
+        )
+    })
+}
+
+/// Parses `5%` or `0.25%`. Only zero needs no sign, because `0.5` could be meant as a half.
+pub fn percent(text: &str) -> Result<Percent, ParseError> {
+    let number = text.strip_suffix('%').or((text == "0").then_some(text));
+    let hundredths = number.and_then(|number| {
+        let (whole, fraction) = number.trim().split_once('.').unwrap_or((number.trim(), ""));
+        format!("{whole}{fraction:0<2}")
+            .parse()
+            .ok()
+            .filter(|_| whole.starts_with(|c: char| c.is_ascii_digit()) && fraction.len() <= 2)
+    });
+    hundredths.map(Percent).ok_or_else(|| {
+        ParseError::new(
+            "percentage",
+            text,
+            "it is not a number with % and up to two decimals",
+            "write it like 5% or 0.5%",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::{super::check::rejected, *};
+
+    #[test]
+    fn each_form_gives_the_same_route() {
+        for text in [
+            "Shop.Example.com./api/:80",
+            "shop.example.com:80/api",
+            "port=80,host=shop.example.com,path=/api",
+        ] {
+            assert_eq!(route(text).unwrap().to_string(), "shop.example.com/api:80");
+        }
+        assert_eq!(route_name("A.test/b").unwrap(), "a.test/b");
+        assert_eq!(percent("0.5%"), Ok(Percent(50)));
+        rejected(percent, &["5", "%", "-1%", "0.001%", "1e3%"]);
+        rejected(
+            route,
+            &[
+                "",
+                "a.test",
+                "80:80",
+                "a.test:0",
+                "https://a.test:80",
+                "a.*.test:80",
+                "a.test/../b:80",
+                "a.test/b/*:80",
+                "bücher.test:80",
+                "a.test:80,tls=yes",
+                "a.test:80,allow=10/8",
+                "a.test:80,redirect=b.test",
+                "a.test,redirect=a.test",
+                "a.test:80,x",
+            ],
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn a_route_reads_back_as_it_is_shown(
+            text in r#"(a\.test|\*\.B|\[::1\]|\PC{0,4})(/[ab.:/"]{0,3})?(:80)?(,(sticky|strip-path|tls=off|protocol=h2c|allow=::1/8|basic-auth=\PC|redirect=(http://)?b(:1)?/?\PC?)){0,3}"#
+        ) {
+            if let Ok(parsed) = route(&text) {
+                prop_assert_eq!(route(&parsed.to_string()), Ok(parsed));
+            }
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! Problems of a cluster: states that last until somebody acts.
+//!
+//! The leader computes them (`muster_core::problems`), and clients display them. They are never
+//! stored. Work in progress, such as a rollout, is not a problem.
+
+mod text;
+
+use crate::{endpoint::ClosedPort, time::Timestamp};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    pub subject: ProblemSubject,
+    /// The stack that the subject belongs to. A stack belongs to itself.
+    pub stack: Option<String>,
+    /// Start of the problem, if the managers know it.
+    pub since: Option<Timestamp>,
+    pub cause: ProblemCause,
+}
+
+/// The object that has a problem. Problems are listed in this order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProblemSubject {
+    pub kind: SubjectKind,
+    /// The name that commands accept. Empty for the cluster.
+    pub name: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SubjectKind {
+    Cluster,
+    Node,
+    Stack,
+    Service,
+    Volume,
+}
+
+/// What is wrong. A `detail` is an error or a reason as its source reported it, and may be empty.
+/// `tasks` and `nodes` are complete lists of names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProblemCause {
+    /// Only the daemon of a manager knows this, because no leader responds.
+    NoLeader {
+        detail: String,
+    },
+    /// The cluster stops if one more manager fails.
+    QuorumAtRisk {
+        working: u32,
+        managers: u32,
+    },
+    /// The rotation of the root certificate waits for nodes that are down.
+    RootRotationBlocked {
+        nodes: Vec<String>,
+    },
+    NodeDown,
+    EngineUnavailable {
+        detail: String,
+    },
+    /// Services use networks, and the node cannot have them.
+    NetworksUnavailable {
+        detail: String,
+    },
+    /// The node takes tasks, and reports a problem of its host.
+    NodeDegraded {
+        detail: String,
+    },
+    /// Only the daemon of that manager knows this.
+    ManagerLocked,
+    ManagerUnreachable,
+    ManagerDiskFull,
+    /// The node should have renewed its certificate by now.
+    CertificateNotRenewed {
+        expires_at: Timestamp,
+    },
+    DrainStuck {
+        tasks: Vec<String>,
+        detail: String,
+    },
+    DeploymentFailed {
+        revision: u64,
+        detail: String,
+    },
+    DeploymentRolledBack {
+        revision: u64,
+        detail: String,
+    },
+    RollbackFailed {
+        revision: u64,
+        detail: String,
+    },
+    /// No node takes the tasks. The detail is the planner's reason.
+    TasksUnplaced {
+        tasks: Vec<String>,
+        detail: String,
+    },
+    /// No node takes a task of the global service.
+    NoEligibleNode {
+        detail: String,
+    },
+    CrashLoop {
+        tasks: Vec<String>,
+        detail: String,
+    },
+    /// A crash loop in which the health check stops the tasks.
+    TasksUnhealthy {
+        tasks: Vec<String>,
+        detail: String,
+    },
+    /// The tasks failed, and the restart policy allows no further attempt.
+    TasksGivenUp {
+        tasks: Vec<String>,
+        detail: String,
+    },
+    JobFailed {
+        tasks: Vec<String>,
+        detail: String,
+    },
+    /// The tasks take too long to start.
+    ReplicasMissing {
+        tasks: Vec<String>,
+        detail: String,
+    },
+    /// A failure has paused the update or the rollback.
+    RolloutFailed {
+        detail: String,
+    },
+    /// A user has paused the update or the rollback.
+    RolloutPaused,
+    CanaryWaiting,
+    /// The last update failed and was rolled back.
+    RolledBack {
+        detail: String,
+    },
+    PortClosed {
+        port: ClosedPort,
+        nodes: Vec<String>,
+    },
+    VolumeNodeDown {
+        node: String,
+    },
+    VolumeNodeRemoved {
+        node: String,
+    },
+    VolumeMissing {
+        node: String,
+    },
+    /// Several nodes have data under the volume's name.
+    VolumeConflict {
+        nodes: Vec<String>,
+    },
+    /// The latest backup of a volume, or of the cluster's state, has failed.
+    BackupFailed {
+        store: String,
+        detail: String,
+    },
+    /// A scheduled backup has not reached the store in time.
+    BackupOverdue {
+        store: String,
+    },
+    RouteClosed {
+        route: String,
+        detail: String,
+    },
+    RoutePortClosed {
+        port: ClosedPort,
+        nodes: Vec<String>,
+    },
+    /// Nobody has accepted the terms of an ACME authority.
+    AcmeNotConfigured {
+        route: String,
+    },
+    /// Only a user can provide the certificate of a public wildcard.
+    WildcardNotCertified {
+        route: String,
+    },
+    /// The last order for the host has failed.
+    OrderFailed {
+        route: String,
+        detail: String,
+        retry_at: Timestamp,
+    },
+    /// A certificate that a user has added expires soon, or has expired.
+    OwnCertificateExpires {
+        route: String,
+        expires_at: Timestamp,
+    },
+    /// A newer leader has reported a cause that this version does not know.
+    Unknown,
+}
+
+impl Problem {
+    /// Creates a problem without a stack and without a start.
+    #[must_use]
+    pub fn new(kind: SubjectKind, name: impl Into<String>, cause: ProblemCause) -> Self {
+        let name = name.into();
+        Self {
+            subject: ProblemSubject { kind, name },
+            stack: None,
+            since: None,
+            cause,
+        }
+    }
+}
+
+impl SubjectKind {
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Cluster => "cluster",
+            Self::Node => "node",
+            Self::Stack => "stack",
+            Self::Service => "service",
+            Self::Volume => "volume",
+        }
+    }
+}
+
+impl ProblemCause {
+    /// Returns the name of the cause for scripts. Released names never change.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::NoLeader { .. } => "no-leader",
+            Self::QuorumAtRisk { .. } => "quorum-at-risk",
+            Self::RootRotationBlocked { .. } => "root-rotation-blocked",
+            Self::NodeDown => "node-down",
+            Self::EngineUnavailable { .. } => "engine-unavailable",
+            Self::NetworksUnavailable { .. } => "networks-unavailable",
+            Self::NodeDegraded { .. } => "node-degraded",
+            Self::ManagerLocked => "manager-locked",
+            Self::ManagerUnreachable => "manager-unreachable",
+            Self::ManagerDiskFull => "manager-disk-full",
+            Self::CertificateNotRenewed { .. } => "certificate-not-renewed",
+            Self::DrainStuck { .. } => "drain-stuck",
+            Self::DeploymentFailed { .. } => "deployment-failed",
+            Self::DeploymentRolledBack { .. } => "deployment-rolled-back",
+            Self::RollbackFailed { .. } => "rollback-failed",
+            Self::TasksUnplaced { .. } => "tasks-unplaced",
+            Self::NoEligibleNode { .. } => "no-eligible-node",
+            Self::CrashLoop { .. } => "crash-loop",
+            Self::TasksUnhealthy { .. } => "tasks-unhealthy",
+            Self::TasksGivenUp { .. } => "tasks-given-up",
+            Self::JobFailed { .. } => "job-failed",
+            Self::ReplicasMissing { .. } => "replicas-missing",
+            Self::RolloutFailed { .. } => "rollout-failed",
+            Self::RolloutPaused => "rollout-paused",
+            Self::CanaryWaiting => "canary-waiting",
+            Self::RolledBack { .. } => "rolled-back",
+            Self::PortClosed { .. } => "port-closed",
+            Self::VolumeNodeDown { .. } => "volume-node-down",
+            Self::VolumeNodeRemoved { .. } => "volume-node-removed",
+            Self::VolumeMissing { .. } => "volume-missing",
+            Self::VolumeConflict { .. } => "volume-conflict",
+            Self::BackupFailed { .. } => "backup-failed",
+            Self::BackupOverdue { .. } => "backup-overdue",
+            Self::RouteClosed { .. } => "route-closed",
+            Self::RoutePortClosed { .. } => "route-port-closed",
+            Self::AcmeNotConfigured { .. } => "acme-not-configured",
+            Self::WildcardNotCertified { .. } => "wildcard-not-certified",
+            Self::OrderFailed { .. } => "order-failed",
+            Self::OwnCertificateExpires { .. } => "own-certificate-expires",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    /// Returns the names of all tasks or nodes that the reason speaks of.
+    #[must_use]
+    pub fn affected(&self) -> &[String] {
+        match self {
+            Self::DrainStuck { tasks, .. }
+            | Self::TasksUnplaced { tasks, .. }
+            | Self::CrashLoop { tasks, .. }
+            | Self::TasksUnhealthy { tasks, .. }
+            | Self::TasksGivenUp { tasks, .. }
+            | Self::JobFailed { tasks, .. }
+            | Self::ReplicasMissing { tasks, .. } => tasks,
+            Self::RootRotationBlocked { nodes }
+            | Self::PortClosed { nodes, .. }
+            | Self::RoutePortClosed { nodes, .. }
+            | Self::VolumeConflict { nodes } => nodes,
+            Self::VolumeNodeDown { node }
+            | Self::VolumeNodeRemoved { node }
+            | Self::VolumeMissing { node } => std::slice::from_ref(node),
+            Self::NoLeader { .. }
+            | Self::QuorumAtRisk { .. }
+            | Self::NodeDown
+            | Self::EngineUnavailable { .. }
+            | Self::NetworksUnavailable { .. }
+            | Self::NodeDegraded { .. }
+            | Self::ManagerLocked
+            | Self::ManagerUnreachable
+            | Self::ManagerDiskFull
+            | Self::CertificateNotRenewed { .. }
+            | Self::DeploymentFailed { .. }
+            | Self::DeploymentRolledBack { .. }
+            | Self::RollbackFailed { .. }
+            | Self::NoEligibleNode { .. }
+            | Self::RolloutFailed { .. }
+            | Self::RolloutPaused
+            | Self::CanaryWaiting
+            | Self::RolledBack { .. }
+            | Self::BackupFailed { .. }
+            | Self::BackupOverdue { .. }
+            | Self::RouteClosed { .. }
+            | Self::AcmeNotConfigured { .. }
+            | Self::WildcardNotCertified { .. }
+            | Self::OrderFailed { .. }
+            | Self::OwnCertificateExpires { .. }
+            | Self::Unknown => &[],
+        }
+    }
+}

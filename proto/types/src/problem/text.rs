@@ -1,0 +1,227 @@
+//! The reason and the next step of each problem, in words.
+
+use std::fmt;
+
+use super::{Problem, ProblemCause as Cause, ProblemSubject};
+use crate::{endpoint::ClosedReason, show};
+
+/// Maximum number of names in a reason. The others are counted.
+const NAMES_SHOWN_MAX: usize = 4;
+
+impl Problem {
+    /// Returns what is wrong, and the next step. Both may contain output of tasks.
+    #[must_use]
+    #[expect(clippy::too_many_lines, reason = "one arm for each cause")]
+    pub fn reason_and_next_step(&self) -> (String, String) {
+        let name = &self.subject.name;
+        let affected = show::listed(self.cause.affected(), NAMES_SHOWN_MAX);
+        let verb = |one, many| {
+            if self.cause.affected().len() == 1 {
+                one
+            } else {
+                many
+            }
+        };
+        let doctor = || format!("run `muster doctor` on {name}");
+        let logs = format_args!("read `muster service logs {name}`");
+        let history = format_args!("read `muster stack history {name}`");
+        let reset = format_args!("start empty with `muster volume reset {name}`");
+        let import = format_args!("load a copy with `muster volume import {name}`");
+        match &self.cause {
+            Cause::NoLeader { detail } => (
+                detail.clone(),
+                "run `muster doctor` on each manager".to_owned(),
+            ),
+            Cause::QuorumAtRisk { working, managers } => (
+                format!("only {working} of {managers} managers work, so the cluster stops if another one fails"),
+                "repair the others, or replace them with `muster node promote` and `muster node demote`".to_owned(),
+            ),
+            Cause::RootRotationBlocked { .. } => (
+                format!("the rotation of the root certificate waits for {affected}, which {} down", verb("is", "are")),
+                "start the daemon there, or give a node up with `muster node rm NODE`".to_owned(),
+            ),
+            Cause::NodeDown => (
+                "it is down".to_owned(),
+                format!("start its host and its daemon, or give it up with `muster node rm {name}`"),
+            ),
+            Cause::EngineUnavailable { detail } => (with("its engine is unavailable", detail), doctor()),
+            Cause::NetworksUnavailable { detail } => (with("it cannot run tasks in networks", detail), doctor()),
+            Cause::NodeDegraded { detail } => (detail.clone(), doctor()),
+            Cause::ManagerLocked => (
+                "its manager is locked, so the state of the cluster is unknown here".to_owned(),
+                format!("run `muster unlock` on {name}"),
+            ),
+            Cause::ManagerUnreachable => (
+                "its manager does not respond to the leader".to_owned(),
+                format!("run `muster status` on {name}, or `muster node demote {name}`"),
+            ),
+            Cause::ManagerDiskFull => (
+                "the disk of its manager is nearly full, so the manager stores no changes".to_owned(),
+                format!("make room on {name}, for example with `muster image prune`"),
+            ),
+            Cause::CertificateNotRenewed { expires_at } => (
+                format!("it has not renewed its certificate, which is valid until {expires_at}"),
+                doctor(),
+            ),
+            Cause::DrainStuck { detail, .. } => (
+                with(&format!("the drain is stuck, because {affected} cannot move"), detail),
+                format!("fix the cause, or cancel the drain with `muster node update --availability active {name}`"),
+            ),
+            Cause::DeploymentFailed { revision, detail } => (
+                with(&format!("the deployment of revision {revision} failed"), detail),
+                format!("{history}, then fix the cause and deploy again, or run `muster stack rollback {name}`"),
+            ),
+            Cause::DeploymentRolledBack { revision, detail } => (
+                with(&format!("revision {revision} failed and was rolled back"), detail),
+                format!("{history}, then fix the cause and deploy again, or accept the rollback with `muster stack rollback {name}`"),
+            ),
+            Cause::RollbackFailed { revision, detail } => (
+                with(&format!("the rollback of revision {revision} failed"), detail),
+                format!("{history}, then fix the cause and deploy again, or repeat `muster stack rollback {name}`"),
+            ),
+            Cause::TasksUnplaced { detail, .. } => (
+                with(&format!("{affected} cannot be placed"), detail),
+                format!("check the nodes with `muster node ls`, or change the service with `muster service update {name}`"),
+            ),
+            Cause::NoEligibleNode { detail } => (
+                with("it runs on no node", detail),
+                format!("check the nodes with `muster node ls`, or change the service with `muster service update {name}`"),
+            ),
+            Cause::CrashLoop { detail, .. } => (
+                with(&format!("{affected} {} failing", verb("keeps", "keep")), detail),
+                logs.to_string(),
+            ),
+            Cause::TasksUnhealthy { detail, .. } => (
+                with(&format!("{affected} {} failing the health check", verb("keeps", "keep")), detail),
+                logs.to_string(),
+            ),
+            Cause::TasksGivenUp { detail, .. } => (
+                with(&format!("{affected} failed and {} not restarted", verb("is", "are")), detail),
+                format!("{logs}, then restart with `muster service update --force {name}`"),
+            ),
+            Cause::JobFailed { detail, .. } => (
+                with(&format!("the job failed, because {affected} {} no attempt left", verb("has", "have")), detail),
+                format!("{logs}, then run it again with `muster service update --force {name}`"),
+            ),
+            Cause::ReplicasMissing { detail, .. } => (
+                with(&format!("{affected} {} still not running", verb("is", "are")), detail),
+                format!("read `muster service ps --no-trunc {name}`"),
+            ),
+            Cause::RolloutFailed { detail } => (
+                with("its rollout is paused after a failure", detail),
+                format!("fix the cause and run `muster service resume {name}`, or run `muster service rollback {name}`"),
+            ),
+            Cause::RolloutPaused => (
+                "its rollout was paused by hand".to_owned(),
+                format!("run `muster service resume {name}`, or `muster service rollback {name}`"),
+            ),
+            Cause::CanaryWaiting => (
+                "its canaries wait for their promotion".to_owned(),
+                format!("run `muster service promote {name}`, or `muster service rollback {name}`"),
+            ),
+            Cause::RolledBack { detail } => (
+                with("its last update failed and was rolled back", detail),
+                format!("fix the cause and update again, or keep this version with `muster service update --force {name}`"),
+            ),
+            Cause::PortClosed { port, .. } => (
+                with(
+                    &format!("port {}/{} is closed on {affected}", port.port, port.protocol),
+                    closed_because(&port.reason),
+                ),
+                format!("free the port there, or publish another one with `muster service update {name}`"),
+            ),
+            Cause::VolumeNodeDown { node } => (
+                format!("it is on node {node}, which is down"),
+                format!("start that host, run `muster volume restore {name}`, or give up the data with `muster volume reset {name}`"),
+            ),
+            Cause::VolumeNodeRemoved { node } => (
+                format!("it is on node {node}, which has left the cluster"),
+                format!("join that host again, run `muster volume restore {name}`, {import}, or {reset}"),
+            ),
+            Cause::VolumeMissing { node } => (
+                format!("its data was removed or replaced on node {node}"),
+                format!("run `muster volume restore {name}`, {import}, choose one with `muster volume adopt {name}`, or {reset}"),
+            ),
+            Cause::VolumeConflict { .. } => (
+                format!("it has data on several nodes: {affected}"),
+                format!("compare them with `muster volume inspect --pretty {name}`, and choose one with `muster volume adopt {name} --node NODE`"),
+            ),
+            Cause::BackupFailed { store, detail } => (
+                with(&format!("its last backup to store {store} failed"), detail),
+                format!("fix the cause, and run `{}`", backup_command(&self.subject, store)),
+            ),
+            Cause::BackupOverdue { store } => (
+                format!("its backup to store {store} is overdue"),
+                format!("run `{}`, which shows what prevents it", backup_command(&self.subject, store)),
+            ),
+            Cause::RouteClosed { route, detail } => (
+                with(&format!("its route {route} is closed"), detail),
+                "fix the cause, and check `muster route ls`".to_owned(),
+            ),
+            Cause::RoutePortClosed { port, .. } => (
+                with(&format!("port {} of the routes is closed on {affected}", port.port), closed_because(&port.reason)),
+                "free the port there, or move the routes with `muster cluster update --http-port PORT --https-port PORT`".to_owned(),
+            ),
+            Cause::AcmeNotConfigured { route } => (
+                format!("no certificate is ordered for {route}, because nobody has accepted the authority's terms"),
+                "run `muster cluster update --acme-email ADDRESS`, or `muster cert add`".to_owned(),
+            ),
+            Cause::WildcardNotCertified { route } => (
+                format!("{route} has no certificate, because a wildcard cannot be ordered over HTTP or TLS"),
+                "add one with `muster cert add`".to_owned(),
+            ),
+            Cause::OrderFailed { route, detail, retry_at } => (
+                with(&format!("the order of a certificate for {route} failed"), detail),
+                format!("fix the cause before the next attempt at {retry_at}, or try at once with `muster cert renew {route}`"),
+            ),
+            Cause::OwnCertificateExpires { route, expires_at } => (
+                format!("the added certificate for {route} is valid only until {expires_at}"),
+                format!("replace it with `muster cert add`, or remove it with `muster cert rm '{route}'`"),
+            ),
+            Cause::Unknown => (
+                "it has a problem that this version of muster does not know".to_owned(),
+                "run `muster status` on the leader, which has a newer version".to_owned(),
+            ),
+        }
+    }
+}
+
+fn closed_because(reason: &ClosedReason) -> &str {
+    match reason {
+        ClosedReason::InUse => "another process uses it and gets the requests",
+        ClosedReason::Other(error) => error,
+    }
+}
+
+fn backup_command(subject: &ProblemSubject, store: &str) -> String {
+    if subject.kind == super::SubjectKind::Cluster {
+        format!("muster backup-store backup {store}")
+    } else {
+        format!("muster volume backup {}", subject.name)
+    }
+}
+
+fn with(reason: &str, detail: &str) -> String {
+    if detail.is_empty() {
+        reason.to_owned()
+    } else {
+        format!("{reason}: {detail}")
+    }
+}
+
+/// Formats the subject as `cluster` or `service web`.
+impl fmt::Display for ProblemSubject {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.name.as_str() {
+            "" => out.write_str(self.kind.as_str()),
+            name => write!(out, "{} {name}", self.kind.as_str()),
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (reason, next_step) = self.reason_and_next_step();
+        write!(out, "{}: {reason}; {next_step}", self.subject)
+    }
+}
