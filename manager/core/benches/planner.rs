@@ -5,8 +5,8 @@
 //!     cargo bench -p muster-core --bench planner -- 10000 1000 100          # nodes, services, replicas
 //!     cargo bench -p muster-core --bench planner -- volumes                 # with and without 10,000 volumes
 //!
-//! The loop follows the manager's leader loop: hints say where to look, a plan is committed in
-//! entries of limited size, and agents answer each entry with reports in commands of 500.
+//! The loop follows the manager's leader loop: hints say what to check, a plan is committed in
+//! entries of limited size, and agents respond to each entry with reports in commands of 500.
 
 use muster_types::mount::{Mount, MountSource};
 use std::{collections::BTreeMap, time::Duration};
@@ -14,10 +14,10 @@ use std::{collections::BTreeMap, time::Duration};
 use muster_core::{
     action::Action,
     apply::apply,
-    command::{Command, Entry, LogPosition, Outcome},
+    command::{Command, CommandEntry, CommandOutcome, LogPosition},
     liveness::Liveness,
     plan::{
-        Dirty, IdSource, Input, Plan,
+        DirtySet, IdSource, Plan, PlanInput,
         affected::{OutageWatch, slots_of_nodes},
         plan,
     },
@@ -31,7 +31,7 @@ use muster_types::{
     node::{EngineHealth, NodeDescription, NodeSpec},
     resources::Resources,
     service::{Mode, ServiceSpec},
-    task::{Settings, TaskStatus},
+    task::{SettingsLevel, TaskStatus},
     task_state::{DesiredState, TaskState},
     time::Timestamp,
     version::Term,
@@ -44,9 +44,9 @@ const REPORTS_MAX: usize = 500;
 const LOCKED_SLOTS_MAX: usize = 5_000;
 
 /// Ids that are spread like random ones, and equal in every run.
-struct Ids(u64);
+struct TestIds(u64);
 
-impl Ids {
+impl TestIds {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -55,14 +55,14 @@ impl Ids {
     }
 }
 
-impl IdSource for Ids {
+impl IdSource for TestIds {
     fn task_id(&mut self) -> TaskId {
         TaskId::from_bits(u128::from(self.next()) << 64 | u128::from(self.next()))
     }
 }
 
 fn node_id(number: usize) -> NodeId {
-    NodeId::from_bits(u128::from(Ids(number as u64).next()) << 64 | number as u128)
+    NodeId::from_bits(u128::from(TestIds(number as u64).next()) << 64 | number as u128)
 }
 
 fn service_id(number: usize) -> ServiceId {
@@ -74,8 +74,8 @@ struct World {
     liveness: Liveness,
     now: Timestamp,
     at: LogPosition,
-    ids: Ids,
-    dirty: Dirty,
+    ids: TestIds,
+    dirty: DirtySet,
     outage: OutageWatch,
     planning: Duration,
     longest: Duration,
@@ -90,8 +90,8 @@ impl World {
             liveness: Liveness::default(),
             now: Timestamp::from_millis(1_000_000_000),
             at: LogPosition { term, index: 0 },
-            ids: Ids(7),
-            dirty: Dirty::default(),
+            ids: TestIds(7),
+            dirty: DirtySet::default(),
             outage: OutageWatch::default(),
             planning: Duration::ZERO,
             longest: Duration::ZERO,
@@ -108,7 +108,7 @@ impl World {
         for number in 0..nodes {
             world.join(number);
         }
-        world.dirty = Dirty::default();
+        world.dirty = DirtySet::default();
         world
     }
 
@@ -139,7 +139,7 @@ impl World {
             problems: Vec::new(),
             muster_version: "0.1.0".to_owned(),
             takes_files: true,
-            settings: Settings::NEWEST,
+            settings: SettingsLevel::NEWEST,
             networking: Networking::default(),
         });
         self.commit(Command::DescribeNode {
@@ -152,9 +152,12 @@ impl World {
 
     fn commit(&mut self, command: Command) {
         self.at.index += 1;
-        let entry = Entry::new(self.now, None, command);
+        let entry = CommandEntry::new(self.now, None, command);
         let (outcome, touched) = apply(&mut self.state, self.at, &entry);
-        assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
+        assert!(
+            matches!(outcome, CommandOutcome::Done { .. }),
+            "{outcome:?}"
+        );
         self.dirty.add(touched.dirty);
     }
 
@@ -178,11 +181,11 @@ impl World {
     }
 
     /// Plans as the leader does: for many slots, from a copy of the state.
-    fn plan(&mut self, dirty: &Dirty) -> (Plan, Duration) {
+    fn plan(&mut self, dirty: &DirtySet) -> (Plan, Duration) {
         let begun = cpu();
         let is_long = dirty.slot_count(&self.state) > LOCKED_SLOTS_MAX;
         let copy = is_long.then(|| self.state.clone());
-        let input = Input {
+        let input = PlanInput {
             state: copy.as_ref().unwrap_or(&self.state),
             liveness: &self.liveness,
             now: self.now,
@@ -225,7 +228,10 @@ impl World {
         };
         let bytes = rmp_serde::to_vec_named(&command).expect("a command can be encoded");
         self.commit(rmp_serde::from_slice(&bytes).expect("an encoded command can be decoded"));
-        let reports: Vec<_> = affected.iter().filter_map(|id| self.answer(*id)).collect();
+        let reports: Vec<_> = affected
+            .iter()
+            .filter_map(|id| self.agent_report(*id))
+            .collect();
         for reports in reports.chunks(REPORTS_MAX) {
             self.commit(Command::ReportTasks {
                 reports: reports.to_vec(),
@@ -234,7 +240,7 @@ impl World {
     }
 
     /// Returns the next report of the task's agent.
-    fn answer(&self, id: TaskId) -> Option<(NodeId, TaskReport)> {
+    fn agent_report(&self, id: TaskId) -> Option<(NodeId, TaskReport)> {
         let task = self.state.task(id)?;
         let node = task
             .node_id
@@ -260,7 +266,7 @@ impl World {
     /// Returns a report of a task that still runs, with another message.
     fn news_of_nothing(&self) -> Command {
         let task = self.state.tasks().next().expect("a task");
-        let (node, mut report) = self.answer(task.id).expect("a task with a node");
+        let (node, mut report) = self.agent_report(task.id).expect("a task with a node");
         report.status.message = "runs as before".to_owned();
         Command::ReportTasks {
             reports: vec![(node, report)],
@@ -284,23 +290,23 @@ fn task_of(action: &Action) -> Option<TaskId> {
     }
 }
 
-/// Returns the processor time that this thread has used. Other work on the machine does not count.
+/// Returns the CPU time that this thread has used. Other work on the machine does not count.
 fn cpu() -> Duration {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("a Linux kernel");
     let nanos = stat.split(' ').next().and_then(|nanos| nanos.parse().ok());
-    Duration::from_nanos(nanos.expect("the kernel counts processor time"))
+    Duration::from_nanos(nanos.expect("the kernel counts CPU time"))
 }
 
 fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 
-/// Returns the time of one plan. It is repeated, because the kernel updates the processor time only
+/// Returns the time of one plan. It is repeated, because the kernel updates the CPU time only
 /// every few milliseconds.
-fn typical(world: &mut World, look: impl Fn(&World) -> Dirty) -> Duration {
+fn typical(world: &mut World, dirty_of: impl Fn(&World) -> DirtySet) -> Duration {
     let (begun, mut plans) = (cpu(), 0);
     while plans < 3 || cpu() - begun < Duration::from_millis(200) {
-        let dirty = look(world);
+        let dirty = dirty_of(world);
         world.plan(&dirty);
         plans += 1;
     }
@@ -325,16 +331,16 @@ fn measure(nodes: usize, services: usize, replicas: usize) -> Duration {
         world.plans,
         millis(world.longest),
     );
-    let everything = typical(&mut world, |_| Dirty::Everything);
+    let everything = typical(&mut world, |_| DirtySet::Everything);
     println!(
-        "  a look at everything, without changes: {:.1} ms",
+        "  a pass over everything, without changes: {:.1} ms",
         millis(everything)
     );
     let report = world.news_of_nothing();
     world.commit(report);
     assert!(
         world.dirty.is_nothing(),
-        "a report that changes nothing asks for no plan"
+        "a report that changes nothing triggers no plan"
     );
     let lost = node_id(nodes / 2);
     world.liveness.down(lost, world.now);
@@ -355,7 +361,7 @@ fn measure(nodes: usize, services: usize, replicas: usize) -> Duration {
 fn compare_volumes() {
     const STEPS: [&str; 5] = [
         "first placement",
-        "a look at everything",
+        "a pass over everything",
         "update of every service",
         "plan after the loss of a node",
         "a new service of 1,000 replicas",
@@ -364,13 +370,13 @@ fn compare_volumes() {
         let mut world = World::new(100);
         world.create_services(10_000, 1, has_volumes);
         world.now = world.now + Duration::from_millis(10);
-        let first = typical(&mut world, |_| Dirty::Everything);
+        let first = typical(&mut world, |_| DirtySet::Everything);
         world.settle();
         assert_eq!(
             (world.running(), world.state.volumes().pinned().count()),
             (10_000, usize::from(has_volumes) * 10_000)
         );
-        let everything = typical(&mut world, |_| Dirty::Everything);
+        let everything = typical(&mut world, |_| DirtySet::Everything);
         let (settled, at) = (world.state.clone(), world.at);
         for service in settled.services() {
             let mut spec = Box::new(service.spec.clone());
@@ -381,7 +387,7 @@ fn compare_volumes() {
                 spec,
             });
         }
-        let update = typical(&mut world, |_| Dirty::Everything);
+        let update = typical(&mut world, |_| DirtySet::Everything);
         (world.state, world.at) = (settled, at);
         let mut spec = Box::new(ServiceSpec::new("web", "registry.local/app:1"));
         spec.mode = Mode::Replicated { replicas: 1_000 };

@@ -2,8 +2,8 @@
 //! choice. Each action names the version of the object that it was made for. If the object has
 //! changed since, the action is skipped and the rest of the plan is applied.
 
-use crate::command::VOLUMES;
-use muster_types::id::VolumeId;
+use crate::command::{OPERATIONS, VOLUMES};
+use muster_types::{id::VolumeId, waiting::VolumeObstacle};
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use muster_types::{
@@ -15,7 +15,7 @@ use muster_types::{
     task_state::DesiredState,
     time::Timestamp,
     version::{TemplateVersion, Version},
-    waiting::{Refusal, WaitingOn},
+    waiting::{FilterFailure, WaitingOn},
 };
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,7 @@ use crate::command::{APPLICATIONS, FIRST_RELEASE, KEPT_CONTAINERS, NETWORKS};
 
 /// Addresses that a task gets in one network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
+pub struct AddressGrant {
     pub network_id: NetworkId,
     pub address: Ipv4Addr,
     /// Address of the task's node in the network. The node keeps the one that it has already.
@@ -33,7 +33,7 @@ pub struct Grant {
     pub makes_room: bool,
 }
 
-impl Grant {
+impl AddressGrant {
     /// Returns the address of the task.
     #[must_use]
     pub fn address(&self) -> NetworkAddress {
@@ -47,7 +47,7 @@ impl Grant {
 /// A pinned volume of a task that gets a node. The action is stale if the volume is on another node. A volume
 /// without a node is bound to the task's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Binding {
+pub struct VolumeBinding {
     pub name: String,
     /// For a volume that does not exist yet, like `labels`.
     pub id: VolumeId,
@@ -80,9 +80,9 @@ pub enum Action {
         placement: Result<NodeId, WaitingOn>,
         /// One for each network of the template. Empty without a node.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        grants: Vec<Grant>,
+        grants: Vec<AddressGrant>,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        volumes: Vec<Binding>,
+        volumes: Vec<VolumeBinding>,
     },
     /// Assigns the task to a node. The fence is the log index of this command.
     AssignTask {
@@ -91,9 +91,9 @@ pub enum Action {
         node_id: NodeId,
         /// As in [`Action::CreateTask`].
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        grants: Vec<Grant>,
+        grants: Vec<AddressGrant>,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        volumes: Vec<Binding>,
+        volumes: Vec<VolumeBinding>,
     },
     SetDesired {
         id: TaskId,
@@ -123,7 +123,7 @@ pub enum Action {
     BindVolumes {
         id: TaskId,
         version: Version,
-        volumes: Vec<Binding>,
+        volumes: Vec<VolumeBinding>,
     },
     /// Stores the progress of the rollout.
     SetRollout {
@@ -190,10 +190,16 @@ impl Action {
 /// Returns the lowest log format that knows the reason.
 fn format_of_reason(waiting: &WaitingOn) -> u16 {
     let is_newer = match waiting {
+        WaitingOn::Volume { obstacle, .. } if **obstacle == VolumeObstacle::Held => {
+            return OPERATIONS;
+        }
         WaitingOn::Volume { .. } => return VOLUMES,
         WaitingOn::NoAddress { .. } => true,
-        WaitingOn::NoSuitableNode { refusals, .. } => refusals.iter().any(|(_, refusal)| {
-            matches!(refusal, Refusal::NetworksUnavailable(_) | Refusal::TooOld)
+        WaitingOn::NoSuitableNode { rejections, .. } => rejections.iter().any(|(_, rejection)| {
+            matches!(
+                rejection,
+                FilterFailure::NetworksUnavailable(_) | FilterFailure::TooOld
+            )
         }),
         WaitingOn::NoNodes
         | WaitingOn::RestartDelay { .. }

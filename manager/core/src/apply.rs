@@ -1,20 +1,23 @@
 //! Applies one command to the state. This is total and deterministic: no request, report or plan
 //! can make it panic, because a committed entry that panics kills every manager at every restart.
-//! Each command is checked again although its proposer has checked it. An invalid one is answered
-//! with a [`crate::rejection::Rejection`].
+//! Each command is checked again although its proposer has checked it. An invalid one results
+//! in a [`crate::rejection::Rejection`].
 //!
 //! The manager's state machine calls this module with every committed entry, in order. It stops
 //! before an entry whose format this version does not know.
 
 mod attach;
+mod credentials;
 mod execute;
 mod file;
 mod job;
-mod login;
 mod network;
 mod node;
+mod operation;
 mod report;
+mod routing;
 mod service;
+mod stack;
 mod steer;
 #[cfg(test)]
 mod tests;
@@ -24,10 +27,14 @@ mod volume;
 
 use muster_types::{event::Event, id::NodeId, time::Timestamp, version::Version};
 
-pub(crate) use self::node::void_until;
-pub use self::touched::Touched;
+pub(crate) use self::operation::interrupt_operations;
+pub use self::touched::TouchedObjects;
+pub(crate) use self::{
+    node::void_until,
+    stack::{interrupt_deployments, is_held_by_tasks},
+};
 use crate::{
-    command::{Command, Entry, LAST_SEEN, LogPosition, Outcome},
+    command::{Command, CommandEntry, CommandOutcome, LAST_SEEN, LogPosition},
     events,
     rejection::Rejection,
     state::State,
@@ -35,29 +42,33 @@ use crate::{
 
 /// Position and time of the entry that is being applied.
 #[derive(Clone, Copy, Debug)]
-struct Stamp {
+struct EntryStamp {
     position: LogPosition,
     at: Timestamp,
 }
 
-impl Stamp {
+impl EntryStamp {
     fn version(self) -> Version {
         Version(self.position.index)
     }
 }
 
-pub fn apply(state: &mut State, at: LogPosition, entry: &Entry) -> (Outcome, Touched) {
-    apply_telling(state, at, entry, &mut Vec::new())
-}
-
-/// Like [`apply`], and adds the events for users to `told`. Their time is [`State::stamped`].
-pub fn apply_telling(
+pub fn apply(
     state: &mut State,
     at: LogPosition,
-    entry: &Entry,
-    told: &mut Vec<Event>,
-) -> (Outcome, Touched) {
-    let stamp = Stamp {
+    entry: &CommandEntry,
+) -> (CommandOutcome, TouchedObjects) {
+    apply_with_events(state, at, entry, &mut Vec::new())
+}
+
+/// Like [`apply`], and adds the events for users to `events`. Their time is [`State::stamped`].
+pub fn apply_with_events(
+    state: &mut State,
+    at: LogPosition,
+    entry: &CommandEntry,
+    emitted: &mut Vec<Event>,
+) -> (CommandOutcome, TouchedObjects) {
+    let stamp = EntryStamp {
         position: at,
         at: entry.at.max(state.stamped),
     };
@@ -68,23 +79,23 @@ pub fn apply_telling(
         state.newest_entry = state.newest_entry.max(entry.format);
     }
     if is_new_leader {
-        told.extend(events::of_leader(state, at.term));
+        emitted.extend(events::of_leader(state, at.term));
     }
     if let Some(first) = entry.request.and_then(|id| state.requests.outcome(id)) {
-        return (first.clone(), Touched::default());
+        return (first.clone(), TouchedObjects::default());
     }
-    let mut touched = Touched::default();
-    let before = events::Before::of(state, &entry.command);
+    let mut touched = TouchedObjects::default();
+    let before = events::PriorRows::of(state, &entry.command);
     let outcome = match dispatch(state, stamp, &entry.command, &mut touched) {
         Ok(outcome) => {
             state.files.collect();
-            before.compare(state, told);
-            told.append(&mut touched.events);
+            before.compare(state, emitted);
+            emitted.append(&mut touched.events);
             outcome
         }
         Err(rejection) => {
-            touched = Touched::default();
-            Outcome::Rejected(rejection)
+            touched = TouchedObjects::default();
+            CommandOutcome::Rejected(rejection)
         }
     };
     if let Some(id) = entry.request {
@@ -94,7 +105,7 @@ pub fn apply_telling(
 }
 
 /// Checks a command that would be the first entry of its log format. An entry stays in the log even if
-/// its command is refused, and the cluster can then not go back to the previous version. Other commands
+/// its command is rejected, and the cluster can then not go back to the previous version. Other commands
 /// pass, because [`apply`] decides about them.
 pub fn check_first(state: &State, command: &Command) -> Result<(), Rejection> {
     if command.format() < LAST_SEEN || command.format() <= state.newest_entry {
@@ -104,21 +115,21 @@ pub fn check_first(state: &State, command: &Command) -> Result<(), Rejection> {
         index: state.applied.index.saturating_add(1),
         ..state.applied
     };
-    let entry = Entry::new(state.stamped, None, command.clone());
+    let entry = CommandEntry::new(state.stamped, None, command.clone());
     match apply(&mut state.clone(), at, &entry).0 {
-        Outcome::Rejected(rejection) => Err(rejection),
-        Outcome::Done { .. } | Outcome::Partly { .. } => Ok(()),
+        CommandOutcome::Rejected(rejection) => Err(rejection),
+        CommandOutcome::Done { .. } | CommandOutcome::Partly { .. } => Ok(()),
     }
 }
 
 /// Forgets what a removed node held in networks, and its successes in jobs. For a state that no planner
-/// and no agent has seen yet, so that nothing has to be marked as touched.
+/// and no agent has seen yet, so nothing has to be marked as touched.
 pub(crate) fn forget_node(state: &mut State, at: Timestamp, node: NodeId) {
-    let stamp = Stamp {
+    let stamp = EntryStamp {
         position: state.applied,
         at,
     };
-    let mut touched = Touched::default();
+    let mut touched = TouchedObjects::default();
     network::forget_node(state, stamp, node, &mut touched);
     job::forget_node(state, node, &mut touched);
 }
@@ -126,10 +137,10 @@ pub(crate) fn forget_node(state: &mut State, at: Timestamp, node: NodeId) {
 #[expect(clippy::too_many_lines, reason = "one arm for each command")]
 fn dispatch(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     command: &Command,
-    touched: &mut Touched,
-) -> Result<Outcome, Rejection> {
+    touched: &mut TouchedObjects,
+) -> Result<CommandOutcome, Rejection> {
     if let Command::CreateCluster {
         id,
         spec,
@@ -139,15 +150,15 @@ fn dispatch(
         trust,
     } = command
     {
-        let first = node::Newcomer {
+        let first = node::JoiningNode {
             id: *node_id,
             spec: node,
             address,
             certificate: &trust.certificate,
             log_format: trust.log_format,
         };
-        let version = node::create_cluster(state, stamp, (*id, spec), &first, trust, touched)?;
-        return Ok(Outcome::Done { version });
+        let version = node::create_cluster(state, stamp, *id, spec, &first, trust, touched)?;
+        return Ok(CommandOutcome::Done { version });
     }
     if state.cluster.is_none() {
         return Err(Rejection::NoCluster);
@@ -156,13 +167,13 @@ fn dispatch(
         Command::CreateCluster { .. } => return Err(Rejection::ClusterExists),
         Command::CreateService { id, spec } => service::create(state, stamp, *id, spec, touched)?,
         Command::UpdateService { id, version, spec } => {
-            service::update(state, stamp, (*id, *version), spec, touched)?
+            service::update(state, stamp, *id, *version, spec, touched)?
         }
         Command::RollbackService { id, version } => {
-            service::roll_back(state, stamp, (*id, *version), touched)?
+            service::roll_back(state, stamp, *id, *version, touched)?
         }
         Command::SteerRollout { id, version, steer } => {
-            steer::steer(state, stamp, (*id, *version), *steer, touched)?
+            steer::steer(state, stamp, *id, *version, *steer, touched)?
         }
         Command::RemoveService { id } => service::remove(state, stamp, *id, touched)?,
         Command::CreateNetwork { id, spec } => network::create(state, stamp, *id, spec)?,
@@ -172,15 +183,12 @@ fn dispatch(
             node,
             task_id,
             container,
-        } => {
-            let ids = (*network, *node, *task_id);
-            attach::attach(state, stamp, ids, container, touched)?
-        }
+        } => attach::attach(state, stamp, *network, *node, *task_id, container, touched)?,
         Command::DetachContainer {
             network,
             node,
             container,
-        } => attach::detach(state, stamp, (*network, *node), container, touched)?,
+        } => attach::detach(state, stamp, *network, *node, container, touched)?,
         Command::CreateFile { id, spec, content } => {
             file::create(state, stamp, *id, spec, content)?
         }
@@ -189,14 +197,14 @@ fn dispatch(
             version,
             labels,
             content,
-        } => file::update(state, stamp, (*id, *version), labels, content, touched)?,
+        } => file::update(state, stamp, *id, *version, labels, content, touched)?,
         Command::RemoveFile { id } => file::remove(state, stamp, *id)?,
-        Command::StoreLogin {
+        Command::StoreCredentials {
             registry,
             username,
             secret,
-        } => login::store(state, stamp, registry, username, secret)?,
-        Command::RemoveLogin { registry } => login::remove(state, stamp, registry)?,
+        } => credentials::store(state, stamp, registry, username, secret)?,
+        Command::RemoveCredentials { registry } => credentials::remove(state, stamp, registry)?,
         Command::AdmitNode {
             id,
             spec,
@@ -205,7 +213,7 @@ fn dispatch(
             certificate,
             log_format,
         } => {
-            let newcomer = node::Newcomer {
+            let newcomer = node::JoiningNode {
                 id: *id,
                 spec,
                 address,
@@ -223,7 +231,7 @@ fn dispatch(
             node::remove(state, stamp, *id, *departure, touched)?
         }
         Command::ChangeRole { id, version, role } => {
-            node::change_role(state, stamp, (*id, *version), *role, touched)?
+            node::change_role(state, stamp, *id, *version, *role, touched)?
         }
         Command::UpdateCluster { version, spec } => {
             node::update_cluster(state, stamp, *version, spec, touched)?
@@ -235,7 +243,7 @@ fn dispatch(
         Command::RotateRoot { authority } => trust::rotate_root(state, stamp, authority, touched)?,
         Command::FinishRootRotation => trust::finish_rotation(state, stamp, touched)?,
         Command::UpdateNode { id, version, spec } => {
-            node::update(state, stamp, (*id, *version), spec, touched)?
+            node::update(state, stamp, *id, *version, spec, touched)?
         }
         Command::DescribeNode {
             id,
@@ -244,6 +252,8 @@ fn dispatch(
         } => node::describe(state, stamp, *id, description, address, touched)?,
         Command::NoteLastSeen { nodes } => node::note_last_seen(state, stamp, nodes),
         Command::AdoptFormat(_) => stamp.version(),
+        Command::Stack(command) => stack::apply(state, stamp, command, touched)?,
+        Command::Routing(command) => routing::apply(state, stamp, command, touched)?,
         Command::Volumes(command) => volume::apply(state, stamp, command, touched)?,
         Command::NoteExec { task, program } => {
             touched.events.push(events::exec(state, *task, program)?);
@@ -257,15 +267,27 @@ fn dispatch(
             return execute::apply_all(state, stamp, *term, actions, touched);
         }
     };
-    Ok(Outcome::Done { version })
+    // Routes use the newest content of their secrets.
+    touched.ingress |= state.uses_routes()
+        && matches!(
+            command,
+            Command::CreateFile { .. } | Command::UpdateFile { .. } | Command::Stack(_)
+        );
+    if matches!(
+        command,
+        Command::RemoveService { .. } | Command::RemoveNetwork { .. } | Command::RemoveFile { .. }
+    ) {
+        stack::forget_empty(state);
+    }
+    Ok(CommandOutcome::Done { version })
 }
 
 /// Returns `Done`, or `Partly` if some items of a list were skipped.
-fn outcome_of_list(stamp: Stamp, stale: Vec<(u32, Rejection)>) -> Outcome {
+fn outcome_of_list(stamp: EntryStamp, stale: Vec<(u32, Rejection)>) -> CommandOutcome {
     let version = stamp.version();
     if stale.is_empty() {
-        Outcome::Done { version }
+        CommandOutcome::Done { version }
     } else {
-        Outcome::Partly { version, stale }
+        CommandOutcome::Partly { version, stale }
     }
 }

@@ -1,8 +1,8 @@
-//! Assignments, ingress and networks of the nodes, derived from the state. A node is told its own
+//! Assignments, ingress and networks of the nodes, derived from the state. A node receives its own
 //! tasks, every service's ingress, and the networks that it has tasks in.
 //!
 //! Called by the dispatcher. [`crate::apply`] uses the same functions to find the rows that a node
-//! sees differently, so that the changes it marks are those that are sent.
+//! sees differently so that the changes it marks are those that are sent.
 
 pub mod networks;
 
@@ -20,7 +20,7 @@ use muster_types::{
     endpoint::PublishMode,
     id::{NodeId, TaskId},
     node::{Node, NodeDescription, NodeOrders, Role},
-    placeholder::Values,
+    placeholder::PlaceholderValues,
     resources::{Limits, ResourceRequirements},
     service::Service,
     task::Task,
@@ -45,12 +45,14 @@ pub fn assignments(state: &State, node: NodeId) -> BTreeMap<TaskId, Assignment> 
         .collect()
 }
 
-/// Returns every service with ingress ports and its ready tasks, in order of service id. Tasks on
+/// Returns every service with ingress ports or routes, and its ready tasks, in order of service id. Tasks on
 /// nodes that are `down` are left out, because they would delay each client. They stay if the
 /// service has no others: the requesting node may reach a node that the managers cannot.
 #[must_use]
 pub fn ingress(state: &State, down: &BTreeSet<NodeId>) -> Vec<IngressService> {
-    let services = state.services().filter(|service| has_ingress(service));
+    let services = state
+        .services()
+        .filter(|service| has_ingress(state, service));
     services
         .map(|service| avoiding(ingress_of(state, service), down))
         .collect()
@@ -71,24 +73,34 @@ pub fn avoiding(mut service: IngressService, nodes: &BTreeSet<NodeId>) -> Ingres
     service
 }
 
-pub(crate) fn has_ingress(service: &Service) -> bool {
+pub(crate) fn has_ingress(state: &State, service: &Service) -> bool {
+    has_ingress_ports(service)
+        || crate::routing::has_routes(&state.routing().settings, &service.spec)
+}
+
+pub(crate) fn has_ingress_ports(service: &Service) -> bool {
     service
         .ports
         .iter()
         .any(|port| port.mode == PublishMode::Ingress)
 }
 
-/// Returns the part of a row that its node is told and that can change.
+/// Returns the part of a row that its node receives and that can change.
 pub(crate) fn changeable_part(
     task: &Task,
 ) -> Option<(NodeId, Fence, DesiredState, TemplateVersion)> {
     let node = task.node_id.filter(|_| !task.status.removed)?;
-    Some((node, task.fence, told(task), task.template_version))
+    Some((
+        node,
+        task.fence,
+        assigned_state(task),
+        task.template_version,
+    ))
 }
 
-/// Returns the desired state that the task's node is told. An ended task is not to run there again, even
-/// if the agent has lost its record and the container.
-fn told(task: &Task) -> DesiredState {
+/// Returns the desired state that the task's node receives. An terminated task is not to run there
+/// again, even if the agent has lost its record and the container.
+fn assigned_state(task: &Task) -> DesiredState {
     if task.status.state.is_final() {
         task.desired.max(DesiredState::Shutdown)
     } else {
@@ -97,7 +109,7 @@ fn told(task: &Task) -> DesiredState {
 }
 
 /// Returns where a task takes traffic if it is ready. A task leaves the rotation as soon as it is
-/// told to stop.
+/// marked for shutdown.
 pub(crate) fn serving(task: &Task) -> Option<(NodeId, IpAddr)> {
     let serves = task.status.state == TaskState::Running && task.desired == DesiredState::Running;
     task.node_id.zip(task.status.address).filter(|_| serves)
@@ -129,7 +141,7 @@ pub fn orders(state: &State, node: NodeId) -> Option<NodeOrders> {
     })
 }
 
-/// Returns the addresses of the managers, as nodes are told.
+/// Returns the addresses of the managers, as nodes receive them.
 #[must_use]
 pub fn manager_addresses(state: &State) -> Vec<String> {
     managers_of(state)
@@ -170,14 +182,15 @@ fn ingress_of(state: &State, service: &Service) -> IngressService {
     }
 }
 
-fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignment {
+#[must_use]
+pub fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignment {
     Assignment {
         task_id: task.id,
         service_id: task.service_id,
         service_name: task.service_name.clone(),
         slot: task.slot,
         fence: task.fence,
-        desired: told(task),
+        desired: assigned_state(task),
         template: Arc::clone(&task.template),
         limits: limits(cluster, &task.template.spec.resources),
         networks: networks::assigned(state, task),
@@ -192,12 +205,16 @@ fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignment {
 }
 
 /// Calls `fill` with the present values of the task's placeholders.
-pub fn with_values<T>(state: &State, task: &Task, fill: impl FnOnce(Values<'_>) -> T) -> T {
+pub fn with_values<T>(
+    state: &State,
+    task: &Task,
+    fill: impl FnOnce(PlaceholderValues<'_>) -> T,
+) -> T {
     let node = task.node_id.and_then(|node| state.node(node));
     let description = node.and_then(|node| node.description.as_ref());
     let described = |field: fn(&NodeDescription) -> &String| description.map_or("", |it| field(it));
     let (service, no_labels) = (state.service(task.service_id), BTreeMap::new());
-    fill(Values {
+    fill(PlaceholderValues {
         service_id: task.service_id,
         service_name: &task.service_name,
         service_labels: service.map_or(&no_labels, |service| &service.spec.labels),
@@ -214,16 +231,16 @@ pub fn with_values<T>(state: &State, task: &Task, fill: impl FnOnce(Values<'_>) 
 /// defaults. A default is never below a reservation: a task may always use the resources that are
 /// reserved for it.
 #[must_use]
-pub fn limits(cluster: &ClusterSpec, asked: &ResourceRequirements) -> Limits {
+pub fn limits(cluster: &ClusterSpec, requested: &ResourceRequirements) -> Limits {
     let memory_default = match cluster.default_memory_limit_bytes {
         0 => 0,
-        bytes => bytes.max(asked.reservations.memory_bytes),
+        bytes => bytes.max(requested.reservations.memory_bytes),
     };
-    let or = |asked: u64, default: u64| if asked == 0 { default } else { asked };
+    let or = |requested: u64, default: u64| if requested == 0 { default } else { requested };
     Limits {
-        nano_cpus: asked.limits.nano_cpus,
-        memory_bytes: or(asked.limits.memory_bytes, memory_default),
-        pids: or(asked.limits.pids, cluster.default_pids_limit),
+        nano_cpus: requested.limits.nano_cpus,
+        memory_bytes: or(requested.limits.memory_bytes, memory_default),
+        pids: or(requested.limits.pids, cluster.default_pids_limit),
     }
 }
 
@@ -234,7 +251,7 @@ mod tests {
     use super::*;
     use crate::plan::schedule::fixture;
 
-    fn asked(memory_bytes: u64, pids: u64, reserved: u64) -> ResourceRequirements {
+    fn requested(memory_bytes: u64, pids: u64, reserved: u64) -> ResourceRequirements {
         ResourceRequirements {
             limits: Limits {
                 nano_cpus: 0,
@@ -249,14 +266,14 @@ mod tests {
     }
 
     #[test]
-    fn defaults_fill_in_what_was_not_asked_for() {
+    fn defaults_fill_in_what_was_not_requested() {
         let cluster = ClusterSpec {
             default_memory_limit_bytes: 100,
             default_pids_limit: 7,
             ..ClusterSpec::default()
         };
         assert_eq!(
-            limits(&cluster, &asked(0, 0, 0)),
+            limits(&cluster, &requested(0, 0, 0)),
             Limits {
                 nano_cpus: 0,
                 memory_bytes: 100,
@@ -264,7 +281,7 @@ mod tests {
             }
         );
         assert_eq!(
-            limits(&cluster, &asked(50, 9, 0)),
+            limits(&cluster, &requested(50, 9, 0)),
             Limits {
                 nano_cpus: 0,
                 memory_bytes: 50,
@@ -272,7 +289,7 @@ mod tests {
             }
         );
         assert_eq!(
-            limits(&cluster, &asked(0, 0, 500)).memory_bytes,
+            limits(&cluster, &requested(0, 0, 500)).memory_bytes,
             500,
             "no default undercuts a reservation"
         );
@@ -306,15 +323,15 @@ mod tests {
     }
 
     #[test]
-    fn an_ended_task_is_not_to_run_again_on_a_node_that_has_lost_its_records() {
+    fn a_terminated_task_is_not_to_run_again_on_a_node_that_has_lost_its_records() {
         let (node, service) = (fixture::node(1), fixture::service(1));
         let running = fixture::task(1, &service, 1, &node);
-        let mut ended = fixture::task(2, &service, 2, &node);
-        ended.status.state = TaskState::Complete;
-        let (state, _) = fixture::cluster([node.clone()], [running, ended]);
-        let told = assignments(&state, node.id);
-        let told: Vec<DesiredState> = told.values().map(|task| task.desired).collect();
-        assert_eq!(told, [DesiredState::Running, DesiredState::Shutdown]);
+        let mut terminated = fixture::task(2, &service, 2, &node);
+        terminated.status.state = TaskState::Complete;
+        let (state, _) = fixture::cluster([node.clone()], [running, terminated]);
+        let sent = assignments(&state, node.id);
+        let sent: Vec<DesiredState> = sent.values().map(|task| task.desired).collect();
+        assert_eq!(sent, [DesiredState::Running, DesiredState::Shutdown]);
     }
 
     #[test]
@@ -324,6 +341,6 @@ mod tests {
             default_pids_limit: 0,
             ..ClusterSpec::default()
         };
-        assert_eq!(limits(&cluster, &asked(0, 0, 500)), Limits::default());
+        assert_eq!(limits(&cluster, &requested(0, 0, 500)), Limits::default());
     }
 }

@@ -13,8 +13,8 @@ use muster_types::{
 
 use crate::state::State;
 
-/// Returns the digests of the images in present and previous specs, and in tasks that have not ended. An image
-/// without a digest is named by its full tag.
+/// Returns the digests of the images in present and previous specs, and in tasks that have not
+/// terminated. An image without a digest is named by its full tag.
 #[must_use]
 pub fn needed_images(state: &State) -> BTreeSet<String> {
     let of_services = state.services().flat_map(|service| {
@@ -29,8 +29,9 @@ pub fn needed_images(state: &State) -> BTreeSet<String> {
         .collect()
 }
 
-/// Returns the node's tasks that ended at least `retention` ago, and that have a successor. The last task of a slot
-/// keeps its container, because it has the output of a job, or of a service that has given up.
+/// Returns the node's tasks that terminated at least `retention` ago, and that have a successor.
+/// The last task of a slot keeps its container, because it has the output of a job, or of a service
+/// that has given up.
 #[must_use]
 pub fn old_tasks(state: &State, node: NodeId, now: Timestamp, retention: Duration) -> Vec<TaskId> {
     let is_old = |task: &&Task| {
@@ -66,7 +67,7 @@ mod tests {
         service
     }
 
-    fn ended(mut task: Task, at: u64) -> Task {
+    fn terminated(mut task: Task, at: u64) -> Task {
         task.created_at = Timestamp::from_millis(at - 1);
         task.status = TaskStatus::new(TaskState::Failed, Timestamp::from_millis(at), "failed");
         task
@@ -76,7 +77,7 @@ mod tests {
     fn specs_and_unfinished_tasks_need_images() {
         let node = fixture::node(1);
         let tasks = [
-            ended(fixture::task(1, &pinned("ended"), 1, &node), 10),
+            terminated(fixture::task(1, &pinned("ended"), 1, &node), 10),
             fixture::task(2, &pinned("running"), 2, &node),
         ];
         let (mut state, _) = fixture::cluster([node], tasks);
@@ -103,7 +104,7 @@ mod tests {
     fn a_task_is_old_after_the_retention_if_it_has_a_successor() {
         let (service, nodes) = (fixture::service(1), [fixture::node(1), fixture::node(2)]);
         let task = |number, slot, node: usize, at| {
-            ended(fixture::task(number, &service, slot, &nodes[node]), at)
+            terminated(fixture::task(number, &service, slot, &nodes[node]), at)
         };
         let tasks = [
             task(1, 1, 0, 1_000),

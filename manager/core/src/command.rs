@@ -4,16 +4,18 @@ mod applications;
 mod compatibility;
 mod docker_api;
 mod formats;
+mod operations;
+mod routing;
 mod services;
+mod stacks;
 mod volumes;
 
-pub use self::{formats::VOLUMES, volumes::VolumeCommand};
 use std::collections::BTreeMap;
 
 use muster_types::{
     assignment::TaskReport,
     cluster::ClusterSpec,
-    file::{ContentChange, FileSpec, Sealed},
+    file::{ContentChange, FileSpec, SealedContent},
     id::{ClusterId, FileId, NetworkId, NodeId, RequestId, ServiceId, TaskId, TokenId},
     network::{AddressPool, ForeignContainer, NetworkSpec},
     node::{NodeDescription, NodeSpec, Role},
@@ -27,7 +29,14 @@ use serde::{Deserialize, Serialize};
 
 pub use self::formats::{
     APPLICATIONS, COMPATIBILITY, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE, HEALTH_TIMING,
-    KEPT_CONTAINERS, LAST_SEEN, LOG_FORMAT, NETWORKS, SWARMS_MEANINGS,
+    KEPT_CONTAINERS, LAST_SEEN, LOG_FORMAT, NETWORKS, OPERATIONS, ROUTES, STACKS, SWARMS_MEANINGS,
+    VOLUMES,
+};
+pub use self::{
+    operations::OperationCommand,
+    routing::RoutingCommand,
+    stacks::{BeginDeployment, ReleasePart, ReleaseSource, Schedule, StackCommand, StepEvent},
+    volumes::VolumeCommand,
 };
 use crate::{action::Action, rejection::Rejection};
 
@@ -39,19 +48,19 @@ pub struct LogPosition {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct CommandEntry {
     pub format: u16,
     /// The leader's clock at the time of the proposal.
     pub at: Timestamp,
-    /// Id of the user's request. A repetition is answered with the first outcome. None if no user
-    /// asked for the command.
+    /// Id of the user's request. A repetition gets the first outcome. None if no user
+    /// requested the command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestId>,
     pub command: Command,
 }
 
-impl Entry {
-    /// Creates an entry in the lowest format that supports it, so that managers of the previous
+impl CommandEntry {
+    /// Creates an entry in the lowest format that supports it so that managers of the previous
     /// release can read as many entries as possible.
     #[must_use]
     pub fn new(at: Timestamp, request: Option<RequestId>, command: Command) -> Self {
@@ -75,7 +84,7 @@ pub struct InitialTrust {
     pub log_format: u16,
     /// As in [`muster_types::cluster::Cluster`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unlock_key: Option<Sealed>,
+    pub unlock_key: Option<SealedContent>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -90,18 +99,18 @@ pub enum Command {
         #[serde(rename = "founding")]
         trust: Box<InitialTrust>,
     },
-    /// Changes the cluster's settings. Refused if the cluster is no longer at `version`.
+    /// Changes the cluster's settings. Rejected if the cluster is no longer at `version`.
     UpdateCluster {
         version: Version,
         spec: Box<ClusterSpec>,
     },
     /// Replaces the encrypted key that unlocks managers. `None` lets them start without one.
-    SetUnlockKey(Option<Sealed>),
+    SetUnlockKey(Option<SealedContent>),
     CreateService {
         id: ServiceId,
         spec: Box<ServiceSpec>,
     },
-    /// Refused if the service is no longer at `version`.
+    /// Rejected if the service is no longer at `version`.
     UpdateService {
         id: ServiceId,
         version: Version,
@@ -115,16 +124,16 @@ pub enum Command {
     RemoveService {
         id: ServiceId,
     },
-    /// Refused if no subnet is free for it, or if the spec's own one is in use.
+    /// Rejected if no subnet is free for it, or if the spec's own one is in use.
     CreateNetwork {
         id: NetworkId,
         spec: Box<NetworkSpec>,
     },
-    /// Refused while a service, a task or another container is in the network.
+    /// Rejected while a service, a task or another container is in the network.
     RemoveNetwork {
         id: NetworkId,
     },
-    /// Gives an address to a container that was started without Muster. Refused if the network is not
+    /// Gives an address to a container that was started without Muster. Rejected if the network is not
     /// attachable. `task_id` is new. A container that has an address keeps it, with its earlier id.
     AttachContainer {
         network: NetworkId,
@@ -142,34 +151,36 @@ pub enum Command {
     CreateFile {
         id: FileId,
         spec: Box<FileSpec>,
-        content: Sealed,
+        content: SealedContent,
     },
-    /// Refused if the file is no longer at `version`.
+    /// Rejected if the file is no longer at `version`.
     UpdateFile {
         id: FileId,
         version: Version,
         labels: BTreeMap<String, String>,
         content: ContentChange,
     },
-    /// Refused while a service uses the file.
+    /// Rejected while a service uses the file.
     RemoveFile {
         id: FileId,
     },
-    /// Stores a login at a registry, in place of the earlier one. Its secret is encrypted.
-    StoreLogin {
+    /// Stores credentials for a registry, in place of the earlier ones. The secret is encrypted.
+    #[serde(rename = "StoreLogin")]
+    StoreCredentials {
         registry: Registry,
         username: String,
-        secret: Sealed,
+        secret: SealedContent,
     },
-    RemoveLogin {
+    #[serde(rename = "RemoveLogin")]
+    RemoveCredentials {
         registry: Registry,
     },
-    /// Pauses, resumes or promotes a rollout on request. Refused if the service is no longer at
+    /// Pauses, resumes or promotes a rollout on request. Rejected if the service is no longer at
     /// `version`.
     SteerRollout {
         id: ServiceId,
         version: Version,
-        steer: Steer,
+        steer: RolloutControl,
     },
     /// Admits a host with a join token and uses up one of the token's joins. A repetition with the
     /// same key only stores the host's new certificate.
@@ -181,17 +192,17 @@ pub enum Command {
         certificate: NodeCertificate,
         log_format: u16,
     },
-    /// Stores a node's next certificate. Refused if the node no longer has the role in the
+    /// Stores a node's next certificate. Rejected if the node no longer has the role in the
     /// certificate.
     CertifyNode {
         id: NodeId,
         certificate: NodeCertificate,
         log_format: u16,
     },
-    /// Removes a node from the cluster. Refused for the last manager.
+    /// Removes a node from the cluster. Rejected for the last manager.
     RemoveNode {
         id: NodeId,
-        #[serde(default, skip_serializing_if = "Departure::is_untold")]
+        #[serde(default, skip_serializing_if = "Departure::is_unspecified")]
         departure: Departure,
     },
     /// Adds a join token. `others` says whether the earlier tokens of its role are voided.
@@ -200,22 +211,22 @@ pub enum Command {
         others: OtherTokens,
     },
     /// Starts to sign with a new root. The current one stays trusted until
-    /// [`Command::FinishRootRotation`]. Voids all tokens. Refused while an earlier rotation is in
+    /// [`Command::FinishRootRotation`]. Voids all tokens. Rejected while an earlier rotation is in
     /// progress.
     RotateRoot {
         authority: CertificateAuthority,
     },
-    /// Ends the rotation of the root. Refused until every node has shown a certificate of the new
+    /// Completes the rotation of the root. Rejected until every node has shown a certificate of the new
     /// root.
     FinishRootRotation,
-    /// Makes a node a manager or a worker. Refused if the node is no longer at `version`, and for
+    /// Makes a node a manager or a worker. Rejected if the node is no longer at `version`, and for
     /// the last manager.
     ChangeRole {
         id: NodeId,
         version: Version,
         role: Role,
     },
-    /// Changes a node's spec except for its role. Refused if the node is no longer at `version`.
+    /// Changes a node's spec except for its role. Rejected if the node is no longer at `version`.
     UpdateNode {
         id: NodeId,
         version: Version,
@@ -227,13 +238,14 @@ pub enum Command {
         description: Box<NodeDescription>,
         address: String,
     },
-    /// Records when nodes that went down were last heard from, for leaders that have never heard
-    /// from them. None for a node that is up again. Removed nodes are skipped.
+    /// Records when nodes that went down were last seen, for leaders that have never
+    /// seen them. None for a node that is up again. Removed nodes are skipped.
     NoteLastSeen {
         nodes: Vec<(NodeId, Option<Timestamp>)>,
     },
-    /// Records that somebody has started a program in a task's container. Changes no object. It only makes
-    /// an event, on every manager. The program's arguments are left out, because they can hold passwords.
+    /// Records that somebody has started a process in a task's container. Changes no object. It
+    /// only makes an event, on every manager. The process's arguments are left out, because they
+    /// can hold passwords.
     NoteExec {
         task: TaskId,
         program: String,
@@ -241,6 +253,8 @@ pub enum Command {
     /// Begins the use of this log format, for a feature that no other command shows. Changes no object.
     AdoptFormat(u16),
     Volumes(VolumeCommand),
+    Stack(StackCommand),
+    Routing(Box<RoutingCommand>),
     /// Stores the reports of agents about their tasks. A report under a superseded fence is skipped
     /// without affecting the others.
     ReportTasks {
@@ -273,7 +287,8 @@ pub enum Departure {
     /// Used while a manager of the first release reads the log. The tasks are lost with the node
     /// and keep only its id.
     #[default]
-    Untold,
+    #[serde(rename = "Untold")]
+    Unspecified,
     /// An operator removes the node. The fate of its tasks is unknown.
     TakenOut,
     /// The host leaves by itself and removes its containers.
@@ -281,14 +296,14 @@ pub enum Departure {
 }
 
 impl Departure {
-    fn is_untold(&self) -> bool {
-        *self == Departure::Untold
+    fn is_unspecified(&self) -> bool {
+        *self == Departure::Unspecified
     }
 }
 
 /// Operator's intervention in a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Steer {
+pub enum RolloutControl {
     Pause,
     Resume,
     Promote,
@@ -308,15 +323,19 @@ impl Command {
     pub fn format(&self) -> u16 {
         match self {
             Command::AdoptFormat(format) => COMPATIBILITY.max(*format),
+            Command::Volumes(VolumeCommand::Operation(_)) => OPERATIONS,
             Command::Volumes(_) => VOLUMES,
+            Command::Routing(_) => ROUTES,
+            command if routing::are_in(command) => ROUTES,
+            Command::Stack(_) => STACKS,
             command if compatibility::are_in(command) => COMPATIBILITY,
             command if docker_api::are_in(command) => DOCKER_API,
             Command::NoteExec { .. } | Command::SetUnlockKey(_) => DOCKER_API,
             command if applications::are_in(command) => APPLICATIONS,
             Command::AttachContainer { .. }
             | Command::DetachContainer { .. }
-            | Command::StoreLogin { .. }
-            | Command::RemoveLogin { .. } => APPLICATIONS,
+            | Command::StoreCredentials { .. }
+            | Command::RemoveCredentials { .. } => APPLICATIONS,
             Command::CreateFile { .. }
             | Command::UpdateFile { .. }
             | Command::RemoveFile { .. } => FILES,
@@ -352,7 +371,7 @@ impl Command {
             | Command::AdmitNode { .. }
             | Command::CertifyNode { .. }
             | Command::RemoveNode {
-                departure: Departure::Untold,
+                departure: Departure::Unspecified,
                 ..
             }
             | Command::CreateToken { .. }
@@ -369,7 +388,7 @@ impl Command {
 
 /// Result of a command.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum CommandOutcome {
     /// Applied. The version is that of the object that the command was about, or else the log
     /// index.
     Done { version: Version },
@@ -407,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn specs_that_the_previous_version_refused_need_a_newer_log_format() {
+    fn specs_that_the_previous_version_rejected_need_a_newer_log_format() {
         let format = |change: &dyn Fn(&mut ContainerSpec)| {
             let mut spec = ServiceSpec::new("web", "app:1");
             change(&mut spec.task.container);
@@ -480,7 +499,7 @@ mod tests {
     fn a_node_is_removed_as_before_until_all_managers_know_of_departures() {
         let id = NodeId::from_bits(1);
         let format = |departure| Command::RemoveNode { id, departure }.format();
-        assert_eq!(format(Departure::Untold), FIRST_RELEASE);
+        assert_eq!(format(Departure::Unspecified), FIRST_RELEASE);
         assert_eq!(
             (format(Departure::TakenOut), format(Departure::Left)),
             (DEPARTURES, DEPARTURES)

@@ -1,5 +1,5 @@
 //! Effects of each step on a task's row. `apply` uses them for real, and the plan's draft uses them
-//! to predict the result of its own actions. Both share this code, so that they cannot differ.
+//! to predict the result of its own actions. Both share this code so that they cannot differ.
 //!
 //! Deliberately absent: checks, which `apply` makes, and versions, because a row's version is the
 //! entry that changed it.
@@ -12,7 +12,7 @@ use muster_types::{
     network::NetworkAddress,
     parse,
     restart::RestartRecord,
-    rollout::{Rollout, RolloutState, Trust},
+    rollout::{Rollout, RolloutConfidence, RolloutState},
     service::{PreviousSpec, Service, ServiceSpec},
     task::{Slot, Task, TaskStatus, Template},
     task_state::{DesiredState, TaskState},
@@ -121,7 +121,7 @@ pub(crate) fn change_template(task: &mut Task, version: TemplateVersion, templat
     task.template = Arc::clone(template);
 }
 
-/// Ends a task whose host has left the cluster. The host removes its containers by itself.
+/// Terminates a task whose host has left the cluster. The host removes its containers by itself.
 pub(crate) fn leave(task: &mut Task, at: Timestamp) {
     orphan(task, at);
     task.status.message = "shut down: its node left the cluster".to_owned();
@@ -134,7 +134,7 @@ pub(crate) fn leave(task: &mut Task, at: Timestamp) {
     }
 }
 
-/// Ends a task whose node is gone for good. No agent can report on the task or clean up after it.
+/// Terminates a task whose node is gone for good. No agent can report on the task or clean up after it.
 pub(crate) fn orphan(task: &mut Task, at: Timestamp) {
     task.status.state = TaskState::Orphaned;
     task.status.at = at;
@@ -163,9 +163,10 @@ pub(crate) fn begin_rollout(
         failures: Vec::new(),
         message,
         hold: None,
-        trust: Trust::default(),
+        trust: RolloutConfidence::default(),
         canaries: BTreeSet::new(),
         unfit: BTreeSet::new(),
+        analysis: None,
     }
 }
 
@@ -176,15 +177,7 @@ pub(crate) fn restore(
     allocation: Allocation,
 ) -> Service {
     let mut spec = previous.spec.clone();
-    // The credentials of an earlier deployment have often expired.
-    let repository = |spec: &ServiceSpec| {
-        parse::image(&spec.task.container.image)
-            .ok()
-            .map(|image| image.name)
-    };
-    if service.spec.credentials.is_some() && repository(&service.spec) == repository(&spec) {
-        spec.credentials.clone_from(&service.spec.credentials);
-    }
+    keep_newer_credentials(&mut spec, &service.spec);
     Service {
         spec,
         template: Arc::clone(&previous.template),
@@ -193,5 +186,17 @@ pub(crate) fn restore(
         ports: allocation.ports,
         virtual_addresses: allocation.virtual_addresses,
         ..service.clone()
+    }
+}
+
+/// Gives an earlier spec the present credentials for the same repository, because its own have often expired.
+pub(crate) fn keep_newer_credentials(earlier: &mut ServiceSpec, present: &ServiceSpec) {
+    let repository = |spec: &ServiceSpec| {
+        parse::image(&spec.task.container.image)
+            .ok()
+            .map(|image| image.name)
+    };
+    if present.credentials.is_some() && repository(present) == repository(earlier) {
+        earlier.credentials.clone_from(&present.credentials);
     }
 }

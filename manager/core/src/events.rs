@@ -10,11 +10,11 @@ mod small;
 mod task;
 mod volume;
 
-pub(crate) use self::volume::of_volume;
+pub(crate) use self::volume::{of_operation, of_overdue, of_volume};
 use std::collections::BTreeSet;
 
 use muster_types::{
-    event::{Action, Event, Subject},
+    event::{Action, Event, EventSubject},
     id::{ServiceId, TaskId},
     node::{Availability, Node},
     rollout::{Rollout, RolloutState},
@@ -23,7 +23,7 @@ use muster_types::{
 };
 
 pub(crate) use self::{
-    small::{Before, exec},
+    small::{PriorRows, exec, of_file, of_network},
     task::of_task,
 };
 use crate::{recovery::RAFT_ID_BITS, state::State};
@@ -33,7 +33,11 @@ pub(crate) fn of_leader(state: &State, term: Term) -> Option<Event> {
     let part = |number: u64| number & ((1 << RAFT_ID_BITS) - 1);
     let leads = |node: &&Node| node.raft_id.is_some_and(|id| part(id.0) == part(term.0));
     let leader = state.managers().find(leads)?;
-    let event = Event::new(Subject::Node(leader.id), Action::Lead, hostname(leader));
+    let event = Event::new(
+        EventSubject::Node(leader.id),
+        Action::Lead,
+        hostname(leader),
+    );
     Some(changed(event, LEADER, &"false", &"true").labelled(&leader.spec.labels))
 }
 
@@ -119,7 +123,7 @@ pub(crate) fn of_service(
     events: &mut Vec<Event>,
 ) {
     let event = |service: &Service, action| {
-        let subject = Subject::Service(service.id);
+        let subject = EventSubject::Service(service.id);
         Event::new(subject, action, &service.spec.name).labelled(&service.spec.labels)
     };
     let image = |service: &Service| service.spec.task.container.image.to_string();
@@ -165,7 +169,7 @@ fn of_rollout(old: &Service, new: &Service, events: &mut Vec<Event>) {
         RolloutState::Completed | RolloutState::RollbackCompleted => Action::Complete,
     };
     let state = |rollout: Option<&Rollout>| rollout.map_or("", |rollout| rollout.state.as_str());
-    let event = Event::new(Subject::Rollout(new.id), action, &new.spec.name);
+    let event = Event::new(EventSubject::Rollout(new.id), action, &new.spec.name);
     let mut event = event.labelled(&new.spec.labels);
     event = changed(event, ROLLOUT, &state(was), &state(Some(now)));
     event.details.clone_from(&now.message);
@@ -175,7 +179,7 @@ fn of_rollout(old: &Service, new: &Service, events: &mut Vec<Event>) {
 /// `before` is None for a new row, and `after` is None for a removed one.
 pub(crate) fn of_node(before: Option<&Node>, after: Option<&Node>, events: &mut Vec<Event>) {
     let event = |node: &Node, action| {
-        let event = Event::new(Subject::Node(node.id), action, hostname(node));
+        let event = Event::new(EventSubject::Node(node.id), action, hostname(node));
         event.labelled(&node.spec.labels)
     };
     match (before, after) {
@@ -212,7 +216,7 @@ fn of_liveness(before: Option<&Node>, after: Option<&Node>, events: &mut Vec<Eve
         (true, false) => (Action::Up, ["down", "ready"]),
         (false, false) | (true, true) => return,
     };
-    let event = Event::new(Subject::Node(node.id), action, hostname(node));
+    let event = Event::new(EventSubject::Node(node.id), action, hostname(node));
     let event = changed(event, STATE, &state[0], &state[1]);
     events.push(event.labelled(&node.spec.labels));
 }

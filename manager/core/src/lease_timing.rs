@@ -2,7 +2,7 @@
 //! and the lease. A lease has at least ten heartbeats. Both are stretched if the cluster has so
 //! many nodes that their heartbeats alone would keep the leader busy.
 //!
-//! Every session begins with this timing and ends when it changes. The leader never grants less
+//! Every session begins with this timing and closes when it changes. The leader never grants less
 //! than an agent may rely on: after a change, the longer lease counts until the agent has begun a
 //! session under the new timing.
 
@@ -19,7 +19,7 @@ use crate::state::State;
 /// tenth of one core.
 pub const HEARTBEATS_PER_SECOND_MAX: u32 = 5_000;
 /// Minimum number of heartbeats in a lease. A lease counts from the last heartbeat that was
-/// answered. A node therefore survives network failures up to its lease minus the time since that
+/// acknowledged. A node therefore survives network failures up to its lease minus the time since that
 /// heartbeat.
 const HEARTBEATS_IN_A_LEASE: u32 = 10;
 /// Minimum heartbeat interval. No cluster has a lease so short that this is more than a tenth of
@@ -32,7 +32,7 @@ const FORMER_LEASE_SLACK: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTiming {
-    /// Heartbeat interval that agents are told to keep.
+    /// Heartbeat interval that agents are instructed to use.
     pub heartbeat: Duration,
     pub lease: Duration,
 }
@@ -48,7 +48,7 @@ impl LeaseTiming {
     }
 
     /// Returns the timing for this number of nodes. Both values are doubled until the nodes send at
-    /// most [`HEARTBEATS_PER_SECOND_MAX`]. The steps are coarse, because each one ends all sessions
+    /// most [`HEARTBEATS_PER_SECOND_MAX`]. The steps are coarse, because each one closes all sessions
     /// once.
     #[must_use]
     pub fn stretched(spec: &ClusterSpec, nodes: u32) -> Self {
@@ -66,7 +66,7 @@ impl LeaseTiming {
     }
 }
 
-/// Returns the longest lease that an agent may rely on while the managers cannot hear it.
+/// Returns the longest lease that an agent may rely on while it cannot reach the managers.
 #[must_use]
 pub fn longest_lease(state: &State, now: Timestamp) -> Duration {
     let former = state
@@ -121,7 +121,7 @@ mod tests {
         assert_eq!(
             stretched(SECOND, SECOND * 60, 3),
             (SECOND, SECOND * 60),
-            "more often, where that is asked for"
+            "more often, where that is requested"
         );
         assert_eq!(
             stretched(SECOND / 10, SECOND * 3, 3),
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(
             stretched(Duration::ZERO, Duration::ZERO, u32::MAX).1,
             Duration::ZERO,
-            "refused before, and no loop"
+            "rejected before, and no loop"
         );
     }
 

@@ -9,7 +9,7 @@ use muster_types::{id::NodeId, node::NodeState, time::Timestamp};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Liveness {
-    nodes: BTreeMap<NodeId, Known>,
+    nodes: BTreeMap<NodeId, LeaseState>,
     /// Nodes whose hosts are shutting down, until their leases expire.
     shutting_down: BTreeSet<NodeId>,
     /// Since this time, the leader has been awake whenever its clock advanced.
@@ -21,38 +21,38 @@ pub struct Liveness {
 pub const LEAP_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Known {
+enum LeaseState {
     Ready,
     /// The lease expired at `since`.
     Down {
         since: Timestamp,
-        loss: Loss,
+        loss: LossKind,
     },
 }
 
-/// Distinguishes nodes that this leader has lost from nodes that it has never heard from.
+/// Distinguishes nodes that this leader has lost from nodes that it has never seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Loss {
-    /// The leader had heard from the node before the lease expired.
+pub enum LossKind {
+    /// The leader had seen the node before the lease expired.
     Witnessed,
-    /// The leader has never heard from the node. It may have been off for weeks when the leader
+    /// The leader has never seen the node. It may have been off for weeks when the leader
     /// took over.
     Inherited,
 }
 
 impl Liveness {
     pub fn ready(&mut self, node: NodeId) {
-        self.nodes.insert(node, Known::Ready);
+        self.nodes.insert(node, LeaseState::Ready);
     }
 
     /// Marks a node as down. Its lease expired at `since` or earlier.
     pub fn down(&mut self, node: NodeId, since: Timestamp) {
         let loss = match self.nodes.get(&node) {
-            Some(Known::Ready) => Loss::Witnessed,
-            Some(Known::Down { loss, .. }) => *loss,
-            None => Loss::Inherited,
+            Some(LeaseState::Ready) => LossKind::Witnessed,
+            Some(LeaseState::Down { loss, .. }) => *loss,
+            None => LossKind::Inherited,
         };
-        self.nodes.insert(node, Known::Down { since, loss });
+        self.nodes.insert(node, LeaseState::Down { since, loss });
         self.shutting_down.remove(&node);
     }
 
@@ -81,11 +81,11 @@ impl Liveness {
     }
 
     /// Records a jump of the clock to `now`, of which the leader has missed `gap`. The times in
-    /// here move along, so that spans counted from them exclude the gap.
+    /// here move along, so spans counted from them exclude the gap.
     pub fn skip(&mut self, gap: Duration, now: Timestamp) {
         self.lived_since = now;
         for known in self.nodes.values_mut() {
-            if let Known::Down { since, .. } = known {
+            if let LeaseState::Down { since, .. } = known {
                 *since = *since + gap;
             }
         }
@@ -97,14 +97,14 @@ impl Liveness {
         self.lived_since
     }
 
-    /// Returns the state of a node. A node that this leader has not heard from yet is Unknown: it
+    /// Returns the state of a node. A node that this leader has not seen yet is Unknown: it
     /// gets no new tasks, and it does not count as lost.
     #[must_use]
     pub fn of(&self, node: NodeId) -> NodeState {
         match self.nodes.get(&node) {
             None => NodeState::Unknown,
-            Some(Known::Ready) => NodeState::Ready,
-            Some(Known::Down { .. }) => NodeState::Down,
+            Some(LeaseState::Ready) => NodeState::Ready,
+            Some(LeaseState::Down { .. }) => NodeState::Down,
         }
     }
 
@@ -114,21 +114,21 @@ impl Liveness {
         self.lost(node).map(|(since, _)| since)
     }
 
-    /// Returns when the node's lease expired, and whether this leader had heard from the node
+    /// Returns when the node's lease expired, and whether this leader had seen the node
     /// before. None if the node is not down.
     #[must_use]
-    pub fn lost(&self, node: NodeId) -> Option<(Timestamp, Loss)> {
+    pub fn lost(&self, node: NodeId) -> Option<(Timestamp, LossKind)> {
         match self.nodes.get(&node) {
-            Some(Known::Down { since, loss }) => Some((*since, *loss)),
-            Some(Known::Ready) | None => None,
+            Some(LeaseState::Down { since, loss }) => Some((*since, *loss)),
+            Some(LeaseState::Ready) | None => None,
         }
     }
 
     /// Returns the nodes that are down, in order of id.
     pub fn all_down(&self) -> impl Iterator<Item = (NodeId, Timestamp)> + '_ {
         self.nodes.iter().filter_map(|(node, known)| match known {
-            Known::Down { since, .. } => Some((*node, *since)),
-            Known::Ready => None,
+            LeaseState::Down { since, .. } => Some((*node, *since)),
+            LeaseState::Ready => None,
         })
     }
 }

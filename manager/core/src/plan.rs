@@ -9,10 +9,10 @@
 //!
 //! Invariants, each with a property test:
 //! - A plan converges. Planned again right after it was applied, it yields no actions until time
-//!   passes or something is reported. The exceptions are services that the plan asks to look at
+//!   passes or something is reported. The exceptions are services that the plan marks for checking
 //!   again ([`Plan::again`]). Stages read the rows as they were before the plan, so one slot's step can
 //!   make another's possible.
-//! - Planning is level-triggered. `dirty` says where to look and never what to do. A plan for the
+//! - Planning is level-triggered. `dirty` says what to check and never what to do. A plan for the
 //!   dirty services and slots equals a plan for everything.
 
 pub(crate) mod addresses;
@@ -39,7 +39,7 @@ mod predecessor;
 mod reap;
 pub mod rebalance;
 mod restart;
-mod rollout;
+pub(crate) mod rollout;
 mod rollout_condition;
 mod room;
 pub mod schedule;
@@ -49,7 +49,7 @@ mod slot_state;
 mod unplaceable;
 mod update;
 mod view;
-mod words;
+pub(crate) mod words;
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -57,21 +57,21 @@ use muster_types::id::ServiceId;
 
 pub use self::{
     addresses::needs_shared_names,
-    dirty::{Dirty, Scope},
-    input::{IdSource, Input},
+    dirty::{DirtySet, PlanScope},
+    input::{IdSource, PlanInput},
     output::{ACTIONS_MAX, ENTRY_ACTIONS_MAX, Plan, Step},
 };
-use self::{in_flight::Budget, pass::Pass};
+use self::{in_flight::TurnBudget, pass::PlanPass};
 use crate::state::State;
 
-pub fn plan(input: Input<'_>, ids: &mut dyn IdSource) -> Plan {
-    let mut pass = Pass::new(input, ids);
-    let services: BTreeMap<ServiceId, Scope> = match input.dirty {
-        Dirty::Everything => {
+pub fn plan(input: PlanInput<'_>, ids: &mut dyn IdSource) -> Plan {
+    let mut pass = PlanPass::new(input, ids);
+    let services: BTreeMap<ServiceId, PlanScope> = match input.dirty {
+        DirtySet::Everything => {
             let all = input.state.service_ids();
-            all.map(|id| (id, Scope::Whole)).collect()
+            all.map(|id| (id, PlanScope::Whole)).collect()
         }
-        Dirty::Services(services) => services.clone(),
+        DirtySet::Services(services) => services.clone(),
     };
     for (id, part) in by_urgency(input.state, &services) {
         if pass.draft.is_full() {
@@ -81,7 +81,7 @@ pub fn plan(input: Input<'_>, ids: &mut dyn IdSource) -> Plan {
         }
     }
     placement::place_waiting(&mut pass);
-    // Replacements in this plan can end what held back the rest: an outage, or a slot whose state
+    // Replacements in this plan can resolve what held back the rest: an outage, or a slot whose state
     // is unknown.
     if (!pass.outage.is_none() || pass.is_guessing) && !pass.draft.is_empty() {
         pass.again.extend(services.keys());
@@ -90,25 +90,25 @@ pub fn plan(input: Input<'_>, ids: &mut dyn IdSource) -> Plan {
 }
 
 /// Returns the services in the order in which they are planned. Services with fewer missing slots
-/// come first. If one plan has no room for everything, ended and lost tasks are replaced before
+/// come first. If one plan has no room for everything, terminated and lost tasks are replaced before
 /// large new services get their tasks.
 fn by_urgency<'p>(
     state: &State,
-    services: &'p BTreeMap<ServiceId, Scope>,
-) -> Vec<(ServiceId, &'p Scope)> {
+    services: &'p BTreeMap<ServiceId, PlanScope>,
+) -> Vec<(ServiceId, &'p PlanScope)> {
     let mut order: Vec<_> = services.iter().map(|(id, part)| (*id, part)).collect();
     order.sort_by_cached_key(|(id, _)| orchestrate::missing_slots(state, *id));
     order
 }
 
-fn plan_service(pass: &mut Pass<'_, '_>, id: ServiceId, part: &Scope) {
+fn plan_service(pass: &mut PlanPass<'_, '_>, id: ServiceId, part: &PlanScope) {
     let state = pass.draft.state();
     // A pass plans each service once, so the draft has not changed it yet.
     let service = state.service(id);
     let is_joint = service.is_some_and(|service| {
         !dirty::has_independent_slots(state, service) || pass.migrating.contains(&id)
     });
-    let part = if is_joint { &Scope::Whole } else { part };
+    let part = if is_joint { &PlanScope::Whole } else { part };
     let rows = view::rows_of(state, id, part);
     if reap::orphan_of_lost_nodes(pass, &rows) > 0 {
         pass.again.insert(id);
@@ -136,14 +136,17 @@ fn plan_service(pass: &mut Pass<'_, '_>, id: ServiceId, part: &Scope) {
             if let Some(until) = view.outage_end(pass) {
                 pass.wake_at(id, until);
             }
-            pass.is_guessing |= view.is_unheard(pass);
+            pass.is_guessing |= view.has_unseen_node(pass);
         }
         let slots = slot_state::classify(pass, &service, &wanted.slots);
-        let mut budget = Budget::of(pass, &service, &slots);
+        let mut budget = TurnBudget::of(pass, &service, &slots);
         for slot in &slots {
             if pass.draft.is_full() {
                 pass.again.insert(id);
                 return;
+            }
+            if slot::release_volumes(pass, &service, slot.view) {
+                continue;
             }
             if budget.replaces(slot.view.slot) {
                 slot::begin_replacement(pass, &service, slot);
@@ -162,9 +165,9 @@ mod tests {
     use super::{schedule::fixture, *};
     use crate::action::Action;
 
-    struct Ids(u128);
+    struct TestIds(u128);
 
-    impl IdSource for Ids {
+    impl IdSource for TestIds {
         fn task_id(&mut self) -> TaskId {
             self.0 += 1;
             TaskId::from_bits(self.0)
@@ -183,13 +186,13 @@ mod tests {
         state.put_service(large);
         state.put_service(small.clone());
         fixture::see(&mut liveness, lost.id, NodeState::Down);
-        let input = Input {
+        let input = PlanInput {
             state: &state,
             liveness: &liveness,
             now: fixture::NOW,
-            dirty: &Dirty::Everything,
+            dirty: &DirtySet::Everything,
         };
-        let planned = plan(input, &mut Ids(1));
+        let planned = plan(input, &mut TestIds(1));
         let replaces = |action: &Action| match action {
             Action::CreateTask { service_id, .. } => *service_id == small.id,
             _ => false,

@@ -3,7 +3,7 @@
 //!
 //! Called while no manager runs, by `recover` on a survivor and by `restore` from a backup. The
 //! result does not go through a log: a new log begins with it. Changes that the copy lacks are
-//! lost, although agents may have seen them. Counters therefore skip far ahead, so that no number
+//! lost, although agents may have seen them. Counters therefore skip far ahead so that no number
 //! from the lost part is issued again.
 
 use muster_types::{
@@ -72,6 +72,8 @@ pub fn recovered(
     state.applied = LogPosition { term, index };
     let version = Version(index);
     state.files.skip_revisions(REVISIONS_SKIPPED);
+    apply::interrupt_deployments(&mut state);
+    apply::interrupt_operations(&mut state);
     if state.uses_volumes() {
         let are_needed = crate::volumes::are_needed(&state);
         let volumes = state.volumes_mut();
@@ -322,7 +324,7 @@ mod tests {
 
     #[test]
     fn without_a_cluster_there_is_nothing_to_recover() {
-        let refused = recovered(State::default(), &survivor(1, ""), NOW, TERM).map(|_| ());
-        assert_eq!(refused, Err(Rejection::NoCluster));
+        let rejected = recovered(State::default(), &survivor(1, ""), NOW, TERM).map(|_| ());
+        assert_eq!(rejected, Err(Rejection::NoCluster));
     }
 }

@@ -1,4 +1,4 @@
-//! Reasons why a command, or an item of one, changed nothing. Users read these texts.
+//! Reasons why a command, or an item of one, changed nothing. Users read these messages.
 
 use std::net::Ipv4Addr;
 
@@ -41,7 +41,7 @@ pub enum Rejection {
     #[error("a service cannot become a job, nor a job a service; remove it and create it anew")]
     NotAJob,
     #[error(
-        "{0} is a job, which has no rollouts; run it again with `muster service update --force {0}`, or end it with \
+        "{0} is a job, which has no rollouts; run it again with `muster service update --force {0}`, or stop it with \
          `muster service rm {0}`"
     )]
     NoRolloutsOfJobs(String),
@@ -135,6 +135,14 @@ pub enum Rejection {
     RotationUnderWay,
     #[error("node {0} has not shown a certificate of the new root yet")]
     NotCertified(NodeId),
+    #[error(
+        "stack {0} is being deployed; wait until `muster stack history {0}` shows that it has finished, or cancel it with `muster stack rollback {0}`"
+    )]
+    StackDeploying(String),
+    #[error("stack {0} has changed since the plan was made; repeat the command")]
+    StackChanged(String),
+    #[error("too many large stacks are being sent at once; repeat the command in a minute")]
+    TooManyUploads,
     #[error("the slot's tasks have changed since the plan was made")]
     SlotChanged,
     #[error("the task has changed since the plan was made")]
@@ -183,7 +191,7 @@ pub enum Rejection {
     )]
     NoFreeSubnet { pool: Subnet },
     #[error(
-        "network {network} is used by service {service}; remove it there first with `muster service update --network-rm {network} {service}`, and wait for the end of that update"
+        "network {network} is used by service {service}; remove it there first with `muster service update --network-rm {network} {service}`, and wait for that update to complete"
     )]
     NetworkInUse { network: String, service: String },
     #[error(
@@ -272,7 +280,7 @@ pub enum Rejection {
     },
     #[error(
         "{kind} {name} is used by service {service}; remove it there first with `muster service update --{kind}-rm {name} \
-         {service}`, and wait for the end of that update"
+         {service}`, and wait for that update to complete"
     )]
     FileInUse {
         kind: FileKind,
@@ -299,12 +307,14 @@ pub enum Rejection {
         "the secrets and configs of a cluster can take {max_mib} MiB together; remove some that no service uses"
     )]
     NoRoomForFiles { max_mib: usize },
-    #[error("the cluster has no login for {0}; `muster registry ls` lists those that it has")]
-    NoLogin(Registry),
+    #[error("the cluster has no credentials for {0}; `muster registry ls` lists those that it has")]
+    #[serde(rename = "NoLogin")]
+    NoCredentials(Registry),
     #[error(
-        "the cluster has logins for {max} registries already; remove one with `muster registry logout SERVER`"
+        "the cluster has credentials for {max} registries already; remove one with `muster registry logout SERVER`"
     )]
-    TooManyLogins { max: usize },
+    #[serde(rename = "TooManyLogins")]
+    TooManyCredentials { max: usize },
     #[error(
         "a volume named {0} exists already; choose another name, or see it with `muster volume inspect --pretty {0}`"
     )]
@@ -313,4 +323,8 @@ pub enum Rejection {
     VolumeInUse { name: String, service: String },
     #[error("a volume of the task is on another node by now")]
     VolumeMoved,
+    #[error(transparent)]
+    Operation(#[from] crate::operations::OperationError),
+    #[error(transparent)]
+    Routing(#[from] crate::routing::RoutingError),
 }

@@ -7,14 +7,23 @@
 pub(crate) mod addresses;
 pub(crate) mod counts;
 pub(crate) mod files;
+mod operations;
 mod requests;
+mod routing;
 pub mod snapshot;
+mod stacks;
 mod tables;
 mod task_table;
 mod volumes;
 
-pub use self::volumes::Volumes;
-use crate::command::VOLUMES;
+pub use self::{
+    operations::{BackupRecord, BackupStore, BackupSubject, LeftCopy, Operations, VolumeDrain},
+    routing::{
+        AcmeAccount, AcmeOrder, CertificateIssuer, ManagedCertificate, Routing, StoredCertificate,
+    },
+    volumes::Volumes,
+};
+use crate::command::{ROUTES, VOLUMES};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
@@ -27,7 +36,7 @@ use muster_types::{
     id::{FileId, NetworkId, NodeId, RequestId, ServiceId, TaskId},
     network::Network,
     node::Node,
-    registry::{Registry, StoredLogin},
+    registry::{Registry, StoredCredentials},
     service::Service,
     task::{Slot, Task},
     time::Timestamp,
@@ -37,13 +46,14 @@ use muster_types::{
 
 pub(crate) use self::requests::Requests;
 use self::{
-    addresses::{Addresses, Holder},
+    addresses::{AddressHolder, Addresses},
     counts::{NodeUse, OfNode, OfService},
     files::Files,
     task_table::TaskTable,
 };
 use crate::command::{
-    APPLICATIONS, COMPATIBILITY, FILES, LAST_SEEN, LOG_FORMAT, LogPosition, NETWORKS, Outcome,
+    APPLICATIONS, COMPATIBILITY, CommandOutcome, FILES, LAST_SEEN, LOG_FORMAT, LogPosition,
+    NETWORKS,
 };
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -59,8 +69,11 @@ pub struct State {
     pub(crate) networks: BTreeMap<NetworkId, Arc<Network>>,
     /// Secrets and configs, with an index of their uses.
     pub(crate) files: Files,
-    pub(crate) logins: BTreeMap<Registry, StoredLogin>,
+    pub(crate) credentials: BTreeMap<Registry, StoredCredentials>,
     pub(crate) volumes: Arc<Volumes>,
+    pub(crate) operations: Arc<Operations>,
+    pub(crate) routing: Arc<Routing>,
+    pub(crate) stacks: stacks::Stacks,
     pub(crate) authority: Option<CertificateAuthority>,
     pub(crate) tokens: Tokens,
     /// Removed nodes. Each is remembered until its last certificate has lost its use.
@@ -160,7 +173,7 @@ impl State {
     }
 
     /// Returns whether somebody has used networks, or a setting that came with them. The log holds
-    /// entries for it, so that more of them take nothing from anybody.
+    /// entries for it so that more of them take nothing from anybody.
     #[must_use]
     pub fn uses_networks(&self) -> bool {
         self.newest_entry >= NETWORKS
@@ -195,6 +208,26 @@ impl State {
         &self.volumes
     }
 
+    #[must_use]
+    pub fn operations(&self) -> &Operations {
+        &self.operations
+    }
+
+    /// Returns whether somebody has used a feature that came with [`ROUTES`].
+    #[must_use]
+    pub fn uses_routes(&self) -> bool {
+        self.newest_entry >= ROUTES
+    }
+
+    #[must_use]
+    pub fn routing(&self) -> &Routing {
+        &self.routing
+    }
+
+    pub(crate) fn operations_mut(&mut self) -> &mut Operations {
+        Arc::make_mut(&mut self.operations)
+    }
+
     pub(crate) fn volumes_mut(&mut self) -> &mut Volumes {
         Arc::make_mut(&mut self.volumes)
     }
@@ -207,7 +240,7 @@ impl State {
 
     /// Returns the outcome of a recent request.
     #[must_use]
-    pub fn first_outcome(&self, id: RequestId) -> Option<&Outcome> {
+    pub fn first_outcome(&self, id: RequestId) -> Option<&CommandOutcome> {
         self.requests.outcome(id)
     }
 
@@ -267,21 +300,24 @@ impl State {
     }
 
     #[must_use]
-    pub fn login(&self, registry: &Registry) -> Option<&StoredLogin> {
-        self.logins.get(registry)
+    pub fn registry_credentials(&self, registry: &Registry) -> Option<&StoredCredentials> {
+        self.credentials.get(registry)
     }
 
-    /// Returns the logins in order of their registries.
-    pub fn logins(&self) -> impl Iterator<Item = &StoredLogin> {
-        self.logins.values()
+    /// Returns the credentials in order of their registries.
+    pub fn all_credentials(&self) -> impl Iterator<Item = &StoredCredentials> {
+        self.credentials.values()
     }
 
     /// Returns the tasks that hold an address in the network, in order of address.
     pub fn tasks_of_network(&self, id: NetworkId) -> impl Iterator<Item = (Ipv4Addr, &Task)> {
         let held = self.addresses.of(id);
         held.filter_map(|(address, holder)| match holder {
-            Holder::Task(_, task) => Some((address, self.task(task)?)),
-            Holder::Gateway | Holder::Node(_) | Holder::Service(_) | Holder::Container(_) => None,
+            AddressHolder::Task(_, task) => Some((address, self.task(task)?)),
+            AddressHolder::Gateway
+            | AddressHolder::Node(_)
+            | AddressHolder::Service(_)
+            | AddressHolder::Container(_) => None,
         })
     }
 

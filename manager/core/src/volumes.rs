@@ -9,18 +9,19 @@ use std::{
 use muster_types::{
     id::{NodeId, TaskId},
     mount::{Mount, MountSource},
-    placeholder::Values,
+    placeholder::PlaceholderValues,
     service::{Mode, Service},
     task::{Slot, Task, Template},
     task_state::DesiredState,
     volume::{Pinning, Volume},
+    waiting::{FilterFailure, VolumeObstacle, WaitingOn},
 };
 
 use crate::{assign, state::State};
 
 /// A named volume on the node's own disk, as one task mounts it.
 #[derive(Clone, Debug)]
-pub struct Mounted<'a> {
+pub struct MountedVolume<'a> {
     /// With the values of its placeholders.
     pub name: Cow<'a, str>,
     pub pinning: Pinning,
@@ -32,8 +33,8 @@ pub fn of_slot<'a>(
     service: &'a Service,
     template: &'a Template,
     slot: Slot,
-) -> impl Iterator<Item = Mounted<'a>> {
-    let values = Values {
+) -> impl Iterator<Item = MountedVolume<'a>> {
+    let values = PlaceholderValues {
         service_id: service.id,
         service_name: &service.spec.name,
         service_labels: &service.spec.labels,
@@ -48,7 +49,7 @@ pub fn of_slot<'a>(
 }
 
 /// Returns the volumes of a task, also after its service was removed.
-pub fn of_task<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = Mounted<'a>> {
+pub fn of_task<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = MountedVolume<'a>> {
     let has_volumes = task
         .template
         .spec
@@ -77,7 +78,7 @@ fn mounted<'a>(
     template: &'a Template,
     mode: Mode,
     fill: impl Fn(&'a str) -> Cow<'a, str>,
-) -> impl Iterator<Item = Mounted<'a>> {
+) -> impl Iterator<Item = MountedVolume<'a>> {
     template
         .spec
         .container
@@ -87,7 +88,7 @@ fn mounted<'a>(
             let MountSource::Volume { name, .. } = &mount.source else {
                 return None;
             };
-            Some(Mounted {
+            Some(MountedVolume {
                 pinning: Pinning::of(mount, mode)?,
                 name: fill(name),
                 mount,
@@ -128,6 +129,26 @@ pub fn is_pinned(state: &State, task: &Task) -> bool {
     pinned_at(state, task).any(|(_, pinning)| pinning != Pinning::Never)
 }
 
+/// Returns whether the task must stop, because an operation holds one of its volumes or a drain keeps it.
+pub(crate) fn must_release(state: &State, task: &Task) -> bool {
+    let operations = state.operations();
+    let is_kept = task
+        .node_id
+        .and_then(|node| operations.drains.get(&node))
+        .is_some_and(|drain| drain.keeps_volumes);
+    (is_kept || !operations.active.is_empty())
+        && pinned_at(state, task).any(|(volume, pinning)| {
+            pinning != Pinning::Never && (is_kept || operations.holds(&volume.name))
+        })
+}
+
+/// Returns whether the task stays on its drained node until a move of its volume stops it.
+pub(crate) fn leaves_with_volume(state: &State, task: &Task) -> bool {
+    task.node_id
+        .is_some_and(|node| state.operations().evacuates(node))
+        && is_pinned(state, task)
+}
+
 /// Returns whether the template has a volume that its first task would pin.
 #[must_use]
 pub fn pins(template: &Template, mode: Mode) -> bool {
@@ -149,17 +170,18 @@ pub fn are_needed(state: &State) -> bool {
 
 /// The users of one name.
 #[derive(Clone, Debug, Default)]
-pub struct Users<'a> {
+pub struct VolumeUsers<'a> {
     /// Services that mount it now, or with their next task.
     pub services: BTreeSet<&'a str>,
-    /// Tasks that have a container with it, or will have one. Ended tasks keep theirs for their logs.
+    /// Tasks that have a container with it, or will have one. Terminated tasks keep theirs for
+    /// their logs.
     pub tasks: Vec<&'a Task>,
 }
 
 /// Returns the users of all names.
 #[must_use]
-pub fn users(state: &State) -> BTreeMap<Cow<'_, str>, Users<'_>> {
-    let mut users: BTreeMap<_, Users<'_>> = BTreeMap::new();
+pub fn users(state: &State) -> BTreeMap<Cow<'_, str>, VolumeUsers<'_>> {
+    let mut users: BTreeMap<_, VolumeUsers<'_>> = BTreeMap::new();
     for service in state.services() {
         for mounted in
             distinct_slots(service).flat_map(|slot| of_slot(service, &service.template, slot))
@@ -191,6 +213,51 @@ pub fn node_of(state: &State, volume: &Volume) -> Option<NodeId> {
         .filter(|node| volume.content.has_data() || state.node(*node).is_some())
 }
 
+/// Returns why no task can use the volume: its node is down or removed, its data is missing, or
+/// somebody has to choose between copies. `node_names` has all nodes of the state.
+#[must_use]
+pub fn obstacle(
+    state: &State,
+    down: &BTreeSet<NodeId>,
+    node_names: &BTreeMap<NodeId, String>,
+    name: &str,
+    users: &VolumeUsers<'_>,
+) -> Option<VolumeObstacle> {
+    let known = state.volumes();
+    let pinned = known.get(name);
+    if let Some(volume) = pinned
+        && let Some(id) = node_of(state, volume)
+    {
+        let Some(node) = node_names.get(&id).cloned() else {
+            let node = volume
+                .node_hostname
+                .clone()
+                .unwrap_or_else(|| id.to_string());
+            return Some(VolumeObstacle::NodeRemoved { node });
+        };
+        if down.contains(&id) {
+            let rejection = FilterFailure::NodeDown;
+            return Some(VolumeObstacle::Node { node, rejection });
+        }
+        if known.is_missing(volume) {
+            return Some(VolumeObstacle::Missing { node });
+        }
+    }
+    let waits_for_choice = users.tasks.iter().any(|task| {
+        task.is_active()
+            && matches!(&task.waiting, Some(WaitingOn::Volume { name: waited, obstacle })
+                if waited == name && matches!(**obstacle, VolumeObstacle::Copies { .. }))
+    });
+    (waits_for_choice || pinned.is_some_and(|volume| known.is_contested(volume))).then(|| {
+        let holders = known
+            .copies(name)
+            .filter_map(|(node, _)| node_names.get(&node));
+        let mut nodes: Vec<String> = holders.cloned().collect();
+        nodes.sort();
+        VolumeObstacle::Copies { nodes }
+    })
+}
+
 /// Returns the names of the volumes whose data would be lost with the node.
 #[must_use]
 pub fn with_data_on(state: &State, node: NodeId) -> Vec<Cow<'_, str>> {
@@ -205,7 +272,7 @@ pub fn with_data_on(state: &State, node: NodeId) -> Vec<Cow<'_, str>> {
     let mounted = state.services().flat_map(|service| {
         distinct_slots(service).flat_map(|slot| of_slot(service, &service.template, slot))
     });
-    let unbound = mounted.filter(|Mounted { name, pinning, .. }| {
+    let unbound = mounted.filter(|MountedVolume { name, pinning, .. }| {
         *pinning == Pinning::Always
             && known.get(name).is_none()
             && known

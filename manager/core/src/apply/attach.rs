@@ -6,7 +6,7 @@ use muster_types::{
     version::Version,
 };
 
-use super::{Stamp, Touched};
+use super::{EntryStamp, TouchedObjects};
 use crate::{
     plan::addresses::{self, OfContainer, attachment_of},
     rejection::Rejection,
@@ -17,10 +17,12 @@ use crate::{
 /// replaces the aliases.
 pub(super) fn attach(
     state: &mut State,
-    stamp: Stamp,
-    (network, node, task): (NetworkId, NodeId, TaskId),
+    stamp: EntryStamp,
+    network: NetworkId,
+    node: NodeId,
+    task: TaskId,
     container: &ForeignContainer,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let known = state
         .network(network)
@@ -47,7 +49,7 @@ pub(super) fn attach(
             } = addresses::of_container(state, known, node, task)?;
             changed.gateways.retain(|node, _| !vacated.contains(node));
             changed.gateways.insert(node, gateway);
-            // Their ended tasks are told without the network.
+            // The assignments of their terminated tasks omit the network.
             touched.nodes.extend(vacated);
             changed.containers.push(AttachedContainer {
                 task_id: task,
@@ -65,10 +67,11 @@ pub(super) fn attach(
 /// Frees the container's address. Nothing happens if it has none.
 pub(super) fn detach(
     state: &mut State,
-    stamp: Stamp,
-    (network, node): (NetworkId, NodeId),
+    stamp: EntryStamp,
+    network: NetworkId,
+    node: NodeId,
     container: &str,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let known = state
         .network(network)
@@ -88,7 +91,7 @@ pub(super) fn detach(
     Ok(stamp.version())
 }
 
-/// Refuses an alias that stands for a service or another container in the network.
+/// Rejects an alias that stands for a service or another container in the network.
 fn check_names(
     state: &State,
     network: &Network,

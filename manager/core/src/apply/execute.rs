@@ -2,7 +2,7 @@
 //! without affecting the others. This module looks up and chooses nothing.
 
 use super::volume;
-use crate::action::Binding;
+use crate::action::VolumeBinding;
 use std::sync::Arc;
 
 use muster_types::{
@@ -15,10 +15,10 @@ use muster_types::{
     waiting::WaitingOn,
 };
 
-use super::{Stamp, Touched, network, outcome_of_list};
+use super::{EntryStamp, TouchedObjects, network, outcome_of_list};
 use crate::{
-    action::{Action, Grant},
-    command::{Move, Outcome},
+    action::{Action, AddressGrant},
+    command::{CommandOutcome, Move},
     effect::{self, NewTask},
     plan::allocate,
     rejection::Rejection,
@@ -27,11 +27,11 @@ use crate::{
 
 pub(super) fn apply_all(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     term: Term,
     actions: &[Action],
-    touched: &mut Touched,
-) -> Result<Outcome, Rejection> {
+    touched: &mut TouchedObjects,
+) -> Result<CommandOutcome, Rejection> {
     if term != stamp.position.term {
         return Err(Rejection::StaleTerm {
             made: term,
@@ -49,9 +49,9 @@ pub(super) fn apply_all(
 
 fn apply_one(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     action: &Action,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
     match action {
         Action::CreateTask {
@@ -76,8 +76,16 @@ fn apply_one(
                 start_after: *start_after,
                 restarts: restarts.clone(),
             };
-            let place = (placement, grants.as_slice(), volumes.as_slice());
-            create(state, stamp, &new, *slot_version, place, touched)
+            let resources = TaskResources { grants, volumes };
+            create(
+                state,
+                stamp,
+                &new,
+                *slot_version,
+                placement,
+                resources,
+                touched,
+            )
         }
         Action::AssignTask {
             id,
@@ -88,30 +96,32 @@ fn apply_one(
         } => assign(
             state,
             stamp,
-            (*id, *version),
-            (*node_id, grants, volumes),
+            *id,
+            *version,
+            *node_id,
+            TaskResources { grants, volumes },
             touched,
         ),
         Action::BindVolumes {
             id,
             version,
             volumes,
-        } => bind_volumes(state, stamp, (*id, *version), volumes, touched),
+        } => bind_volumes(state, stamp, *id, *version, volumes, touched),
         Action::SetDesired {
             id,
             version,
             desired,
-        } => set_desired(state, stamp, (*id, *version), *desired, touched),
+        } => set_desired(state, stamp, *id, *version, *desired, touched),
         Action::SetWaiting {
             id,
             version,
             waiting,
-        } => explain(state, stamp, (*id, *version), waiting, touched),
+        } => explain(state, stamp, *id, *version, waiting, touched),
         Action::ChangeTemplate {
             id,
             version,
             template_version,
-        } => change_template(state, stamp, (*id, *version), *template_version, touched),
+        } => change_template(state, stamp, *id, *version, *template_version, touched),
         Action::OrphanTask { id, version } => {
             if row(state, stamp, *id, *version)?.status.state.is_final() {
                 return Err(Rejection::NotForward);
@@ -124,27 +134,32 @@ fn apply_one(
             row(state, stamp, *id, *version)?;
             edit(state, stamp, *id, touched, |task| task.moves_to = None)
         }
-        Action::ForgetTask { id, version } => forget(state, stamp, (*id, *version), touched),
+        Action::ForgetTask { id, version } => forget(state, stamp, *id, *version, touched),
         Action::SetRollout {
             service_id,
             version,
             rollout,
-        } => set_rollout(state, stamp, (*service_id, *version), rollout, touched),
+        } => set_rollout(state, stamp, *service_id, *version, rollout, touched),
         Action::StartRollback {
             service_id,
             version,
             rollout,
-        } => start_rollback(state, stamp, (*service_id, *version), rollout, touched),
+        } => start_rollback(state, stamp, *service_id, *version, rollout, touched),
     }
 }
 
 /// Returns whether an object still is as the plan saw it: unchanged, or changed only by an earlier
 /// action of the same plan.
-fn is_current(stamp: Stamp, made_for: Version, now: Version) -> bool {
+fn is_current(stamp: EntryStamp, made_for: Version, now: Version) -> bool {
     now == made_for || now == stamp.version()
 }
 
-fn row(state: &State, stamp: Stamp, id: TaskId, made_for: Version) -> Result<&Task, Rejection> {
+fn row(
+    state: &State,
+    stamp: EntryStamp,
+    id: TaskId,
+    made_for: Version,
+) -> Result<&Task, Rejection> {
     let task = state.task(id).ok_or(Rejection::NoSuchTask(id))?;
     if is_current(stamp, made_for, task.version) {
         Ok(task)
@@ -155,7 +170,7 @@ fn row(state: &State, stamp: Stamp, id: TaskId, made_for: Version) -> Result<&Ta
 
 fn service(
     state: &State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     id: ServiceId,
     made_for: Version,
 ) -> Result<&Service, Rejection> {
@@ -172,9 +187,9 @@ fn service(
 
 fn edit(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     id: TaskId,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
     change: impl FnOnce(&mut Task),
 ) -> Result<(), Rejection> {
     let edited = state.edit_task(id, |task| {
@@ -190,10 +205,10 @@ fn edit(
 /// replacement does. The task of a global service cannot move: its slot is its node.
 pub(super) fn move_all(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     moves: &[Move],
-    touched: &mut Touched,
-) -> Outcome {
+    touched: &mut TouchedObjects,
+) -> CommandOutcome {
     let mut stale = Vec::new();
     for (place, one) in (0..).zip(moves) {
         if let Err(rejection) = move_one(state, stamp, *one, touched) {
@@ -205,9 +220,9 @@ pub(super) fn move_all(
 
 fn move_one(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     Move { task, version, to }: Move,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
     let present = state.task(task).ok_or(Rejection::NoSuchTask(task))?;
     if present.version != version {
@@ -228,13 +243,21 @@ fn move_one(
     edit(state, stamp, task, touched, |task| task.moves_to = Some(to))
 }
 
+/// Addresses and volumes that a task gets together with its node.
+#[derive(Clone, Copy)]
+struct TaskResources<'a> {
+    grants: &'a [AddressGrant],
+    volumes: &'a [VolumeBinding],
+}
+
 fn create(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     new: &NewTask,
     slot_version: Version,
-    (placement, grants, volumes): (&Result<NodeId, WaitingOn>, &[Grant], &[Binding]),
-    touched: &mut Touched,
+    placement: &Result<NodeId, WaitingOn>,
+    TaskResources { grants, volumes }: TaskResources<'_>,
+    touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
     let service = state
         .service(new.service_id)
@@ -258,7 +281,7 @@ fn create(
             let fence = Fence(stamp.position.index);
             volume::check_bindings(state, *node, volumes)?;
             let addresses = network::take(state, stamp, *node, grants, touched)?;
-            volume::bind(state, stamp, (&task.service_name, *node), volumes, touched);
+            volume::bind(state, stamp, &task.service_name, *node, volumes, touched);
             effect::assign(&mut task, *node, addresses, fence, stamp.at);
         }
         Err(waiting) => task.waiting = Some(waiting.clone()),
@@ -272,10 +295,12 @@ fn create(
 
 fn assign(
     state: &mut State,
-    stamp: Stamp,
-    (id, made_for): (TaskId, Version),
-    (node, grants, volumes): (NodeId, &[Grant], &[Binding]),
-    touched: &mut Touched,
+    stamp: EntryStamp,
+    id: TaskId,
+    made_for: Version,
+    node: NodeId,
+    TaskResources { grants, volumes }: TaskResources<'_>,
+    touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
     let task = row(state, stamp, id, made_for)?;
     if task.node_id.is_some()
@@ -291,7 +316,7 @@ fn assign(
     let service = task.service_name.clone();
     volume::check_bindings(state, node, volumes)?;
     let addresses = network::take(state, stamp, node, grants, touched)?;
-    volume::bind(state, stamp, (&service, node), volumes, touched);
+    volume::bind(state, stamp, &service, node, volumes, touched);
     edit(state, stamp, id, touched, |task| {
         effect::assign(task, node, addresses, fence, stamp.at)
     })
@@ -299,10 +324,11 @@ fn assign(
 
 fn bind_volumes(
     state: &mut State,
-    stamp: Stamp,
-    (id, made_for): (TaskId, Version),
-    volumes: &[Binding],
-    touched: &mut Touched,
+    stamp: EntryStamp,
+    id: TaskId,
+    made_for: Version,
+    volumes: &[VolumeBinding],
+    touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
     let task = row(state, stamp, id, made_for)?;
     let (service, node) = (
@@ -310,16 +336,17 @@ fn bind_volumes(
         task.node_id.ok_or(Rejection::NotForward)?,
     );
     volume::check_bindings(state, node, volumes)?;
-    volume::bind(state, stamp, (&service, node), volumes, touched);
+    volume::bind(state, stamp, &service, node, volumes, touched);
     Ok(())
 }
 
 fn explain(
     state: &mut State,
-    stamp: Stamp,
-    (id, made_for): (TaskId, Version),
+    stamp: EntryStamp,
+    id: TaskId,
+    made_for: Version,
     waiting: &Option<WaitingOn>,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
     row(state, stamp, id, made_for)?;
     edit(state, stamp, id, touched, |task| {
@@ -329,10 +356,11 @@ fn explain(
 
 fn set_desired(
     state: &mut State,
-    stamp: Stamp,
-    (id, made_for): (TaskId, Version),
+    stamp: EntryStamp,
+    id: TaskId,
+    made_for: Version,
     desired: DesiredState,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
     if row(state, stamp, id, made_for)?.desired >= desired {
         return Err(Rejection::NotForward);
@@ -344,10 +372,11 @@ fn set_desired(
 
 fn change_template(
     state: &mut State,
-    stamp: Stamp,
-    (id, made_for): (TaskId, Version),
+    stamp: EntryStamp,
+    id: TaskId,
+    made_for: Version,
     version: TemplateVersion,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
     let service_id = row(state, stamp, id, made_for)?.service_id;
     let service = state
@@ -364,9 +393,10 @@ fn change_template(
 /// Deletes a row if no node holds anything for the task any more.
 fn forget(
     state: &mut State,
-    stamp: Stamp,
-    (id, made_for): (TaskId, Version),
-    touched: &mut Touched,
+    stamp: EntryStamp,
+    id: TaskId,
+    made_for: Version,
+    touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
     let task = row(state, stamp, id, made_for)?;
     let held = task.node_id.is_some_and(|node| state.node(node).is_some()) && !task.status.removed;
@@ -380,10 +410,11 @@ fn forget(
 
 fn set_rollout(
     state: &mut State,
-    stamp: Stamp,
-    (id, made_for): (ServiceId, Version),
+    stamp: EntryStamp,
+    id: ServiceId,
+    made_for: Version,
     rollout: &Rollout,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
     let before = service(state, stamp, id, made_for)?.clone();
     if rollout.target != before.template_version {
@@ -403,10 +434,11 @@ fn set_rollout(
 /// rolling back to it is never right.
 fn start_rollback(
     state: &mut State,
-    stamp: Stamp,
-    (id, made_for): (ServiceId, Version),
+    stamp: EntryStamp,
+    id: ServiceId,
+    made_for: Version,
     rollout: &Rollout,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
     let before = service(state, stamp, id, made_for)?.clone();
     let Some(previous) = before.previous.as_deref() else {

@@ -1,19 +1,19 @@
 //! Commands about secrets and configs, and the revisions that services use. A new revision updates
-//! the services in the same command, so that none is left behind.
+//! the services in the same command so that none is left behind.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
 use muster_types::{
-    file::{ContentChange, FileMount, FilePin, FileSpec, Sealed, StoredFile},
+    file::{ContentChange, FileKind, FileMount, FilePin, FileSpec, SealedContent, StoredFile},
     id::FileId,
-    rollout::{Hold, RolloutState},
+    rollout::{PauseReason, RolloutState},
     service::{Service, ServiceSpec},
     task::Task,
     version::{Revision, Version},
 };
 
-use super::{Stamp, Touched, network::specs_in_use, service, steer};
-use crate::{rejection::Rejection, state::State};
+use super::{EntryStamp, TouchedObjects, network::specs_in_use, service, stack, steer};
+use crate::{operations::OperationError, rejection::Rejection, state::State};
 
 /// Maximum size of all secrets and configs together. Every manager has them in memory, and every
 /// snapshot contains them.
@@ -21,10 +21,10 @@ const ALL_MIB_MAX: usize = 128;
 
 pub(super) fn create(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     id: FileId,
     spec: &FileSpec,
-    content: &Sealed,
+    content: &SealedContent,
 ) -> Result<Version, Rejection> {
     if let Some(other) = state
         .file_named(spec.kind, &spec.name)
@@ -45,17 +45,19 @@ pub(super) fn create(
         spec: spec.clone(),
         revisions: [(Revision::FIRST, content.clone())].into(),
         next: Revision(Revision::FIRST.0 + 1),
+        restored: None,
     });
     Ok(stamp.version())
 }
 
 pub(super) fn update(
     state: &mut State,
-    stamp: Stamp,
-    (id, read): (FileId, Version),
+    stamp: EntryStamp,
+    id: FileId,
+    read: Version,
     labels: &BTreeMap<String, String>,
     content: &ContentChange,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let before = state.file(id).ok_or(Rejection::NoSuchFile(id))?;
     if before.version != read {
@@ -66,21 +68,19 @@ pub(super) fn update(
             now: before.version,
         });
     }
+    stack::check_unscheduled(state, &before.spec.labels, |_| true)?;
     let mut after = before.clone();
     after.spec.labels.clone_from(labels);
     if let ContentChange::New(content) = content {
         check_room(state, content)?;
         after.revisions.insert(before.next, content.clone());
+        after.restored = None;
         after.next = Revision(before.next.0.saturating_add(1));
     }
     let services = match content {
         ContentChange::Kept => Vec::new(),
         ContentChange::RolledOut | ContentChange::New(_) => {
-            let newest = FilePin {
-                file_id: id,
-                revision: after.newest(),
-            };
-            behind(state, stamp, newest)?
+            behind(state, stamp, after.newest_pin())?
         }
     };
     if after == *before && services.is_empty() {
@@ -96,13 +96,13 @@ pub(super) fn update(
     Ok(stamp.version())
 }
 
-/// Returns the services that use an earlier revision of the file, updated to `newest`. A job keeps
+/// Returns the services that use another revision of the file, updated to `newest`. A job keeps
 /// its revision until a user runs it again.
-fn behind(state: &State, stamp: Stamp, newest: FilePin) -> Result<Vec<Service>, Rejection> {
+fn behind(state: &State, stamp: EntryStamp, newest: FilePin) -> Result<Vec<Service>, Rejection> {
     let is_behind = |mount: &FileMount| {
         mount
             .pin
-            .is_some_and(|pin| pin.file_id == newest.file_id && pin.revision < newest.revision)
+            .is_some_and(|pin| pin.file_id == newest.file_id && pin.revision != newest.revision)
     };
     let mut updated = Vec::new();
     for service in state.services() {
@@ -121,11 +121,14 @@ fn behind(state: &State, stamp: Stamp, newest: FilePin) -> Result<Vec<Service>, 
     Ok(updated)
 }
 
+pub(super) fn is_paused_by_hand(service: &Service) -> bool {
+    service.rollout.as_ref().and_then(|rollout| rollout.hold) == Some(PauseReason::ByHand)
+}
+
 /// Keeps a pause that a user has ordered. The rollout may contain other changes, which new content
 /// must not release.
-fn still_paused(before: &Service, mut after: Service) -> Service {
-    let held = before.rollout.as_ref().and_then(|rollout| rollout.hold);
-    if held == Some(Hold::ByHand)
+pub(super) fn still_paused(before: &Service, mut after: Service) -> Service {
+    if is_paused_by_hand(before)
         && let Some(rollout) = after.rollout.take()
     {
         let name = &after.spec.name;
@@ -135,12 +138,51 @@ fn still_paused(before: &Service, mut after: Service) -> Service {
     after
 }
 
-pub(super) fn remove(state: &mut State, stamp: Stamp, id: FileId) -> Result<Version, Rejection> {
-    let file = state.file(id).ok_or(Rejection::NoSuchFile(id))?;
+pub(super) fn remove(
+    state: &mut State,
+    stamp: EntryStamp,
+    id: FileId,
+) -> Result<Version, Rejection> {
+    check_unused(state, state.file(id).ok_or(Rejection::NoSuchFile(id))?)?;
+    state.files.remove(id);
+    Ok(stamp.version())
+}
+
+pub(super) fn check_unused(state: &State, file: &StoredFile) -> Result<(), Rejection> {
     let (kind, name) = (file.spec.kind, file.spec.name.clone());
+    let mut stores = state.operations().stores.values();
+    if let Some(store) =
+        stores.find(|store| kind == FileKind::Secret && store.credentials.as_ref() == Some(&name))
+    {
+        let store = store.name.clone();
+        return Err(OperationError::CredentialsInUse {
+            secret: name,
+            store,
+        }
+        .into());
+    }
+    let protects = |spec: &ServiceSpec| {
+        kind == FileKind::Secret
+            && spec
+                .endpoint
+                .routes
+                .iter()
+                .any(|route| route.basic_auth.as_ref() == Some(&name))
+    };
+    if let Some(spec) = state
+        .services()
+        .flat_map(specs_in_use)
+        .find(|spec| protects(spec))
+    {
+        return Err(crate::routing::RoutingError::SecretInUse {
+            secret: name,
+            service: spec.name.clone(),
+        }
+        .into());
+    }
     let has_it = |files: &[FileMount]| {
         let mut pins = files.iter().filter_map(|file| file.pin);
-        pins.any(|pin| pin.file_id == id)
+        pins.any(|pin| pin.file_id == file.id)
     };
     let needs =
         |service: &&Service| specs_in_use(service).any(|spec| has_it(&spec.task.container.files));
@@ -156,11 +198,10 @@ pub(super) fn remove(state: &mut State, stamp: Stamp, id: FileId) -> Result<Vers
     if let Some(task) = state.tasks().find(uses_it).map(Task::name) {
         return Err(Rejection::FileHasTask { kind, name, task });
     }
-    state.files.remove(id);
-    Ok(stamp.version())
+    Ok(())
 }
 
-fn check_room(state: &State, content: &Sealed) -> Result<(), Rejection> {
+pub(super) fn check_room(state: &State, content: &SealedContent) -> Result<(), Rejection> {
     let held = state.files.rows().flat_map(|file| file.revisions.values());
     let bytes: usize = held.map(|content| content.bytes().len()).sum();
     if bytes.saturating_add(content.bytes().len()) > ALL_MIB_MAX << 20 {
@@ -194,25 +235,22 @@ fn pin(state: &State, mount: &FileMount) -> Result<FilePin, Rejection> {
     let Some(pin) = mount.pin else {
         let file = state.file_named(kind, &mount.name);
         let file = file.ok_or_else(|| Rejection::NoFileNamed { kind, name: name() })?;
-        return Ok(FilePin {
-            file_id: file.id,
-            revision: file.newest(),
-        });
+        return Ok(file.newest_pin());
     };
     let is_there = state.file(pin.file_id).is_some_and(|file| {
         file.spec.kind == kind
             && file.spec.name == mount.name
             && file.revisions.contains_key(&pin.revision)
     });
-    match is_there {
-        true => Ok(pin),
-        false if state.file_named(kind, &mount.name).is_none() => {
-            Err(Rejection::NoFileNamed { kind, name: name() })
-        }
-        false => Err(Rejection::RevisionGone {
+    if is_there {
+        Ok(pin)
+    } else if state.file_named(kind, &mount.name).is_none() {
+        Err(Rejection::NoFileNamed { kind, name: name() })
+    } else {
+        Err(Rejection::RevisionGone {
             kind,
             name: name(),
             revision: pin.revision,
-        }),
+        })
     }
 }

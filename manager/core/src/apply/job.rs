@@ -1,25 +1,25 @@
-//! Runs of a job, and the successes in them. They are counted here, with the reports, so that no
+//! Runs of a job, and the successes in them. They are counted here, with the reports, so no
 //! change of the leader and no deleted row makes a finished task run again.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use muster_types::{
     id::NodeId,
-    service::{JobRun, Service, ServiceSpec},
+    service::{JobRun, Mode, Service, ServiceSpec},
     task::{Slot, Task, Template},
     task_state::TaskState,
     version::TemplateVersion,
 };
 
-use super::{Stamp, Touched};
-use crate::state::State;
+use super::{EntryStamp, TouchedObjects};
+use crate::{plan::schedule, state::State};
 
 /// Returns the first run if `spec` is a job.
-pub(super) fn first_run(spec: &ServiceSpec, stamp: Stamp) -> Option<Arc<JobRun>> {
+pub(super) fn first_run(spec: &ServiceSpec, stamp: EntryStamp) -> Option<Arc<JobRun>> {
     spec.mode.is_job().then(|| begun(stamp))
 }
 
-fn begun(stamp: Stamp) -> Arc<JobRun> {
+fn begun(stamp: EntryStamp) -> Arc<JobRun> {
     Arc::new(JobRun {
         since: TemplateVersion(stamp.position.index),
         started_at: stamp.at,
@@ -44,7 +44,7 @@ pub(super) fn with_newest_files(before: &Service, spec: &ServiceSpec) -> Option<
 pub(super) fn run_after(
     before: &Service,
     template: &Template,
-    stamp: Stamp,
+    stamp: EntryStamp,
 ) -> Option<Arc<JobRun>> {
     let run = before.run.as_ref()?;
     Some(if template.has_container_of(&before.template) {
@@ -54,9 +54,26 @@ pub(super) fn run_after(
     })
 }
 
+/// Counts the job's run as complete, so no task is created for it.
+pub(super) fn count_as_complete(state: &State, job: &mut Service) {
+    let slots: Vec<Slot> = match job.spec.mode {
+        Mode::ReplicatedJob { completions, .. } => (1..=completions).map(Slot::Number).collect(),
+        Mode::GlobalJob => {
+            let nodes = state.nodes();
+            let fitting = nodes
+                .filter(|node| schedule::meets_constraints(state, &job.template, node).is_ok());
+            fitting.map(|node| Slot::Node(node.id)).collect()
+        }
+        Mode::Replicated { .. } | Mode::Global => Vec::new(),
+    };
+    if let Some(run) = &mut job.run {
+        Arc::make_mut(run).completed = slots.into_iter().collect();
+    }
+}
+
 /// Counts a task of the present run that has succeeded. This includes a task that was given up with
-/// its node and reports its end late. Its replacement is then stopped.
-pub(super) fn count(state: &mut State, task: &Task, touched: &mut Touched) {
+/// its node and reports its exit late. Its replacement is then stopped.
+pub(super) fn count(state: &mut State, task: &Task, touched: &mut TouchedObjects) {
     if task.status.state != TaskState::Complete {
         return;
     }
@@ -71,7 +88,7 @@ pub(super) fn count(state: &mut State, task: &Task, touched: &mut Touched) {
     }
     let mut run = run.clone();
     run.completed.insert(task.slot);
-    // The version stays the same. A user's update is not refused because a task ended meanwhile.
+    // The version stays the same. A user's update is not rejected because a task terminated meanwhile.
     let after = Service {
         run: Some(Arc::new(run)),
         ..before.clone()
@@ -81,7 +98,7 @@ pub(super) fn count(state: &mut State, task: &Task, touched: &mut Touched) {
 }
 
 /// Forgets the successes on a node that has left the cluster. It does not come back.
-pub(super) fn forget_node(state: &mut State, node: NodeId, touched: &mut Touched) {
+pub(super) fn forget_node(state: &mut State, node: NodeId, touched: &mut TouchedObjects) {
     let has_run_there = |service: &&Service| {
         let run = service.run.as_deref();
         run.is_some_and(|run| run.completed.contains(&Slot::Node(node)))

@@ -10,17 +10,17 @@ use muster_types::{
     version::Version,
 };
 
-use super::{Stamp, Touched};
+use super::{EntryStamp, TouchedObjects};
 use crate::{
-    action::Grant,
+    action::AddressGrant,
     plan::addresses,
     rejection::Rejection,
-    state::{State, addresses::Holder},
+    state::{State, addresses::AddressHolder},
 };
 
 pub(super) fn create(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     id: NetworkId,
     spec: &NetworkSpec,
 ) -> Result<Version, Rejection> {
@@ -48,11 +48,20 @@ pub(super) fn create(
 
 pub(super) fn remove(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     id: NetworkId,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let network = state.network(id).ok_or(Rejection::NoSuchNetwork(id))?;
+    check_unused(state, network)?;
+    // The assignments of finished tasks name the network.
+    touched.nodes.extend(network.gateways.keys());
+    state.remove_network(id);
+    touched.networks = true;
+    Ok(stamp.version())
+}
+
+pub(super) fn check_unused(state: &State, network: &Network) -> Result<(), Rejection> {
     let name = network.spec.name.clone();
     if let Some(service) = state.services().find(|service| needs(service, &name)) {
         return Err(Rejection::NetworkInUse {
@@ -60,7 +69,7 @@ pub(super) fn remove(
             service: service.spec.name.clone(),
         });
     }
-    let tasks = state.tasks_of_network(id).count();
+    let tasks = state.tasks_of_network(network.id).count();
     if tasks > 0 {
         return Err(Rejection::NetworkHasTasks {
             network: name,
@@ -76,9 +85,7 @@ pub(super) fn remove(
             node: node.unwrap_or_else(|| other.node_id.to_string()),
         });
     }
-    state.remove_network(id);
-    touched.networks = true;
-    Ok(stamp.version())
+    Ok(())
 }
 
 /// Returns whether the service is in the network, or may go back to a spec that is.
@@ -103,14 +110,14 @@ pub(super) fn specs_in_use(service: &Service) -> impl Iterator<Item = &ServiceSp
     std::iter::once(&service.spec).chain(previous.map(|previous| &previous.spec))
 }
 
-/// Takes the addresses of a task that is assigned to `node`. Refuses the plan's choice if somebody
+/// Takes the addresses of a task that is assigned to `node`. Rejects the plan's choice if somebody
 /// else has an address by now, and changes nothing then.
 pub(super) fn take(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     node: NodeId,
-    grants: &[Grant],
-    touched: &mut Touched,
+    grants: &[AddressGrant],
+    touched: &mut TouchedObjects,
 ) -> Result<Vec<NetworkAddress>, Rejection> {
     let (mut joined, mut vacated) = (Vec::new(), BTreeSet::new());
     for grant in grants {
@@ -129,9 +136,11 @@ pub(super) fn take(
         }
         let holder = |at| {
             let holder = state.addresses.holder(at);
-            holder.filter(|holder| !matches!(holder, Holder::Node(node) if idle.contains(node)))
+            holder.filter(
+                |holder| !matches!(holder, AddressHolder::Node(node) if idle.contains(node)),
+            )
         };
-        let is_free = matches!(holder(gateway), None | Some(Holder::Gateway));
+        let is_free = matches!(holder(gateway), None | Some(AddressHolder::Gateway));
         if !is_known && !is_free
             || holder(grant.address()).is_some()
             || network.spec.gateway == Some(grant.address)
@@ -148,16 +157,21 @@ pub(super) fn take(
         }
     }
     touched.networks |= !joined.is_empty();
-    // Their ended tasks are told without the network.
+    // The assignments of their terminated tasks omit the network.
     touched.nodes.extend(vacated);
     joined
         .into_iter()
         .for_each(|network| state.put_network(network));
-    Ok(grants.iter().map(Grant::address).collect())
+    Ok(grants.iter().map(AddressGrant::address).collect())
 }
 
 /// Gives back the addresses of a node that leaves the cluster.
-pub(super) fn forget_node(state: &mut State, stamp: Stamp, node: NodeId, touched: &mut Touched) {
+pub(super) fn forget_node(
+    state: &mut State,
+    stamp: EntryStamp,
+    node: NodeId,
+    touched: &mut TouchedObjects,
+) {
     let has_joined = |network: &&Network| network.gateways.contains_key(&node);
     let joined: Vec<Network> = state.networks().filter(has_joined).cloned().collect();
     for mut network in joined {

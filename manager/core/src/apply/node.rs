@@ -11,7 +11,7 @@ use muster_types::{
     version::{RaftId, Version},
 };
 
-use super::{Stamp, Touched, job, network, trust};
+use super::{EntryStamp, TouchedObjects, job, network, trust};
 use crate::{
     command::{Departure, InitialTrust, LAST_SEEN},
     effect,
@@ -27,11 +27,12 @@ const GRACE_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(super) fn create_cluster(
     state: &mut State,
-    stamp: Stamp,
-    (id, spec): (ClusterId, &ClusterSpec),
-    first: &Newcomer<'_>,
+    stamp: EntryStamp,
+    id: ClusterId,
+    spec: &ClusterSpec,
+    first: &JoiningNode<'_>,
     trust: &InitialTrust,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     if state.cluster.is_some() {
         return Err(Rejection::ClusterExists);
@@ -61,10 +62,10 @@ pub(super) fn create_cluster(
 
 pub(super) fn update_cluster(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     read: Version,
     spec: &ClusterSpec,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let before = LeaseTiming::of(state);
     let cluster = state.cluster.as_mut().ok_or(Rejection::NoCluster)?;
@@ -89,9 +90,14 @@ pub(super) fn update_cluster(
         .map_or(read, |cluster| cluster.version))
 }
 
-/// Tells every agent about a changed lease timing. If the lease became shorter, the former one is
-/// remembered, because agents that have not heard of the change still rely on it.
-fn note_lease_timing(state: &mut State, stamp: Stamp, before: LeaseTiming, touched: &mut Touched) {
+/// Notifies every agent of a changed lease timing. If the lease became shorter, the former one is
+/// remembered, because agents that have not received the change still rely on it.
+fn note_lease_timing(
+    state: &mut State,
+    stamp: EntryStamp,
+    before: LeaseTiming,
+    touched: &mut TouchedObjects,
+) {
     if LeaseTiming::of(state) == before {
         return;
     }
@@ -103,7 +109,7 @@ fn note_lease_timing(state: &mut State, stamp: Stamp, before: LeaseTiming, touch
 }
 
 /// A host that becomes a node.
-pub(super) struct Newcomer<'a> {
+pub(super) struct JoiningNode<'a> {
     pub(super) id: NodeId,
     pub(super) spec: &'a NodeSpec,
     pub(super) address: &'a str,
@@ -113,10 +119,10 @@ pub(super) struct Newcomer<'a> {
 
 fn join(
     state: &mut State,
-    stamp: Stamp,
-    newcomer: &Newcomer<'_>,
+    stamp: EntryStamp,
+    newcomer: &JoiningNode<'_>,
     role: Role,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let id = newcomer.id;
     if state.nodes.contains_key(&id) {
@@ -162,16 +168,16 @@ fn next_raft_id(state: &mut State) -> Result<RaftId, Rejection> {
     Ok(given)
 }
 
-/// Admits a host as a node. A host that lost the answer asks again with the same key and is not
+/// Admits a host as a node. A host that lost the response retries with the same key and is not
 /// admitted twice.
 pub(super) fn admit(
     state: &mut State,
-    stamp: Stamp,
-    newcomer: &Newcomer<'_>,
+    stamp: EntryStamp,
+    newcomer: &JoiningNode<'_>,
     token: TokenId,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
-    let &Newcomer {
+    let &JoiningNode {
         id,
         address,
         certificate,
@@ -208,15 +214,15 @@ pub(super) fn admit(
     join(state, stamp, newcomer, role, touched)
 }
 
-/// Stores a node's new certificate. The node's version stays the same, so that a renewal does not
+/// Stores a node's new certificate. The node's version stays the same so that a renewal does not
 /// conflict with an edit of the node.
 pub(super) fn certify(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     id: NodeId,
     certificate: &NodeCertificate,
     log_format: u16,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let is_rotating = state
         .authority
@@ -234,7 +240,7 @@ pub(super) fn certify(
     node.log_format = log_format;
     node.updated_at = stamp.at;
     if is_rotating {
-        // The node is told whether it has to show this certificate.
+        // The node is notified of whether it has to show this certificate.
         touched.nodes.insert(id);
     }
     Ok(node.version)
@@ -242,10 +248,11 @@ pub(super) fn certify(
 
 pub(super) fn change_role(
     state: &mut State,
-    stamp: Stamp,
-    (id, read): (NodeId, Version),
+    stamp: EntryStamp,
+    id: NodeId,
+    read: Version,
     role: Role,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let node = state.node(id).ok_or(Rejection::NoSuchNode(id))?;
     if node.version != read {
@@ -279,14 +286,14 @@ pub(super) fn change_role(
 /// Removes a node. The managers get no further reports about its tasks.
 pub(super) fn remove(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     id: NodeId,
     departure: Departure,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let node = state.node(id).ok_or(Rejection::NoSuchNode(id))?;
     let hostname = match departure {
-        Departure::Untold => None,
+        Departure::Unspecified => None,
         Departure::TakenOut | Departure::Left => {
             node.description.as_ref().map(|said| said.hostname.clone())
         }
@@ -301,7 +308,7 @@ pub(super) fn remove(
     note_lease_timing(state, stamp, before, touched);
     touched.node(removed.as_ref(), None);
     remember_removed(state, stamp, id, until);
-    // Every node is told to cut off the removed one.
+    // Every node is instructed to cut off the removed one.
     touched.orders = true;
     for task in tasks {
         let changed = state.edit_task(task, |task| {
@@ -309,7 +316,7 @@ pub(super) fn remove(
                 task.status.removed = true;
             } else {
                 match departure {
-                    Departure::Untold | Departure::TakenOut => effect::orphan(task, stamp.at),
+                    Departure::Unspecified | Departure::TakenOut => effect::orphan(task, stamp.at),
                     Departure::Left => effect::leave(task, stamp.at),
                 }
             }
@@ -354,9 +361,9 @@ pub(crate) fn void_until(state: &State, node: &Node) -> Timestamp {
         .map_or(newest, |until| until.max(newest))
 }
 
-/// Remembers a removed node. If there are too many, the node whose certificates end first is
+/// Remembers a removed node. If there are too many, the node whose certificates expire first is
 /// forgotten first.
-fn remember_removed(state: &mut State, stamp: Stamp, id: NodeId, until: Timestamp) {
+fn remember_removed(state: &mut State, stamp: EntryStamp, id: NodeId, until: Timestamp) {
     state.removed_nodes.retain(|_, until| *until > stamp.at);
     while state.removed_nodes.len() >= REMOVED_MAX {
         let first = state
@@ -391,10 +398,11 @@ fn not_the_last_manager(state: &State, id: NodeId) -> Result<(), Rejection> {
 
 pub(super) fn update(
     state: &mut State,
-    stamp: Stamp,
-    (id, read): (NodeId, Version),
+    stamp: EntryStamp,
+    id: NodeId,
+    read: Version,
     spec: &NodeSpec,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let node = state.nodes.get_mut(&id).ok_or(Rejection::NoSuchNode(id))?;
     if node.version != read {
@@ -414,18 +422,22 @@ pub(super) fn update(
         node.updated_at = stamp.at;
         touched.node(Some(&before), Some(node));
     }
-    Ok(node.version)
+    let version = node.version;
+    if node.spec.availability != muster_types::node::Availability::Drain {
+        state.operations_mut().drains.remove(&id);
+    }
+    Ok(version)
 }
 
 /// Stores an agent's description of its node. Agents send it at every session, so an unchanged
 /// description changes nothing.
 pub(super) fn describe(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     id: NodeId,
     description: &NodeDescription,
     address: &str,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let other = state
         .nodes()
@@ -449,11 +461,11 @@ pub(super) fn describe(
     Ok(node.version)
 }
 
-/// Records when nodes were last heard from. Plans and assignments do not depend on it, so nothing
+/// Records when nodes were last seen. Plans and assignments do not depend on it, so nothing
 /// is marked as touched and the node's version stays the same.
 pub(super) fn note_last_seen(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     nodes: &[(NodeId, Option<Timestamp>)],
 ) -> Version {
     for (id, last_seen) in nodes {

@@ -6,19 +6,19 @@ use muster_types::{
     assignment::TaskReport,
     id::NodeId,
     task::{Evidence, Task, TaskStatus},
-    task_state::{Owner, TaskState},
+    task_state::{StateOwner, TaskState},
     time::Timestamp,
 };
 
-use super::{Stamp, Touched, job, outcome_of_list};
-use crate::{command::Outcome, rejection::Rejection, state::State};
+use super::{EntryStamp, TouchedObjects, job, outcome_of_list};
+use crate::{command::CommandOutcome, rejection::Rejection, state::State};
 
 pub(super) fn apply_all(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     reports: &[(NodeId, TaskReport)],
-    touched: &mut Touched,
-) -> Outcome {
+    touched: &mut TouchedObjects,
+) -> CommandOutcome {
     let mut stale = Vec::new();
     for (place, (node, report)) in (0..).zip(reports) {
         if let Err(rejection) = apply_one(state, stamp, *node, report, touched) {
@@ -30,10 +30,10 @@ pub(super) fn apply_all(
 
 fn apply_one(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     node: NodeId,
     report: &TaskReport,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
     let task = state
         .task(report.task_id)
@@ -61,17 +61,17 @@ fn apply_one(
 }
 
 /// Returns the stored status updated with the agent's report.
-fn merge(task: &Task, told: &TaskStatus, now: Timestamp) -> Result<TaskStatus, Rejection> {
+fn merge(task: &Task, reported: &TaskStatus, now: Timestamp) -> Result<TaskStatus, Rejection> {
     let stored = &task.status;
-    let agents_own = match told.state.owner() {
-        Owner::Agent => true,
-        Owner::Nobody => told.state != TaskState::Orphaned,
-        Owner::Allocator | Owner::Scheduler => false,
+    let agents_own = match reported.state.owner() {
+        StateOwner::Agent => true,
+        StateOwner::Nobody => reported.state != TaskState::Orphaned,
+        StateOwner::Allocator | StateOwner::Scheduler => false,
     };
-    if stored.state.is_final() && told.state != stored.state {
+    if stored.state.is_final() && reported.state != stored.state {
         // An agent that lost its memory may report a different final state. The removal of the
         // container counts all the same. Otherwise the row would stay for ever.
-        let removed = stored.removed || (told.removed && told.state.is_final());
+        let removed = stored.removed || (reported.removed && reported.state.is_final());
         return if removed == stored.removed {
             Err(Rejection::NotForward)
         } else {
@@ -81,49 +81,49 @@ fn merge(task: &Task, told: &TaskStatus, now: Timestamp) -> Result<TaskStatus, R
             })
         };
     }
-    if !agents_own || !(told.state == stored.state || stored.state.may_become(told.state)) {
+    if !agents_own || !(reported.state == stored.state || stored.state.may_become(reported.state)) {
         return Err(Rejection::NotForward);
     }
-    let moved = told.state != stored.state;
-    let began = stored.running_at.zip(told.running_at);
-    let entered = match began.filter(|_| told.state.is_final()) {
+    let moved = reported.state != stored.state;
+    let began = stored.running_at.zip(reported.running_at);
+    let entered = match began.filter(|_| reported.state.is_final()) {
         // The run time is measured on one clock, the agent's. Restart delays and the monitor window
         // depend on it.
-        Some((here, there)) if told.at >= there => {
-            (here + told.at.since(there)).max(stored.at).min(now)
+        Some((here, there)) if reported.at >= there => {
+            (here + reported.at.since(there)).max(stored.at).min(now)
         }
-        Some(_) | None => entered_at(stored, told, now),
+        Some(_) | None => entered_at(stored, reported, now),
     };
-    let became_running = told.state == TaskState::Running || told.running_at.is_some();
+    let became_running = reported.state == TaskState::Running || reported.running_at.is_some();
     Ok(TaskStatus {
-        state: told.state,
+        state: reported.state,
         at: if moved { entered } else { stored.at },
         running_at: stored.running_at.or(became_running.then_some(now)),
-        message: clamped(&told.message, TaskStatus::MESSAGE_BYTES_MAX),
-        error: told
+        message: clamped(&reported.message, TaskStatus::MESSAGE_BYTES_MAX),
+        error: reported
             .error
             .as_deref()
             .map(|text| clamped(text, TaskStatus::MESSAGE_BYTES_MAX)),
-        exit_code: told.exit_code,
-        container_id: told
+        exit_code: reported.exit_code,
+        container_id: reported
             .container_id
             .as_deref()
             .map(|text| clamped(text, TaskStatus::MESSAGE_BYTES_MAX)),
-        address: told.address,
-        evidence: told
+        address: reported.address,
+        evidence: reported
             .evidence
             .as_deref()
             .map(|evidence| Box::new(clamped_evidence(evidence))),
-        removed: stored.removed || (told.removed && told.state.is_final()),
+        removed: stored.removed || (reported.removed && reported.state.is_final()),
     })
 }
 
 /// Returns the time at which a state was entered. The agent's clock counts if it is plausible: not
 /// before the previous state was entered, and not after `now`. Restart delays and monitor windows
 /// count from this time.
-fn entered_at(stored: &TaskStatus, told: &TaskStatus, now: Timestamp) -> Timestamp {
-    if (stored.at..=now).contains(&told.at) {
-        told.at
+fn entered_at(stored: &TaskStatus, reported: &TaskStatus, now: Timestamp) -> Timestamp {
+    if (stored.at..=now).contains(&reported.at) {
+        reported.at
     } else {
         now
     }
@@ -137,18 +137,21 @@ fn clamped(text: &str, bytes_max: usize) -> String {
     text.get(..end).unwrap_or_default().to_owned()
 }
 
-fn clamped_evidence(told: &Evidence) -> Evidence {
-    let skipped = told.log_tail.len().saturating_sub(Evidence::LOG_LINES_MAX);
-    let last = told.log_tail.iter().skip(skipped);
+fn clamped_evidence(reported: &Evidence) -> Evidence {
+    let skipped = reported
+        .log_tail
+        .len()
+        .saturating_sub(Evidence::LOG_LINES_MAX);
+    let last = reported.log_tail.iter().skip(skipped);
     Evidence {
         log_tail: last
             .map(|line| clamped(line, Evidence::TEXT_BYTES_MAX))
             .collect(),
-        health: told
+        health: reported
             .health
             .as_deref()
             .map(|text| clamped(text, Evidence::TEXT_BYTES_MAX)),
-        oom_killed: told.oom_killed,
+        oom_killed: reported.oom_killed,
     }
 }
 
@@ -159,10 +162,10 @@ mod tests {
 
     const NOW: Timestamp = Timestamp::from_millis(10_000);
 
-    fn merged(stored: TaskStatus, told: TaskStatus) -> Result<TaskStatus, Rejection> {
+    fn merged(stored: TaskStatus, reported: TaskStatus) -> Result<TaskStatus, Rejection> {
         let mut task = fixture::task(1, &fixture::service(1), 1, &fixture::node(1));
         task.status = stored;
-        merge(&task, &told, NOW)
+        merge(&task, &reported, NOW)
     }
 
     fn status(state: TaskState, at: u64) -> TaskStatus {
@@ -172,12 +175,12 @@ mod tests {
     #[test]
     fn states_only_grow_and_only_an_agents_own_count() {
         for stored in TaskState::ALL {
-            for told in TaskState::ALL {
-                let accepted = merged(status(stored, 0), status(told, 1)).is_ok();
-                let agents = told.owner() == Owner::Agent
-                    || (told.is_final() && told != TaskState::Orphaned);
-                let forward = stored == told || stored.may_become(told);
-                assert_eq!(accepted, agents && forward, "{stored} to {told}");
+            for reported in TaskState::ALL {
+                let accepted = merged(status(stored, 0), status(reported, 1)).is_ok();
+                let agents = reported.owner() == StateOwner::Agent
+                    || (reported.is_final() && reported != TaskState::Orphaned);
+                let forward = stored == reported || stored.may_become(reported);
+                assert_eq!(accepted, agents && forward, "{stored} to {reported}");
             }
         }
     }
@@ -204,8 +207,8 @@ mod tests {
         )
         .expect("forward");
         assert_eq!(running.running_at, Some(NOW));
-        let ended = merged(running, status(TaskState::Failed, 9_000)).expect("forward");
-        assert_eq!(ended.running_at, Some(NOW));
+        let terminated = merged(running, status(TaskState::Failed, 9_000)).expect("forward");
+        assert_eq!(terminated.running_at, Some(NOW));
         let skipped = TaskStatus {
             running_at: Some(Timestamp::EPOCH),
             ..status(TaskState::Failed, 0)
@@ -223,7 +226,7 @@ mod tests {
     #[test]
     fn the_length_of_a_run_is_measured_on_the_agents_clock() {
         let at = Timestamp::from_millis;
-        let told = |state, millis| TaskStatus {
+        let reported = |state, millis| TaskStatus {
             running_at: Some(at(2_000)),
             ..status(state, millis)
         };
@@ -231,9 +234,13 @@ mod tests {
             running_at: Some(at(5_000)),
             ..status(TaskState::Running, 5_000)
         };
-        let ended = merged(running.clone(), told(TaskState::Failed, 6_500)).expect("forward");
-        assert_eq!((ended.running_at, ended.at), (Some(at(5_000)), at(9_500)));
-        let ahead = merged(running, told(TaskState::Failed, 60_000)).expect("forward");
+        let terminated =
+            merged(running.clone(), reported(TaskState::Failed, 6_500)).expect("forward");
+        assert_eq!(
+            (terminated.running_at, terminated.at),
+            (Some(at(5_000)), at(9_500))
+        );
+        let ahead = merged(running, reported(TaskState::Failed, 60_000)).expect("forward");
         assert_eq!(ahead.at, NOW, "not after now");
     }
 
@@ -243,9 +250,9 @@ mod tests {
             removed: true,
             ..status(TaskState::Shutdown, 0)
         };
-        let merged_end = merged(status(TaskState::Failed, 0), gone).expect("it is gone");
+        let merged_termination = merged(status(TaskState::Failed, 0), gone).expect("it is gone");
         assert_eq!(
-            (merged_end.state, merged_end.removed),
+            (merged_termination.state, merged_termination.removed),
             (TaskState::Failed, true)
         );
         let alive = TaskStatus {
@@ -260,12 +267,12 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_cut_at_a_character() {
-        let told = TaskStatus {
+    fn strings_are_cut_at_a_character() {
+        let reported = TaskStatus {
             message: "é".repeat(1_000),
             ..status(TaskState::Running, 0)
         };
-        let kept = merged(status(TaskState::Starting, 0), told)
+        let kept = merged(status(TaskState::Starting, 0), reported)
             .expect("forward")
             .message;
         assert_eq!(kept.len(), TaskStatus::MESSAGE_BYTES_MAX);

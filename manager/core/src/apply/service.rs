@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use muster_types::{
+    canary::AnalysisState,
     id::{ServiceId, TaskId},
-    rollout::{Hold, Rollout, RolloutState},
+    rollout::{PauseReason, Rollout, RolloutState},
     service::{PreviousSpec, Service, ServiceSpec},
     task::Template,
     task_state::DesiredState,
@@ -13,16 +14,30 @@ use muster_types::{
     version::{TemplateVersion, Version},
 };
 
-use super::{Stamp, Touched, file, job};
+use super::{EntryStamp, TouchedObjects, file, job, stack};
 use crate::{effect, plan::allocate, rejection::Rejection, state::State};
 
 pub(super) fn create(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     id: ServiceId,
     spec: &ServiceSpec,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
+    stack::check_unscheduled(state, &spec.labels, |name| name == spec.name)?;
+    let service = created(state, stamp, id, spec)?;
+    touched.service(None, Some(&service));
+    state.put_service(service);
+    Ok(stamp.version())
+}
+
+/// Returns the row of a new service.
+pub(super) fn created(
+    state: &State,
+    stamp: EntryStamp,
+    id: ServiceId,
+    spec: &ServiceSpec,
+) -> Result<Service, Rejection> {
     if let Some(other) = state
         .service_named(&spec.name)
         .or_else(|| state.service(id))
@@ -40,7 +55,7 @@ pub(super) fn create(
     }
     let spec = &*file::pinned(state, spec)?;
     let allocation = allocate::service(state, id, spec)?;
-    let service = Service {
+    Ok(Service {
         id,
         version: stamp.version(),
         created_at: stamp.at,
@@ -53,20 +68,19 @@ pub(super) fn create(
         previous: None,
         rollout: None,
         run: job::first_run(spec, stamp),
-    };
-    touched.service(None, Some(&service));
-    state.put_service(service);
-    Ok(stamp.version())
+    })
 }
 
 pub(super) fn update(
     state: &mut State,
-    stamp: Stamp,
-    (id, read): (ServiceId, Version),
+    stamp: EntryStamp,
+    id: ServiceId,
+    read: Version,
     spec: &ServiceSpec,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let before = read_at(state, id, read)?;
+    stack::check_unscheduled(state, &before.spec.labels, |name| name == before.spec.name)?;
     let renewed = job::with_newest_files(before, spec);
     let spec = file::pinned(state, renewed.as_ref().unwrap_or(spec))?;
     let Some(after) = updated(state, stamp, before, &spec)? else {
@@ -80,7 +94,7 @@ pub(super) fn update(
 /// Returns the service with the new spec, or None if the update changes nothing.
 pub(super) fn updated(
     state: &State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     before: &Service,
     spec: &ServiceSpec,
 ) -> Result<Option<Service>, Rejection> {
@@ -111,20 +125,22 @@ pub(super) fn updated(
 }
 
 /// Rolls the service back to its previous spec on request. As in Swarm, the current spec becomes
-/// the previous one, so that a second rollback undoes the first.
+/// the previous one so that a second rollback undoes the first.
 pub(super) fn roll_back(
     state: &mut State,
-    stamp: Stamp,
-    (id, read): (ServiceId, Version),
-    touched: &mut Touched,
+    stamp: EntryStamp,
+    id: ServiceId,
+    read: Version,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let before = read_at(state, id, read)?.clone();
     let Some(previous) = before.previous.as_deref() else {
         return Err(Rejection::NoPreviousSpec(before.spec.name));
     };
     if before.run.is_some() {
-        return update(state, stamp, (id, read), &previous.spec, touched);
+        return update(state, stamp, id, read, &previous.spec, touched);
     }
+    stack::check_unscheduled(state, &before.spec.labels, |name| name == before.spec.name)?;
     file::pinned(state, &previous.spec)?;
     let allocation = allocate::service(state, id, &previous.spec)?;
     let mut after = effect::restore(&before, previous, allocation);
@@ -132,14 +148,25 @@ pub(super) fn roll_back(
     after.version = stamp.version();
     after.updated_at = stamp.at;
     if after.template_version != before.template_version {
-        let message = "rolling back to the previous spec, as asked".to_owned();
+        let message = "rolling back to the previous spec, as requested".to_owned();
         let rollout = effect::begin_rollout(
             RolloutState::RollbackStarted,
             after.template_version,
             stamp.at,
             message,
         );
-        after.rollout = Some(Box::new(rollout));
+        let analysis = crate::routing::canary::split(state, &before)
+            .filter(|_| {
+                before
+                    .rollout
+                    .as_ref()
+                    .is_some_and(|update| !update.state.is_rollback())
+            })
+            .map(|_| AnalysisState::Failed("rolled back by hand".to_owned()));
+        after.rollout = Some(Box::new(Rollout {
+            analysis,
+            ..rollout
+        }));
     }
     touched.service(Some(&before), Some(&after));
     state.put_service(after);
@@ -150,9 +177,9 @@ pub(super) fn roll_back(
 /// its tasks are deleted once their agents have cleaned up.
 pub(super) fn remove(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     id: ServiceId,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let tasks: Vec<TaskId> = state.tasks_of_service(id).map(|task| task.id).collect();
     let service = state
@@ -197,12 +224,12 @@ fn check_identity(before: &ServiceSpec, after: &ServiceSpec) -> Result<(), Rejec
 }
 
 /// Returns the template of `spec` and its version. A template that the service still knows keeps
-/// its version, so that tasks which already run it are kept. The versions of a job only grow,
-/// because they tell its runs apart.
+/// its version so that tasks which already run it are kept. The versions of a job only grow,
+/// because they distinguish its runs.
 fn number_template(
     before: &Service,
     spec: &ServiceSpec,
-    stamp: Stamp,
+    stamp: EntryStamp,
 ) -> (Arc<Template>, TemplateVersion) {
     if spec.is_of(&before.template) {
         return (Arc::clone(&before.template), before.template_version);
@@ -221,7 +248,7 @@ fn number_template(
 }
 
 /// Returns the service's rollout after an update. A new template starts a rollout even if no
-/// replica is wanted. Such a rollout completes immediately, so that watching clients need no
+/// replica is wanted. Such a rollout completes immediately, so watching clients need no
 /// special case. An update that changes nothing, or that changes the rollout settings, resumes a
 /// paused rollout. Scaling or new labels leave it paused.
 fn rollout_after(
@@ -246,7 +273,7 @@ fn rollout_after(
     let rolls_out_otherwise =
         before.spec.update != spec.update || before.spec.rollback != spec.rollback;
     // Canaries have to be promoted. An update that changes nothing does not release them.
-    let unchanged = does_the_same(&before.spec, spec) && rollout.hold != Some(Hold::Canary);
+    let unchanged = does_the_same(&before.spec, spec) && rollout.hold != Some(PauseReason::Canary);
     if unchanged || rolls_out_otherwise {
         Some(Box::new(taken_up_again(&rollout, at)))
     } else {
@@ -256,7 +283,7 @@ fn rollout_after(
 
 /// Returns whether the specs differ in nothing but a client's wording and credentials.
 fn does_the_same(before: &ServiceSpec, after: &ServiceSpec) -> bool {
-    // Destructured, so that this code does not compile if it misses a field that is added later.
+    // Destructured so that this code does not compile if it misses a field that is added later.
     let ServiceSpec {
         name,
         labels,
@@ -331,10 +358,18 @@ fn previous_after(
     if kept.spec.mode != spec.mode {
         Arc::make_mut(&mut kept).spec.mode = spec.mode;
     }
+    // A route that was protected meanwhile must not open again with a rollback.
+    if target == before.template_version && before.spec.endpoint.routes != spec.endpoint.routes {
+        Arc::make_mut(&mut kept)
+            .spec
+            .endpoint
+            .routes
+            .clone_from(&spec.endpoint.routes);
+    }
     Some(kept)
 }
 
-fn previous_of(service: &Service) -> PreviousSpec {
+pub(super) fn previous_of(service: &Service) -> PreviousSpec {
     PreviousSpec {
         spec: service.spec.clone(),
         template: Arc::clone(&service.template),

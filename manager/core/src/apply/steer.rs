@@ -2,31 +2,33 @@
 //! count, unless the rollout was paused because of them.
 
 use muster_types::{
+    canary::AnalysisState,
     id::ServiceId,
-    rollout::{Hold, Rollout, RolloutState, Trust},
+    rollout::{PauseReason, Rollout, RolloutConfidence, RolloutState},
     service::Service,
     time::Timestamp,
     version::Version,
 };
 
-use super::{Stamp, Touched, service};
-use crate::{command::Steer, rejection::Rejection, state::State};
+use super::{EntryStamp, TouchedObjects, service};
+use crate::{command::RolloutControl, rejection::Rejection, state::State};
 
 pub(super) fn steer(
     state: &mut State,
-    stamp: Stamp,
-    (id, read): (ServiceId, Version),
-    steer: Steer,
-    touched: &mut Touched,
+    stamp: EntryStamp,
+    id: ServiceId,
+    read: Version,
+    steer: RolloutControl,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let before = service::read_at(state, id, read)?.clone();
     if before.run.is_some() {
         return Err(Rejection::NoRolloutsOfJobs(before.spec.name));
     }
     let rollout = match steer {
-        Steer::Pause => pause(&before)?,
-        Steer::Resume => resume(&before, stamp.at)?,
-        Steer::Promote => promote(&before, stamp.at)?,
+        RolloutControl::Pause => pause(&before)?,
+        RolloutControl::Resume => resume(&before, stamp.at)?,
+        RolloutControl::Promote => promote(&before, stamp.at)?,
     };
     let after = Service {
         version: stamp.version(),
@@ -62,7 +64,7 @@ pub(super) fn held_by_hand(rollout: Rollout, state: RolloutState, name: &str) ->
     Rollout {
         state,
         message: format!("paused by hand; `muster service resume {name}` goes on"),
-        hold: Some(Hold::ByHand),
+        hold: Some(PauseReason::ByHand),
         ..rollout
     }
 }
@@ -79,9 +81,9 @@ fn resume(service: &Service, at: Timestamp) -> Result<Rollout, Rejection> {
         return Err(Rejection::NothingToResume(name()));
     }
     match rollout.hold {
-        Some(Hold::Canary) => Err(Rejection::WaitsForPromotion(name())),
-        Some(Hold::ByHand) => Ok(go_on(rollout, at)),
-        Some(Hold::Failure) | None => Ok(service::taken_up_again(rollout, at)),
+        Some(PauseReason::Canary) => Err(Rejection::WaitsForPromotion(name())),
+        Some(PauseReason::ByHand) => Ok(go_on(rollout, at)),
+        Some(PauseReason::Failure) | None => Ok(service::taken_up_again(rollout, at)),
     }
 }
 
@@ -92,12 +94,21 @@ fn promote(service: &Service, at: Timestamp) -> Result<Rollout, Rejection> {
         .as_deref()
         .ok_or_else(|| Rejection::NoCanary(name()))?;
     match (rollout.state, rollout.hold) {
-        (RolloutState::Paused, Some(Hold::Canary)) => Ok(Rollout {
-            trust: Trust::Promoted,
+        (RolloutState::Paused, Some(PauseReason::Canary)) => Ok(Rollout {
+            trust: RolloutConfidence::Promoted,
             ..go_on(rollout, at)
         }),
         (RolloutState::Updating, _)
-            if service.spec.update.canary > 0 && rollout.trust < Trust::Promoted =>
+            if matches!(rollout.analysis, Some(AnalysisState::Running { .. })) =>
+        {
+            Ok(Rollout {
+                trust: RolloutConfidence::Promoted,
+                analysis: None,
+                ..go_on(rollout, at)
+            })
+        }
+        (RolloutState::Updating, _)
+            if service.spec.update.canary > 0 && rollout.trust < RolloutConfidence::Promoted =>
         {
             Err(Rejection::CanaryNotReady(name()))
         }

@@ -1,6 +1,6 @@
 //! Tests for rejected commands, skipped items and the versions of a service after an update.
 
-mod logins;
+mod credentials;
 mod membership;
 
 use muster_types::{
@@ -57,24 +57,27 @@ impl Log {
         log
     }
 
-    fn apply(&mut self, command: Command) -> Outcome {
+    fn apply(&mut self, command: Command) -> CommandOutcome {
         self.index += 1;
         let at = LogPosition {
             term: TERM,
             index: self.index,
         };
-        let entry = Entry::new(Timestamp::from_millis(self.index), None, command);
+        let entry = CommandEntry::new(Timestamp::from_millis(self.index), None, command);
         apply(&mut self.state, at, &entry).0
     }
 
     fn done(&mut self, command: Command) {
         let outcome = self.apply(command);
-        assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
+        assert!(
+            matches!(outcome, CommandOutcome::Done { .. }),
+            "{outcome:?}"
+        );
     }
 
-    fn refused(&mut self, command: Command) -> Rejection {
+    fn rejected(&mut self, command: Command) -> Rejection {
         match self.apply(command) {
-            Outcome::Rejected(rejection) => rejection,
+            CommandOutcome::Rejected(rejection) => rejection,
             other => panic!("{other:?}"),
         }
     }
@@ -85,9 +88,9 @@ impl Log {
             term: TERM,
             actions: vec![action],
         }) {
-            Outcome::Done { .. } => None,
-            Outcome::Partly { mut stale, .. } => stale.pop().map(|(_, why)| why),
-            Outcome::Rejected(why) => panic!("{why}"),
+            CommandOutcome::Done { .. } => None,
+            CommandOutcome::Partly { mut stale, .. } => stale.pop().map(|(_, why)| why),
+            CommandOutcome::Rejected(why) => panic!("{why}"),
         }
     }
 
@@ -164,19 +167,19 @@ fn creation(slot_version: u64, template_version: u64) -> Action {
 const ONE: Mode = Mode::Replicated { replicas: 1 };
 
 #[test]
-fn commands_are_refused_until_the_cluster_exists() {
+fn commands_are_rejected_until_the_cluster_exists() {
     let mut log = Log {
         state: State::default(),
         index: 0,
     };
     assert_eq!(
-        log.refused(Command::RemoveService { id: WEB }),
+        log.rejected(Command::RemoveService { id: WEB }),
         Rejection::NoCluster
     );
     assert_eq!(
         log.state.applied().index,
         1,
-        "a refused entry is applied all the same"
+        "a rejected entry is applied all the same"
     );
 }
 
@@ -188,7 +191,7 @@ fn a_name_has_one_owner_until_it_is_removed() {
         spec: Box::new(spec("v1")),
     };
     assert_eq!(
-        log.refused(other()),
+        log.rejected(other()),
         Rejection::NameTaken {
             name: "web".to_owned(),
             id: WEB
@@ -209,7 +212,7 @@ fn an_update_names_the_version_it_read() {
         version: read,
         spec: Box::new(spec("v3")),
     };
-    assert_eq!(log.refused(late), Rejection::ServiceChanged { read, now });
+    assert_eq!(log.rejected(late), Rejection::ServiceChanged { read, now });
 }
 
 #[test]
@@ -224,12 +227,12 @@ fn an_update_cannot_change_the_name_or_the_mode() {
         spec: Box::new(spec),
     };
     assert_eq!(
-        log.refused(update(renamed)),
+        log.rejected(update(renamed)),
         Rejection::NameChanged("web".to_owned())
     );
     let mut global = spec("v1");
     global.mode = Mode::Global;
-    assert_eq!(log.refused(update(global)), Rejection::ModeChanged);
+    assert_eq!(log.rejected(update(global)), Rejection::ModeChanged);
 }
 
 #[test]
@@ -261,7 +264,7 @@ fn an_update_that_changes_nothing_changes_nothing() {
 }
 
 #[test]
-fn a_paused_rollout_goes_on_when_it_is_asked_to_and_not_when_it_is_scaled() {
+fn a_paused_rollout_resumes_on_request_and_not_when_it_is_scaled() {
     let mut log = Log::with_service();
     log.update(image("v2"));
     log.rollout(RolloutState::Paused);
@@ -298,7 +301,7 @@ fn an_update_over_an_unfinished_one_keeps_the_spec_before_both() {
 fn a_rollback_by_hand_swaps_the_specs() {
     let mut log = Log::with_service();
     let version = log.web().version;
-    let without = log.refused(Command::RollbackService { id: WEB, version });
+    let without = log.rejected(Command::RollbackService { id: WEB, version });
     assert_eq!(without, Rejection::NoPreviousSpec("web".to_owned()));
     log.update(image("v2"));
     for (now, before) in [("v1", "v2"), ("v2", "v1")] {
@@ -348,7 +351,7 @@ fn a_plan_of_another_term_is_void() {
         actions: vec![creation(0, 2)],
     };
     assert_eq!(
-        log.refused(stale),
+        log.rejected(stale),
         Rejection::StaleTerm {
             made: Term(2),
             now: TERM
@@ -403,7 +406,7 @@ fn a_stale_action_is_left_out_alone() {
     let stale = vec![(0, Rejection::NoSuchTask(TASK)), (3, Rejection::NotForward)];
     assert_eq!(
         outcome,
-        Outcome::Partly {
+        CommandOutcome::Partly {
             version: Version(log.index),
             stale
         }
@@ -447,7 +450,7 @@ fn a_row_goes_only_when_its_agent_has_cleaned_up() {
     let stale = vec![(0, Rejection::StaleFence), (1, Rejection::StaleFence)];
     assert_eq!(
         outcome,
-        Outcome::Partly {
+        CommandOutcome::Partly {
             version: Version(log.index),
             stale
         }
@@ -492,7 +495,7 @@ fn a_change_of_heartbeat_or_lease_touches_every_session() {
     };
     let touched = |log: &mut Log, command| {
         log.index += 1;
-        let entry = Entry::new(Timestamp::from_millis(log.index), None, command);
+        let entry = CommandEntry::new(Timestamp::from_millis(log.index), None, command);
         apply(
             &mut log.state,
             LogPosition {

@@ -1,4 +1,4 @@
-//! Objects that a command has touched. The planner and the dispatcher look at them again.
+//! Objects that a command has touched. The planner and the dispatcher check them again.
 
 use std::collections::BTreeSet;
 
@@ -14,21 +14,21 @@ use muster_types::{
 use crate::{
     assign::{self, networks},
     events,
-    plan::Dirty,
+    plan::DirtySet,
     state::State,
 };
 
-/// Objects to look at again after a change. It says where to look and never what to do.
+/// Objects to check again after a change. It says what to check and never what to do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Touched {
+pub struct TouchedObjects {
     /// Services whose spec, tasks or rollout changed, including removed services.
     pub services: BTreeSet<ServiceId>,
     /// Services and slots for which something may have to be planned.
-    pub dirty: Dirty,
+    pub dirty: DirtySet,
     /// Nodes whose assignments or orders may have changed.
     pub nodes: BTreeSet<NodeId>,
-    /// A node joined, left or changed its offer, so any waiting task may fit. Ended tasks do not
-    /// set this flag, because every plan looks at all waiting tasks.
+    /// A node joined, left or changed its offer, so any waiting task may fit. Terminated tasks do not
+    /// set this flag, because every plan checks all waiting tasks.
     pub capacity: bool,
     /// Ports or backends of a service, or the address of a node, changed. This can affect every
     /// node's ingress.
@@ -39,11 +39,13 @@ pub struct Touched {
     /// Roles, managers' addresses, removed nodes, root certificates or lease timing changed. This
     /// can affect every node's orders and session.
     pub orders: bool,
-    /// Events for users. [`super::apply_telling`] takes them out, so that nobody else finds any.
+    /// The revisions or the deployment of a stack changed.
+    pub stacks: bool,
+    /// Events for users. [`super::apply_with_events`] takes them out so that nobody else finds any.
     pub events: Vec<Event>,
 }
 
-impl Touched {
+impl TouchedObjects {
     pub(super) fn service(&mut self, before: Option<&Service>, after: Option<&Service>) {
         if let Some(service) = before.or(after) {
             self.services.insert(service.id);
@@ -52,18 +54,22 @@ impl Touched {
         events::of_service(before, after, &mut self.events);
         let ports = |service: Option<&Service>| {
             service
-                .filter(|service| assign::has_ingress(service))
+                .filter(|service| assign::has_ingress_ports(service))
                 .map(|service| service.ports.clone())
         };
         self.ingress |= ports(before) != ports(after);
-        self.networks |=
-            before.and_then(networks::told_of_service) != after.and_then(networks::told_of_service);
+        self.ingress |= before
+            .into_iter()
+            .chain(after)
+            .any(|service| service.spec.uses_routing() || service.spec.enables_traefik());
+        self.networks |= before.and_then(networks::service_network_part)
+            != after.and_then(networks::service_network_part);
     }
 
     /// `services` must be complete.
     pub(super) fn every_service(&mut self, services: impl Iterator<Item = ServiceId>) {
         self.services.extend(services);
-        self.dirty = Dirty::Everything;
+        self.dirty = DirtySet::Everything;
     }
 
     /// `before` is None for a new row, and `after` is None for a removed one.
@@ -91,24 +97,30 @@ impl Touched {
         if !before.zip(after).is_some_and(is_same) {
             self.dirty.add_slot(service_id, slot);
         }
-        let (told, tell) = (
+        let (old_part, new_part) = (
             before.and_then(assign::changeable_part),
             after.and_then(assign::changeable_part),
         );
-        if told != tell {
-            self.nodes
-                .extend([told, tell].into_iter().flatten().map(|(node, ..)| node));
+        if old_part != new_part {
+            self.nodes.extend(
+                [old_part, new_part]
+                    .into_iter()
+                    .flatten()
+                    .map(|(node, ..)| node),
+            );
         }
         if before.and_then(assign::serving) != after.and_then(assign::serving) {
-            self.ingress |= state.service(service_id).is_some_and(assign::has_ingress);
+            self.ingress |= state
+                .service(service_id)
+                .is_some_and(|service| assign::has_ingress(state, service));
         }
-        self.networks |=
-            before.and_then(networks::told_of_task) != after.and_then(networks::told_of_task);
+        self.networks |= before.and_then(networks::task_network_part)
+            != after.and_then(networks::task_network_part);
     }
 }
 
 /// Returns whether a plan is the same for both versions of a row. The steps of an agent between two
-/// milestones, and the texts and addresses in its reports, decide nothing.
+/// milestones, and the messages and addresses in its reports, decide nothing.
 fn is_same_to_planner(before: &Task, after: &Task) -> bool {
     let milestone = |task: &Task| match task.status.state {
         TaskState::New

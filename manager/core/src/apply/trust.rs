@@ -1,14 +1,14 @@
 //! Commands about join tokens, the root certificate, and the key that unlocks managers.
 
 use muster_types::{
-    file::Sealed,
+    file::SealedContent,
     id::TokenId,
     node::Role,
     trust::{CertificateAuthority, Token},
     version::Version,
 };
 
-use super::{Stamp, Touched};
+use super::{EntryStamp, TouchedObjects};
 use crate::{command::OtherTokens, rejection::Rejection, state::State};
 
 /// Maximum number of join tokens for both roles together. Spent tokens are dropped before the
@@ -17,7 +17,7 @@ const TOKENS_MAX: usize = 128;
 
 pub(super) fn create_token(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     token: &Token,
     others: OtherTokens,
 ) -> Result<Version, Rejection> {
@@ -36,8 +36,8 @@ pub(super) fn create_token(
 
 pub(super) fn set_unlock_key(
     state: &mut State,
-    stamp: Stamp,
-    key: Option<&Sealed>,
+    stamp: EntryStamp,
+    key: Option<&SealedContent>,
 ) -> Result<Version, Rejection> {
     let cluster = state.cluster.as_mut().ok_or(Rejection::NoCluster)?;
     if cluster.unlock_key.as_ref() != key {
@@ -48,7 +48,7 @@ pub(super) fn set_unlock_key(
 }
 
 /// Uses up one join of the token and returns the role that the host gets.
-pub(super) fn redeem(state: &mut State, stamp: Stamp, id: TokenId) -> Result<Role, Rejection> {
+pub(super) fn redeem(state: &mut State, stamp: EntryStamp, id: TokenId) -> Result<Role, Rejection> {
     let token = state.tokens.get_mut(&id).ok_or(Rejection::TokenUnknown)?;
     let role = token.role;
     if token.expires_at.is_some_and(|end| end <= stamp.at) {
@@ -66,9 +66,9 @@ pub(super) fn redeem(state: &mut State, stamp: Stamp, id: TokenId) -> Result<Rol
 /// `next` says. Tokens contain the digest of a root, so the existing ones are voided.
 pub(super) fn rotate_root(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     next: &CertificateAuthority,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let present = state.authority.as_ref().ok_or(Rejection::NoCluster)?;
     if present.previous.is_some() {
@@ -86,8 +86,8 @@ pub(super) fn rotate_root(
 
 pub(super) fn finish_rotation(
     state: &mut State,
-    stamp: Stamp,
-    touched: &mut Touched,
+    stamp: EntryStamp,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     let root = state
         .authority

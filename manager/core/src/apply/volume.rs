@@ -7,22 +7,25 @@ use muster_types::{
     task::Task,
     task_state::DesiredState,
     version::Version,
-    volume::{Content, Marker, Pinning, Volume, VolumeCopy},
+    volume::{ExpectedContent, Marker, Pinning, Volume, VolumeCopy},
 };
 
-use super::{Stamp, Touched};
+use super::{EntryStamp, TouchedObjects};
 use crate::{
-    action::Binding, command::VolumeCommand, effect, events, plan::pins, rejection::Rejection,
-    state::State, volumes,
+    action::VolumeBinding, command::VolumeCommand, effect, events, plan::pins,
+    rejection::Rejection, state::State, volumes,
 };
 
 pub(super) fn apply(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     command: &VolumeCommand,
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
     match command {
+        VolumeCommand::Operation(command) => {
+            return super::operation::apply(state, stamp, command, touched);
+        }
         VolumeCommand::Begin | VolumeCommand::Confirm => {
             let volumes = state.volumes_mut();
             (volumes.is_unconfirmed, volumes.confirmed) =
@@ -64,6 +67,7 @@ pub(super) fn apply(
                     service,
                 });
             }
+            state.operations_mut().forget_volume(name);
             let removed = state.volumes_mut().remove(name);
             events::of_volume(state, removed.as_ref(), None, &mut touched.events);
         }
@@ -74,24 +78,13 @@ pub(super) fn apply(
             content,
         } => {
             check_node(state, *node)?;
-            let volume = match state.volumes().get(name) {
-                Some(volume) => Volume {
-                    generation: next_generation(state, volume),
-                    ..volume.clone()
-                },
-                None => {
-                    // The data that other nodes have counts as the first generation.
-                    let has_others = state
-                        .volumes()
-                        .copies(name)
-                        .any(|(holder, _)| Some(holder) != *node);
-                    Volume {
-                        generation: 1 + u64::from(has_others),
-                        ..new(stamp, *id, name)
-                    }
-                }
-            };
-            replace(state, stamp, volume, (*node, *content), touched);
+            // What a move has left behind may now be the last copy of the former data.
+            state
+                .operations_mut()
+                .left_behind
+                .retain(|copy| copy.name != *name);
+            let volume = successor(state, stamp, *id, name, *node);
+            replace(state, stamp, volume, *node, *content, touched);
         }
     }
     // Any task that waits for a volume may have found it.
@@ -106,7 +99,7 @@ fn check_node(state: &State, node: Option<NodeId>) -> Result<(), Rejection> {
         .map_or(Ok(()), |node| Err(Rejection::NoSuchNode(node)))
 }
 
-fn new(stamp: Stamp, id: VolumeId, name: &str) -> Volume {
+fn new(stamp: EntryStamp, id: VolumeId, name: &str) -> Volume {
     Volume {
         id,
         name: name.to_owned(),
@@ -117,8 +110,35 @@ fn new(stamp: Stamp, id: VolumeId, name: &str) -> Volume {
         since: stamp.version(),
         node: None,
         node_hostname: None,
-        content: Content::New,
+        content: ExpectedContent::New,
         provisional_for: None,
+    }
+}
+
+/// Returns the row with its next generation. `id` is for a name that is not pinned yet.
+pub(super) fn successor(
+    state: &State,
+    stamp: EntryStamp,
+    id: VolumeId,
+    name: &str,
+    node: Option<NodeId>,
+) -> Volume {
+    match state.volumes().get(name) {
+        Some(volume) => Volume {
+            generation: next_generation(state, volume),
+            ..volume.clone()
+        },
+        None => {
+            // The data that other nodes have counts as the first generation.
+            let has_others = state
+                .volumes()
+                .copies(name)
+                .any(|(holder, _)| Some(holder) != node);
+            Volume {
+                generation: 1 + u64::from(has_others),
+                ..new(stamp, id, name)
+            }
+        }
     }
 }
 
@@ -139,7 +159,7 @@ fn next_generation(state: &State, volume: &Volume) -> u64 {
         .max(volume.next_generation)
 }
 
-fn put(state: &mut State, volume: Volume, touched: &mut Touched) {
+fn put(state: &mut State, volume: Volume, touched: &mut TouchedObjects) {
     let before = state.volumes().get(&volume.name);
     events::of_volume(state, before, Some(&volume), &mut touched.events);
     touched.nodes.extend(
@@ -152,14 +172,15 @@ fn put(state: &mut State, volume: Volume, touched: &mut Touched) {
 }
 
 /// Gives the volume other data, and stops the tasks that have the former data.
-fn replace(
+pub(super) fn replace(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     volume: Volume,
-    (node, content): (Option<NodeId>, Content),
-    touched: &mut Touched,
+    node: Option<NodeId>,
+    content: ExpectedContent,
+    touched: &mut TouchedObjects,
 ) {
-    let keeps_files = matches!(content, Content::Existing | Content::Marked);
+    let keeps_files = matches!(content, ExpectedContent::Existing | ExpectedContent::Marked);
     let has_former_data = |task: &&Task| {
         let mut mounted =
             volumes::of_task(state, task).filter(|mounted| mounted.name == volume.name);
@@ -200,10 +221,10 @@ fn replace(
 
 fn report(
     state: &mut State,
-    stamp: Stamp,
+    stamp: EntryStamp,
     node: NodeId,
     changes: &[(String, Option<VolumeCopy>)],
-    touched: &mut Touched,
+    touched: &mut TouchedObjects,
 ) {
     state.volumes_mut().note(node, changes);
     for (name, copy) in changes {
@@ -226,14 +247,15 @@ fn report(
                     generation,
                     ..volume
                 },
-                (Some(node), Content::Marked),
+                Some(node),
+                ExpectedContent::Marked,
                 touched,
             );
         } else if volume.node == Some(node) {
             put(
                 state,
                 Volume {
-                    content: Content::Marked,
+                    content: ExpectedContent::Marked,
                     ..volume
                 },
                 touched,
@@ -242,17 +264,18 @@ fn report(
     }
 }
 
-/// Fails if one of the volumes has got another node since the plan was made.
+/// Fails if one of the volumes has got another node, or is held, since the plan was made.
 pub(super) fn check_bindings(
     state: &State,
     node: NodeId,
-    bindings: &[Binding],
+    bindings: &[VolumeBinding],
 ) -> Result<(), Rejection> {
     let rows = bindings
         .iter()
         .filter_map(|binding| state.volumes().get(&binding.name));
     let mut nodes = rows.filter_map(|volume| volumes::node_of(state, volume));
-    if nodes.all(|own| own == node) {
+    let is_held = |binding: &VolumeBinding| state.operations().holds(&binding.name);
+    if nodes.all(|own| own == node) && !bindings.iter().any(is_held) {
         Ok(())
     } else {
         Err(Rejection::VolumeMoved)
@@ -262,10 +285,11 @@ pub(super) fn check_bindings(
 /// Binds the volumes that have no node to that of a task of `service`.
 pub(super) fn bind(
     state: &mut State,
-    stamp: Stamp,
-    (service, node): (&str, NodeId),
-    bindings: &[Binding],
-    touched: &mut Touched,
+    stamp: EntryStamp,
+    service: &str,
+    node: NodeId,
+    bindings: &[VolumeBinding],
+    touched: &mut TouchedObjects,
 ) {
     for binding in bindings {
         let mut volume = match state.volumes().get(&binding.name) {
@@ -276,8 +300,8 @@ pub(super) fn bind(
                 ..new(stamp, binding.id, &binding.name)
             },
         };
-        if binding.is_existing && volume.content == Content::New {
-            volume.content = Content::Existing;
+        if binding.is_existing && volume.content == ExpectedContent::New {
+            volume.content = ExpectedContent::Existing;
         }
         volume.provisional_for = binding.is_provisional.then(|| service.to_owned());
         put(
@@ -293,8 +317,9 @@ pub(super) fn bind(
     }
 }
 
-/// Records that the task's volumes have data, once its program may have run. No later task creates them.
-pub(super) fn note_use(state: &mut State, task: &Task, touched: &mut Touched) {
+/// Records that the task's volumes have data, once its process may have run. No later task creates
+/// them.
+pub(super) fn note_use(state: &mut State, task: &Task, touched: &mut TouchedObjects) {
     if !pins::has_started(task) {
         return;
     }
@@ -305,7 +330,7 @@ pub(super) fn note_use(state: &mut State, task: &Task, touched: &mut Touched) {
         put(
             state,
             Volume {
-                content: Content::Existing,
+                content: ExpectedContent::Existing,
                 ..volume
             },
             touched,

@@ -1,4 +1,4 @@
-//! Networks as their nodes are told. A node knows the networks that it has tasks in, with all
+//! Each node's view of its networks. A node knows the networks that it has tasks in, with all
 //! services, tasks and nodes there.
 
 use std::{
@@ -20,7 +20,7 @@ use muster_types::{
 use super::serving;
 use crate::{
     plan::addresses::{attachment_of, reserved_names},
-    state::{State, addresses::Holder},
+    state::{State, addresses::AddressHolder},
 };
 
 /// Length of the ids of Docker Engine's containers, and of the part that is their default host name.
@@ -43,11 +43,11 @@ pub fn of_node(state: &State, node: NodeId) -> Vec<NodeNetwork> {
     state
         .networks()
         .filter(is_joined)
-        .filter_map(|network| as_told(state, network, node))
+        .filter_map(|network| node_view(state, network, node))
         .collect()
 }
 
-fn as_told(state: &State, network: &Network, node: NodeId) -> Option<NodeNetwork> {
+fn node_view(state: &State, network: &Network, node: NodeId) -> Option<NodeNetwork> {
     let peer = |(id, gateway): (&NodeId, &Ipv4Addr)| {
         Some(NetworkPeer {
             node_id: *id,
@@ -85,11 +85,11 @@ pub fn services(state: &State, network: NetworkId, down: &BTreeSet<NodeId>) -> V
     let full = name.map_or_else(BTreeSet::new, |name| full_names(state, name));
     let containers = containers.into_iter().flatten();
     let mut services: BTreeMap<ServiceId, NetworkService> = containers
-        .map(|other| as_told_container(network, other, &full))
-        .map(|told| (told.service_id, told))
+        .map(|other| container_view(network, other, &full))
+        .map(|sent| (sent.service_id, sent))
         .collect();
     for (address, holder) in state.addresses.of(network) {
-        let (Holder::Service(id) | Holder::Task(id, _)) = holder else {
+        let (AddressHolder::Service(id) | AddressHolder::Task(id, _)) = holder else {
             continue;
         };
         let service = services.entry(id).or_insert_with(|| {
@@ -107,14 +107,14 @@ pub fn services(state: &State, network: NetworkId, down: &BTreeSet<NodeId>) -> V
             }
         });
         match holder {
-            Holder::Task(_, task) => {
-                let told = state
+            AddressHolder::Task(_, task) => {
+                let sent = state
                     .task(task)
-                    .and_then(|task| as_told_task(state, task, address, down));
-                service.tasks.extend(told);
+                    .and_then(|task| task_view(state, task, address, down));
+                service.tasks.extend(sent);
             }
-            Holder::Service(_) => service.virtual_address = Some(address),
-            Holder::Gateway | Holder::Node(_) | Holder::Container(_) => {}
+            AddressHolder::Service(_) => service.virtual_address = Some(address),
+            AddressHolder::Gateway | AddressHolder::Node(_) | AddressHolder::Container(_) => {}
         }
     }
     for service in services.values_mut() {
@@ -137,7 +137,7 @@ pub fn avoiding(mut service: NetworkService, nodes: &BTreeSet<NodeId>) -> Networ
 }
 
 /// Returns a service that consists of the container alone.
-fn as_told_container(
+fn container_view(
     network: NetworkId,
     other: &AttachedContainer,
     full: &BTreeSet<String>,
@@ -173,7 +173,7 @@ fn as_told_container(
     }
 }
 
-fn as_told_task(
+fn task_view(
     state: &State,
     task: &Task,
     address: Ipv4Addr,
@@ -286,8 +286,8 @@ pub(super) fn assigned(state: &State, task: &Task) -> Vec<AssignedNetwork> {
 
 type Stack<'s> = Option<&'s String>;
 
-/// Returns the part of a service that the nodes of its networks are told.
-pub(crate) fn told_of_service(
+/// Returns the part of a service that the nodes of its networks receive.
+pub(crate) fn service_network_part(
     service: &Service,
 ) -> Option<(&[NetworkAttachment], &[NetworkAddress], Stack<'_>)> {
     let (networks, addresses) = (&service.spec.task.networks, &service.virtual_addresses);
@@ -301,10 +301,10 @@ pub(crate) fn told_of_service(
     })
 }
 
-/// Returns the part of a task that the nodes of its networks are told.
-pub(crate) fn told_of_task(task: &Task) -> Option<impl PartialEq> {
-    let is_told = !task.addresses.is_empty() && task.holds_resources();
-    is_told.then(|| {
+/// Returns the part of a task that the nodes of its networks receive.
+pub(crate) fn task_network_part(task: &Task) -> Option<impl PartialEq> {
+    let is_visible = !task.addresses.is_empty() && task.holds_resources();
+    is_visible.then(|| {
         (
             &*task.addresses,
             serving(task).is_some(),

@@ -3,13 +3,13 @@
 //! Commands that are new in this format as a whole are in [`Command::format`]. Its match has no wildcard,
 //! so it has to name them, and a second list here could differ from it.
 
-use muster_types::task::Settings;
+use muster_types::task::SettingsLevel;
 
 use super::Command;
 
 pub(super) fn are_in(command: &Command) -> bool {
     if let Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } = command {
-        return spec.settings() > Settings::First;
+        return spec.settings() > SettingsLevel::First;
     }
     if let Command::CreateCluster { spec, .. } = command {
         return !spec.required.is_empty();
@@ -20,5 +20,5 @@ pub(super) fn are_in(command: &Command) -> bool {
     if let Command::CreateFile { spec, .. } = command {
         return spec.has_placeholders;
     }
-    matches!(command, Command::DescribeNode { description, .. } if description.settings > Settings::First)
+    matches!(command, Command::DescribeNode { description, .. } if description.settings > SettingsLevel::First)
 }

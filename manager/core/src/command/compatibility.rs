@@ -1,12 +1,12 @@
 //! The commands that need the log format [`super::COMPATIBILITY`] because of their contents.
 
-use muster_types::task::Settings;
+use muster_types::task::SettingsLevel;
 
 use super::Command;
 
 pub(super) fn are_in(command: &Command) -> bool {
     if let Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } = command {
-        return spec.settings() >= Settings::Compatibility
+        return spec.settings() >= SettingsLevel::Compatibility
             || spec.credentials.is_some()
             || !spec.task.placement.platforms.is_empty();
     }
@@ -16,5 +16,5 @@ pub(super) fn are_in(command: &Command) -> bool {
     if let Command::UpdateCluster { spec, .. } = command {
         return !spec.no_new_privileges;
     }
-    matches!(command, Command::DescribeNode { description, .. } if description.settings >= Settings::Compatibility)
+    matches!(command, Command::DescribeNode { description, .. } if description.settings >= SettingsLevel::Compatibility)
 }

@@ -20,8 +20,8 @@ pub(super) fn are_in(command: &Command) -> bool {
 }
 
 impl Command {
-    /// Forgets what a client of Docker's API wrote, so that managers of the previous version can read the
-    /// entry. Clients then read specs as Muster sees them.
+    /// Forgets what a client of Docker's API wrote so that managers of the previous version can
+    /// read the entry. Clients then read specs as Muster sees them.
     pub fn forget_as_written(&mut self) {
         if let Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } = self {
             spec.as_written.0.clear();

@@ -3,7 +3,7 @@
 /// Newest log format that this version reads. It is raised when managers that read only the formats
 /// before it could misread an entry, whether or not their version was released. An entry of a newer
 /// format stops a manager with a clear message. It is never skipped. ADR 7 lists the formats.
-pub const LOG_FORMAT: u16 = 10;
+pub const LOG_FORMAT: u16 = 13;
 
 /// Newest format that the first release reads. Its own entries have formats 1 to 3.
 pub const FIRST_RELEASE: u16 = 3;
@@ -12,7 +12,7 @@ pub const HEALTH_TIMING: u16 = 4;
 /// Placeholders in host names and mounts, removed environment variables, and constraints that
 /// require an empty label.
 pub const SWARMS_MEANINGS: u16 = 4;
-/// Time at which nodes that are down were last heard from.
+/// Time at which nodes that are down were last seen.
 pub const LAST_SEEN: u16 = 4;
 /// Tasks that keep their container under another template of their service.
 pub const KEPT_CONTAINERS: u16 = 4;
@@ -23,13 +23,13 @@ pub const DEPARTURES: u16 = 4;
 pub const NETWORKS: u16 = 5;
 /// Secrets and configs, services that use them, and nodes that can have such tasks.
 pub const FILES: u16 = 6;
-/// Jobs and logins at registries. Settings of tasks that are newer than
+/// Jobs and registry credentials. Settings of tasks that are newer than
 /// [`muster_types::task::Settings::First`], and nodes that know them. Placeholders in secrets and configs.
 /// Practices that the cluster requires of services. Containers in networks that were started without
 /// Muster, and addresses that idle nodes give up in a full network.
 pub const APPLICATIONS: u16 = 7;
-/// Specs with what a client of Docker's API wrote. Programs that users start in containers. The key that
-/// unlocks managers.
+/// Specs with what a client of Docker's API wrote. Processes that users start in containers. The
+/// key that unlocks managers.
 pub const DOCKER_API: u16 = 8;
 
 /// Settings of tasks of [`muster_types::task::Settings::Compatibility`], and nodes that know them. Registry
@@ -39,3 +39,12 @@ pub const COMPATIBILITY: u16 = 9;
 
 /// Pinned volumes, and the volumes that nodes have. From the first such entry on, placements bind volumes.
 pub const VOLUMES: u16 = 10;
+
+/// Stacks with their revisions and deployments.
+pub const STACKS: u16 = 11;
+
+/// Moves, backups and restores of volumes, backup stores, and drains that concern volumes.
+pub const OPERATIONS: u16 = 12;
+
+/// Routes with their settings and certificates, and the analysis of canaries.
+pub const ROUTES: u16 = 13;

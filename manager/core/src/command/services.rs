@@ -35,7 +35,7 @@ fn has_networking(spec: &ServiceSpec) -> bool {
         || !container.dns.is_empty()
 }
 
-/// Returns whether the previous release refuses this spec. If it got one through the log, it would
+/// Returns whether the previous release rejects this spec. If it got one through the log, it would
 /// pass the placeholders to the engine unexpanded.
 fn has_swarms_meanings(spec: &ServiceSpec) -> bool {
     let (container, constraints) = (&spec.task.container, &spec.task.placement.constraints);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_types::{
     id::{NodeId, VolumeId},
-    volume::{Content, VolumeCopy},
+    volume::{ExpectedContent, VolumeCopy},
 };
 use serde::{Deserialize, Serialize};
 
@@ -25,14 +25,17 @@ pub enum VolumeCommand {
         labels: BTreeMap<String, String>,
         node: Option<NodeId>,
     },
-    /// Forgets a volume. Refused while a service mounts it.
-    Remove { name: String },
+    /// Forgets a volume. Rejected while a service mounts it.
+    Remove {
+        name: String,
+    },
     /// Begins the next generation, and stops the tasks that use other data. `id` is for a name that is not
     /// pinned yet.
     Replace {
         id: VolumeId,
         name: String,
         node: Option<NodeId>,
-        content: Content,
+        content: ExpectedContent,
     },
+    Operation(Box<super::OperationCommand>),
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use muster_types::{
     cluster::Cluster,
-    event::{Action, Event, Subject},
+    event::{Action, Event, EventSubject},
     file::{FileKind, StoredFile},
     id::{FileId, NetworkId, TaskId},
     network::Network,
@@ -18,7 +18,7 @@ use crate::{command::Command, rejection::Rejection, state::State};
 
 /// Rows that a command may change.
 #[derive(Debug)]
-pub(crate) enum Before {
+pub(crate) enum PriorRows {
     /// The command changes none of these tables.
     Nothing,
     Cluster(Box<(Option<Cluster>, Option<CertificateAuthority>)>),
@@ -28,7 +28,7 @@ pub(crate) enum Before {
     Nodes(Vec<Node>),
 }
 
-impl Before {
+impl PriorRows {
     pub(crate) fn of(state: &State, command: &Command) -> Self {
         match command {
             Command::CreateCluster { .. }
@@ -36,29 +36,31 @@ impl Before {
             | Command::SetUnlockKey(_)
             | Command::RotateRoot { .. }
             | Command::FinishRootRotation => {
-                Before::Cluster(Box::new((state.cluster.clone(), state.authority.clone())))
+                PriorRows::Cluster(Box::new((state.cluster.clone(), state.authority.clone())))
             }
             Command::CreateNetwork { id, .. } | Command::RemoveNetwork { id } => {
-                Before::Network(*id, state.networks.get(id).cloned())
+                PriorRows::Network(*id, state.networks.get(id).cloned())
             }
             Command::AttachContainer { network, .. } | Command::DetachContainer { network, .. } => {
-                Before::Network(*network, state.networks.get(network).cloned())
+                PriorRows::Network(*network, state.networks.get(network).cloned())
             }
             Command::CreateFile { id, .. }
             | Command::UpdateFile { id, .. }
-            | Command::RemoveFile { id } => Before::File(*id, state.file(*id).cloned()),
+            | Command::RemoveFile { id } => PriorRows::File(*id, state.file(*id).cloned()),
             Command::NoteLastSeen { nodes } => {
                 let rows = nodes.iter().filter_map(|(id, _)| state.node(*id));
-                Before::Nodes(rows.cloned().collect())
+                PriorRows::Nodes(rows.cloned().collect())
             }
             Command::AdoptFormat(_)
             | Command::Volumes(_)
+            // It adds the events of its networks, secrets and configs itself.
+            | Command::Routing(_)| Command::Stack(_)
             | Command::CreateService { .. }
             | Command::UpdateService { .. }
             | Command::RollbackService { .. }
             | Command::RemoveService { .. }
-            | Command::StoreLogin { .. }
-            | Command::RemoveLogin { .. }
+            | Command::StoreCredentials { .. }
+            | Command::RemoveCredentials { .. }
             | Command::SteerRollout { .. }
             | Command::AdmitNode { .. }
             | Command::CertifyNode { .. }
@@ -70,24 +72,24 @@ impl Before {
             | Command::ReportTasks { .. }
             | Command::MoveTasks { .. }
             | Command::NoteExec { .. }
-            | Command::Execute { .. } => Before::Nothing,
+            | Command::Execute { .. } => PriorRows::Nothing,
         }
     }
 
     /// Adds the events for what has changed since.
     pub(crate) fn compare(self, state: &State, events: &mut Vec<Event>) {
         match self {
-            Before::Nothing => {}
-            Before::Cluster(rows) => {
+            PriorRows::Nothing => {}
+            PriorRows::Cluster(rows) => {
                 let (cluster, authority) = *rows;
                 of_cluster(cluster.as_ref(), state.cluster(), events);
-                of_authority((authority.as_ref(), state.authority()), state, events);
+                of_authority(authority.as_ref(), state.authority(), state, events);
             }
-            Before::Network(id, network) => {
+            PriorRows::Network(id, network) => {
                 of_network(network.as_deref(), state.network(id), events);
             }
-            Before::File(id, file) => of_file(file.as_ref(), state.file(id), events),
-            Before::Nodes(nodes) => {
+            PriorRows::File(id, file) => of_file(file.as_ref(), state.file(id), events),
+            PriorRows::Nodes(nodes) => {
                 for node in &nodes {
                     of_liveness(Some(node), state.node(node.id), events);
                 }
@@ -98,7 +100,7 @@ impl Before {
 
 pub(super) fn between(before: &State, after: &State, events: &mut Vec<Event>) {
     of_cluster(before.cluster(), after.cluster(), events);
-    of_authority((before.authority(), after.authority()), after, events);
+    of_authority(before.authority(), after.authority(), after, events);
     let networks: BTreeSet<_> = before
         .networks
         .keys()
@@ -114,7 +116,7 @@ pub(super) fn between(before: &State, after: &State, events: &mut Vec<Event>) {
     }
 }
 
-/// Returns the event for a program that somebody has started in a task's container.
+/// Returns the event for a process that somebody has started in a task's container.
 pub(crate) fn exec(state: &State, id: TaskId, program: &str) -> Result<Event, Rejection> {
     let task = state.task(id).ok_or(Rejection::NoSuchTask(id))?;
     Ok(super::task::event(state, task, Action::Exec).with("program", program))
@@ -126,12 +128,13 @@ fn of_cluster(before: Option<&Cluster>, after: Option<&Cluster>, events: &mut Ve
         (Some(old), Some(new)) if old.spec != new.spec => Action::Update,
         (Some(_), Some(_)) | (_, None) => return,
     };
-    let subject = after.map(|cluster| Subject::Cluster(cluster.id));
+    let subject = after.map(|cluster| EventSubject::Cluster(cluster.id));
     events.extend(subject.map(|subject| Event::new(subject, action, "")));
 }
 
 fn of_authority(
-    (before, after): (Option<&CertificateAuthority>, Option<&CertificateAuthority>),
+    before: Option<&CertificateAuthority>,
+    after: Option<&CertificateAuthority>,
     state: &State,
     events: &mut Vec<Event>,
 ) {
@@ -147,14 +150,22 @@ fn of_authority(
         (true, Some(_), None) => "all nodes have certificates of the new root",
         (true, _, _) => return,
     };
-    let mut event = Event::new(Subject::Cluster(cluster.id), Action::RotateCa, "");
+    let mut event = Event::new(EventSubject::Cluster(cluster.id), Action::RotateCa, "");
     details.clone_into(&mut event.details);
     events.push(event);
 }
 
-fn of_network(before: Option<&Network>, after: Option<&Network>, events: &mut Vec<Event>) {
+pub(crate) fn of_network(
+    before: Option<&Network>,
+    after: Option<&Network>,
+    events: &mut Vec<Event>,
+) {
     let event = |network: &Network, action| {
-        let event = Event::new(Subject::Network(network.id), action, &network.spec.name);
+        let event = Event::new(
+            EventSubject::Network(network.id),
+            action,
+            &network.spec.name,
+        );
         event.labelled(&network.spec.labels)
     };
     match (before, after) {
@@ -175,7 +186,11 @@ fn of_network(before: Option<&Network>, after: Option<&Network>, events: &mut Ve
     }
 }
 
-fn of_file(before: Option<&StoredFile>, after: Option<&StoredFile>, events: &mut Vec<Event>) {
+pub(crate) fn of_file(
+    before: Option<&StoredFile>,
+    after: Option<&StoredFile>,
+    events: &mut Vec<Event>,
+) {
     let action = match (before, after) {
         (None, None) => return,
         (None, Some(_)) => Action::Create,
@@ -185,8 +200,8 @@ fn of_file(before: Option<&StoredFile>, after: Option<&StoredFile>, events: &mut
     };
     let Some(file) = after.or(before) else { return };
     let subject = match file.spec.kind {
-        FileKind::Secret => Subject::Secret(file.id),
-        FileKind::Config => Subject::Config(file.id),
+        FileKind::Secret => EventSubject::Secret(file.id),
+        FileKind::Config => EventSubject::Config(file.id),
     };
     let event = Event::new(subject, action, &file.spec.name);
     events.push(event.labelled(&file.spec.labels));

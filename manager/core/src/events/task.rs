@@ -5,7 +5,7 @@
 //! although everything else is in order.
 
 use muster_types::{
-    event::{Action, Event, Reason, Related, Subject},
+    event::{Action, Event, EventSubject, RelatedObject, TaskEventReason},
     node::{Availability, Node},
     task::{Slot, Task},
     task_state::{DesiredState, TaskState},
@@ -43,9 +43,9 @@ pub(crate) fn of_task(
         waits.details = waiting.to_string();
         events.push(waits);
     }
-    let is_told = |task: &Task| task.desired > DesiredState::Running;
-    let was_told = before.is_some_and(is_told);
-    if is_told(task) && !was_told && !task.status.state.is_final() {
+    let is_stop_requested = |task: &Task| task.desired > DesiredState::Running;
+    let was_stop_requested = before.is_some_and(is_stop_requested);
+    if is_stop_requested(task) && !was_stop_requested && !task.status.state.is_final() {
         let mut stops = event(state, task, Action::Stop);
         stops.reason = why(state, task).or_else(|| nothing_against(state, task));
         events.push(stops);
@@ -79,12 +79,12 @@ fn blocked(task: &Task) -> Option<&WaitingOn> {
 }
 
 pub(super) fn event(state: &State, task: &Task, action: Action) -> Event {
-    let mut event = Event::new(Subject::Task(task.id), action, task.name());
-    event.service = Some(Related {
+    let mut event = Event::new(EventSubject::Task(task.id), action, task.name());
+    event.service = Some(RelatedObject {
         id: task.service_id,
         name: task.service_name.clone(),
     });
-    event.node = task.node_id.map(|id| Related {
+    event.node = task.node_id.map(|id| RelatedObject {
         id,
         name: match state.node(id) {
             Some(node) => hostname(node).to_owned(),
@@ -114,12 +114,12 @@ fn entered(state: &State, task: &Task) -> Option<Event> {
         TaskState::Rejected => Action::Reject,
         TaskState::Orphaned => Action::Orphan,
     };
-    let mut ended = event(state, task, action);
+    let mut terminated = event(state, task, action);
     if let Some(code) = task.status.exit_code {
-        ended = ended.with("exitCode", code);
+        terminated = terminated.with("exitCode", code);
     }
-    ended.details = task.status.error.clone().unwrap_or_default();
-    Some(ended)
+    terminated.details = task.status.error.clone().unwrap_or_default();
+    Some(terminated)
 }
 
 fn created(state: &State, task: &Task) -> Event {
@@ -129,28 +129,32 @@ fn created(state: &State, task: &Task) -> Event {
         .tasks_of_slot(task.service_id, task.slot)
         .filter(|other| other.id != task.id && other.node_id.is_some())
         .max_by_key(|other| (other.created_at, other.id));
-    // The slot was empty if its last task has ended because it was told to.
+    // The slot was empty if its last task was stopped on request.
     let is_replaced =
         |old: &&Task| old.desired <= DesiredState::Running || !old.status.state.is_final();
     if let Some(old) = earlier.filter(is_replaced) {
         let is_same_version = old.template_version == task.template_version;
         // A task that is replaced during a rollout can keep its version.
-        let is_wrong = |reason: &Reason| {
-            is_same_version && matches!(reason, Reason::NewVersion | Reason::RolledBack)
+        let is_wrong = |reason: &TaskEventReason| {
+            is_same_version
+                && matches!(
+                    reason,
+                    TaskEventReason::NewVersion | TaskEventReason::RolledBack
+                )
         };
         let reason = why(state, old).filter(|reason| !is_wrong(reason));
-        created.reason = Some(reason.unwrap_or(Reason::NodeDown));
+        created.reason = Some(reason.unwrap_or(TaskEventReason::NodeDown));
         created = created.with("replaces", old.id);
     }
     created
 }
 
 /// Returns why the task cannot stay. None if nothing in the state speaks against it.
-fn why(state: &State, task: &Task) -> Option<Reason> {
+fn why(state: &State, task: &Task) -> Option<TaskEventReason> {
     match task.status.state {
-        TaskState::Complete | TaskState::Shutdown => return Some(Reason::Ended),
-        TaskState::Failed | TaskState::Rejected => return Some(Reason::Failed),
-        TaskState::Orphaned => return Some(Reason::NodeRemoved),
+        TaskState::Complete | TaskState::Shutdown => return Some(TaskEventReason::Ended),
+        TaskState::Failed | TaskState::Rejected => return Some(TaskEventReason::Failed),
+        TaskState::Orphaned => return Some(TaskEventReason::NodeRemoved),
         TaskState::New
         | TaskState::Pending
         | TaskState::Assigned
@@ -161,36 +165,37 @@ fn why(state: &State, task: &Task) -> Option<Reason> {
         | TaskState::Running => {}
     }
     let Some(service) = state.service(task.service_id) else {
-        return Some(Reason::ServiceRemoved);
+        return Some(TaskEventReason::ServiceRemoved);
     };
     if task.moves_to.is_some() {
-        return Some(Reason::Rebalanced);
+        return Some(TaskEventReason::Rebalanced);
     }
     let node = task.node_id.and_then(|node| state.node(node));
     if node.is_some_and(|node| node.spec.availability == Availability::Drain) {
-        return Some(Reason::NodeDrained);
+        return Some(TaskEventReason::NodeDrained);
     }
     if task.template_version != service.template_version {
         let rollout = service.rollout.as_ref();
         let is_rollback = rollout.is_some_and(|rollout| rollout.state.is_rollback());
         return Some(if is_rollback {
-            Reason::RolledBack
+            TaskEventReason::RolledBack
         } else {
-            Reason::NewVersion
+            TaskEventReason::NewVersion
         });
     }
     let is_down = |node: &Node| node.last_seen.is_some();
-    node.is_some_and(is_down).then_some(Reason::NodeDown)
+    node.is_some_and(is_down)
+        .then_some(TaskEventReason::NodeDown)
 }
 
 /// Returns why a task had to stop that could have stayed. None if its node no longer suits the service.
-fn nothing_against(state: &State, task: &Task) -> Option<Reason> {
+fn nothing_against(state: &State, task: &Task) -> Option<TaskEventReason> {
     let mut others = state.tasks_of_slot(task.service_id, task.slot);
     if others.any(|other| other.id != task.id && other.is_active()) {
-        return Some(Reason::Superseded);
+        return Some(TaskEventReason::Superseded);
     }
     match task.slot {
-        Slot::Number(_) => Some(Reason::ScaledDown),
+        Slot::Number(_) => Some(TaskEventReason::ScaledDown),
         Slot::Node(_) => None,
     }
 }

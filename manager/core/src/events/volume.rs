@@ -1,12 +1,16 @@
 //! Events of pinned volumes.
 
 use muster_types::{
-    event::{Action, Event, Related, Subject},
+    event::{Action, Event, EventSubject, RelatedObject},
     volume::Volume,
 };
 
 use super::{changed, hostname};
-use crate::state::State;
+use crate::{
+    operations::VolumeOperation,
+    state::{BackupSubject, State},
+    volumes::node_name,
+};
 
 const GENERATION: [&str; 2] = ["generation.old", "generation.new"];
 
@@ -23,9 +27,9 @@ pub(crate) fn of_volume(
         return of_volume(state, None, after, events);
     }
     let event = |volume: &Volume, action| {
-        let mut event =
-            Event::new(Subject::Volume(volume.id), action, &volume.name).labelled(&volume.labels);
-        event.node = volume.node.map(|id| Related {
+        let mut event = Event::new(EventSubject::Volume(volume.id), action, &volume.name)
+            .labelled(&volume.labels);
+        event.node = volume.node.map(|id| RelatedObject {
             id,
             name: state
                 .node(id)
@@ -58,4 +62,59 @@ pub(crate) fn of_volume(
         }
         (Some(_), Some(_)) | (None, None) => None,
     });
+}
+
+/// Backups of the cluster's state have an event only if they fail.
+pub(crate) fn of_operation(
+    state: &State,
+    row: &VolumeOperation,
+    action: Action,
+    events: &mut Vec<Event>,
+) {
+    let store = row.spec.store().unwrap_or_default();
+    let to = row.spec.target().map_or_else(
+        || format!("store {store}"),
+        |node| format!("node {}", node_name(state, node)),
+    );
+    let failure = row.failure.as_ref().map(|failure| format!(": {failure}"));
+    let details = format!("{} to {to}{}", row.spec.noun(), failure.unwrap_or_default());
+    let of_state = (row.spec.volumes.is_empty() && action == Action::Fail)
+        .then(|| BackupSubject::State(store.to_owned()));
+    let subjects = row
+        .spec
+        .volumes
+        .iter()
+        .cloned()
+        .map(BackupSubject::Volume)
+        .chain(of_state);
+    events.extend(
+        subjects.filter_map(|subject| of_subject(state, &subject, action, details.clone())),
+    );
+}
+
+pub(crate) fn of_overdue(state: &State, subject: &BackupSubject) -> Option<Event> {
+    of_subject(
+        state,
+        subject,
+        Action::Overdue,
+        "a scheduled backup is missing".to_owned(),
+    )
+}
+
+fn of_subject(
+    state: &State,
+    subject: &BackupSubject,
+    action: Action,
+    details: String,
+) -> Option<Event> {
+    let event = match subject {
+        BackupSubject::State(_) => {
+            Event::new(EventSubject::Cluster(state.cluster()?.id), action, "")
+        }
+        BackupSubject::Volume(name) => {
+            let volume = state.volumes().get(name)?;
+            Event::new(EventSubject::Volume(volume.id), action, name).labelled(&volume.labels)
+        }
+    };
+    Some(Event { details, ..event })
 }

@@ -23,7 +23,7 @@ use crate::{
     rejection::Rejection,
     state::{
         State,
-        addresses::{self, Held, Holder},
+        addresses::{self, AddressHolder, HeldAddresses},
     },
 };
 
@@ -62,7 +62,7 @@ fn obstacle(state: &State, subnet: Subnet) -> Option<Rejection> {
     on_host(state, subnet, |used| used.overlaps(subnet))
 }
 
-/// Looks for a route of a host that is in the way of the subnet.
+/// Finds a host route that conflicts with the subnet.
 fn on_host(
     state: &State,
     subnet: Subnet,
@@ -79,7 +79,7 @@ fn on_host(
     })
 }
 
-/// Returns a number that no network has. `seed` grows with every command, so that the number of a
+/// Returns a number that no network has. `seed` grows with every command so that the number of a
 /// removed network is not used again soon.
 pub(crate) fn number(state: &State, seed: u64) -> u32 {
     let taken = |number: &u32| state.networks().any(|network| network.number == *number);
@@ -128,7 +128,7 @@ pub(crate) fn virtual_addresses(
     Ok(allocated)
 }
 
-/// Refuses a service that could never get an address for each of its tasks.
+/// Rejects a service that could never get an address for each of its tasks.
 fn check_size(network: &Network, spec: &ServiceSpec) -> Result<(), Rejection> {
     let tasks = match spec.mode {
         Mode::Replicated { replicas } => u64::from(replicas),
@@ -167,7 +167,7 @@ pub(crate) fn reserved_names<'a>(
     chosen.chain([&spec.name])
 }
 
-/// Returns whether the service is refused only because the cluster does not use the log format in which
+/// Returns whether the service is rejected only because the cluster does not use the log format in which
 /// stacks share their short names.
 #[must_use]
 pub fn needs_shared_names(state: &State, id: ServiceId, spec: &ServiceSpec) -> bool {
@@ -179,7 +179,7 @@ pub fn needs_shared_names(state: &State, id: ServiceId, spec: &ServiceSpec) -> b
     !state.uses_compatibility() && !passes(false) && passes(true)
 }
 
-/// Refuses a name that already stands for another service in the network, or is the alias of a
+/// Rejects a name that already stands for another service in the network, or is the alias of a
 /// container there.
 fn check_names(
     state: &State,
@@ -190,6 +190,16 @@ fn check_names(
 ) -> Result<(), Rejection> {
     let names = reserved_names(spec, attachment, shares_short_names);
     let network = &attachment.network;
+    // Nobody can have taken a name that the service holds. This saves most updates a pass over all services.
+    let holds_them = state.service(id).is_some_and(|own| {
+        let held = attachment_of(own, network);
+        held.is_some_and(|held| {
+            reserved_names(&own.spec, held, shares_short_names).eq(names.clone())
+        })
+    });
+    if holds_them {
+        return Ok(());
+    }
     if let Some(known) = state.network_named(network) {
         check_containers(known, known.containers.iter(), names.clone())?;
     }
@@ -213,7 +223,7 @@ fn check_names(
     Ok(())
 }
 
-/// Refuses a name that is the alias of one of these containers.
+/// Rejects a name that is the alias of one of these containers.
 pub(crate) fn check_containers<'a>(
     network: &Network,
     mut containers: impl Iterator<Item = &'a AttachedContainer>,
@@ -281,7 +291,7 @@ pub(crate) fn of_container(
 /// node has already.
 fn pair(
     network: &Network,
-    held: &Held,
+    held: &HeldAddresses,
     known: Option<Ipv4Addr>,
     task: TaskId,
 ) -> Option<(Ipv4Addr, Ipv4Addr)> {
@@ -290,7 +300,7 @@ fn pair(
     }
     let gateway = first_gateway(network, held)?;
     let mut held = held.clone();
-    held.insert(gateway, Holder::Gateway);
+    held.insert(gateway, AddressHolder::Gateway);
     Some((gateway, addresses::free(network, &held, task.bits())?))
 }
 
@@ -298,18 +308,18 @@ fn pair(
 /// others.
 fn pair_without(
     network: &Network,
-    held: &Held,
+    held: &HeldAddresses,
     idle: &BTreeSet<NodeId>,
     known: Option<Ipv4Addr>,
     task: TaskId,
-) -> Option<(Held, (Ipv4Addr, Ipv4Addr))> {
+) -> Option<(HeldAddresses, (Ipv4Addr, Ipv4Addr))> {
     if idle.is_empty() {
         return None;
     }
     let mut less = held.clone();
-    less.retain(|_, holder| !matches!(holder, Holder::Node(node) if idle.contains(node)));
+    less.retain(|_, holder| !matches!(holder, AddressHolder::Node(node) if idle.contains(node)));
     if let Some(reserved) = network.spec.gateway {
-        less.entry(reserved).or_insert(Holder::Gateway);
+        less.entry(reserved).or_insert(AddressHolder::Gateway);
     }
     let found = pair(network, &less, known, task)?;
     Some((less, found))
@@ -329,10 +339,10 @@ pub(crate) fn idle_nodes(state: &State, network: &Network) -> BTreeSet<NodeId> {
 
 /// Returns the address for the next node of the network. The first node gets the gateway that the
 /// spec reserves.
-fn first_gateway(network: &Network, held: &Held) -> Option<Ipv4Addr> {
+fn first_gateway(network: &Network, held: &HeldAddresses) -> Option<Ipv4Addr> {
     let reserved = network.spec.gateway.filter(|reserved| {
         let holder = held.get(reserved);
-        holder == Some(&Holder::Gateway)
+        holder == Some(&AddressHolder::Gateway)
     });
     reserved.or_else(|| addresses::free(network, held, 0))
 }

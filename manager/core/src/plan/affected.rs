@@ -1,4 +1,4 @@
-//! Finds the slots to look at again when nodes join, leave or change. This turns the leader loop's
+//! Finds the slots to check again when nodes join, leave or change. This turns the leader loop's
 //! hints about nodes into hints about slots. A plan for these slots must equal a plan for
 //! everything.
 
@@ -10,14 +10,14 @@ use muster_types::{
     time::Timestamp,
 };
 
-use super::{dirty::Dirty, outage::Outage};
+use super::{dirty::DirtySet, outage::Outage};
 use crate::{liveness::Liveness, state::State};
 
 /// Returns the slots that a change of these nodes can affect: slots with tasks there or on their
 /// way there, slots that wait for a node, and the slots that global services have for these nodes.
 #[must_use]
-pub fn slots_of_nodes(state: &State, nodes: &BTreeSet<NodeId>) -> Dirty {
-    let mut dirty = Dirty::default();
+pub fn slots_of_nodes(state: &State, nodes: &BTreeSet<NodeId>) -> DirtySet {
+    let mut dirty = DirtySet::default();
     if nodes.is_empty() {
         return dirty;
     }
@@ -53,21 +53,21 @@ pub struct OutageWatch {
 impl OutageWatch {
     /// Returns the slots with tasks on nodes that are newly held back or newly released, or
     /// everything after a clock jump. Must be called before each plan.
-    pub fn changed(&mut self, state: &State, liveness: &Liveness, now: Timestamp) -> Dirty {
+    pub fn changed(&mut self, state: &State, liveness: &Liveness, now: Timestamp) -> DirtySet {
         let lived_since = liveness.lived_since();
         if std::mem::replace(&mut self.lived_since, lived_since) != lived_since {
             self.last = Outage::of(state, liveness, now);
-            return Dirty::Everything;
+            return DirtySet::Everything;
         }
         if self.last.is_none() && liveness.all_down().next().is_none() {
-            return Dirty::default();
+            return DirtySet::default();
         }
         let outage = Outage::of(state, liveness, now);
         if outage == self.last {
-            return Dirty::default();
+            return DirtySet::default();
         }
         let before = std::mem::replace(&mut self.last, outage);
-        let mut dirty = Dirty::default();
+        let mut dirty = DirtySet::default();
         for node in before.nodes().chain(self.last.nodes()) {
             for task in state.tasks_of_node(node) {
                 dirty.add_slot(task.service_id, task.slot);

@@ -37,8 +37,10 @@ pub(crate) fn service(
     id: ServiceId,
     spec: &ServiceSpec,
 ) -> Result<Allocation, Rejection> {
+    let ports = ports(state, &spec.endpoint.ports, Some(id))?;
+    crate::routing::check(state, id, spec, &ports)?;
     Ok(Allocation {
-        ports: ports(state, &spec.endpoint.ports, Some(id))?,
+        ports,
         virtual_addresses: addresses::virtual_addresses(state, id, spec)?,
     })
 }
@@ -55,7 +57,7 @@ pub fn ports(
         // Avoids reading all services.
         return Ok(Vec::new());
     }
-    let others = Others::of(state, own);
+    let others = OccupiedPorts::of(state, own);
     let mut taken = explicit(wanted)?;
     for port in wanted.iter().filter(|port| port.published != 0) {
         others.admit(port)?;
@@ -71,7 +73,9 @@ pub fn ports(
     {
         let free = |number: &u16| {
             let key = (port.protocol, *number);
-            !taken.contains(&key) && others.is_free(key)
+            !taken.contains(&key)
+                && others.is_free(key)
+                && !state.routing().settings.proxy.ports().contains(number)
         };
         let kept = earlier
             .get_mut(&(port.protocol, port.target))
@@ -126,12 +130,12 @@ fn no_free_port() -> Rejection {
 }
 
 /// Ports of the other services, each with the service that holds it.
-struct Others<'a> {
+struct OccupiedPorts<'a> {
     ingress: BTreeMap<Key, &'a Service>,
     host: BTreeMap<Key, &'a Service>,
 }
 
-impl<'a> Others<'a> {
+impl<'a> OccupiedPorts<'a> {
     fn of(state: &'a State, own: Option<ServiceId>) -> Self {
         let mut others = Self {
             ingress: BTreeMap::new(),
@@ -290,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spec_that_names_a_port_twice_is_refused() {
+    fn a_spec_that_names_a_port_twice_is_rejected() {
         for twice in [
             [ingress(80, 1), ingress(80, 2)],
             [host(80, 1), host(80, 2)],
@@ -342,9 +346,9 @@ mod tests {
             .map(|number| ingress(number, 80))
             .collect();
         let state = state(&[&all]);
-        let refused = ports(&state, &[ingress(0, 80)], None);
+        let rejected = ports(&state, &[ingress(0, 80)], None);
         assert_eq!(
-            refused,
+            rejected,
             Err(Rejection::NoFreePort {
                 first: 30_000,
                 last: 32_767

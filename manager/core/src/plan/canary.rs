@@ -32,7 +32,7 @@ pub(super) fn left(
     Some(canary.saturating_sub(begun.count()))
 }
 
-/// Returns whether every slot within reach is a canary, because the service asks for at least as
+/// Returns whether every slot within reach is a canary, because the service requests at least as
 /// many canaries as it has slots. They still wait for their promotion, although no slot follows it.
 /// False if the version also runs in slots from before the rollout, because it is not new there.
 pub(super) fn are_all(
@@ -63,7 +63,7 @@ pub(super) fn replicas_kept(service: &Service) -> u32 {
     }
 }
 
-/// Returns whether the rollout made this task and the task has run or ended. Before that, the slot
+/// Returns whether the rollout made this task and the task has run or terminated. Before that, the slot
 /// is moving, which is enough to recognise it as a canary.
 pub(super) fn has_shown_itself(rollout: &Rollout, task: &Task) -> bool {
     let made_by_it =

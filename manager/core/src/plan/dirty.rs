@@ -1,4 +1,4 @@
-//! Hints where to look: services, and single slots of services. They never say what to do.
+//! Hints about what to check: services, and single slots of services. They never say what to do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,34 +14,34 @@ use super::rollout;
 use crate::state::State;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Dirty {
+pub enum DirtySet {
     Everything,
-    Services(BTreeMap<ServiceId, Scope>),
+    Services(BTreeMap<ServiceId, PlanScope>),
 }
 
-/// Part of a service to look at.
+/// Part of a service to check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum PlanScope {
     Whole,
     Slots(BTreeSet<Slot>),
 }
 
-impl Default for Dirty {
+impl Default for DirtySet {
     fn default() -> Self {
-        Dirty::Services(BTreeMap::new())
+        DirtySet::Services(BTreeMap::new())
     }
 }
 
-impl Dirty {
+impl DirtySet {
     #[must_use]
     pub fn is_nothing(&self) -> bool {
         match self {
-            Dirty::Everything => false,
-            Dirty::Services(services) => services.is_empty(),
+            DirtySet::Everything => false,
+            DirtySet::Services(services) => services.is_empty(),
         }
     }
 
-    /// Returns about how many slots a plan looks at. The time for the plan grows with it. A hint
+    /// Returns about how many slots a plan checks. The time for the plan grows with it. A hint
     /// about one slot counts as the whole service during a rollout. Migrations are left out, because
     /// the search for them takes as long as a short plan.
     #[must_use]
@@ -58,69 +58,74 @@ impl Dirty {
                 Some(Mode::Global | Mode::GlobalJob) | None => present,
             }
         };
-        let of_part = |(id, part): (&ServiceId, &Scope)| match (part, state.service(*id)) {
-            (Scope::Slots(_), Some(service)) if !has_independent_slots(state, service) => {
+        let of_part = |(id, part): (&ServiceId, &PlanScope)| match (part, state.service(*id)) {
+            (PlanScope::Slots(_), Some(service)) if !has_independent_slots(state, service) => {
                 of_service(*id)
             }
-            (Scope::Slots(slots), _) => slots.len(),
-            (Scope::Whole, _) => of_service(*id),
+            (PlanScope::Slots(slots), _) => slots.len(),
+            (PlanScope::Whole, _) => of_service(*id),
         };
         let counts: Box<dyn Iterator<Item = usize>> = match self {
-            Dirty::Everything => Box::new(state.service_ids().map(of_service)),
-            Dirty::Services(services) => Box::new(services.iter().map(of_part)),
+            DirtySet::Everything => Box::new(state.service_ids().map(of_service)),
+            DirtySet::Services(services) => Box::new(services.iter().map(of_part)),
         };
         counts.fold(0, usize::saturating_add)
     }
 
-    /// Returns whether the whole service is to be looked at.
+    /// Returns whether the whole service is to be checked.
     #[must_use]
     pub fn has_whole(&self, id: ServiceId) -> bool {
         match self {
-            Dirty::Everything => true,
-            Dirty::Services(services) => services.get(&id) == Some(&Scope::Whole),
+            DirtySet::Everything => true,
+            DirtySet::Services(services) => services.get(&id) == Some(&PlanScope::Whole),
         }
     }
 
     pub fn add_service(&mut self, id: ServiceId) {
-        self.add_part(id, Scope::Whole);
+        self.add_part(id, PlanScope::Whole);
     }
 
     pub fn add_slot(&mut self, id: ServiceId, slot: Slot) {
-        self.add_part(id, Scope::Slots([slot].into()));
+        self.add_part(id, PlanScope::Slots([slot].into()));
     }
 
-    pub fn add(&mut self, more: Dirty) {
+    pub fn add(&mut self, more: DirtySet) {
         match more {
-            Dirty::Everything => *self = Dirty::Everything,
-            Dirty::Services(services) => services
+            DirtySet::Everything => *self = DirtySet::Everything,
+            DirtySet::Services(services) => services
                 .into_iter()
                 .for_each(|(id, part)| self.add_part(id, part)),
         }
     }
 
-    fn add_part(&mut self, id: ServiceId, more: Scope) {
-        let Dirty::Services(services) = self else {
+    fn add_part(&mut self, id: ServiceId, more: PlanScope) {
+        let DirtySet::Services(services) = self else {
             return;
         };
         let part = services
             .entry(id)
-            .or_insert_with(|| Scope::Slots(BTreeSet::new()));
+            .or_insert_with(|| PlanScope::Slots(BTreeSet::new()));
         match (&mut *part, more) {
-            (Scope::Whole, _) => {}
-            (Scope::Slots(_), Scope::Whole) => *part = Scope::Whole,
-            (Scope::Slots(slots), Scope::Slots(more)) => slots.extend(more),
+            (PlanScope::Whole, _) => {}
+            (PlanScope::Slots(_), PlanScope::Whole) => *part = PlanScope::Whole,
+            (PlanScope::Slots(slots), PlanScope::Slots(more)) => slots.extend(more),
         }
     }
 }
 
-impl FromIterator<ServiceId> for Dirty {
+impl FromIterator<ServiceId> for DirtySet {
     fn from_iter<I: IntoIterator<Item = ServiceId>>(services: I) -> Self {
-        Dirty::Services(services.into_iter().map(|id| (id, Scope::Whole)).collect())
+        DirtySet::Services(
+            services
+                .into_iter()
+                .map(|id| (id, PlanScope::Whole))
+                .collect(),
+        )
     }
 }
 
 /// Returns the services with a slot that migrates or has to: a task leaves a drained node or is to
-/// move, or has ended there and its successor does not run yet.
+/// move, or has terminated there and its successor does not run yet.
 pub(super) fn migrating(state: &State) -> BTreeSet<ServiceId> {
     let drained = state
         .nodes()
@@ -133,16 +138,16 @@ pub(super) fn migrating(state: &State) -> BTreeSet<ServiceId> {
         .collect()
 }
 
-/// Returns whether the slot of an ended task is wanted and no task runs there.
-fn awaits_successor(state: &State, ended: &Task) -> bool {
+/// Returns whether the slot of an terminated task is wanted and no task runs there.
+fn awaits_successor(state: &State, terminated: &Task) -> bool {
     let mut current = state
-        .tasks_of_slot(ended.service_id, ended.slot)
+        .tasks_of_slot(terminated.service_id, terminated.slot)
         .filter(|task| task.desired <= DesiredState::Running)
         .peekable();
     current.peek().is_some() && current.all(|task| task.status.state != TaskState::Running)
 }
 
-/// Returns whether the slots of the service are independent of each other at present, so that a
+/// Returns whether the slots of the service are independent of each other at present so that a
 /// change of one cannot matter to another. They share the number of replicas and a rollout. Slots
 /// that migrate also share the turns of the service ([`migrating`]).
 pub(super) fn has_independent_slots(state: &State, service: &Service) -> bool {
@@ -183,7 +188,7 @@ mod tests {
         let tasks = (1..=3).map(|slot| fixture::task(slot.into(), &service, slot, &node));
         let (mut state, _) = fixture::cluster([node.clone()], tasks);
         state.put_service(service.clone());
-        let mut dirty = Dirty::default();
+        let mut dirty = DirtySet::default();
         dirty.add_slot(service.id, Slot::Number(2));
         assert_eq!(dirty.slot_count(&state), 1);
         service.rollout = Some(Box::new(effect::begin_rollout(
@@ -197,16 +202,16 @@ mod tests {
     }
 
     #[test]
-    fn ended_tasks_on_a_drained_node_do_not_join_the_slots() {
+    fn terminated_tasks_on_a_drained_node_do_not_join_the_slots() {
         let (mut drained, other) = (fixture::node(1), fixture::node(2));
         drained.spec.availability = Availability::Drain;
         let service = fixture::service(1);
-        let mut ended = fixture::task(1, &service, 1, &drained);
-        ended.desired = DesiredState::Shutdown;
-        ended.status.state = TaskState::Shutdown;
+        let mut terminated = fixture::task(1, &service, 1, &drained);
+        terminated.desired = DesiredState::Shutdown;
+        terminated.status.state = TaskState::Shutdown;
         let mut successor = fixture::task(2, &service, 1, &other);
         let is_migrating = |successor: &Task| {
-            let tasks = [ended.clone(), successor.clone()];
+            let tasks = [terminated.clone(), successor.clone()];
             let (state, _) = fixture::cluster([drained.clone(), other.clone()], tasks);
             !migrating(&state).is_empty()
         };

@@ -4,12 +4,13 @@
 
 use muster_types::{node::Availability, service::Service, task::Task};
 
-use super::pass::Pass;
+use super::pass::PlanPass;
+use crate::volumes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disruption {
-    /// The task has ended.
-    Ended,
+    /// The task has terminated.
+    Terminated,
     /// Its node is down. The task may still run there.
     NodeDown,
     /// Its node went down with many others. The task stays as it is until more is known.
@@ -20,12 +21,12 @@ pub(super) enum Disruption {
 
 /// Returns None if the task can stay on its node.
 pub(super) fn disruption(
-    pass: &Pass<'_, '_>,
+    pass: &PlanPass<'_, '_>,
     service: &Service,
     task: &Task,
 ) -> Option<Disruption> {
     if task.status.state.is_final() {
-        return Some(Disruption::Ended);
+        return Some(Disruption::Terminated);
     }
     // A global slot is bound to its node, so its task has no other place.
     if service.spec.mode.is_global() {
@@ -38,7 +39,8 @@ pub(super) fn disruption(
         return Some(Disruption::NodeDown);
     }
     let node = task.node_id.and_then(|node| pass.draft.node(node));
-    let is_drained = node.is_some_and(|node| node.spec.availability == Availability::Drain);
+    let is_drained = node.is_some_and(|node| node.spec.availability == Availability::Drain)
+        && !volumes::leaves_with_volume(pass.draft.state(), task);
     let must_leave = is_drained || pass.is_shutting_down(task.node_id);
     (must_leave || pass.destination(task).is_some()).then_some(Disruption::Migration)
 }

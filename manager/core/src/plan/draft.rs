@@ -1,9 +1,9 @@
 //! The state as the plan so far will have changed it. Every stage reads and writes this overlay.
-//! Each write adds an [`Action`] and takes effect in the overlay at once, so that later stages
+//! Each write adds an [`Action`] and takes effect in the overlay at once, so later stages
 //! build on earlier decisions.
 
 use super::pins::Pins;
-use crate::action::Binding;
+use crate::action::VolumeBinding;
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
@@ -23,13 +23,13 @@ use super::{
     output::{ACTIONS_MAX, Step},
 };
 use crate::{
-    action::{Action, Grant},
+    action::{Action, AddressGrant},
     effect::{self, NewTask},
     state::State,
 };
 
-/// Maximum number of actions for one slot. A stage begins a slot only if this many still fit, so
-/// that no plan ends in the middle of a step.
+/// Maximum number of actions for one slot. A stage begins a slot only if this many still fit so
+/// that no plan stops in the middle of a step.
 const ACTIONS_PER_SLOT_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -238,7 +238,7 @@ impl<'a> Draft<'a> {
         self.written.push(new.id);
     }
 
-    /// Records the scheduler's answer for a task without a node. An unchanged reason adds no
+    /// Records the scheduler's decision for a task without a node. An unchanged reason adds no
     /// action. The task keeps waiting if one of its networks has no free address.
     pub fn place(&mut self, id: TaskId, placement: Result<NodeId, WaitingOn>) {
         let placement = placement.and_then(|node| {
@@ -256,7 +256,7 @@ impl<'a> Draft<'a> {
         match (self.created.get(&id), &placement) {
             (Some(at), _) => {
                 if let Some(Action::CreateTask {
-                    placement: answer,
+                    placement: decision,
                     grants: given,
                     volumes: bound,
                     ..
@@ -264,11 +264,11 @@ impl<'a> Draft<'a> {
                 {
                     match &placement {
                         Ok((node, grants)) => {
-                            *answer = Ok(*node);
+                            *decision = Ok(*node);
                             given.clone_from(grants);
                             *bound = volumes;
                         }
-                        Err(waiting) => *answer = Err(waiting.clone()),
+                        Err(waiting) => *decision = Err(waiting.clone()),
                     }
                 }
             }
@@ -289,7 +289,7 @@ impl<'a> Draft<'a> {
         let Some(task) = self.row(id) else { return };
         match placement {
             Ok((node, grants)) => {
-                let addresses = grants.iter().map(Grant::address).collect();
+                let addresses = grants.iter().map(AddressGrant::address).collect();
                 effect::assign(task, node, addresses, Fence::default(), now);
                 self.placed_by_node.entry(node).or_default().insert(id);
             }
@@ -297,7 +297,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    fn take_volumes(&mut self, id: TaskId, node: NodeId) -> Vec<Binding> {
+    fn take_volumes(&mut self, id: TaskId, node: NodeId) -> Vec<VolumeBinding> {
         // The fields are read directly, because `pins` is borrowed to change.
         let task = match self.tasks.get(&id) {
             Some(row) => row.as_deref(),
@@ -345,11 +345,11 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn explain(&mut self, id: TaskId, waiting: Option<WaitingOn>) {
         if self.task(id).is_some_and(|task| task.waiting != waiting) {
-            let told = waiting.clone();
+            let reason = waiting.clone();
             let action = |version| Action::SetWaiting {
                 id,
                 version,
-                waiting: told,
+                waiting: reason,
             };
             self.edit(id, action, |task| task.waiting = waiting);
         }
@@ -415,7 +415,7 @@ impl<'a> Draft<'a> {
         self.services.insert(restored.id, restored);
     }
 
-    /// Tells a task to stop and keeps it as history. A row that never had a node is deleted.
+    /// Marks a task for shutdown and keeps it as history. A row that never had a node is deleted.
     pub(crate) fn retire(&mut self, id: TaskId) {
         match self.task(id).map(|task| task.node_id) {
             Some(Some(_)) => self.desire(id, DesiredState::Shutdown),
@@ -424,7 +424,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Tells a task to stop and to leave nothing behind.
+    /// Marks a task for removal: it stops and leaves nothing behind.
     pub(crate) fn discard(&mut self, id: TaskId) {
         let Some(task) = self.task(id) else { return };
         if self.is_unheld(task) {

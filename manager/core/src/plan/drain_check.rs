@@ -1,10 +1,10 @@
 //! Finds the tasks of a drained node that fit no other node, with the reasons. The operator who
-//! drains the node is told at once and need not wait for the planner.
+//! drains the node is notified at once and need not wait for the planner.
 //!
 //! Called by the RPC that drains a node. The tasks are noted before the drain, because the planner
 //! stops some of them at once. They are then checked against the state in which the node is
-//! drained. The scheduler is asked the same questions as by the planner, and a task that finds a
-//! node takes its room there. This module changes nothing, and no decision depends on its answer.
+//! drained. The scheduler gets the same queries as from the planner, and a task that finds a
+//! node takes its room there. This module changes nothing, and no decision depends on its result.
 //! The planner decides by itself, and nodes may have come or gone by then.
 
 use muster_types::{
@@ -18,7 +18,7 @@ use muster_types::{
 
 use super::{
     draft::Draft,
-    schedule::{Placer, Start},
+    schedule::{Placer, StartCondition},
 };
 use crate::{liveness::Liveness, state::State};
 
@@ -27,13 +27,13 @@ use crate::{liveness::Liveness, state::State};
 pub struct UnplaceableTask {
     pub service: ServiceId,
     pub slot: Slot,
-    pub meanwhile: Meanwhile,
+    pub meanwhile: InterimTreatment,
     pub why: WaitingOn,
 }
 
 /// Treatment of the task until another node takes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Meanwhile {
+pub enum InterimTreatment {
     /// The task runs and stays where it is.
     Stays,
     /// The task did not run yet and is stopped.
@@ -64,16 +64,29 @@ pub fn unplaceable_tasks(
     }
     let (draft, mut placer) = (Draft::new(state, now), Placer::new(state, liveness, now));
     let mut unplaceable = Vec::new();
-    for task in movable.iter().filter(|task| !is_elsewhere(state, task)) {
+    // These tasks move with their volumes, or wait as requested.
+    let follows_volume = |task: &Task| {
+        state.operations().drains.contains_key(&node) && crate::volumes::is_pinned(state, task)
+    };
+    for task in movable
+        .iter()
+        .filter(|task| !is_elsewhere(state, task) && !follows_volume(task))
+    {
         let Some(service) = state.service(task.service_id) else {
             continue;
         };
         let meanwhile = if task.status.state == TaskState::Running {
-            Meanwhile::Stays
+            InterimTreatment::Stays
         } else {
-            Meanwhile::Waits
+            InterimTreatment::Waits
         };
-        match placer.place(&draft, service, &task.template, task.slot, Start::AtOnce) {
+        match placer.place(
+            &draft,
+            service,
+            &task.template,
+            task.slot,
+            StartCondition::AtOnce,
+        ) {
             Ok(to) => placer.relocate(task, to),
             // A leaving task holds the room, which becomes free by itself.
             Err(WaitingOn::Predecessor) => {}
@@ -88,7 +101,7 @@ pub fn unplaceable_tasks(
     unplaceable
 }
 
-/// Returns whether the task's service is replicated. A task of a global service ends with the
+/// Returns whether the task's service is replicated. A task of a global service stops with the
 /// drain.
 fn is_replicated(state: &State, task: &Task) -> bool {
     state
@@ -115,7 +128,7 @@ mod tests {
         service::Service,
         task::TaskStatus,
         task_state::DesiredState,
-        waiting::Refusal,
+        waiting::FilterFailure,
     };
 
     use super::*;
@@ -130,7 +143,7 @@ mod tests {
         node
     }
 
-    fn asking(memory_bytes: u64) -> Service {
+    fn reserving(memory_bytes: u64) -> Service {
         let mut service = fixture::service(1);
         Arc::make_mut(&mut service.template)
             .spec
@@ -153,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_starting_task_waits_whether_or_not_the_planner_has_stopped_it() {
-        let (from, web) = (drained(), asking(GIB));
+        let (from, web) = (drained(), reserving(GIB));
         let mut starting = fixture::task(2, &web, 2, &from);
         starting.status = TaskStatus::new(TaskState::Starting, NOW, "starts");
         let tasks = vec![fixture::task(1, &web, 1, &from), starting.clone()];
@@ -174,48 +187,54 @@ mod tests {
         let movable = movable(&before, NodeId::from_bits(1));
         let at_once = unplaceable_tasks(&before, &liveness, NOW, NodeId::from_bits(1), &movable);
         let later = unplaceable_tasks(&after, &liveness, NOW, NodeId::from_bits(1), &movable);
-        let meanwhile: Vec<Meanwhile> = at_once.iter().map(|task| task.meanwhile).collect();
-        assert_eq!(meanwhile, [Meanwhile::Stays, Meanwhile::Waits]);
+        let meanwhile: Vec<InterimTreatment> = at_once.iter().map(|task| task.meanwhile).collect();
+        assert_eq!(
+            meanwhile,
+            [InterimTreatment::Stays, InterimTreatment::Waits]
+        );
         assert_eq!(later, at_once);
     }
 
     #[test]
     fn room_for_one_task_is_not_offered_to_the_next() {
-        let (from, to, web) = (drained(), fixture::node(2), asking(3 * GIB));
+        let (from, to, web) = (drained(), fixture::node(2), reserving(3 * GIB));
         let tasks = vec![
             fixture::task(1, &web, 1, &from),
             fixture::task(2, &web, 2, &from),
         ];
-        let refusals = vec![
-            (1, Refusal::NodeDrained),
+        let rejections = vec![
+            (1, FilterFailure::NodeDrained),
             (
                 1,
-                Refusal::Memory {
-                    asked: 3 * GIB,
+                FilterFailure::Memory {
+                    requested: 3 * GIB,
                     free_max: GIB,
                 },
             ),
         ];
-        let why = WaitingOn::NoSuitableNode { nodes: 2, refusals };
+        let why = WaitingOn::NoSuitableNode {
+            nodes: 2,
+            rejections,
+        };
         assert_eq!(found(vec![from, to], web, tasks), [(Slot::Number(2), why)]);
     }
 
     #[test]
     fn the_last_node_keeps_its_tasks_except_those_that_stop_anyway() {
-        let (from, web) = (drained(), asking(GIB));
+        let (from, web) = (drained(), reserving(GIB));
         let mut stopping = fixture::task(2, &web, 2, &from);
         stopping.desired = DesiredState::Shutdown;
         let tasks = vec![fixture::task(1, &web, 1, &from), stopping];
         let why = WaitingOn::NoSuitableNode {
             nodes: 1,
-            refusals: vec![(1, Refusal::NodeDrained)],
+            rejections: vec![(1, FilterFailure::NodeDrained)],
         };
         assert_eq!(
             found(vec![from.clone()], web, tasks),
             [(Slot::Number(1), why)]
         );
 
-        let mut global = asking(GIB);
+        let mut global = reserving(GIB);
         global.spec.mode = muster_types::service::Mode::Global;
         let mut task = fixture::task(1, &global, 1, &from);
         task.slot = Slot::Node(from.id);
@@ -224,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_slot_that_has_its_next_task_elsewhere_is_moving() {
-        let (from, to, web) = (drained(), fixture::node(2), asking(3 * GIB));
+        let (from, to, web) = (drained(), fixture::node(2), reserving(3 * GIB));
         let tasks = vec![
             fixture::task(1, &web, 1, &from),
             fixture::task(2, &web, 1, &to),

@@ -4,7 +4,7 @@ use muster_types::{
     rollout::RolloutState, service::Service, task_state::TaskState, version::TemplateVersion,
 };
 
-use super::{pass::Pass, rollout, unplaceable, view::SlotView};
+use super::{pass::PlanPass, rollout, unplaceable, view::SlotView};
 use crate::effect;
 
 /// Returns the template version that the slot should have.
@@ -13,7 +13,11 @@ use crate::effect;
 /// - An empty slot gets the new version. While an update is paused or its canaries are watched, it
 ///   gets the previous one, which is known to work.
 /// - After the rollout, every new task gets the new version.
-pub(super) fn goal(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<'_>) -> TemplateVersion {
+pub(super) fn goal(
+    pass: &PlanPass<'_, '_>,
+    service: &Service,
+    view: &SlotView<'_>,
+) -> TemplateVersion {
     let target = service.template_version;
     let rollout = service.rollout.as_deref();
     if view.has(target) && !rollout.is_some_and(rollout::is_paused) {

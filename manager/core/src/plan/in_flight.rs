@@ -12,7 +12,7 @@ use muster_types::{
 
 use super::{
     canary, goal, monitor,
-    pass::Pass,
+    pass::PlanPass,
     rollout,
     slot_state::{ClassifiedSlot, Migration, SlotState},
     unplaceable,
@@ -21,7 +21,7 @@ use super::{
 
 /// Slots that are between two tasks, and the turns that are left.
 #[derive(Clone, Debug)]
-pub(super) struct Budget {
+pub(super) struct TurnBudget {
     /// Slots whose task the rollout replaces in this pass.
     replaced: BTreeSet<Slot>,
     left: usize,
@@ -32,9 +32,9 @@ pub(super) struct Budget {
     given_away: BTreeSet<Slot>,
 }
 
-impl Budget {
+impl TurnBudget {
     pub(super) fn of(
-        pass: &mut Pass<'_, '_>,
+        pass: &mut PlanPass<'_, '_>,
         service: &Service,
         slots: &[ClassifiedSlot<'_, '_>],
     ) -> Self {
@@ -55,7 +55,7 @@ impl Budget {
 
     fn share(
         &mut self,
-        pass: &Pass<'_, '_>,
+        pass: &PlanPass<'_, '_>,
         service: &Service,
         slots: &[ClassifiedSlot<'_, '_>],
         limit: usize,
@@ -76,7 +76,7 @@ impl Budget {
             match slot.migration {
                 Some(Migration::Started) => taken += 1,
                 Some(Migration::WithoutNode) => without_node.push(number),
-                None => taken += usize::from(slot.view.is_unheard(pass)),
+                None => taken += usize::from(slot.view.has_unseen_node(pass)),
             }
         }
         // After the loss of a node, or with a longer delay, there may be more slots than turns.
@@ -127,7 +127,7 @@ fn limit(service: &Service) -> Option<usize> {
 /// turns from its start until `delay` after its new task is ready. A slot with an allowed failure
 /// gives up its turn.
 fn next_slots(
-    pass: &Pass<'_, '_>,
+    pass: &PlanPass<'_, '_>,
     service: &Service,
     slots: &[ClassifiedSlot<'_, '_>],
 ) -> BTreeSet<Slot> {
@@ -138,12 +138,12 @@ fn next_slots(
     }
     let is_over = service.rollout.as_deref().is_none_or(rollout::is_over);
     let taken = slots.iter().filter(|slot| {
-        slot.takes_turn(pass, service) || slot.leaves(service) || slot.view.is_unheard(pass)
+        slot.takes_turn(pass, service) || slot.leaves(service) || slot.view.has_unseen_node(pass)
     });
     let taken = taken.count();
-    let mut outdated: Vec<(Priority, Slot)> = slots
+    let mut outdated: Vec<(ReplacementPriority, Slot)> = slots
         .iter()
-        .filter(|slot| is_outdated(slot) && !slot.view.is_unheard(pass))
+        .filter(|slot| is_outdated(slot) && !slot.view.has_unseen_node(pass))
         // After the rollout, new tasks get the new version anyway.
         .filter(|slot| !is_over || goal::goal(pass, service, slot.view) != service.template_version)
         .filter_map(|slot| Some((slot.priority(pass, service)?, slot.view.slot)))
@@ -156,7 +156,7 @@ fn next_slots(
     // Slots that already have a turn need no other.
     let held = outdated
         .iter()
-        .filter(|(priority, _)| *priority == Priority::HasTurn)
+        .filter(|(priority, _)| *priority == ReplacementPriority::HasTurn)
         .count();
     let limit = limit(service).unwrap_or(usize::MAX);
     let most = (held + limit.saturating_sub(taken)).min(canaries.unwrap_or(usize::MAX));
@@ -171,7 +171,7 @@ fn next_slots(
 /// there is nothing to lose. Slots without room come last, because the others need not wait for
 /// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Priority {
+enum ReplacementPriority {
     /// It leaves a drained node. The successor does not work, or no task serves in the meantime.
     /// The new version may fix this.
     HasTurn,
@@ -188,7 +188,7 @@ impl ClassifiedSlot<'_, '_> {
         rollout.is_some_and(|rollout| rollout.failed.contains(&self.view.slot))
     }
 
-    fn has_serving(&self, pass: &Pass<'_, '_>) -> bool {
+    fn has_serving(&self, pass: &PlanPass<'_, '_>) -> bool {
         self.view.current().any(|task| serves(pass, &task))
     }
 
@@ -199,34 +199,34 @@ impl ClassifiedSlot<'_, '_> {
         self.migration == Some(Migration::Started) && !self.failed(service)
     }
 
-    /// Returns None if the slot migrates and its next task is on its way. The migration has to end
+    /// Returns None if the slot migrates and its next task is on its way. The migration has to complete
     /// first.
-    fn priority(&self, pass: &Pass<'_, '_>, service: &Service) -> Option<Priority> {
+    fn priority(&self, pass: &PlanPass<'_, '_>, service: &Service) -> Option<ReplacementPriority> {
         let serving = self.has_serving(pass);
         let last = self.view.current().last();
         if self.leaves(service) {
-            let ended = last.is_some_and(|task| task.status.state.is_final());
-            return (ended || !serving).then_some(Priority::HasTurn);
+            let terminated = last.is_some_and(|task| task.status.state.is_final());
+            return (terminated || !serving).then_some(ReplacementPriority::HasTurn);
         }
         Some(if serving {
             if unplaceable::has_place(pass, service, self.view) {
-                Priority::Serving
+                ReplacementPriority::Serving
             } else {
-                Priority::Leaving
+                ReplacementPriority::Leaving
             }
         } else if self.view.current().any(|task| task.node_id.is_some())
             || was_given_up(pass, self.view)
         {
-            Priority::Idle
+            ReplacementPriority::Idle
         } else {
-            Priority::WithoutNode
+            ReplacementPriority::WithoutNode
         })
     }
 
     /// Returns whether the rollout has begun with this slot and is not done with it. A paused
     /// rollout has left slots as they were, except those that return to the version that serves
     /// there. A finished one still replaces the slots that it missed.
-    fn is_under_way(&self, pass: &Pass<'_, '_>, service: &Service) -> bool {
+    fn is_under_way(&self, pass: &PlanPass<'_, '_>, service: &Service) -> bool {
         let is_on = match service.rollout.as_deref().map(rollout::is_over) {
             Some(false) => true,
             Some(true) => {
@@ -240,11 +240,11 @@ impl ClassifiedSlot<'_, '_> {
             && self.takes_turn(pass, service)
     }
 
-    fn takes_turn(&self, pass: &Pass<'_, '_>, service: &Service) -> bool {
+    fn takes_turn(&self, pass: &PlanPass<'_, '_>, service: &Service) -> bool {
         let rollout = service.rollout.as_deref();
         match self.state {
-            // After the rollout, an empty slot is filled like any new one, unless its task was told
-            // to stop to make room.
+            // After the rollout, an empty slot is filled like any new one, unless its task was
+            // instructed to stop to make room.
             SlotState::Starting => {
                 !self.failed(service)
                     && (!rollout.is_none_or(rollout::is_over)
@@ -271,10 +271,10 @@ impl ClassifiedSlot<'_, '_> {
     }
 }
 
-/// Returns whether the last task that ran was told to stop to make room. Such a slot comes before
-/// any other that would have to give up its task. A task whose node left the cluster was not given
-/// up for a successor.
-fn was_given_up(pass: &Pass<'_, '_>, view: &SlotView<'_>) -> bool {
+/// Returns whether the last task that ran was marked for shutdown to make room. Such a slot comes
+/// before any other that would have to give up its task. A task whose node left the cluster was not
+/// given up for a successor.
+fn was_given_up(pass: &PlanPass<'_, '_>, view: &SlotView<'_>) -> bool {
     let last = view
         .rows
         .iter()
@@ -288,7 +288,11 @@ fn was_given_up(pass: &Pass<'_, '_>, view: &SlotView<'_>) -> bool {
     })
 }
 
-fn wake_for_delays(pass: &mut Pass<'_, '_>, service: &Service, slots: &[ClassifiedSlot<'_, '_>]) {
+fn wake_for_delays(
+    pass: &mut PlanPass<'_, '_>,
+    service: &Service,
+    slots: &[ClassifiedSlot<'_, '_>],
+) {
     let ends = slots
         .iter()
         .filter_map(|slot| monitor::rests_until(service, slot.state));

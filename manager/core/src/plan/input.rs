@@ -2,7 +2,7 @@
 
 use muster_types::{id::TaskId, time::Timestamp};
 
-use super::dirty::Dirty;
+use super::dirty::DirtySet;
 use crate::{liveness::Liveness, state::State};
 
 /// Source of new ids. The leader draws them at random, a simulation from its seed.
@@ -11,9 +11,9 @@ pub trait IdSource {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Input<'a> {
+pub struct PlanInput<'a> {
     pub state: &'a State,
     pub liveness: &'a Liveness,
     pub now: Timestamp,
-    pub dirty: &'a Dirty,
+    pub dirty: &'a DirtySet,
 }

@@ -20,12 +20,12 @@ use muster_types::{
     version::TemplateVersion,
 };
 
-use super::{pass::Pass, rollout, slot_state};
+use super::{pass::PlanPass, rollout, slot_state};
 use crate::{assign, command::KEPT_CONTAINERS, state::State};
 
 /// Switches tasks to the new template. Returns whether anything was changed. If so, the rest of the
 /// service is planned once the change is applied.
-pub(super) fn keep_containers(pass: &mut Pass<'_, '_>, service: &Service) -> bool {
+pub(super) fn keep_containers(pass: &mut PlanPass<'_, '_>, service: &Service) -> bool {
     let state = pass.draft.state();
     let is_on = |rollout: &&Rollout| rollout.state.is_moving() || rollout::is_over(rollout);
     let Some(record) = service.rollout.as_deref().filter(is_on) else {
@@ -97,7 +97,7 @@ pub(super) fn keep_containers(pass: &mut Pass<'_, '_>, service: &Service) -> boo
 /// of the run. A failed task is then followed by another one as the new restart policy says. A task that
 /// has not started is stopped if its node does not meet the requirements of the new template. Its slot
 /// gets another one. Returns whether anything was changed.
-pub(super) fn follow_run(pass: &mut Pass<'_, '_>, service: &Service) -> bool {
+pub(super) fn follow_run(pass: &mut PlanPass<'_, '_>, service: &Service) -> bool {
     let state = pass.draft.state();
     let Some(run) = service
         .run
@@ -173,7 +173,7 @@ fn has_older_tasks(state: &State, service: &Service) -> bool {
 /// Returns whether the task has finished, or has a container that a replacement would cost. A task
 /// that failed, or that is held back after a failure, is excluded: the rollout tries it again
 /// immediately.
-fn has_container(pass: &Pass<'_, '_>, task: &Task) -> bool {
+fn has_container(pass: &PlanPass<'_, '_>, task: &Task) -> bool {
     let is_wanted = pass
         .draft
         .task(task.id)
@@ -189,7 +189,7 @@ fn has_container(pass: &Pass<'_, '_>, task: &Task) -> bool {
 
 /// Returns the slots that have an active task of these on each node.
 fn replicas_where(
-    pass: &Pass<'_, '_>,
+    pass: &PlanPass<'_, '_>,
     service: &Service,
     counts: impl Fn(&Task) -> bool,
 ) -> BTreeMap<NodeId, BTreeSet<Slot>> {

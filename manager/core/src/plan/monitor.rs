@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use muster_types::{
-    rollout::{RolloutState, Trust, UpdateConfig},
+    rollout::{RolloutConfidence, RolloutState, UpdateConfig},
     service::Service,
     time::Timestamp,
 };
@@ -30,13 +30,13 @@ pub(super) fn window(config: &UpdateConfig, state: SlotState) -> Duration {
     }
 }
 
-/// Returns whether the first batch of an update is monitored, so that a version that fails shortly after
+/// Returns whether the first batch of an update is monitored so that a version that fails shortly after
 /// it became ready does not reach the other slots. All slots of the batch keep their turns until the
-/// window of the last one has ended. A rollback returns to a version that is known to work.
+/// window of the last one has elapsed. A rollback returns to a version that is known to work.
 pub(super) fn watches_first_batch(service: &Service) -> bool {
     service.rollout.as_ref().is_some_and(|rollout| {
         rollout.state == RolloutState::Updating
-            && rollout.trust == Trust::Unproven
+            && rollout.trust == RolloutConfidence::Unproven
             && !config(service).monitor.is_zero()
     })
 }

@@ -1,7 +1,7 @@
 //! Carries out the moves of a rebalance. A moving task serves until another task of its slot serves
 //! on the chosen node. The tasks and their destinations were chosen when the tasks were marked
 //! ([`super::rebalance`]). This stage starts each move in its turn, or cancels it. After a
-//! cancelled move, the task stays where it is and its replacement is told to stop.
+//! cancelled move, the task stays where it is and its replacement is marked for shutdown.
 //!
 //! The rest is the same migration as in a drain: [`super::slot`] and [`super::in_flight`].
 
@@ -17,14 +17,14 @@ use muster_types::{
 
 use super::{
     disruption::disruption,
-    in_flight::Budget,
-    pass::{NextTask, Pass},
+    in_flight::TurnBudget,
+    pass::{NextTask, PlanPass},
     rebalance,
-    schedule::{self, Start},
+    schedule::{self, StartCondition},
 };
 
 /// Cancels the service's moves that have become impossible.
-pub(super) fn review(pass: &mut Pass<'_, '_>, service: &Service) {
+pub(super) fn review(pass: &mut PlanPass<'_, '_>, service: &Service) {
     if !pass.migrating.contains(&service.id) {
         return;
     }
@@ -44,7 +44,7 @@ pub(super) fn review(pass: &mut Pass<'_, '_>, service: &Service) {
     }
 }
 
-fn is_possible(pass: &Pass<'_, '_>, service: &Service, task: &Task, to: NodeId) -> bool {
+fn is_possible(pass: &PlanPass<'_, '_>, service: &Service, task: &Task, to: NodeId) -> bool {
     let is_there = |node: Option<NodeId>| {
         node.is_some_and(|node| pass.draft.node(node).is_some() && !pass.outage.holds(node))
             && !pass.is_down(node)
@@ -74,13 +74,13 @@ fn is_possible(pass: &Pass<'_, '_>, service: &Service, task: &Task, to: NodeId) 
 
 /// Starts a move. `task` serves, no other task of its slot is on its way, and the slot has a turn.
 pub(super) fn begin(
-    pass: &mut Pass<'_, '_>,
+    pass: &mut PlanPass<'_, '_>,
     service: &Service,
     task: &Task,
     to: NodeId,
-    budget: &mut Budget,
+    budget: &mut TurnBudget,
 ) {
-    // A new leader has not heard from every node yet. It cancels no move that an earlier leader
+    // A new leader has not seen every node yet. It cancels no move that an earlier leader
     // began.
     if pass.liveness.of(to) == NodeState::Unknown {
         return pass.draft.explain(task.id, Some(WaitingOn::Turn));
@@ -93,14 +93,14 @@ pub(super) fn begin(
     forget_turn(pass, task);
     let next = NextTask {
         template: task.template_version,
-        start: Start::AtOnce,
+        start: StartCondition::AtOnce,
         restarts: RestartRecord::default(),
     };
     let id = pass.create(service, task.slot, next);
     pass.draft.place(id, Ok(to));
 }
 
-fn forget_turn(pass: &mut Pass<'_, '_>, task: &Task) {
+fn forget_turn(pass: &mut PlanPass<'_, '_>, task: &Task) {
     if task.waiting == Some(WaitingOn::Turn) {
         pass.draft.explain(task.id, None);
     }

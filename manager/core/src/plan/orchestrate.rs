@@ -11,22 +11,22 @@ use muster_types::{
     service::{JobRun, Mode, Service},
     task::{Slot, Task},
     time::Timestamp,
-    waiting::Refusal,
+    waiting::FilterFailure,
 };
 
 use super::{
     canary,
-    dirty::Scope,
+    dirty::PlanScope,
     output::ACTIONS_MAX,
-    pass::Pass,
+    pass::PlanPass,
     reap, schedule,
     view::{SlotView, Slots, serves, slots_of},
 };
 use crate::state::State;
 
-/// Slots of a service, sorted by what its spec asks for.
+/// Slots of a service, sorted by what its spec requires.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Wanted<'a> {
+pub(super) struct DesiredSlots<'a> {
     /// Slots to fill.
     pub(super) slots: Slots<'a>,
     /// Slots that are no longer wanted. They are removed together with their history.
@@ -60,38 +60,40 @@ pub(super) fn missing_slots(state: &State, id: ServiceId) -> usize {
 }
 
 pub(super) fn orchestrate<'a>(
-    pass: &Pass<'a, '_>,
+    pass: &PlanPass<'a, '_>,
     service: &Service,
     rows: &[&'a Task],
-    part: &Scope,
-) -> Wanted<'a> {
+    part: &PlanScope,
+) -> DesiredSlots<'a> {
     let slots = slots_of(pass, service, rows);
     if let Some(run) = service.run.as_deref() {
         return of_job(pass, service, run, slots, part);
     }
     match (service.spec.mode, part) {
-        (Mode::Replicated { replicas }, Scope::Whole) => replicated(pass, service, slots, replicas),
+        (Mode::Replicated { replicas }, PlanScope::Whole) => {
+            replicated(pass, service, slots, replicas)
+        }
         // The number of slots is right, and old rows beside them are history.
-        (Mode::Replicated { .. }, Scope::Slots(_)) => Wanted {
+        (Mode::Replicated { .. }, PlanScope::Slots(_)) => DesiredSlots {
             slots: slots
                 .into_iter()
                 .filter(|(_, view)| view.exists())
                 .collect(),
-            ..Wanted::default()
+            ..DesiredSlots::default()
         },
         (Mode::Global, _) => global(pass, service, slots, nodes_of(pass, part)),
         // Each job has a run.
-        (Mode::ReplicatedJob { .. } | Mode::GlobalJob, _) => Wanted::default(),
+        (Mode::ReplicatedJob { .. } | Mode::GlobalJob, _) => DesiredSlots::default(),
     }
 }
 
 fn of_job<'a>(
-    pass: &Pass<'a, '_>,
+    pass: &PlanPass<'a, '_>,
     service: &Service,
     run: &JobRun,
     slots: Slots<'a>,
-    part: &Scope,
-) -> Wanted<'a> {
+    part: &PlanScope,
+) -> DesiredSlots<'a> {
     match service.spec.mode {
         Mode::ReplicatedJob {
             completions,
@@ -99,26 +101,26 @@ fn of_job<'a>(
         } => job::replicated(pass, run, slots, completions, max_concurrent),
         Mode::GlobalJob => job::on_nodes(pass, service, run, slots, nodes_of(pass, part)),
         // Only jobs have runs.
-        Mode::Replicated { .. } | Mode::Global => Wanted::default(),
+        Mode::Replicated { .. } | Mode::Global => DesiredSlots::default(),
     }
 }
 
-/// Returns the nodes whose slots are looked at.
+/// Returns the nodes whose slots are checked.
 fn nodes_of<'p, 'a: 'p>(
-    pass: &'p Pass<'a, '_>,
-    part: &'p Scope,
+    pass: &'p PlanPass<'a, '_>,
+    part: &'p PlanScope,
 ) -> Box<dyn Iterator<Item = &'a Node> + 'p> {
     match part {
-        Scope::Whole => Box::new(pass.draft.nodes()),
-        Scope::Slots(wanted) => Box::new(wanted.iter().filter_map(|slot| match slot {
+        PlanScope::Whole => Box::new(pass.draft.nodes()),
+        PlanScope::Slots(wanted) => Box::new(wanted.iter().filter_map(|slot| match slot {
             Slot::Node(node) => pass.draft.node(*node),
             Slot::Number(_) => None,
         })),
     }
 }
 
-/// Tells the tasks of unwanted slots to stop.
-pub(super) fn dismiss(pass: &mut Pass<'_, '_>, service: &Service, wanted: &Wanted<'_>) {
+/// Marks the tasks of unwanted slots for shutdown.
+pub(super) fn dismiss(pass: &mut PlanPass<'_, '_>, service: &Service, wanted: &DesiredSlots<'_>) {
     if wanted.is_cut {
         pass.again.insert(service.id);
     }
@@ -150,11 +152,11 @@ pub(super) fn dismiss(pass: &mut Pass<'_, '_>, service: &Service, wanted: &Wante
 
 /// Sorts the slots of a replicated service.
 fn replicated<'a>(
-    pass: &Pass<'a, '_>,
+    pass: &PlanPass<'a, '_>,
     service: &Service,
     mut slots: Slots<'a>,
     replicas: u32,
-) -> Wanted<'a> {
+) -> DesiredSlots<'a> {
     // During an update with canaries, more slots than `replicas` may stay.
     let kept = canary::replicas_kept(service);
     let existing = slots.values().filter(|view| view.exists()).count();
@@ -179,11 +181,11 @@ fn replicated<'a>(
         .collect();
     let missing = wanted.saturating_sub(existing);
     let (slots, is_cut) = fresh(slots, &BTreeSet::new(), missing);
-    Wanted {
+    DesiredSlots {
         slots,
         gone,
         is_cut,
-        ..Wanted::default()
+        ..DesiredSlots::default()
     }
 }
 
@@ -212,7 +214,7 @@ fn fresh<'a>(slots: Slots<'a>, closed: &BTreeSet<Slot>, missing: usize) -> (Slot
 
 /// Returns the slots to remove: first those that do not serve, then those on the nodes with the
 /// most tasks of the service. Among equals, the highest slot goes first.
-fn surplus(pass: &Pass<'_, '_>, slots: &Slots<'_>, count: usize) -> Vec<Slot> {
+fn surplus(pass: &PlanPass<'_, '_>, slots: &Slots<'_>, count: usize) -> Vec<Slot> {
     if count == 0 {
         return Vec::new();
     }
@@ -247,19 +249,19 @@ fn surplus(pass: &Pass<'_, '_>, slots: &Slots<'_>, count: usize) -> Vec<Slot> {
 /// Returns one slot for each of these nodes that may run the service. A node that is only down,
 /// paused or without its engine keeps the slot it has, but gets no new one.
 fn global<'a>(
-    pass: &Pass<'a, '_>,
+    pass: &PlanPass<'a, '_>,
     service: &Service,
     slots: Slots<'a>,
     nodes: impl Iterator<Item = &'a Node>,
-) -> Wanted<'a> {
-    let mut wanted = Wanted::default();
+) -> DesiredSlots<'a> {
+    let mut wanted = DesiredSlots::default();
     let mut rest = slots;
     for node in nodes {
         let slot = Slot::Node(node.id);
         let view = rest.remove(&slot).unwrap_or_else(|| SlotView::empty(slot));
         let stays = match schedule::eligible(pass.draft.state(), pass.liveness, service, node) {
             Ok(()) => true,
-            Err(refusal) => view.exists() && !is_for_good(&refusal),
+            Err(rejection) => view.exists() && !is_for_good(&rejection),
         };
         if stays {
             wanted.slots.insert(slot, view);
@@ -273,18 +275,20 @@ fn global<'a>(
 }
 
 /// Returns whether the node is no longer meant to run the service.
-fn is_for_good(refusal: &Refusal) -> bool {
-    match refusal {
-        Refusal::NodeDrained | Refusal::Constraint(_) | Refusal::Platform(_) => true,
-        Refusal::NodeDown
-        | Refusal::NodeUnknown
-        | Refusal::NodePaused
-        | Refusal::EngineUnavailable(_)
-        | Refusal::Cpu { .. }
-        | Refusal::Memory { .. }
-        | Refusal::HostPort(_)
-        | Refusal::MaxReplicas(_)
-        | Refusal::NetworksUnavailable(_)
-        | Refusal::TooOld => false,
+fn is_for_good(rejection: &FilterFailure) -> bool {
+    match rejection {
+        FilterFailure::NodeDrained | FilterFailure::Constraint(_) | FilterFailure::Platform(_) => {
+            true
+        }
+        FilterFailure::NodeDown
+        | FilterFailure::NodeUnknown
+        | FilterFailure::NodePaused
+        | FilterFailure::EngineUnavailable(_)
+        | FilterFailure::Cpu { .. }
+        | FilterFailure::Memory { .. }
+        | FilterFailure::HostPort(_)
+        | FilterFailure::MaxReplicas(_)
+        | FilterFailure::NetworksUnavailable(_)
+        | FilterFailure::TooOld => false,
     }
 }

@@ -2,21 +2,21 @@
 //! the network, the power or the managers' own connection, and rarely the failure of so many hosts.
 //! Starting everything anew on the remaining nodes would do more harm than waiting.
 //!
-//! The leases of nodes that vanish together end shortly after one another. If more than a fifth of
+//! The leases of nodes that vanish together expire shortly after one another. If more than a fifth of
 //! the nodes are lost within [`TOGETHER`], their tasks wait for [`SETTLE`] to see whether more
 //! nodes follow. If more than half are lost, their tasks are not replaced until fewer nodes are
 //! missing: nodes return, or the operator drains or removes those that will not. Tasks of nodes
 //! that go down separately are replaced as usual.
 //!
 //! Nodes that are down count as follows:
-//! - Nodes that this leader heard and then lost together count with or without tasks. Six of ten
+//! - Nodes that this leader saw and then lost together count with or without tasks. Six of ten
 //!   nodes are most of them, even if all tasks ran on three of the six. At least one of the nodes
 //!   must have something to replace. Otherwise there is nothing to hold back.
-//! - A node that went down separately, or that this leader never heard from, counts only while it
+//! - A node that went down separately, or that this leader never saw, counts only while it
 //!   has something to replace. Otherwise it may have been off for weeks. Such a node is neither
 //!   part of an outage nor part of the total, because a cluster with many hosts switched off could
 //!   otherwise never lose most of its nodes. A new leader could also mistake such nodes for an
-//!   outage, because the leases of all silent nodes end at the same time.
+//!   outage, because the leases of all silent nodes expire at the same time.
 //!
 //! The result depends only on the state and the leases. A new leader gets the same result if enough
 //! of the lost nodes have something to replace. Lost nodes without tasks look to it like hosts that
@@ -33,7 +33,7 @@ use muster_types::{
 };
 
 use crate::{
-    liveness::{Liveness, Loss},
+    liveness::{Liveness, LossKind},
     state::State,
 };
 
@@ -42,9 +42,9 @@ use crate::{
 /// tasks of all the others. A drained node that is up does not count, because tasks do not run on
 /// it.
 pub const NODES_MIN: usize = 10;
-/// Leases that end within this span count as one event.
+/// Leases that expire within this span count as one event.
 const TOGETHER: Duration = Duration::from_secs(30);
-/// Time to wait for further nodes after the last lease that ended. By default, leases are renewed
+/// Time to wait for further nodes after the last lease that expired. By default, leases are renewed
 /// every 300 ms and checked every 200 ms.
 const SETTLE: Duration = Duration::from_secs(2);
 
@@ -58,7 +58,7 @@ pub struct Outage {
 
 /// A node that is down and counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Lost {
+struct LostNode {
     since: Timestamp,
     node: NodeId,
     has_tasks: bool,
@@ -80,8 +80,8 @@ impl Outage {
                 Some((since, loss)) => {
                     let has_tasks = has_something_to_replace(state, node.id);
                     down.extend(match (has_tasks, loss) {
-                        (false, Loss::Inherited) => None,
-                        (_, Loss::Witnessed | Loss::Inherited) => Some(Lost {
+                        (false, LossKind::Inherited) => None,
+                        (_, LossKind::Witnessed | LossKind::Inherited) => Some(LostNode {
                             since,
                             node: node.id,
                             has_tasks,
@@ -156,7 +156,7 @@ fn has_something_to_replace(state: &State, node: NodeId) -> bool {
 /// Returns the largest group of nodes that were lost within [`TOGETHER`]. `down` is in order of
 /// time. The latest of several equally large groups counts. A group needs at least one node with
 /// tasks.
-fn largest_within(down: &[Lost]) -> &[Lost] {
+fn largest_within(down: &[LostNode]) -> &[LostNode] {
     let (mut best, mut first, mut tasks) = (0..0, 0, 0);
     for (last, lost) in down.iter().enumerate() {
         tasks += usize::from(lost.has_tasks);
@@ -171,6 +171,6 @@ fn largest_within(down: &[Lost]) -> &[Lost] {
     &down[best]
 }
 
-fn with_tasks(lost: &[Lost]) -> usize {
+fn with_tasks(lost: &[LostNode]) -> usize {
     lost.iter().filter(|lost| lost.has_tasks).count()
 }

@@ -23,11 +23,11 @@ pub type Step = (ServiceId, Option<Slot>);
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     pub actions: Vec<Action>,
-    /// Times at which to look at a service again although nothing changes: the end of a delay, a
+    /// Times at which to check a service again although nothing changes: the end of a delay, a
     /// monitor window or a deadline.
     pub wake: BTreeMap<ServiceId, Timestamp>,
     /// Services to plan again once this plan is applied. Either [`ACTIONS_MAX`] cut the list, or
-    /// the plan itself may have made more possible. It may have ended an outage, given the turn of
+    /// the plan itself may have made more possible. It may have resolved an outage, given the turn of
     /// a successor without a node to another slot, called off a migration, stopped the last serving
     /// task of a slot, or changed anything about a service with a rollout.
     pub again: BTreeSet<ServiceId>,

@@ -1,4 +1,4 @@
-//! Data that the stages of one pass share: their input, the draft, and the times to look again.
+//! Data that the stages of one pass share: their input, the draft, and the wake-up times.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,20 +20,20 @@ use muster_types::{
 use super::{
     dirty,
     draft::Draft,
-    input::{IdSource, Input},
+    input::{IdSource, PlanInput},
     outage::Outage,
     output::Plan,
-    schedule::{Placer, Start},
+    schedule::{Placer, StartCondition},
 };
 use crate::{effect::NewTask, liveness::Liveness};
 
-pub(super) struct Pass<'a, 'i> {
+pub(super) struct PlanPass<'a, 'i> {
     pub(super) draft: Draft<'a>,
     pub(super) liveness: &'a Liveness,
     pub(super) now: Timestamp,
     pub(super) again: BTreeSet<ServiceId>,
     pub(super) outage: Outage,
-    /// A slot of this pass has a task on a node that this leader has not heard from yet.
+    /// A slot of this pass has a task on a node that this leader has not seen yet.
     pub(super) is_guessing: bool,
     /// Services in this pass with a rollout. It may be over.
     pub(super) rollouts: BTreeSet<ServiceId>,
@@ -52,7 +52,7 @@ pub(super) struct Pass<'a, 'i> {
     ids: &'i mut dyn IdSource,
 }
 
-impl fmt::Debug for Pass<'_, '_> {
+impl fmt::Debug for PlanPass<'_, '_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("Pass")
             .field("draft", &self.draft)
@@ -61,8 +61,8 @@ impl fmt::Debug for Pass<'_, '_> {
     }
 }
 
-impl<'a, 'i> Pass<'a, 'i> {
-    pub(super) fn new(input: Input<'a>, ids: &'i mut dyn IdSource) -> Self {
+impl<'a, 'i> PlanPass<'a, 'i> {
+    pub(super) fn new(input: PlanInput<'a>, ids: &'i mut dyn IdSource) -> Self {
         Self {
             draft: Draft::new(input.state, input.now),
             liveness: input.liveness,
@@ -102,8 +102,8 @@ impl<'a, 'i> Pass<'a, 'i> {
         }
     }
 
-    /// Asks for another look at the service at this time. A time that has passed is ignored,
-    /// because this pass has looked.
+    /// Schedules another pass over the service at this time. A time that has passed is ignored,
+    /// because this pass covers it.
     pub(super) fn wake_at(&mut self, service: ServiceId, at: Timestamp) {
         if at > self.now {
             self.wake
@@ -137,7 +137,7 @@ impl<'a, 'i> Pass<'a, 'i> {
     }
 
     pub(super) fn create(&mut self, service: &Service, slot: Slot, next: NextTask) -> TaskId {
-        if let Start::At(at) = next.start {
+        if let StartCondition::At(at) = next.start {
             self.wake_at(service.id, at);
         }
         let (desired, start_after) = next.start.into_desired();
@@ -160,6 +160,6 @@ impl<'a, 'i> Pass<'a, 'i> {
 #[derive(Clone, Debug)]
 pub(super) struct NextTask {
     pub(super) template: TemplateVersion,
-    pub(super) start: Start,
+    pub(super) start: StartCondition,
     pub(super) restarts: RestartRecord,
 }

@@ -13,14 +13,14 @@ use muster_types::{
     service::{STACK_LABEL, Service},
     task::{Slot, Task, Template},
     task_state::TaskState,
-    volume::{Content, Pinning, Volume, VolumeCopy},
+    volume::{ExpectedContent, Pinning, Volume, VolumeCopy},
     waiting::{VolumeObstacle, WaitingOn},
 };
 
 use crate::{
-    action::Binding,
+    action::VolumeBinding,
     state::State,
-    volumes::{self, Mounted, node_name},
+    volumes::{self, MountedVolume, node_name},
 };
 
 /// Maximum number of nodes that a reason names. It is stored with each task that waits for it.
@@ -38,7 +38,7 @@ pub struct Pins<'a> {
 
 /// What one volume means for the node of a task.
 #[derive(Clone, Copy, Debug)]
-enum Site {
+enum VolumeLocation {
     /// The task uses whatever its node has under the name.
     Free,
     /// As `Free`, but the task keeps to the copy that its slot has used.
@@ -75,10 +75,10 @@ impl<'a> Pins<'a> {
                 .site(service, slot, &mounted)
                 .map_err(|obstacle| waiting(&mounted.name, obstacle))?;
             let node = match site {
-                Site::Free | Site::Unbound { data: None, .. } => continue,
-                Site::OwnCopy(node)
-                | Site::Bound(node)
-                | Site::Unbound {
+                VolumeLocation::Free | VolumeLocation::Unbound { data: None, .. } => continue,
+                VolumeLocation::OwnCopy(node)
+                | VolumeLocation::Bound(node)
+                | VolumeLocation::Unbound {
                     data: Some(node), ..
                 } => node,
             };
@@ -132,21 +132,26 @@ impl<'a> Pins<'a> {
     }
 
     /// Returns the bindings for the placement of `task` on `node`, which [`Pins::locate`] has allowed.
-    pub(super) fn bind(&mut self, service: &Service, task: &Task, node: NodeId) -> Vec<Binding> {
+    pub(super) fn bind(
+        &mut self,
+        service: &Service,
+        task: &Task,
+        node: NodeId,
+    ) -> Vec<VolumeBinding> {
         let mut bindings = Vec::new();
         for (index, mounted) in self.mounted(service, &task.template, task.slot).enumerate() {
             match self.site(service, task.slot, &mounted) {
-                Ok(Site::Free | Site::OwnCopy(_)) | Err(_) => {}
-                Ok(Site::Bound(_)) => {
+                Ok(VolumeLocation::Free | VolumeLocation::OwnCopy(_)) | Err(_) => {}
+                Ok(VolumeLocation::Bound(_)) => {
                     bindings.push(binding(task.id, index, &mounted, BTreeMap::new()))
                 }
-                Ok(Site::Unbound {
+                Ok(VolumeLocation::Unbound {
                     data,
                     is_provisional,
                 }) => {
                     self.bound.insert(mounted.name.to_string(), node);
                     let first = binding(task.id, index, &mounted, labels(service, &mounted));
-                    bindings.push(Binding {
+                    bindings.push(VolumeBinding {
                         is_existing: data == Some(node),
                         is_provisional,
                         ..first
@@ -158,7 +163,7 @@ impl<'a> Pins<'a> {
     }
 
     /// Returns the bindings for the volumes that a running task uses although they are not pinned yet.
-    pub(super) fn bind_late(&mut self, service: &Service, task: &Task) -> Vec<Binding> {
+    pub(super) fn bind_late(&mut self, service: &Service, task: &Task) -> Vec<VolumeBinding> {
         let known = self.state.volumes();
         let Some(node) = task
             .node_id
@@ -167,18 +172,18 @@ impl<'a> Pins<'a> {
             return Vec::new();
         };
         let mounted = self.mounted(service, &task.template, task.slot).enumerate();
-        let unpinned = mounted.filter(|(_, Mounted { name, pinning, .. })| {
+        let unpinned = mounted.filter(|(_, MountedVolume { name, pinning, .. })| {
             *pinning == Pinning::Always
                 && known.get(name).is_none()
                 && !self.bound.contains_key(&**name)
                 && !self.is_remote(name)
         });
-        let late = |(index, mounted): (usize, Mounted<'_>)| Binding {
+        let late = |(index, mounted): (usize, MountedVolume<'_>)| VolumeBinding {
             is_existing: true,
             is_provisional: self.may_be_elsewhere(&mounted.name, node),
             ..binding(task.id, index, &mounted, labels(service, &mounted))
         };
-        let bindings: Vec<Binding> = unpinned.map(late).collect();
+        let bindings: Vec<VolumeBinding> = unpinned.map(late).collect();
         self.bound
             .extend(bindings.iter().map(|binding| (binding.name.clone(), node)));
         bindings
@@ -190,7 +195,7 @@ impl<'a> Pins<'a> {
             self.mounted(service, &task.template, task.slot)
                 .any(|old| old.name == name && old.mount.is_exclusive())
         };
-        let is_here = |next: &Mounted<'_>| {
+        let is_here = |next: &MountedVolume<'_>| {
             let node = self
                 .bound
                 .get(&*next.name)
@@ -207,7 +212,7 @@ impl<'a> Pins<'a> {
         service: &'s Service,
         template: &'s Template,
         slot: Slot,
-    ) -> impl Iterator<Item = Mounted<'s>> + use<'s> {
+    ) -> impl Iterator<Item = MountedVolume<'s>> + use<'s> {
         let is_used = self.state.uses_volumes();
         volumes::of_slot(service, template, slot)
             .filter(move |mounted| is_used && mounted.pinning != Pinning::Never)
@@ -217,8 +222,8 @@ impl<'a> Pins<'a> {
         &self,
         service: &Service,
         slot: Slot,
-        mounted: &Mounted<'_>,
-    ) -> Result<Site, VolumeObstacle> {
+        mounted: &MountedVolume<'_>,
+    ) -> Result<VolumeLocation, VolumeObstacle> {
         let (known, name) = (self.state.volumes(), &*mounted.name);
         let row = known.get(name);
         if known.is_unconfirmed() && (row.is_some() || mounted.pinning == Pinning::Always) {
@@ -230,14 +235,18 @@ impl<'a> Pins<'a> {
             return self.bound_site(service, slot, mounted, volume, node);
         }
         if let Some(node) = self.bound.get(name) {
-            return Ok(Site::Bound(*node));
+            return Ok(VolumeLocation::Bound(*node));
         }
         match row {
-            Some(volume) if volume.content == Content::Reset => Ok(Site::Unbound {
-                data: None,
-                is_provisional: false,
-            }),
-            None if mounted.pinning == Pinning::IfPinned || self.is_remote(name) => Ok(Site::Free),
+            Some(volume) if volume.content == ExpectedContent::Reset => {
+                Ok(VolumeLocation::Unbound {
+                    data: None,
+                    is_provisional: false,
+                })
+            }
+            None if mounted.pinning == Pinning::IfPinned || self.is_remote(name) => {
+                Ok(VolumeLocation::Free)
+            }
             Some(_) | None => self.first_site(service, slot, name),
         }
     }
@@ -246,10 +255,10 @@ impl<'a> Pins<'a> {
         &self,
         service: &Service,
         slot: Slot,
-        mounted: &Mounted<'_>,
+        mounted: &MountedVolume<'_>,
         volume: &Volume,
         node: NodeId,
-    ) -> Result<Site, VolumeObstacle> {
+    ) -> Result<VolumeLocation, VolumeObstacle> {
         let known = self.state.volumes();
         // Other services may have used the name for data of their own. They go on as before until somebody chooses.
         if volume
@@ -259,13 +268,13 @@ impl<'a> Pins<'a> {
             && known.is_contested(volume)
         {
             if mounted.pinning == Pinning::IfPinned {
-                return Ok(Site::Free);
+                return Ok(VolumeLocation::Free);
             }
             if let Some(own) = self
                 .last_used(service, slot, &volume.name)
                 .filter(|own| *own != node)
             {
-                return Ok(Site::OwnCopy(own));
+                return Ok(VolumeLocation::OwnCopy(own));
             }
         }
         if self.state.node(node).is_none() {
@@ -280,7 +289,7 @@ impl<'a> Pins<'a> {
                 node: node_name(self.state, node),
             });
         }
-        Ok(Site::Bound(node))
+        Ok(VolumeLocation::Bound(node))
     }
 
     fn first_site(
@@ -288,8 +297,8 @@ impl<'a> Pins<'a> {
         service: &Service,
         slot: Slot,
         name: &str,
-    ) -> Result<Site, VolumeObstacle> {
-        let at = |node| Site::Unbound {
+    ) -> Result<VolumeLocation, VolumeObstacle> {
+        let at = |node| VolumeLocation::Unbound {
             data: Some(node),
             is_provisional: self.may_be_elsewhere(name, node),
         };
@@ -308,13 +317,13 @@ impl<'a> Pins<'a> {
             })
         };
         match holders.as_slice() {
-            [] => Ok(Site::Unbound {
+            [] => Ok(VolumeLocation::Unbound {
                 data: None,
                 is_provisional: self.has_silent_node(),
             }),
             [only] if suits(*only) => Ok(at(*only)),
             // A global service, for example, makes copies everywhere.
-            _ if self.is_used_per_node(name) => Ok(Site::Unbound {
+            _ if self.is_used_per_node(name) => Ok(VolumeLocation::Unbound {
                 data: None,
                 is_provisional: true,
             }),
@@ -377,7 +386,7 @@ pub(super) fn may_lack_bindings(state: &State, service: &Service, task: &Task) -
         && volumes::pins(&task.template, service.spec.mode)
 }
 
-/// Returns whether the task's program may have run.
+/// Returns whether the task's process may have run.
 pub(crate) fn has_started(task: &Task) -> bool {
     task.status.running_at.is_some()
         || task.status.exit_code.is_some()
@@ -391,7 +400,7 @@ pub(super) fn waiting(name: &str, obstacle: VolumeObstacle) -> WaitingOn {
     }
 }
 
-fn labels(service: &Service, mounted: &Mounted<'_>) -> BTreeMap<String, String> {
+fn labels(service: &Service, mounted: &MountedVolume<'_>) -> BTreeMap<String, String> {
     let mut labels = match &mounted.mount.source {
         MountSource::Volume { options, .. } => options.labels.clone(),
         MountSource::Bind { .. } | MountSource::Tmpfs { .. } => BTreeMap::new(),
@@ -410,10 +419,10 @@ fn labels(service: &Service, mounted: &Mounted<'_>) -> BTreeMap<String, String> 
 fn binding(
     task: TaskId,
     index: usize,
-    mounted: &Mounted<'_>,
+    mounted: &MountedVolume<'_>,
     labels: BTreeMap<String, String>,
-) -> Binding {
-    Binding {
+) -> VolumeBinding {
+    VolumeBinding {
         name: mounted.name.to_string(),
         id: VolumeId::from_bits(task.bits().reverse_bits() ^ index as u128),
         labels,

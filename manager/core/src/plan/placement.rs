@@ -1,4 +1,4 @@
-//! Asks the scheduler about every task that waits for a node, across all services, because one
+//! Queries the scheduler for every task that waits for a node, across all services, because one
 //! service may take room that another gives back.
 
 use std::cmp::Reverse;
@@ -6,22 +6,23 @@ use std::cmp::Reverse;
 use muster_types::{
     id::{NodeId, TaskId},
     task::Task,
-    waiting::WaitingOn,
+    waiting::{VolumeObstacle, WaitingOn},
 };
 
 use super::{
-    pass::Pass,
+    pass::PlanPass,
     room,
-    schedule::{Placer, Start},
+    schedule::{Placer, StartCondition},
 };
 
 /// Places the waiting tasks. A task whose predecessor made room for it comes first. Otherwise
 /// another task could take that room, and the slot would have given up its task for nothing. The
 /// rest follow in order of age. Reasons are recorded at the end, when it is known what all other
 /// tasks took and gave up. Earlier reasons would have to be corrected by the next plan.
-pub(super) fn place_waiting(pass: &mut Pass<'_, '_>) {
+pub(super) fn place_waiting(pass: &mut PlanPass<'_, '_>) {
     let place_in_line = |task: &Task| {
-        let was_made_room = task.waiting == Some(WaitingOn::Predecessor);
+        let was_made_room = task.waiting.as_ref().is_some_and(|waiting| {
+*waiting == WaitingOn::Predecessor || matches!(waiting, WaitingOn::Volume { obstacle, .. } if **obstacle == VolumeObstacle::Held) });
         (
             Reverse(was_made_room),
             task.created_at,
@@ -38,12 +39,15 @@ pub(super) fn place_waiting(pass: &mut Pass<'_, '_>) {
     waiting.sort_unstable();
     let fresh = Placer::new(pass.draft.state(), pass.liveness, pass.now);
     let mut placer = std::mem::replace(&mut pass.placer, fresh);
+    pass.draft
+        .tasks_without_node()
+        .for_each(|task| placer.keep_room_at_held_volume(task));
     let mut left_over: Vec<TaskId> = Vec::new();
     for (.., id) in waiting {
         if !fits(pass, id) {
             continue;
         }
-        match ask(pass, &mut placer, id) {
+        match query_scheduler(pass, &mut placer, id) {
             Some(Ok(node)) => {
                 pass.draft.place(id, Ok(node));
                 if lacks_address(pass, id).is_some() {
@@ -54,10 +58,10 @@ pub(super) fn place_waiting(pass: &mut Pass<'_, '_>) {
             None => {}
         }
     }
-    // The scheduler is fast if it is asked about one service after the other.
+    // The scheduler is fast if it is queried for one service after the other.
     left_over.sort_by_key(|id| (pass.draft.task(*id).map(|task| task.service_id), *id));
     for id in &left_over {
-        let waiting = match ask(pass, &mut placer, *id) {
+        let waiting = match query_scheduler(pass, &mut placer, *id) {
             Some(Err(waiting)) => Some(waiting),
             Some(Ok(_)) => lacks_address(pass, *id),
             None => None,
@@ -68,9 +72,9 @@ pub(super) fn place_waiting(pass: &mut Pass<'_, '_>) {
     }
     for id in left_over {
         if fits(pass, id)
-            && let Some(answer) = ask(pass, &mut placer, id)
+            && let Some(decision) = query_scheduler(pass, &mut placer, id)
         {
-            pass.draft.place(id, answer);
+            pass.draft.place(id, decision);
         }
     }
     // A task with a node is assumed to wait for a predecessor that stops. Any other reason is
@@ -87,7 +91,7 @@ pub(super) fn place_waiting(pass: &mut Pass<'_, '_>) {
 }
 
 /// Returns the reason of a task that has a node in sight, but no address in one of its networks.
-fn lacks_address(pass: &Pass<'_, '_>, id: TaskId) -> Option<WaitingOn> {
+fn lacks_address(pass: &PlanPass<'_, '_>, id: TaskId) -> Option<WaitingOn> {
     let waiting = pass.draft.task(id)?.waiting.clone()?;
     match waiting {
         WaitingOn::NoAddress { .. } => Some(waiting),
@@ -105,7 +109,7 @@ fn lacks_address(pass: &Pass<'_, '_>, id: TaskId) -> Option<WaitingOn> {
 
 /// Returns whether the plan has room for the placement. A task that this plan creates already has
 /// its action.
-fn fits(pass: &mut Pass<'_, '_>, id: TaskId) -> bool {
+fn fits(pass: &mut PlanPass<'_, '_>, id: TaskId) -> bool {
     let fits = !pass.draft.is_full() || pass.draft.creates(id);
     if !fits && let Some(task) = pass.draft.task(id) {
         pass.again.insert(task.service_id);
@@ -113,13 +117,13 @@ fn fits(pass: &mut Pass<'_, '_>, id: TaskId) -> bool {
     fits
 }
 
-fn ask(
-    pass: &Pass<'_, '_>,
+fn query_scheduler(
+    pass: &PlanPass<'_, '_>,
     placer: &mut Placer<'_>,
     id: TaskId,
 ) -> Option<Result<NodeId, WaitingOn>> {
     let task = pass.draft.task(id)?;
     let service = pass.draft.service(task.service_id)?;
-    let start = Start::of(task);
+    let start = StartCondition::of(task);
     Some(placer.place(&pass.draft, service, &task.template, task.slot, start))
 }

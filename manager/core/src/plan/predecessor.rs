@@ -1,8 +1,8 @@
-//! Determines which tasks must end before a slot's next task may start, and for how long their end
+//! Determines which tasks must stop before a slot's next task may start, and for how long their exit
 //! is uncertain.
 //!
 //! A task on a node that is down is not waited for, unless a volume keeps its successor there. A task that is stopped in
-//! isolation has certainly ended once its node's lease and then its stop grace period are over.
+//! isolation has certainly terminated once its node's lease and then its stop grace period are over.
 //! Until then, no task that cannot run twice takes its place. This guarantees that it runs at most
 //! once.
 
@@ -20,24 +20,24 @@ use muster_types::{
 
 use super::{
     disruption::Disruption,
-    pass::Pass,
+    pass::PlanPass,
     rollout,
     view::{ClassifiedTask, SlotView},
 };
 use crate::{effect, lease_timing};
 
-/// Tells whether a task's container may still run, as far as the managers can know. This decides
+/// Indicates whether a task's container may still run, as far as the managers can know. This decides
 /// when a task may start that must not run beside it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MayRun {
     No,
-    /// The container may run until its agent reports the end.
+    /// The container may run until its agent reports the exit.
     Yes,
     /// The node is cut off and stops the container by this time.
     Until(Timestamp),
 }
 
-pub(super) fn may_run(pass: &Pass<'_, '_>, task: &Task) -> MayRun {
+pub(super) fn may_run(pass: &PlanPass<'_, '_>, task: &Task) -> MayRun {
     let grace = task.template.spec.container.stop_grace_period + ISOLATION_MARGIN;
     let until = |at: Timestamp| {
         if at > pass.now {
@@ -67,30 +67,30 @@ pub(super) fn may_run(pass: &Pass<'_, '_>, task: &Task) -> MayRun {
 }
 
 /// The successor of a task with a pinned volume starts when the node is back, and the task may still run then.
-fn is_followed_in_place(pass: &Pass<'_, '_>, task: &Task) -> bool {
+fn is_followed_in_place(pass: &PlanPass<'_, '_>, task: &Task) -> bool {
     let service = pass.draft.service(task.service_id);
     service.is_some_and(|service| pass.draft.pins().is_followed_in_place(service, task))
 }
 
-/// Returns what [`may_run`] will say once this plan has told the task to stop. A task that was only
-/// prepared when its node was cut off holds nothing up. Once it is told to stop, it can no longer
-/// be recognised as such.
-fn may_run_when_retired(pass: &Pass<'_, '_>, task: &Task) -> MayRun {
+/// Returns what [`may_run`] will say once this plan has marked the task for shutdown. A task that
+/// was only prepared when its node was cut off holds nothing up. Once it is marked for shutdown, it
+/// can no longer be recognised as such.
+fn may_run_when_retired(pass: &PlanPass<'_, '_>, task: &Task) -> MayRun {
     let mut retired = task.clone();
     effect::desire(&mut retired, DesiredState::Shutdown);
     may_run(pass, &retired)
 }
 
-/// Returns what the slot's next task waits for, given the tasks that must end first. `home` is the
+/// Returns what the slot's next task waits for, given the tasks that must stop first. `home` is the
 /// node that the next task will run on, if it is known. A task on that node is waited for until its
-/// agent reports the end, even if the managers cannot hear the agent, because the same agent starts
-/// the next task. A task that does not serve is told to stop in this plan.
+/// agent reports the exit, even if the agent is unreachable, because the same agent starts
+/// the next task. A task that does not serve is marked for shutdown in this plan.
 pub(super) fn in_the_way<'t>(
-    pass: &Pass<'_, '_>,
+    pass: &PlanPass<'_, '_>,
     home: Option<NodeId>,
     tasks: impl Iterator<Item = ClassifiedTask<'t>>,
 ) -> Option<WaitingOn> {
-    let (mut latest, mut told_as) = (None, None);
+    let (mut latest, mut reported_until) = (None, None);
     for task in tasks {
         if home.is_some() && task.node_id == home && task.holds_resources() {
             return Some(WaitingOn::Predecessor);
@@ -98,12 +98,12 @@ pub(super) fn in_the_way<'t>(
         match (may_run(pass, &task), may_run_when_retired(pass, &task)) {
             (MayRun::Yes, _) => return Some(WaitingOn::Predecessor),
             (MayRun::Until(at), _) => latest = latest.max(Some(at)),
-            (MayRun::No, MayRun::Until(at)) => told_as = told_as.max(Some(at)),
+            (MayRun::No, MayRun::Until(at)) => reported_until = reported_until.max(Some(at)),
             (MayRun::No, MayRun::No | MayRun::Yes) => {}
         }
     }
     latest.map(|until| WaitingOn::Isolation {
-        until: told_as.map_or(until, |at| until.max(at)),
+        until: reported_until.map_or(until, |at| until.max(at)),
     })
 }
 
@@ -122,11 +122,11 @@ pub(super) fn cannot_run_twice(template: &Template) -> bool {
             .any(|mount| mount.is_exclusive())
 }
 
-/// Returns whether `other`, which serves, must end before `next` starts. Between two versions, an
+/// Returns whether `other`, which serves, must stop before `next` starts. Between two versions, an
 /// update order that was requested explicitly decides, unless it breaks the guarantee of at most
 /// one task.
 pub(super) fn goes_first(
-    pass: &Pass<'_, '_>,
+    pass: &PlanPass<'_, '_>,
     service: &Service,
     next: &Template,
     other: &ClassifiedTask<'_>,
@@ -134,7 +134,7 @@ pub(super) fn goes_first(
     let exclusive =
         service.run.is_some() || cannot_run_twice(next) || cannot_run_twice(&other.template);
     match other.disruption {
-        Some(Disruption::Ended) => false,
+        Some(Disruption::Terminated) => false,
         Some(Disruption::NodeDown) => may_run(pass, other) != MayRun::No,
         // Nobody has chosen to move the tasks of a host that shuts down, so a bind mount gets no second writer.
         Some(Disruption::Migration) => {
@@ -157,8 +157,8 @@ pub(super) fn strictly_alone(service: &Service, next: &Template, old: &Template)
     }
 }
 
-/// Returns the slot's tasks that were told to stop, and its orphaned tasks. Some of them may have
-/// ended.
+/// Returns the slot's tasks that were marked for shutdown, and its orphaned tasks. Some of them may
+/// have terminated.
 pub(super) fn on_the_way_out<'a, 'v>(
     view: &'v SlotView<'a>,
 ) -> impl Iterator<Item = ClassifiedTask<'a>> + 'v {

@@ -1,4 +1,4 @@
-//! Deletes rows. A task beyond the history limit is told to leave nothing behind. Its row is
+//! Deletes rows. A task beyond the history limit is marked for removal. Its row is
 //! deleted once no node holds anything for it.
 
 use muster_types::{
@@ -10,13 +10,13 @@ use muster_types::{
 };
 
 use super::{
-    pass::Pass,
+    pass::PlanPass,
     predecessor::{self, MayRun},
 };
 
 /// Marks the tasks of removed nodes as orphaned, because no agent can report on them. Returns their
 /// number. Their slots are planned once this is applied.
-pub(super) fn orphan_of_lost_nodes(pass: &mut Pass<'_, '_>, rows: &[&Task]) -> usize {
+pub(super) fn orphan_of_lost_nodes(pass: &mut PlanPass<'_, '_>, rows: &[&Task]) -> usize {
     let state = pass.draft.state();
     let nodeless = rows.iter().filter(|task| {
         !task.status.state.is_final() && task.node_id.is_some_and(|node| state.node(node).is_none())
@@ -32,9 +32,9 @@ pub(super) fn orphan_of_lost_nodes(pass: &mut Pass<'_, '_>, rows: &[&Task]) -> u
     count
 }
 
-/// Tells a task to stop and to leave nothing behind. While the task may run, its row is kept,
-/// because the row prevents another task from starting beside it.
-pub(super) fn discard(pass: &mut Pass<'_, '_>, task: &Task) {
+/// Marks a task for removal: it stops and leaves nothing behind. While the task may run, its row is
+/// kept, because the row prevents another task from starting beside it.
+pub(super) fn discard(pass: &mut PlanPass<'_, '_>, task: &Task) {
     match predecessor::may_run(pass, task) {
         MayRun::Until(_) => pass.draft.desire(task.id, DesiredState::Remove),
         MayRun::Yes | MayRun::No => pass.draft.discard(task.id),
@@ -43,7 +43,7 @@ pub(super) fn discard(pass: &mut Pass<'_, '_>, task: &Task) {
 
 /// Deletes the rows that are no longer needed. Slots that get their first task in this plan have
 /// none.
-pub(super) fn reap(pass: &mut Pass<'_, '_>, service: ServiceId, rows: &[&Task]) {
+pub(super) fn reap(pass: &mut PlanPass<'_, '_>, service: ServiceId, rows: &[&Task]) {
     let limit = history_limit(pass, service);
     let (mut gone, mut past_limit): (Vec<TaskId>, Vec<TaskId>) = (Vec::new(), Vec::new());
     let mut isolated: Option<Timestamp> = None;
@@ -97,8 +97,8 @@ pub(super) fn reap(pass: &mut Pass<'_, '_>, service: ServiceId, rows: &[&Task]) 
     }
 }
 
-/// Returns the number of ended tasks to keep per slot. A removed service has no history.
-fn history_limit(pass: &Pass<'_, '_>, service: ServiceId) -> usize {
+/// Returns the number of terminated tasks to keep per slot. A removed service has no history.
+fn history_limit(pass: &PlanPass<'_, '_>, service: ServiceId) -> usize {
     if pass.draft.service(service).is_none() {
         return 0;
     }
@@ -116,7 +116,7 @@ mod tests {
 
     use crate::{
         action::Action,
-        plan::{Dirty, IdSource, Input, plan, schedule::fixture},
+        plan::{DirtySet, IdSource, PlanInput, plan, schedule::fixture},
     };
     use muster_types::id::TaskId;
 
@@ -134,11 +134,11 @@ mod tests {
         let task = fixture::task(1, &service, 1, &fixture::node(1));
         let (mut state, liveness) = fixture::cluster([], [task]);
         state.put_service(service);
-        let input = Input {
+        let input = PlanInput {
             state: &state,
             liveness: &liveness,
             now: fixture::NOW,
-            dirty: &Dirty::Everything,
+            dirty: &DirtySet::Everything,
         };
         let planned = plan(input, &mut NoIds);
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Decides which running tasks should move to which nodes, so that nodes that joined or came back
+//! Decides which running tasks should move to which nodes so that nodes that joined or came back
 //! get their share.
 //!
 //! Called when a user requests a rebalance, and by the leader if rebalancing is automatic. This
@@ -7,8 +7,8 @@
 //! the plan that users see.
 //!
 //! The scheduler's own order decides what is better: first the spread of each service over its
-//! preferences and nodes, then the number of tasks on each node. Each move is a strict improvement,
-//! so that repeated rebalances come to an end. One rebalance moves no task twice, and it does not
+//! preferences and nodes, then the number of tasks on each node. Each move is a strict improvement
+//! so that repeated rebalances converge. One rebalance moves no task twice, and it does not
 //! use room that its own moves give back. It chooses only nodes that pass all filters.
 
 use std::{
@@ -32,7 +32,7 @@ use muster_types::{
 use super::{
     predecessor::cannot_run_twice,
     rollout,
-    schedule::{Gain, Placer},
+    schedule::{MoveGain, Placer},
 };
 use crate::{command::Move, liveness::Liveness, state::State};
 
@@ -47,7 +47,7 @@ const QUIET_MIN: Duration = Duration::from_secs(10);
 /// Maximum number of nodes examined in one rebalance. Each costs the leader some hundred
 /// nanoseconds. This is enough for 20,000 services in a cluster of 100 nodes. In a larger cluster,
 /// tasks that are not examined stay where they are.
-const LOOKS_MAX: usize = 2_000_000;
+const NODE_CHECKS_MAX: usize = 2_000_000;
 
 /// Result of a rebalance: its moves, and the reasons why there are not more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,8 +55,8 @@ pub struct Rebalance {
     /// In the order in which they are made. Empty while the rebalance is held.
     pub moves: Vec<Relocation>,
     /// Services with a task that would be better placed elsewhere but stays.
-    pub staying: Vec<(ServiceId, Stays)>,
-    pub held: Option<Held>,
+    pub staying: Vec<(ServiceId, StayReason)>,
+    pub held: Option<HoldReason>,
     /// The search reached a limit.
     pub is_cut: bool,
 }
@@ -73,7 +73,7 @@ pub struct Relocation {
 
 /// Reason why the tasks of a service do not move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-pub enum Stays {
+pub enum StayReason {
     #[error(
         "its tasks cannot run twice at once (host port, writable volume, or --on-isolation stop), so a move would \
          interrupt them"
@@ -93,8 +93,8 @@ pub enum Stays {
 
 /// Reason why no task moves at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Held {
-    /// These nodes are down, or this leader has not heard from them yet. Drained nodes are
+pub enum HoldReason {
+    /// These nodes are down, or this leader has not seen them yet. Drained nodes are
     /// excluded.
     NodesAway(BTreeSet<NodeId>),
     /// Automatic rebalance only: a node came or went too recently.
@@ -103,19 +103,19 @@ pub enum Held {
     Moving,
 }
 
-impl fmt::Display for Held {
+impl fmt::Display for HoldReason {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Held::NodesAway(nodes) => write!(
+            HoldReason::NodesAway(nodes) => write!(
                 out,
-                "{} of the nodes are down or not heard from yet; drain or remove those that will not return",
+                "{} of the nodes are down or have not reported yet; drain or remove those that will not return",
                 nodes.len()
             ),
-            Held::Quiet { until } => write!(
+            HoldReason::Quiet { until } => write!(
                 out,
                 "nodes have come or gone recently; tasks do not move before {until}"
             ),
-            Held::Moving => out.write_str("tasks are moving already"),
+            HoldReason::Moving => out.write_str("tasks are moving already"),
         }
     }
 }
@@ -149,11 +149,11 @@ pub fn rebalance(
         .collect();
     if !away.is_empty() {
         return Rebalance {
-            held: Some(Held::NodesAway(away)),
+            held: Some(HoldReason::NodesAway(away)),
             ..Rebalance::default()
         };
     }
-    let mut search = Search {
+    let mut search = MoveSearch {
         placer: Placer::new(state, liveness, now),
         nodes: state
             .nodes()
@@ -161,24 +161,24 @@ pub fn rebalance(
             .map(|node| node.id)
             .collect(),
         moves_max: moves_max.min(MOVES_MAX),
-        looks: 0,
+        checks: 0,
         found: Rebalance::default(),
     };
-    let services: Vec<Candidate<'_>> = state
+    let services: Vec<RebalanceCandidate<'_>> = state
         .services()
-        .filter_map(|service| Candidate::of(state, service))
+        .filter_map(|service| RebalanceCandidate::of(state, service))
         .collect();
     let (mut movable, barred): (Vec<_>, Vec<_>) = services
         .into_iter()
         .partition(|candidate| candidate.bar.is_none());
-    for gain in [Gain::Spread, Gain::Load] {
+    for gain in [MoveGain::Spread, MoveGain::Load] {
         for candidate in &mut movable {
             search.improve(candidate, gain);
         }
     }
     for candidate in &barred {
         if let Some(bar) = candidate.bar
-            && search.better(candidate, Gain::Load).is_some()
+            && search.better(candidate, MoveGain::Load).is_some()
         {
             search.found.staying.push((candidate.service.id, bar));
         }
@@ -204,9 +204,9 @@ pub fn under_way(state: &State) -> Vec<Relocation> {
 }
 
 /// Returns the moves that the leader makes by itself, if this is enabled. It moves a few tasks at a
-/// time and waits until they have moved. `nodes_changed` is the time when a node last came or went,
+/// time and waits until they have moved. `nodes_changed` is the time when a node last came or went
 /// so that an unstable node attracts no tasks. A task of another service that finds no node does
-/// not delay the moves. A task of the same service does ([`Stays::NotReady`]).
+/// not delay the moves. A task of the same service does ([`StayReason::NotReady`]).
 #[must_use]
 pub fn automatic(
     state: &State,
@@ -225,27 +225,27 @@ pub fn automatic(
         ..Rebalance::default()
     };
     if now < nodes_changed + QUIET_MIN {
-        return held(Held::Quiet {
+        return held(HoldReason::Quiet {
             until: nodes_changed + QUIET_MIN,
         });
     }
     if !under_way(state).is_empty() {
-        return held(Held::Moving);
+        return held(HoldReason::Moving);
     }
     rebalance(state, liveness, now, MOVES_AUTO_MAX)
 }
 
 /// A replicated service and the nodes on which its tasks serve.
-struct Candidate<'a> {
+struct RebalanceCandidate<'a> {
     service: &'a Service,
-    bar: Option<Stays>,
+    bar: Option<StayReason>,
     /// Tasks that were not moved yet, by node.
     tasks: BTreeMap<NodeId, Vec<&'a Task>>,
     /// Number of all tasks by node. Moved tasks count at their destination.
     counts: BTreeMap<NodeId, usize>,
 }
 
-impl<'a> Candidate<'a> {
+impl<'a> RebalanceCandidate<'a> {
     fn of(state: &'a State, service: &'a Service) -> Option<Self> {
         // A job's task would start from the beginning elsewhere.
         if service.spec.mode.is_global() || service.spec.mode.is_job() {
@@ -269,7 +269,7 @@ impl<'a> Candidate<'a> {
         }
         let is_pinned = current().any(|task| crate::volumes::is_pinned(state, task));
         let bar = if is_pinned {
-            Some(Stays::Volume)
+            Some(StayReason::Volume)
         } else {
             bar(service, current())
         };
@@ -288,7 +288,7 @@ impl<'a> Candidate<'a> {
 
 /// Returns why the service's tasks, which are made from `template`, must not move. Moves do not run
 /// beside a rollout, and they start the new task before the old one stops.
-pub(super) fn stays(service: &Service, template: &Template) -> Option<Stays> {
+pub(super) fn stays(service: &Service, template: &Template) -> Option<StayReason> {
     match service.rollout.as_deref().map(|rollout| rollout.state) {
         None | Some(RolloutState::Completed | RolloutState::RollbackCompleted) => {}
         Some(
@@ -296,15 +296,15 @@ pub(super) fn stays(service: &Service, template: &Template) -> Option<Stays> {
             | RolloutState::Paused
             | RolloutState::RollbackStarted
             | RolloutState::RollbackPaused,
-        ) => return Some(Stays::Rollout),
+        ) => return Some(StayReason::Rollout),
     }
     if cannot_run_twice(template) {
-        return Some(Stays::CannotRunTwice);
+        return Some(StayReason::CannotRunTwice);
     }
-    (rollout::config(service).order == UpdateOrder::StopFirst).then_some(Stays::StopFirst)
+    (rollout::config(service).order == UpdateOrder::StopFirst).then_some(StayReason::StopFirst)
 }
 
-fn bar<'a>(service: &Service, current: impl Iterator<Item = &'a Task>) -> Option<Stays> {
+fn bar<'a>(service: &Service, current: impl Iterator<Item = &'a Task>) -> Option<StayReason> {
     if let Some(bar) = stays(service, &service.template) {
         return Some(bar);
     }
@@ -314,26 +314,26 @@ fn bar<'a>(service: &Service, current: impl Iterator<Item = &'a Task>) -> Option
         let is_ready = task.status.state == TaskState::Running
             && task.template_version == service.template_version;
         if task.moves_to.is_some() {
-            return Some(Stays::Moving);
+            return Some(StayReason::Moving);
         }
         if !is_ready || !seen.insert(task.slot) {
-            bar = Some(Stays::NotReady);
+            bar = Some(StayReason::NotReady);
         }
     }
     bar
 }
 
-struct Search<'a> {
+struct MoveSearch<'a> {
     placer: Placer<'a>,
     /// Nodes that take tasks.
     nodes: Vec<NodeId>,
     moves_max: usize,
-    looks: usize,
+    checks: usize,
     found: Rebalance,
 }
 
-impl<'a> Search<'a> {
-    fn improve(&mut self, candidate: &mut Candidate<'a>, gain: Gain) {
+impl<'a> MoveSearch<'a> {
+    fn improve(&mut self, candidate: &mut RebalanceCandidate<'a>, gain: MoveGain) {
         while !self.found.is_cut
             && let Some((task, to)) = self.better(candidate, gain)
         {
@@ -363,12 +363,16 @@ impl<'a> Search<'a> {
 
     /// Returns the first task that is better placed elsewhere, starting with the fullest node.
     /// Tasks on one node are equivalent. The highest slot goes first.
-    fn better(&mut self, candidate: &Candidate<'a>, gain: Gain) -> Option<(&'a Task, NodeId)> {
+    fn better(
+        &mut self,
+        candidate: &RebalanceCandidate<'a>,
+        gain: MoveGain,
+    ) -> Option<(&'a Task, NodeId)> {
         if !self.may_improve(candidate, gain) {
             return None;
         }
-        self.looks += self.nodes.len();
-        if self.looks > LOOKS_MAX {
+        self.checks += self.nodes.len();
+        if self.checks > NODE_CHECKS_MAX {
             self.found.is_cut = true;
             return None;
         }
@@ -397,15 +401,15 @@ impl<'a> Search<'a> {
 
     /// Returns false if no task can be better placed. This cheap check avoids a ranking for most
     /// services of a balanced cluster.
-    fn may_improve(&mut self, candidate: &Candidate<'_>, gain: Gain) -> bool {
+    fn may_improve(&mut self, candidate: &RebalanceCandidate<'_>, gain: MoveGain) -> bool {
         let template = &candidate.service.template;
         let is_spread_out = candidate.counts.values().all(|count| *count <= 1);
         if !template.spec.placement.preferences.is_empty() || !is_spread_out {
             return true;
         }
         match gain {
-            Gain::Spread => false,
-            Gain::Load => {
+            MoveGain::Spread => false,
+            MoveGain::Load => {
                 let least = self
                     .nodes
                     .iter()

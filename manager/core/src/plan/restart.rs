@@ -1,4 +1,4 @@
-//! Decides whether a task that ended by itself is followed by another, and after which pause.
+//! Decides whether a task that exited by itself is followed by another, and after which delay.
 
 use std::time::Duration;
 
@@ -10,32 +10,32 @@ use muster_types::{
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum AfterEnd {
+pub(super) enum AfterExit {
     Restart {
-        pause: Duration,
+        restart_delay: Duration,
         record: RestartRecord,
     },
     /// The slot stays as it is until the template changes.
-    Stay(Why),
+    Stay(NoRestartReason),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Why {
-    /// The restart condition excludes a restart after such an end.
+pub(super) enum NoRestartReason {
+    /// The restart condition excludes a restart after such an exit.
     Condition,
     AttemptsUsedUp {
         max_attempts: u32,
     },
 }
 
-/// Returns what follows `task`, which has ended by itself.
-pub(super) fn after_end(task: &Task, now: Timestamp) -> AfterEnd {
+/// Returns what follows `task`, which has exited by itself.
+pub(super) fn after_exit(task: &Task, now: Timestamp) -> AfterExit {
     match task.status.state {
         // The managers did not stop this task. Its agent did because it was cut off, its engine was
         // stopped, or its node was removed. None of these is a failure of the task.
         TaskState::Shutdown | TaskState::Orphaned => {
-            return AfterEnd::Restart {
-                pause: Duration::ZERO,
+            return AfterExit::Restart {
+                restart_delay: Duration::ZERO,
                 record: task.restarts.clone(),
             };
         }
@@ -53,7 +53,7 @@ pub(super) fn after_end(task: &Task, now: Timestamp) -> AfterEnd {
     }
     let policy = &task.template.spec.restart;
     if !wants_restart(policy.condition, task.status.state) {
-        return AfterEnd::Stay(Why::Condition);
+        return AfterExit::Stay(NoRestartReason::Condition);
     }
     let recent = recent_attempts(policy, &task.restarts, task.status.at);
     let used = if policy.window.is_zero() {
@@ -62,16 +62,16 @@ pub(super) fn after_end(task: &Task, now: Timestamp) -> AfterEnd {
         count(&recent)
     };
     if let Some(max_attempts) = policy.max_attempts.filter(|max| used >= *max) {
-        return AfterEnd::Stay(Why::AttemptsUsedUp { max_attempts });
+        return AfterExit::Stay(NoRestartReason::AttemptsUsedUp { max_attempts });
     }
     again(task, now)
 }
 
 /// Returns one more attempt, regardless of the restart condition and the maximum number of
 /// attempts.
-pub(super) fn again(task: &Task, now: Timestamp) -> AfterEnd {
+pub(super) fn again(task: &Task, now: Timestamp) -> AfterExit {
     let policy = &task.template.spec.restart;
-    // Quick ends without an error are as much of a loop as crashes if they keep recurring.
+    // Quick exits without an error are as much of a loop as crashes if they keep recurring.
     let owed = if ran_stably(&task.status) {
         0
     } else {
@@ -82,11 +82,11 @@ pub(super) fn again(task: &Task, now: Timestamp) -> AfterEnd {
     recent.push(now);
     let skipped = recent.len().saturating_sub(RestartRecord::RECENT_MAX);
     recent.drain(..skipped);
-    AfterEnd::Restart {
-        pause: policy
+    AfterExit::Restart {
+        restart_delay: policy
             .delay
             .unwrap_or_else(|| RestartPolicy::backoff(failures))
-            .max(pause_min(task, failures)),
+            .max(delay_min(task, failures)),
         record: RestartRecord {
             failures,
             attempts: task.restarts.attempts.saturating_add(1),
@@ -110,10 +110,10 @@ pub(super) fn carried(task: &Task, now: Timestamp) -> RestartRecord {
     }
 }
 
-/// Returns the minimum pause before the next attempt. Each start of a crash loop adds a few entries
+/// Returns the minimum delay before the next attempt. Each start of a crash loop adds a few entries
 /// to the log. From the second failure in a row on, starts are at least [`RestartPolicy::LOOP_MIN`]
-/// apart, whatever pause was requested.
-fn pause_min(task: &Task, failures: u32) -> Duration {
+/// apart, whatever delay was requested.
+fn delay_min(task: &Task, failures: u32) -> Duration {
     let started_at = task
         .start_after
         .unwrap_or(task.created_at)
@@ -125,20 +125,20 @@ fn pause_min(task: &Task, failures: u32) -> Duration {
     }
 }
 
-fn wants_restart(condition: RestartCondition, ended: TaskState) -> bool {
+fn wants_restart(condition: RestartCondition, terminated: TaskState) -> bool {
     match condition {
         RestartCondition::None => false,
-        RestartCondition::OnFailure => ended.is_failure(),
+        RestartCondition::OnFailure => terminated.is_failure(),
         RestartCondition::Any => true,
     }
 }
 
-/// Returns the attempts in the window before the task's end. Counting from the end keeps the result
+/// Returns the attempts in the window before the task's exit. Counting from the exit keeps the result
 /// stable while nothing happens.
 fn recent_attempts(
     policy: &RestartPolicy,
     record: &RestartRecord,
-    ended_at: Timestamp,
+    exited_at: Timestamp,
 ) -> Vec<Timestamp> {
     if policy.window.is_zero() {
         return Vec::new();
@@ -147,7 +147,7 @@ fn recent_attempts(
         .recent
         .iter()
         .copied()
-        .filter(|attempt| ended_at.since(*attempt) < policy.window)
+        .filter(|attempt| exited_at.since(*attempt) < policy.window)
         .collect()
 }
 
@@ -170,8 +170,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Returns a task that ran for `ran` and ended at 1,000 s.
-    fn ended(
+    /// Returns a task that ran for `ran` and terminated at 1,000 s.
+    fn terminated(
         policy: RestartPolicy,
         state: TaskState,
         ran: Duration,
@@ -191,10 +191,13 @@ mod tests {
         task
     }
 
-    fn pause(task: &Task) -> Option<(Duration, u32)> {
-        match after_end(task, task.status.at) {
-            AfterEnd::Restart { pause, record } => Some((pause, record.failures)),
-            AfterEnd::Stay(_) => None,
+    fn restart_delay(task: &Task) -> Option<(Duration, u32)> {
+        match after_exit(task, task.status.at) {
+            AfterExit::Restart {
+                restart_delay,
+                record,
+            } => Some((restart_delay, record.failures)),
+            AfterExit::Stay(_) => None,
         }
     }
 
@@ -209,20 +212,20 @@ mod tests {
     #[test]
     fn a_stable_run_resets_the_failures_before_it() {
         let policy = RestartPolicy::default();
-        let short = ended(
+        let short = terminated(
             policy.clone(),
             TaskState::Failed,
             RestartPolicy::STABLE_AFTER - SECOND,
             failed(4),
         );
-        assert_eq!(pause(&short), Some((SECOND * 8, 5)));
-        let long = ended(
+        assert_eq!(restart_delay(&short), Some((SECOND * 8, 5)));
+        let long = terminated(
             policy,
             TaskState::Failed,
             RestartPolicy::STABLE_AFTER,
             failed(4),
         );
-        assert_eq!(pause(&long), Some((SECOND / 2, 1)));
+        assert_eq!(restart_delay(&long), Some((SECOND / 2, 1)));
     }
 
     #[test]
@@ -232,7 +235,7 @@ mod tests {
             ..RestartPolicy::default()
         };
         assert_eq!(
-            pause(&ended(policy, TaskState::Failed, SECOND, failed(9))),
+            restart_delay(&terminated(policy, TaskState::Failed, SECOND, failed(9))),
             Some((SECOND * 3, 10))
         );
     }
@@ -244,14 +247,14 @@ mod tests {
             ..RestartPolicy::default()
         };
         let crashed = |failures| {
-            let mut task = ended(
+            let mut task = terminated(
                 policy.clone(),
                 TaskState::Failed,
                 Duration::ZERO,
                 failed(failures),
             );
             task.start_after = Some(Timestamp::from_millis(task.status.at.millis() - 300));
-            pause(&task).map(|(pause, _)| pause)
+            restart_delay(&task).map(|(restart_delay, _)| restart_delay)
         };
         assert_eq!(
             crashed(0),
@@ -271,13 +274,13 @@ mod tests {
                 ..RestartPolicy::default()
             };
             for state in [TaskState::Orphaned, TaskState::Shutdown] {
-                let lost = ended(policy.clone(), state, SECOND, failed(4));
-                let again = AfterEnd::Restart {
-                    pause: Duration::ZERO,
+                let lost = terminated(policy.clone(), state, SECOND, failed(4));
+                let again = AfterExit::Restart {
+                    restart_delay: Duration::ZERO,
                     record: failed(4),
                 };
                 assert_eq!(
-                    after_end(&lost, lost.status.at),
+                    after_exit(&lost, lost.status.at),
                     again,
                     "{condition} {state}"
                 );
@@ -286,13 +289,13 @@ mod tests {
     }
 
     #[test]
-    fn the_restart_condition_depends_on_how_the_task_ended() {
+    fn the_restart_condition_depends_on_how_the_task_exited() {
         let after = |condition, state| {
             let policy = RestartPolicy {
                 condition,
                 ..RestartPolicy::default()
             };
-            pause(&ended(policy, state, SECOND, failed(0))).is_some()
+            restart_delay(&terminated(policy, state, SECOND, failed(0))).is_some()
         };
         assert!(after(RestartCondition::Any, TaskState::Complete));
         assert!(after(RestartCondition::OnFailure, TaskState::Rejected));
@@ -313,16 +316,16 @@ mod tests {
             attempts: 2,
             recent: vec![at(900), at(995)],
         };
-        let task = |window| ended(policy(window), TaskState::Failed, SECOND, record.clone());
-        let used_up = AfterEnd::Stay(Why::AttemptsUsedUp { max_attempts: 2 });
-        assert_eq!(after_end(&task(Duration::ZERO), at(1_000)), used_up);
-        assert_eq!(after_end(&task(SECOND * 200), at(1_000)), used_up);
+        let task = |window| terminated(policy(window), TaskState::Failed, SECOND, record.clone());
+        let used_up = AfterExit::Stay(NoRestartReason::AttemptsUsedUp { max_attempts: 2 });
+        assert_eq!(after_exit(&task(Duration::ZERO), at(1_000)), used_up);
+        assert_eq!(after_exit(&task(SECOND * 200), at(1_000)), used_up);
         assert_eq!(
-            after_end(&task(SECOND * 200), at(9_000)),
+            after_exit(&task(SECOND * 200), at(9_000)),
             used_up,
-            "the answer does not change with time"
+            "the result does not change with time"
         );
-        let AfterEnd::Restart { record, .. } = after_end(&task(SECOND * 50), at(1_000)) else {
+        let AfterExit::Restart { record, .. } = after_exit(&task(SECOND * 50), at(1_000)) else {
             panic!("one is left")
         };
         assert_eq!(
@@ -336,7 +339,7 @@ mod tests {
     fn a_task_that_ran_stably_passes_no_failures_on() {
         let now = Timestamp::from_millis(1_000_000);
         let running_for = |ran| {
-            let mut task = ended(RestartPolicy::default(), TaskState::Running, ran, failed(3));
+            let mut task = terminated(RestartPolicy::default(), TaskState::Running, ran, failed(3));
             task.status.at = now;
             carried(&task, now).failures
         };

@@ -1,7 +1,7 @@
-//! Settings of a service's rollout, and simple questions about it that several stages ask.
+//! Settings of a service's rollout, and simple queries on it that several stages use.
 
 use muster_types::{
-    rollout::{Rollout, RolloutState, Trust, UpdateConfig, UpdateOrder},
+    rollout::{Rollout, RolloutConfidence, RolloutState, UpdateConfig, UpdateOrder},
     service::Service,
 };
 
@@ -34,7 +34,7 @@ pub(super) fn order(service: &Service) -> UpdateOrder {
     }
 }
 
-pub(super) fn is_over(rollout: &Rollout) -> bool {
+pub(crate) fn is_over(rollout: &Rollout) -> bool {
     match rollout.state {
         RolloutState::Completed | RolloutState::RollbackCompleted => true,
         RolloutState::Updating
@@ -51,11 +51,11 @@ pub(super) fn is_paused(rollout: &Rollout) -> bool {
 
 /// Returns whether an update waits for the promotion of its canaries. Until then, new slots get the
 /// previous version.
-pub(super) fn waits_for_canaries(service: &Service) -> bool {
+pub(crate) fn waits_for_canaries(service: &Service) -> bool {
     service.rollout.as_deref().is_some_and(|rollout| {
         service.spec.update.canary > 0
             && !rollout.state.is_rollback()
-            && rollout.trust < Trust::Promoted
+            && rollout.trust < RolloutConfidence::Promoted
             && !is_over(rollout)
     })
 }

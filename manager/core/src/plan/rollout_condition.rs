@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use muster_types::{
+    canary::AnalysisState,
     rollout::{FailureAction, Rollout, RolloutFailure, UpdateConfig},
     service::Service,
     task::Task,
@@ -14,7 +15,7 @@ use muster_types::{
 use super::{
     canary,
     monitor::{window, window_end},
-    pass::Pass,
+    pass::PlanPass,
     rollout::{config, waits_for_canaries},
     slot_state::{ClassifiedSlot, SlotState, has_finished},
     unplaceable,
@@ -25,7 +26,7 @@ use super::{
 /// Time that a task usually needs to become ready, including the image pull.
 const SEEN_MIN: Duration = Duration::from_secs(60);
 
-/// Tells whether a moving rollout continues. The names follow the conditions of a Deployment in
+/// Indicates whether a moving rollout continues. The names follow the conditions of a Deployment in
 /// Kubernetes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RolloutCondition {
@@ -40,7 +41,7 @@ pub(super) enum RolloutCondition {
 
 /// Returns the rollout, updated with what has happened since.
 pub(super) fn record(
-    pass: &Pass<'_, '_>,
+    pass: &PlanPass<'_, '_>,
     service: &Service,
     rollout: &Rollout,
     slots: &[ClassifiedSlot<'_, '_>],
@@ -115,9 +116,9 @@ pub(super) fn failed_count(rollout: &Rollout, slots: &[ClassifiedSlot<'_, '_>]) 
         .count()
 }
 
-/// Returns the condition of the rollout. Asks for another look when a window or the deadline ends.
+/// Returns the condition of the rollout. Schedules another pass when a window or the deadline expires.
 pub(super) fn condition(
-    pass: &mut Pass<'_, '_>,
+    pass: &mut PlanPass<'_, '_>,
     service: &Service,
     rollout: &Rollout,
     slots: &[ClassifiedSlot<'_, '_>],
@@ -199,11 +200,11 @@ pub(super) fn watched_until(
     latest
 }
 
-/// Returns the progress deadline. It excludes the pause after a slot, the monitor window and time
+/// Returns the progress deadline. It excludes the delay after a slot, the monitor window and time
 /// without a leader. After such time, the rollout is observed for at most [`SEEN_MIN`] before it is
-/// judged. More would let frequent leader changes postpone the end for ever.
+/// judged. More would let frequent leader changes postpone the deadline for ever.
 fn deadline(
-    pass: &Pass<'_, '_>,
+    pass: &PlanPass<'_, '_>,
     config: &UpdateConfig,
     rollout: &Rollout,
     slots: &[ClassifiedSlot<'_, '_>],
@@ -220,7 +221,12 @@ fn deadline(
         config.delay.max(watched)
     };
     let seen = pass.liveness.lived_since() + allowance + span.min(SEEN_MIN);
-    Some((rollout.progressed_at + allowance + span).max(seen))
+    let analysis = config
+        .analysis
+        .filter(|_| matches!(rollout.analysis, Some(AnalysisState::Running { .. })))
+        .map(|analysis| analysis.duration)
+        .unwrap_or_default();
+    Some((rollout.progressed_at + allowance + analysis + span).max(seen))
 }
 
 pub(super) fn failed_too_many(

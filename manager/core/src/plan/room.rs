@@ -4,16 +4,16 @@ use muster_types::{
     id::TaskId,
     rollout::UpdateOrder,
     task::Task,
-    waiting::{Refusal, VolumeObstacle, WaitingOn},
+    waiting::{FilterFailure, VolumeObstacle, WaitingOn},
 };
 
-use super::{disruption::disruption, pass::Pass, rollout, schedule::Placer};
+use super::{disruption::disruption, pass::PlanPass, rollout, schedule::Placer};
 
 /// Stops the slot's old tasks if the new one could take their place. Otherwise they continue to
 /// serve. This is necessary because updates start the new task first by default, and full nodes
 /// have no room for it. Called once it is known that `id` gets no node in this pass.
 pub(super) fn make_room(
-    pass: &mut Pass<'_, '_>,
+    pass: &mut PlanPass<'_, '_>,
     placer: &mut Placer<'_>,
     id: TaskId,
     waiting: &WaitingOn,
@@ -51,7 +51,7 @@ pub(super) fn make_room(
 }
 
 /// Returns false if the next task waits for an address that the old one does not have.
-fn frees_address(pass: &Pass<'_, '_>, old: &Task, waiting: &WaitingOn) -> bool {
+fn frees_address(pass: &PlanPass<'_, '_>, old: &Task, waiting: &WaitingOn) -> bool {
     let WaitingOn::NoAddress { network, .. } = waiting else {
         return true;
     };
@@ -61,12 +61,12 @@ fn frees_address(pass: &Pass<'_, '_>, old: &Task, waiting: &WaitingOn) -> bool {
 
 fn lacks_room(waiting: &WaitingOn) -> bool {
     match waiting {
-        WaitingOn::NoSuitableNode { refusals, .. } => {
-            refusals.iter().any(|(_, refusal)| is_about_room(refusal))
-        }
+        WaitingOn::NoSuitableNode { rejections, .. } => rejections
+            .iter()
+            .any(|(_, rejection)| is_about_room(rejection)),
         WaitingOn::NoAddress { .. } => true,
         WaitingOn::Volume { obstacle, .. } => {
-            matches!(&**obstacle, VolumeObstacle::Node { refusal, .. } if is_about_room(refusal))
+            matches!(&**obstacle, VolumeObstacle::Node { rejection, .. } if is_about_room(rejection))
         }
         WaitingOn::NoNodes
         | WaitingOn::RestartDelay { .. }
@@ -78,20 +78,20 @@ fn lacks_room(waiting: &WaitingOn) -> bool {
     }
 }
 
-fn is_about_room(refusal: &Refusal) -> bool {
-    match refusal {
-        Refusal::Cpu { .. }
-        | Refusal::Memory { .. }
-        | Refusal::HostPort(_)
-        | Refusal::MaxReplicas(_) => true,
-        Refusal::NodeDown
-        | Refusal::NodeUnknown
-        | Refusal::NodePaused
-        | Refusal::NodeDrained
-        | Refusal::EngineUnavailable(_)
-        | Refusal::Constraint(_)
-        | Refusal::Platform(_)
-        | Refusal::NetworksUnavailable(_)
-        | Refusal::TooOld => false,
+fn is_about_room(rejection: &FilterFailure) -> bool {
+    match rejection {
+        FilterFailure::Cpu { .. }
+        | FilterFailure::Memory { .. }
+        | FilterFailure::HostPort(_)
+        | FilterFailure::MaxReplicas(_) => true,
+        FilterFailure::NodeDown
+        | FilterFailure::NodeUnknown
+        | FilterFailure::NodePaused
+        | FilterFailure::NodeDrained
+        | FilterFailure::EngineUnavailable(_)
+        | FilterFailure::Constraint(_)
+        | FilterFailure::Platform(_)
+        | FilterFailure::NetworksUnavailable(_)
+        | FilterFailure::TooOld => false,
     }
 }

@@ -5,8 +5,8 @@
 //!
 //! Invariants:
 //! - A node is chosen only if every filter passes with the draft's own placements counted.
-//! - The same draft yields the same node, whatever was asked before.
-//! - A refusal is the value that the filter itself returned.
+//! - The same draft yields the same node, whatever was queried before.
+//! - A rejection is the value that the filter itself returned.
 //!
 //! Deliberately not known here: why a task is wanted, which task it replaces, and whether the plan
 //! is carried out.
@@ -36,7 +36,7 @@ mod properties;
 mod tests;
 
 use super::pins;
-use muster_types::waiting::VolumeObstacle;
+use muster_types::{volume::Pinning, waiting::VolumeObstacle};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -48,42 +48,59 @@ use muster_types::{
     service::Service,
     task::{Slot, Task, Template},
     time::Timestamp,
-    waiting::{Refusal, WaitingOn},
+    waiting::{FilterFailure, WaitingOn},
 };
 
 use self::{
-    focus::Focus,
+    focus::ServiceCache,
     footprint::Footprint,
-    offer::Want,
+    offer::PlacementRequest,
     ranking::Ranking,
-    seats::{Seat, Seats},
+    seats::{NodeSeat, NodeSeats},
     service_use::ServiceUse,
 };
-pub use self::{score::Gain, start::Start};
+pub use self::{score::MoveGain, start::StartCondition};
 use super::draft::Draft;
 use crate::{
     liveness::Liveness,
+    operations::moves,
     state::{State, counts::NodeUse},
 };
 
 /// Returns whether the node may get a task of this service, regardless of its free resources. This
-/// determines the slots of a global service. A node that is down, paused, not heard from or without
-/// its engine is refused a *new* task. Only a drained node, or one that no longer meets a
+/// determines the slots of a global service. A node that is down, paused, not seen yet or without
+/// its engine is rejected a *new* task. Only a drained node, or one that no longer meets a
 /// constraint, should lose a task that it runs.
 pub fn eligible(
     state: &State,
     liveness: &Liveness,
     service: &Service,
     node: &Node,
-) -> Result<(), Refusal> {
+) -> Result<(), FilterFailure> {
     filter::fitness(
-        &Want {
+        &PlacementRequest {
             template: &service.template,
             state,
         },
         node,
         liveness.of(node.id),
     )
+}
+
+/// Returns why no node is [`eligible`] for the service, or `None` if one is.
+pub(crate) fn none_eligible(
+    state: &State,
+    liveness: &Liveness,
+    service: &Service,
+) -> Option<WaitingOn> {
+    let rejections = state
+        .nodes()
+        .map(|node| eligible(state, liveness, service, node).err());
+    let rejections: Vec<FilterFailure> = rejections.collect::<Option<_>>()?;
+    Some(WaitingOn::NoSuitableNode {
+        nodes: u32::try_from(rejections.len()).unwrap_or(u32::MAX),
+        rejections: explain::tally(rejections.into_iter()),
+    })
 }
 
 /// Returns whether `node` can take another task for the slot of `present`, made from the same
@@ -94,9 +111,9 @@ pub fn accepts(
     service: &Service,
     present: &Task,
     node: NodeId,
-) -> Result<(), Refusal> {
+) -> Result<(), FilterFailure> {
     let Some(row) = draft.node(node) else {
-        return Err(Refusal::NodeDown);
+        return Err(FilterFailure::NodeDown);
     };
     let mut in_use = NodeUse::default();
     let mut replicas = 0;
@@ -105,12 +122,12 @@ pub fn accepts(
         let is_other = footprint.service == service.id && footprint.slot != present.slot;
         replicas += u32::from(footprint.active && is_other);
     }
-    let seat = Seat {
+    let seat = NodeSeat {
         node: row,
         state: liveness.of(node),
         in_use,
     };
-    let want = Want {
+    let want = PlacementRequest {
         template: &present.template,
         state: draft.state(),
     };
@@ -118,12 +135,16 @@ pub fn accepts(
 }
 
 /// Checks that the node meets the constraints of the template.
-pub fn meets_constraints(state: &State, template: &Template, node: &Node) -> Result<(), Refusal> {
-    filter::constraints(&Want { template, state }, node)
+pub fn meets_constraints(
+    state: &State,
+    template: &Template,
+    node: &Node,
+) -> Result<(), FilterFailure> {
+    filter::constraints(&PlacementRequest { template, state }, node)
 }
 
 /// Maximum number of services whose rankings are kept. One ranking takes about a megabyte per
-/// 10,000 nodes. Tests keep two, so that they see a ranking dropped and made again.
+/// 10,000 nodes. Tests keep two, so they see a ranking dropped and made again.
 const FOCUSES_MAX: usize = if cfg!(test) { 2 } else { 32 };
 
 /// Placements of one pass over one state.
@@ -142,11 +163,11 @@ pub struct Placer<'a> {
     /// Tasks that a rebalance moves away. They hold their room until they have moved.
     moved: Vec<(TaskId, Footprint)>,
     /// None until there is a task to place.
-    seats: Option<Seats<'a>>,
+    seats: Option<NodeSeats<'a>>,
     /// None until a service needs it.
     common: Option<Ranking>,
-    /// Services that were asked about recently, the latest at the end. At most [`FOCUSES_MAX`].
-    focuses: Vec<Focus<'a>>,
+    /// Services that were queried recently, the latest at the end. At most [`FOCUSES_MAX`].
+    focuses: Vec<ServiceCache<'a>>,
 }
 
 impl<'a> Placer<'a> {
@@ -169,7 +190,7 @@ impl<'a> Placer<'a> {
     /// Returns the best node for the next task in `slot`, which is made from `template`. The task
     /// counts as placed once the draft says so. Tasks that are in the slot now are treated as
     /// leaving. They count neither towards the node's replica limit nor towards the spread. They
-    /// hold their resources until they have ended. Their host ports are taken only for a task that
+    /// hold their resources until they have terminated. Their host ports are taken only for a task that
     /// starts immediately.
     ///
     /// `draft` must be the same in every call, and it must be based on the state of this placer.
@@ -179,20 +200,40 @@ impl<'a> Placer<'a> {
         service: &Service,
         template: &Arc<Template>,
         slot: Slot,
-        start: Start,
+        start: StartCondition,
     ) -> Result<NodeId, WaitingOn> {
         self.read_on(draft);
         let Some((volume, node)) = draft.pins().locate(service, template, slot)? else {
             return self.decide(service, template, slot, start);
         };
-        let placed = self.decide_among(service, template, (slot, Some(node)), start);
-        if let Err(WaitingOn::NoSuitableNode { refusals, .. }) = &placed
-            && let Some((_, refusal)) = refusals.first()
+        let mut mounted = crate::volumes::of_slot(service, template, slot);
+        if let Some(held) = mounted
+            .find(|one| one.pinning != Pinning::Never && self.state.operations().holds(&one.name))
         {
-            let (node, refusal) = (crate::volumes::node_name(self.state, node), refusal.clone());
+            return Err(pins::waiting(&held.name, VolumeObstacle::Held));
+        }
+        let mut placed = self.decide_among(service, template, slot, Some((node, false)), start);
+        if placed.is_err() && moves::may_stay(self.state, service, slot, node) {
+            let mut unconstrained = Template::clone(template);
+            unconstrained.spec.placement.constraints.clear();
+            placed = self.decide_among(
+                service,
+                &Arc::new(unconstrained),
+                slot,
+                Some((node, true)),
+                start,
+            );
+        }
+        if let Err(WaitingOn::NoSuitableNode { rejections, .. }) = &placed
+            && let Some((_, rejection)) = rejections.first()
+        {
+            let (node, rejection) = (
+                crate::volumes::node_name(self.state, node),
+                rejection.clone(),
+            );
             return Err(pins::waiting(
                 &volume,
-                VolumeObstacle::Node { node, refusal },
+                VolumeObstacle::Node { node, rejection },
             ));
         }
         draft.pins().check_writers(service, template, slot, node)?;
@@ -200,7 +241,7 @@ impl<'a> Placer<'a> {
     }
 
     /// Returns whether the node of `present` would fit another task of its slot, made from
-    /// `template`, once `present` and the slot's other leaving tasks there have ended.
+    /// `template`, once `present` and the slot's other leaving tasks there have terminated.
     pub fn would_do_without(
         &mut self,
         draft: &Draft<'_>,
@@ -231,7 +272,7 @@ impl<'a> Placer<'a> {
         present: &Task,
     ) -> bool {
         self.read_on(draft);
-        // An ended task takes no room.
+        // An terminated task takes no room.
         let Some(footprint) = Footprint::of(present) else {
             return true;
         };
@@ -247,7 +288,7 @@ impl<'a> Placer<'a> {
     }
 
     /// Returns a node where `task` is better placed according to the score.
-    pub fn better_for(&mut self, service: &Service, task: &Task, gain: Gain) -> Option<NodeId> {
+    pub fn better_for(&mut self, service: &Service, task: &Task, gain: MoveGain) -> Option<NodeId> {
         let own = self.footprints_of(service.id, task.slot);
         let (seats, focus, _) = self.focus_on(service.id);
         let present = seats.index_of(task.node_id?)?;
@@ -271,14 +312,59 @@ impl<'a> Placer<'a> {
                 ..task.clone()
             }),
         );
+        self.keep_room(task.id, before);
+    }
+
+    /// Keeps the room of a task without a node free at the volume that an operation holds.
+    pub(super) fn keep_room_at_held_volume(&mut self, task: &Task) {
+        let state = self.state;
+        let mut held = state
+            .operations()
+            .active
+            .iter()
+            .filter(|one| one.holds_volumes());
+        let own = held.find(|one| {
+            crate::volumes::of_task(state, task).any(|mounted| {
+                mounted.pinning != Pinning::Never && one.spec.has_volume(&mounted.name)
+            })
+        });
+        if let Some(footprint) = own.and_then(|one| {
+            Footprint::of(&Task {
+                node_id: one.source,
+                ..task.clone()
+            })
+        }) {
+            self.keep_room(task.id, footprint);
+        }
+    }
+
+    fn keep_room(&mut self, task: TaskId, footprint: Footprint) {
         let left = Footprint {
             active: false,
-            ..before
+            ..footprint
         };
         if let Some(seats) = &mut self.seats {
             count(seats, &mut self.focuses, &left, true);
         }
-        self.moved.push((task.id, left));
+        self.moved.push((task, left));
+    }
+
+    /// Counts a successor of `task` on the node, if it fits there.
+    pub(crate) fn reserve(&mut self, task: &Task, node: NodeId) -> Result<(), FilterFailure> {
+        let (seats, focus, _) = self.focus_on(task.service_id);
+        let seat = seats.at(seats.index_of(node).ok_or(FilterFailure::NodeDown)?);
+        filter::check(
+            &seats.want(&task.template),
+            &seat.offer(focus.in_use.on(node)),
+        )?;
+        self.note(
+            task.id,
+            Some(&Task {
+                node_id: Some(node),
+                ..task.clone()
+            }),
+        );
+        Ok(())
     }
 
     /// Returns how many tasks of all services should run on the node.
@@ -342,29 +428,32 @@ impl<'a> Placer<'a> {
         service: &Service,
         template: &Arc<Template>,
         slot: Slot,
-        start: Start,
+        start: StartCondition,
     ) -> Result<NodeId, WaitingOn> {
         let only = match slot {
             Slot::Number(_) => None,
-            Slot::Node(node) => Some(node),
+            Slot::Node(node) => Some((node, false)),
         };
-        self.decide_among(service, template, (slot, only), start)
+        self.decide_among(service, template, slot, only, start)
     }
 
-    /// `only` is the node that the task must run on, if there is one.
+    /// `only` is the node that the task must run on, if there is one, and whether its availability is ignored.
     fn decide_among(
         &mut self,
         service: &Service,
         template: &Arc<Template>,
-        (slot, only): (Slot, Option<NodeId>),
-        start: Start,
+        slot: Slot,
+        only: Option<(NodeId, bool)>,
+        start: StartCondition,
     ) -> Result<NodeId, WaitingOn> {
         let own = self.footprints_of(service.id, slot);
         let (seats, focus, common) = self.focus_on(service.id);
         focus.in_use.set_aside(own, seats);
         match start {
-            Start::AtOnce => {}
-            Start::AfterPredecessor | Start::At(_) => focus.in_use.set_ports_aside(seats),
+            StartCondition::AtOnce => {}
+            StartCondition::AfterPredecessor | StartCondition::At(_) => {
+                focus.in_use.set_ports_aside(seats)
+            }
         }
         let placed = match only {
             None => match focus.best_unused(common, template, seats) {
@@ -375,7 +464,7 @@ impl<'a> Placer<'a> {
                     best.ok_or_else(|| explain::every_seat(seats, focus, template, at))
                 }
             },
-            Some(node) => explain::one_seat(seats, focus, template, node),
+            Some((node, may_stay)) => explain::one_seat(seats, focus, template, node, may_stay),
         };
         focus.in_use.take_back(seats);
         placed
@@ -384,7 +473,11 @@ impl<'a> Placer<'a> {
     fn focus_on(
         &mut self,
         service: ServiceId,
-    ) -> (&mut Seats<'a>, &mut Focus<'a>, &mut Option<Ranking>) {
+    ) -> (
+        &mut NodeSeats<'a>,
+        &mut ServiceCache<'a>,
+        &mut Option<Ranking>,
+    ) {
         let seats = match self.seats.take() {
             Some(seats) => seats,
             None => self.count_all(),
@@ -400,7 +493,8 @@ impl<'a> Placer<'a> {
                     self.focuses.remove(0);
                 }
                 let in_use = self.count_service(service, &seats);
-                self.focuses.push(Focus::new(service, in_use, &seats));
+                self.focuses
+                    .push(ServiceCache::new(service, in_use, &seats));
             }
         }
         (
@@ -412,8 +506,8 @@ impl<'a> Placer<'a> {
         )
     }
 
-    fn count_all(&self) -> Seats<'a> {
-        let mut seats = Seats::of(self.state, self.liveness);
+    fn count_all(&self) -> NodeSeats<'a> {
+        let mut seats = NodeSeats::of(self.state, self.liveness);
         self.replaced
             .values()
             .for_each(|stored| seats.give_back(stored));
@@ -423,7 +517,7 @@ impl<'a> Placer<'a> {
         seats
     }
 
-    fn count_service(&self, service: ServiceId, seats: &Seats<'a>) -> ServiceUse<'a> {
+    fn count_service(&self, service: ServiceId, seats: &NodeSeats<'a>) -> ServiceUse<'a> {
         let mut in_use = ServiceUse::of(self.state, service, self.now, seats);
         let range = (service, Slot::Number(0), TaskId::from_bits(0))..;
         let drafted = self.drafted_by_slot.range(range);
@@ -457,13 +551,18 @@ impl<'a> Placer<'a> {
 }
 
 /// Counts what a task holds, or no longer holds.
-fn count(seats: &mut Seats<'_>, focuses: &mut [Focus<'_>], footprint: &Footprint, comes: bool) {
+fn count(
+    seats: &mut NodeSeats<'_>,
+    focuses: &mut [ServiceCache<'_>],
+    footprint: &Footprint,
+    comes: bool,
+) {
     if comes {
         seats.take(footprint)
     } else {
         seats.give_back(footprint)
     }
-    let of_service = |focus: &&mut Focus<'_>| focus.service == footprint.service;
+    let of_service = |focus: &&mut ServiceCache<'_>| focus.service == footprint.service;
     if footprint.active
         && let Some(focus) = focuses.iter_mut().find(of_service)
     {

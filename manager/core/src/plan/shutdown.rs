@@ -7,7 +7,7 @@ use muster_types::{
     id::NodeId,
     task::{Slot, Task},
     task_state::{DesiredState, TaskState},
-    waiting::{Refusal, WaitingOn},
+    waiting::{FilterFailure, WaitingOn},
 };
 
 use crate::state::State;
@@ -39,9 +39,9 @@ fn may_be_replaced(state: &State, task: &Task) -> bool {
 fn is_blocked(waiting: &WaitingOn) -> bool {
     match waiting {
         // A new leader knows the state of all nodes within one lease.
-        WaitingOn::NoSuitableNode { refusals, .. } => !refusals
+        WaitingOn::NoSuitableNode { rejections, .. } => !rejections
             .iter()
-            .any(|(_, refusal)| *refusal == Refusal::NodeUnknown),
+            .any(|(_, rejection)| *rejection == FilterFailure::NodeUnknown),
         WaitingOn::NoNodes
         | WaitingOn::RestartsUsedUp { .. }
         | WaitingOn::Outage { .. }

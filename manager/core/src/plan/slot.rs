@@ -1,10 +1,10 @@
 //! Fills one slot. An empty slot gets a new task, surplus tasks are stopped, and a task that has to
 //! leave migrates. Restarts, lost and drained nodes, releases and both halves of a
-//! replacement end here.
+//! replacement finish here.
 //!
 //! A slot aims at one template version, its goal. The keeper is the best task of that version that
-//! can stay on its node. Once the keeper runs, all other tasks are told to stop. Until then, the
-//! serving task continues to serve. If two tasks must not run at once, the serving one is told to
+//! can stay on its node. Once the keeper runs, all other tasks are marked for shutdown. Until then, the
+//! serving task continues to serve. If two tasks must not run at once, the serving one is instructed to
 //! stop only when its successor has a node and is prepared there.
 
 use std::time::Duration;
@@ -25,24 +25,24 @@ use muster_types::{
 use super::{
     disruption::Disruption,
     goal,
-    in_flight::Budget,
+    in_flight::TurnBudget,
     moves,
-    pass::{NextTask, Pass},
+    pass::{NextTask, PlanPass},
     predecessor::{self, MayRun, cannot_run_twice},
-    restart::{self, AfterEnd, Why},
+    restart::{self, AfterExit, NoRestartReason},
     rollout,
-    schedule::Start,
+    schedule::StartCondition,
     slot_state::ClassifiedSlot,
     view::{ClassifiedTask, SlotView, waited_for_the_planner},
 };
-use crate::effect;
+use crate::{effect, volumes};
 
 /// Fills a slot that the rollout does not replace in this pass.
 pub(super) fn fill(
-    pass: &mut Pass<'_, '_>,
+    pass: &mut PlanPass<'_, '_>,
     service: &Service,
     view: &SlotView<'_>,
-    budget: &mut Budget,
+    budget: &mut TurnBudget,
 ) {
     let goal = goal::goal(pass, service, view);
     let stays =
@@ -50,7 +50,7 @@ pub(super) fn fill(
     let keeper = view.current().filter(stays).min_by_key(|task| {
         (
             task.status.state != TaskState::Running,
-            !is_heard(pass, task),
+            !is_node_seen(pass, task),
             task.created_at,
             task.id,
         )
@@ -60,7 +60,7 @@ pub(super) fn fill(
             if keeper.waiting.is_some() {
                 pass.draft.explain(keeper.id, None);
             }
-            let known = is_heard(pass, &keeper);
+            let known = is_node_seen(pass, &keeper);
             let may_be_needed =
                 |task: &ClassifiedTask<'_>| stays(task) || pass.destination(task).is_some();
             let others = view
@@ -82,9 +82,35 @@ pub(super) fn fill(
     }
 }
 
+/// Stops the tasks whose volumes an operation holds, or a drain keeps. Their successor is created at once, so the slot
+/// keeps its number and its version. Returns false if the slot has no such task.
+pub(super) fn release_volumes(
+    pass: &mut PlanPass<'_, '_>,
+    service: &Service,
+    view: &SlotView<'_>,
+) -> bool {
+    let state = pass.draft.state();
+    let must_stop =
+        |task: &ClassifiedTask<'_>| task.is_active() && volumes::must_release(state, task);
+    let Some(last) = view.current().filter(must_stop).last() else {
+        return false;
+    };
+    if view.current().all(|task| task.node_id.is_some()) {
+        let next = NextTask {
+            template: goal::goal(pass, service, view),
+            start: StartCondition::AfterPredecessor,
+            restarts: restart::carried(&last, pass.now),
+        };
+        create(pass, service, view, next, None);
+    }
+    retire(pass, view.current().filter(must_stop));
+    pass.again.insert(service.id);
+    true
+}
+
 /// Records that the slot waits for its turn. A task without a node holds nothing, so its row is
 /// deleted.
-fn wait_for_turn(pass: &mut Pass<'_, '_>, view: &SlotView<'_>) {
+fn wait_for_turn(pass: &mut PlanPass<'_, '_>, view: &SlotView<'_>) {
     for task in view.current() {
         if may_serve(&task) {
             pass.draft.explain(task.id, Some(WaitingOn::Turn));
@@ -96,11 +122,11 @@ fn wait_for_turn(pass: &mut Pass<'_, '_>, view: &SlotView<'_>) {
 
 /// Starts a new attempt in a slot without a keeper. The result of the last attempt decides how.
 fn start_attempt(
-    pass: &mut Pass<'_, '_>,
+    pass: &mut PlanPass<'_, '_>,
     service: &Service,
     view: &SlotView<'_>,
     goal: TemplateVersion,
-    budget: &mut Budget,
+    budget: &mut TurnBudget,
 ) {
     let next = |start, restarts| NextTask {
         template: goal,
@@ -119,7 +145,7 @@ fn start_attempt(
             pass,
             service,
             view,
-            next(Start::AtOnce, RestartRecord::default()),
+            next(StartCondition::AtOnce, RestartRecord::default()),
             budget,
         );
     };
@@ -127,25 +153,28 @@ fn start_attempt(
         return moves::begin(pass, service, &last, to, budget);
     }
     match last.disruption {
-        Some(Disruption::Ended) => match after_end(pass, service, view, &last) {
-            AfterEnd::Restart { pause, record } => {
-                let Some(start) = after_pause(pass, service, &last, pause) else {
+        Some(Disruption::Terminated) => match after_exit(pass, service, view, &last) {
+            AfterExit::Restart {
+                restart_delay,
+                record,
+            } => {
+                let Some(start) = after_delay(pass, service, &last, restart_delay) else {
                     return;
                 };
                 attempt(pass, service, view, next(start, record), budget);
             }
-            AfterEnd::Stay(Why::AttemptsUsedUp { max_attempts }) => {
+            AfterExit::Stay(NoRestartReason::AttemptsUsedUp { max_attempts }) => {
                 pass.draft
                     .explain(last.id, Some(WaitingOn::RestartsUsedUp { max_attempts }));
             }
-            AfterEnd::Stay(Why::Condition) => {}
+            AfterExit::Stay(NoRestartReason::Condition) => {}
         },
         Some(Disruption::NodeDown | Disruption::Migration) => {
             attempt(
                 pass,
                 service,
                 view,
-                next(Start::AtOnce, restart::carried(&last, pass.now)),
+                next(StartCondition::AtOnce, restart::carried(&last, pass.now)),
                 budget,
             );
         }
@@ -158,13 +187,18 @@ fn start_attempt(
     }
 }
 
-/// Returns what follows the end of `last`. The restart policy is for tasks that fail where they
-/// are. It does not hold back a version that was fixed since. It also does not end a migration in
+/// Returns what follows the exit of `last`. The restart policy is for tasks that fail where they
+/// are. It does not hold back a version that was fixed since. It also does not abort a migration in
 /// which the replacement fails while the old task continues to run: the replacement is tried again.
-fn after_end(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<'_>, last: &Task) -> AfterEnd {
-    let answer = restart::after_end(last, pass.now);
-    let AfterEnd::Stay(_) = answer else {
-        return answer;
+fn after_exit(
+    pass: &PlanPass<'_, '_>,
+    service: &Service,
+    view: &SlotView<'_>,
+    last: &Task,
+) -> AfterExit {
+    let decision = restart::after_exit(last, pass.now);
+    let AfterExit::Stay(_) = decision else {
+        return decision;
     };
     let taken_up = service.rollout.as_ref().is_some_and(|rollout| {
         rollout.state.is_moving()
@@ -172,15 +206,15 @@ fn after_end(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<'_>, last: 
             && last.created_at < rollout.started_at
     });
     if taken_up && last.status.state.is_failure() {
-        return AfterEnd::Restart {
-            pause: Duration::ZERO,
+        return AfterExit::Restart {
+            restart_delay: Duration::ZERO,
             record: RestartRecord::default(),
         };
     }
     if view.current().any(|task| is_leaving(&task)) {
         restart::again(last, pass.now)
     } else {
-        answer
+        decision
     }
 }
 
@@ -191,21 +225,21 @@ fn is_leaving(task: &ClassifiedTask<'_>) -> bool {
 
 /// Returns whether the slot's next task needs a turn, whatever its version. A host that shuts down does
 /// not wait for turns.
-fn needs_turn(pass: &Pass<'_, '_>, view: &SlotView<'_>) -> bool {
+fn needs_turn(pass: &PlanPass<'_, '_>, view: &SlotView<'_>) -> bool {
     view.current()
         .any(|task| is_leaving(&task) && !pass.is_shutting_down(task.node_id))
 }
 
 /// Creates the slot's next task and stops the tasks that it makes unnecessary. A serving task
 /// continues until the new one runs, or until the new one is prepared if the slot cannot run twice.
-/// A task that has to be alone waits for all tasks that are still stopping, whichever attempt told
-/// them to.
+/// A task that has to be alone waits for all tasks that are still stopping, whichever attempt
+/// instructed them to.
 fn attempt(
-    pass: &mut Pass<'_, '_>,
+    pass: &mut PlanPass<'_, '_>,
     service: &Service,
     view: &SlotView<'_>,
     mut next: NextTask,
-    budget: &mut Budget,
+    budget: &mut TurnBudget,
 ) {
     let needs_turn = needs_turn(pass, view);
     if needs_turn {
@@ -215,13 +249,13 @@ fn attempt(
     let exclusive = template
         .as_ref()
         .is_some_and(|template| cannot_run_twice(template));
-    let goes_first = |pass: &Pass<'_, '_>, task: &ClassifiedTask<'_>| {
+    let goes_first = |pass: &PlanPass<'_, '_>, task: &ClassifiedTask<'_>| {
         may_serve(task)
             && template
                 .as_ref()
                 .is_some_and(|template| predecessor::goes_first(pass, service, template, task))
     };
-    let must_end = |pass: &Pass<'_, '_>, old: &Task| {
+    let must_stop = |pass: &PlanPass<'_, '_>, old: &Task| {
         template
             .as_ref()
             .is_some_and(|new| predecessor::strictly_alone(service, new, &old.template))
@@ -238,10 +272,10 @@ fn attempt(
         || rollout::order(service) == UpdateOrder::StopFirst
         || before
             .iter()
-            .any(|task| goes_first(pass, task) || must_end(pass, task));
+            .any(|task| goes_first(pass, task) || must_stop(pass, task));
     let held = predecessor::in_the_way(pass, home(view), before.iter().copied());
-    if next.start == Start::AtOnce && alone && held.is_some() {
-        next.start = Start::AfterPredecessor;
+    if next.start == StartCondition::AtOnce && alone && held.is_some() {
+        next.start = StartCondition::AfterPredecessor;
     }
     let id = create(pass, service, view, next, held);
     if needs_turn {
@@ -251,7 +285,7 @@ fn attempt(
 }
 
 fn create(
-    pass: &mut Pass<'_, '_>,
+    pass: &mut PlanPass<'_, '_>,
     service: &Service,
     view: &SlotView<'_>,
     next: NextTask,
@@ -260,7 +294,7 @@ fn create(
     for task in view.current().filter(|task| waited_for_the_planner(task)) {
         pass.draft.explain(task.id, None);
     }
-    let waits = next.start == Start::AfterPredecessor;
+    let waits = next.start == StartCondition::AfterPredecessor;
     let id = pass.create(service, view.slot, next);
     if let Some(WaitingOn::Isolation { until }) = held.filter(|_| waits) {
         pass.wake_at(service.id, until);
@@ -269,24 +303,24 @@ fn create(
     id
 }
 
-/// Returns how the next attempt begins, or None if it is too early for one. The pause counts from
-/// the task's end, not from the report. The next task is usually prepared during the pause. If the
+/// Returns how the next attempt begins, or None if it is too early for one. The delay counts from
+/// the task's exit, not from the report. The next task is usually prepared during the delay. If the
 /// last one could not even be prepared, the next would fail again at once, so it is created only
-/// after the pause.
-fn after_pause(
-    pass: &mut Pass<'_, '_>,
+/// after the delay.
+fn after_delay(
+    pass: &mut PlanPass<'_, '_>,
     service: &Service,
     last: &Task,
-    pause: Duration,
-) -> Option<Start> {
-    let until = last.status.at + pause;
-    if pause.is_zero() || until <= pass.now {
-        return Some(Start::AtOnce);
+    restart_delay: Duration,
+) -> Option<StartCondition> {
+    let until = last.status.at + restart_delay;
+    if restart_delay.is_zero() || until <= pass.now {
+        return Some(StartCondition::AtOnce);
     }
     let was_prepared =
         last.status.state != TaskState::Rejected && last.desired == DesiredState::Running;
     if was_prepared {
-        return Some(Start::At(until));
+        return Some(StartCondition::At(until));
     }
     pass.draft
         .explain(last.id, Some(WaitingOn::RestartDelay { until }));
@@ -294,11 +328,11 @@ fn after_pause(
     None
 }
 
-/// First half of a replacement by the rollout's target: creates the new task. The second half tells
+/// First half of a replacement by the rollout's target: creates the new task. The second half instructs
 /// the old task to stop. It follows once the new one runs, or with stop-first once the new one has
 /// its node and is prepared there.
 pub(super) fn begin_replacement(
-    pass: &mut Pass<'_, '_>,
+    pass: &mut PlanPass<'_, '_>,
     service: &Service,
     slot: &ClassifiedSlot<'_, '_>,
 ) {
@@ -320,9 +354,9 @@ pub(super) fn begin_replacement(
     let next = NextTask {
         template: service.template_version,
         start: if stop_first && held.is_some() {
-            Start::AfterPredecessor
+            StartCondition::AfterPredecessor
         } else {
-            Start::AtOnce
+            StartCondition::AtOnce
         },
         restarts: RestartRecord::default(),
     };
@@ -334,7 +368,7 @@ pub(super) fn begin_replacement(
     // One of the old tasks continues to serve. The task that it took over from stops, as without a
     // rollout.
     let stands = |task: ClassifiedTask<'_>| {
-        may_serve(&task) && is_heard(pass, &task) && task.disruption.is_none()
+        may_serve(&task) && is_node_seen(pass, &task) && task.disruption.is_none()
     };
     let took_over = view.current().any(stands);
     let is_needless = |task: &ClassifiedTask<'_>| {
@@ -344,10 +378,10 @@ pub(super) fn begin_replacement(
     retire(pass, needless.into_iter());
 }
 
-/// Starts a prepared task when its pause is over and no other task is in its way. A serving task
-/// that must end first is told to stop only at this point, because an image that cannot be pulled
-/// must not cost the working task.
-fn release(pass: &mut Pass<'_, '_>, service: &Service, view: &SlotView<'_>, keeper: &Task) {
+/// Starts a prepared task when its delay is over and no other task is in its way. A serving task
+/// that must stop first is marked for shutdown only at this point, because an image that cannot be
+/// pulled must not cost the working task.
+fn release(pass: &mut PlanPass<'_, '_>, service: &Service, view: &SlotView<'_>, keeper: &Task) {
     if keeper.desired != DesiredState::Ready {
         return;
     }
@@ -415,20 +449,20 @@ fn home(view: &SlotView<'_>) -> Option<NodeId> {
     }
 }
 
-/// Returns whether this leader has heard from the task's node. Until it has, it leaves a successor
+/// Returns whether this leader has seen the task's node. Until it has, it leaves a successor
 /// alone that an earlier leader began.
-fn is_heard(pass: &Pass<'_, '_>, task: &Task) -> bool {
+fn is_node_seen(pass: &PlanPass<'_, '_>, task: &Task) -> bool {
     task.node_id
         .is_some_and(|node| pass.liveness.of(node) != NodeState::Unknown)
 }
 
-/// Returns whether the task ran when it was last heard from. Such a task is kept until another one
+/// Returns whether the task ran when it was last seen. Such a task is kept until another one
 /// runs. A task that has not come this far is not.
 fn may_serve(task: &Task) -> bool {
     task.status.state == TaskState::Running
 }
 
-fn retire<'t>(pass: &mut Pass<'_, '_>, tasks: impl Iterator<Item = ClassifiedTask<'t>>) {
+fn retire<'t>(pass: &mut PlanPass<'_, '_>, tasks: impl Iterator<Item = ClassifiedTask<'t>>) {
     for task in tasks {
         // A task that was stopped in isolation counts as migrating from now on.
         if task.status.state == TaskState::Shutdown && task.desired <= DesiredState::Running {

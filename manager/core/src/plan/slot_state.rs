@@ -15,13 +15,13 @@ use muster_types::{
     task::{Slot, Task},
     task_state::{DesiredState, TaskState},
     time::Timestamp,
-    waiting::{Refusal, WaitingOn},
+    waiting::{FilterFailure, WaitingOn},
 };
 
 use super::{
     disruption::Disruption,
-    pass::Pass,
-    restart::{self, AfterEnd, Why},
+    pass::PlanPass,
+    restart::{self, AfterExit, NoRestartReason},
     rollout, schedule, unplaceable,
     view::{ClassifiedTask, SlotView, Slots},
 };
@@ -45,10 +45,10 @@ pub(super) enum SlotState {
     /// Runs the current version, perhaps on a node that it has to leave.
     Filled {
         since: Timestamp,
-        /// Delay with which the node may report the task's end.
+        /// Delay with which the node may report the task's exit.
         lag: Duration,
     },
-    /// Ended as intended, and stays so.
+    /// Exited as intended, and stays so.
     Finished,
     /// A global slot whose node is down or takes no new task, or a slot in an outage of most nodes.
     /// Nothing can be done there, and a rollout does not wait.
@@ -83,7 +83,7 @@ impl SlotState {
 /// Classifies the slots, in their order. If the new version fits no node in one slot, it also fits
 /// none in the other slots without a place.
 pub(super) fn classify<'v, 'a>(
-    pass: &Pass<'_, '_>,
+    pass: &PlanPass<'_, '_>,
     service: &Service,
     slots: &'v Slots<'a>,
 ) -> Vec<ClassifiedSlot<'v, 'a>> {
@@ -108,7 +108,7 @@ pub(super) fn classify<'v, 'a>(
     slots
 }
 
-fn state_of(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<'_>) -> SlotState {
+fn state_of(pass: &PlanPass<'_, '_>, service: &Service, view: &SlotView<'_>) -> SlotState {
     if let Slot::Node(node) = view.slot
         && pass.is_down(Some(node))
     {
@@ -161,12 +161,14 @@ fn lag(view: &SlotView<'_>, running: &Task, since: Timestamp) -> Duration {
         .iter()
         .filter(|task| task.node_id == running.node_id);
     match there.filter_map(|task| failed_at(task)).max() {
-        Some(last) if last + RestartPolicy::LOOP_MEMORY > since => RestartPolicy::LOOP_PAUSE,
+        Some(last) if last + RestartPolicy::LOOP_MEMORY > since => {
+            RestartPolicy::LOOP_REPORT_INTERVAL
+        }
         Some(_) | None => Duration::ZERO,
     }
 }
 
-/// Returns the time of the last failure without a stable run that the row tells of. It may be the
+/// Returns the time of the last failure without a stable run that the row records. It may be the
 /// failure of a predecessor whose row is gone.
 fn failed_at(task: &Task) -> Option<Timestamp> {
     let by_itself = task
@@ -182,7 +184,7 @@ fn failed_at(task: &Task) -> Option<Timestamp> {
 
 /// Returns whether a global slot's node is paused or without its engine. The slot keeps what it
 /// has. A paused node also finishes what it has begun.
-fn takes_nothing_new(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<'_>) -> bool {
+fn takes_nothing_new(pass: &PlanPass<'_, '_>, service: &Service, view: &SlotView<'_>) -> bool {
     let Slot::Node(node) = view.slot else {
         return false;
     };
@@ -194,33 +196,39 @@ fn takes_nothing_new(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<'_>
             .any(|task| task.template_version == service.template_version && task.holds_resources())
     };
     match schedule::eligible(pass.draft.state(), pass.liveness, service, node) {
-        Err(Refusal::EngineUnavailable(_) | Refusal::NetworksUnavailable(_) | Refusal::TooOld) => {
-            true
-        }
-        Err(Refusal::NodePaused) => !begun(),
+        Err(
+            FilterFailure::EngineUnavailable(_)
+            | FilterFailure::NetworksUnavailable(_)
+            | FilterFailure::TooOld,
+        ) => true,
+        Err(FilterFailure::NodePaused) => !begun(),
         Ok(())
         | Err(
-            Refusal::NodeDown
-            | Refusal::NodeUnknown
-            | Refusal::NodeDrained
-            | Refusal::Constraint(_)
-            | Refusal::Platform(_)
-            | Refusal::Cpu { .. }
-            | Refusal::Memory { .. }
-            | Refusal::HostPort(_)
-            | Refusal::MaxReplicas(_),
+            FilterFailure::NodeDown
+            | FilterFailure::NodeUnknown
+            | FilterFailure::NodeDrained
+            | FilterFailure::Constraint(_)
+            | FilterFailure::Platform(_)
+            | FilterFailure::Cpu { .. }
+            | FilterFailure::Memory { .. }
+            | FilterFailure::HostPort(_)
+            | FilterFailure::MaxReplicas(_),
         ) => false,
     }
 }
 
 pub(super) fn has_finished(task: &Task) -> bool {
     task.status.state == TaskState::Complete
-        && restart::after_end(task, task.status.at) == AfterEnd::Stay(Why::Condition)
+        && restart::after_exit(task, task.status.at) == AfterExit::Stay(NoRestartReason::Condition)
 }
 
 /// Returns the migration of the slot. A successor for the task that leaves is wanted, and none has
 /// run yet. A successor that was called off is history and does not count.
-fn migration_of(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<'_>) -> Option<Migration> {
+fn migration_of(
+    pass: &PlanPass<'_, '_>,
+    service: &Service,
+    view: &SlotView<'_>,
+) -> Option<Migration> {
     if service.spec.mode.is_global() {
         return None;
     }
@@ -239,7 +247,7 @@ fn migration_of(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<'_>) -> 
         .skip(left + 1)
         .rfind(|task| task.desired <= DesiredState::Running)?;
     let left = view.rows.get(left)?;
-    // A task that ended by itself is restarted, wherever it was.
+    // A task that exited by itself is restarted, wherever it was.
     if left.status.state.is_final() && left.status.state != TaskState::Shutdown {
         return None;
     }
@@ -252,7 +260,7 @@ fn migration_of(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<'_>) -> 
         Some(Availability::Drain) => !pass.is_down(left.node_id),
         Some(Availability::Active | Availability::Pause) | None => pass.destination(left).is_some(),
     };
-    // The task was told to stop for this successor. The later state of its node does not matter,
+    // The task was marked for shutdown for this successor. The later state of its node does not matter,
     // with one exception. If the node was removed before another node took the successor, the task
     // was lost like any other.
     let is_member = availability.is_some();

@@ -10,19 +10,19 @@ use muster_types::{
     node::Availability,
     service::Service,
     task::{Task, Template},
-    waiting::{Refusal, VolumeObstacle, WaitingOn},
+    waiting::{FilterFailure, VolumeObstacle, WaitingOn},
 };
 
 use super::{
     disruption::Disruption,
-    pass::Pass,
+    pass::PlanPass,
     view::{ClassifiedTask, SlotView},
 };
 
 /// Returns why no node takes the slot's task of the current version. None if the slot has a place,
 /// or if the version itself is the cause.
 pub(super) fn reason<'a>(
-    pass: &Pass<'_, '_>,
+    pass: &PlanPass<'_, '_>,
     service: &Service,
     view: &SlotView<'a>,
 ) -> Option<&'a WaitingOn> {
@@ -36,9 +36,9 @@ pub(super) fn reason<'a>(
     is_no_fault(service, waiting).then_some(waiting)
 }
 
-/// Returns whether a task of the slot may stay on its node, or ended there and is followed by
+/// Returns whether a task of the slot may stay on its node, or terminated there and is followed by
 /// another. On a paused node, no other version may follow.
-pub(super) fn has_place(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<'_>) -> bool {
+pub(super) fn has_place(pass: &PlanPass<'_, '_>, service: &Service, view: &SlotView<'_>) -> bool {
     let is_paused = |node: NodeId| {
         pass.draft
             .node(node)
@@ -48,7 +48,7 @@ pub(super) fn has_place(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<
         task.template_version != service.template_version && task.node_id.is_some_and(is_paused)
     };
     let stays = |task: &ClassifiedTask<'_>| match task.disruption {
-        None | Some(Disruption::Ended) => !is_last_there(task),
+        None | Some(Disruption::Terminated) => !is_last_there(task),
         Some(Disruption::Outage) => true,
         Some(Disruption::NodeDown | Disruption::Migration) => false,
     };
@@ -57,7 +57,7 @@ pub(super) fn has_place(pass: &Pass<'_, '_>, service: &Service, view: &SlotView<
 }
 
 /// Returns whether a task of the service is leaving. It may make room for a task without a node.
-pub(super) fn may_get_room(pass: &Pass<'_, '_>, service: &Service) -> bool {
+pub(super) fn may_get_room(pass: &PlanPass<'_, '_>, service: &Service) -> bool {
     let mut rows = pass.draft.state().tasks_of_service(service.id);
     rows.any(|task| task.holds_resources() && !task.is_active() && !pass.is_down(task.node_id))
 }
@@ -75,20 +75,22 @@ fn is_no_fault(service: &Service, waiting: &WaitingOn) -> bool {
             });
             has_same_mounts
                 && match &**obstacle {
-                    VolumeObstacle::Node { refusal, .. } => {
-                        would_refuse(refusal, before, &service.template)
+                    VolumeObstacle::Node { rejection, .. } => {
+                        would_reject(rejection, before, &service.template)
                     }
                     VolumeObstacle::NodeRemoved { .. }
                     | VolumeObstacle::Missing { .. }
                     | VolumeObstacle::Copies { .. }
                     | VolumeObstacle::Split { .. } => true,
-                    // These end by themselves.
-                    VolumeObstacle::Writer { .. } | VolumeObstacle::Unconfirmed => false,
+                    // These resolve by themselves.
+                    VolumeObstacle::Writer { .. }
+                    | VolumeObstacle::Unconfirmed
+                    | VolumeObstacle::Held => false,
                 }
         }
-        WaitingOn::NoSuitableNode { refusals, .. } => refusals
+        WaitingOn::NoSuitableNode { rejections, .. } => rejections
             .iter()
-            .all(|(_, refusal)| would_refuse(refusal, before, &service.template)),
+            .all(|(_, rejection)| would_reject(rejection, before, &service.template)),
         WaitingOn::NoAddress { network, .. } => {
             before.is_none_or(|old| old.spec.network_names().any(|name| name == network))
         }
@@ -101,42 +103,42 @@ fn is_no_fault(service: &Service, waiting: &WaitingOn) -> bool {
     }
 }
 
-/// Returns whether the nodes would refuse the previous template for the same reason. Without a
+/// Returns whether the nodes would reject the previous template for the same reason. Without a
 /// previous template, the current one is the last that is known to have worked, so its requirements
 /// are not new.
-fn would_refuse(refusal: &Refusal, before: Option<&Template>, now: &Template) -> bool {
-    let refuses = |would: &dyn Fn(&Template) -> bool| before.is_none_or(would);
-    match refusal {
-        Refusal::NodeDown
-        | Refusal::NodePaused
-        | Refusal::NodeDrained
-        | Refusal::EngineUnavailable(_) => true,
-        // The node is about to be heard from or to count as down.
-        Refusal::NodeUnknown => false,
-        Refusal::Cpu { free_max, .. } => {
-            refuses(&|old| old.spec.resources.reservations.nano_cpus > *free_max)
+fn would_reject(rejection: &FilterFailure, before: Option<&Template>, now: &Template) -> bool {
+    let rejects = |would: &dyn Fn(&Template) -> bool| before.is_none_or(would);
+    match rejection {
+        FilterFailure::NodeDown
+        | FilterFailure::NodePaused
+        | FilterFailure::NodeDrained
+        | FilterFailure::EngineUnavailable(_) => true,
+        // The node is about to report or to count as down.
+        FilterFailure::NodeUnknown => false,
+        FilterFailure::Cpu { free_max, .. } => {
+            rejects(&|old| old.spec.resources.reservations.nano_cpus > *free_max)
         }
-        Refusal::Memory { free_max, .. } => {
-            refuses(&|old| old.spec.resources.reservations.memory_bytes > *free_max)
+        FilterFailure::Memory { free_max, .. } => {
+            rejects(&|old| old.spec.resources.reservations.memory_bytes > *free_max)
         }
-        Refusal::Constraint(constraint) => {
-            refuses(&|old| old.spec.placement.constraints.contains(constraint))
+        FilterFailure::Constraint(constraint) => {
+            rejects(&|old| old.spec.placement.constraints.contains(constraint))
         }
-        Refusal::Platform(_) => {
-            refuses(&|old| old.spec.placement.platforms == now.spec.placement.platforms)
+        FilterFailure::Platform(_) => {
+            rejects(&|old| old.spec.placement.platforms == now.spec.placement.platforms)
         }
-        Refusal::HostPort(port) => {
-            refuses(&|old| old.host_ports.iter().any(|held| held.published == *port))
+        FilterFailure::HostPort(port) => {
+            rejects(&|old| old.host_ports.iter().any(|held| held.published == *port))
         }
-        // The cause may be a single network, which the refusal does not name. A new one gets the blame.
-        Refusal::NetworksUnavailable(_) => refuses(&|old| {
+        // The cause may be a single network, which the rejection does not name. A new one gets the blame.
+        FilterFailure::NetworksUnavailable(_) => rejects(&|old| {
             let was_in = |name| old.spec.network_names().any(|old| old == name);
             now.spec.network_names().all(was_in)
         }),
-        Refusal::TooOld => {
-            refuses(&|old| old.host_ports.iter().any(PortConfig::is_of_second_release))
+        FilterFailure::TooOld => {
+            rejects(&|old| old.host_ports.iter().any(PortConfig::is_of_second_release))
         }
-        Refusal::MaxReplicas(max) => refuses(&|old| {
+        FilterFailure::MaxReplicas(max) => rejects(&|old| {
             old.spec
                 .placement
                 .max_replicas_per_node

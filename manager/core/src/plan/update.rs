@@ -1,11 +1,14 @@
-//! Advances a rollout: updates its records, and ends it when it is complete, has failed or waits for a
+//! Advances a rollout: updates its records, and stops it when it is complete, has failed or waits for a
 //! promotion.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
 use muster_types::{
+    canary::AnalysisState,
     restart::RestartCondition,
-    rollout::{FailureAction, Hold, Rollout, RolloutFailure, RolloutState, Trust},
+    rollout::{
+        FailureAction, PauseReason, Rollout, RolloutConfidence, RolloutFailure, RolloutState,
+    },
     service::{PreviousSpec, Service},
     task::{Slot, Task},
     task_state::TaskState,
@@ -16,9 +19,9 @@ use muster_types::{
 use super::{
     allocate::{self, Allocation},
     canary,
-    dirty::Scope,
-    orchestrate::{Wanted, orchestrate},
-    pass::Pass,
+    dirty::PlanScope,
+    orchestrate::{DesiredSlots, orchestrate},
+    pass::PlanPass,
     rollout,
     rollout_condition::{self, RolloutCondition},
     slot_state::{self, ClassifiedSlot, SlotState},
@@ -31,11 +34,11 @@ use crate::effect;
 /// Returns the advanced service and the slots that it then wants. A rollback changes the
 /// spec.
 pub(super) fn advance<'a>(
-    pass: &mut Pass<'a, '_>,
+    pass: &mut PlanPass<'a, '_>,
     service: Cow<'a, Service>,
     rows: &[&'a Task],
-    part: &Scope,
-) -> (Cow<'a, Service>, Wanted<'a>) {
+    part: &PlanScope,
+) -> (Cow<'a, Service>, DesiredSlots<'a>) {
     let wanted = orchestrate(pass, &service, rows, part);
     // Most services have no rollout, and are not copied.
     if !service
@@ -46,35 +49,40 @@ pub(super) fn advance<'a>(
         return (service, wanted);
     }
     match advance_once(pass, service.into_owned(), &wanted.slots) {
-        Advanced::Kept(service) => (Cow::Owned(service), wanted),
+        AdvanceResult::Kept(service) => (Cow::Owned(service), wanted),
         // The rollback has its own records, and slots that never left the previous version finish
-        // at once. A rollback never fails into another one, so the recursion ends.
-        Advanced::RolledBack(restored) => advance(pass, Cow::Owned(restored), rows, part),
+        // at once. A rollback never fails into another one, so the recursion terminates.
+        AdvanceResult::RolledBack(restored) => advance(pass, Cow::Owned(restored), rows, part),
     }
 }
 
 /// The service after its rollout was advanced once.
-enum Advanced {
+enum AdvanceResult {
     /// The spec is the same.
     Kept(Service),
     /// The previous spec is restored.
     RolledBack(Service),
 }
 
-fn advance_once(pass: &mut Pass<'_, '_>, service: Service, slots: &Slots<'_>) -> Advanced {
+fn advance_once(pass: &mut PlanPass<'_, '_>, service: Service, slots: &Slots<'_>) -> AdvanceResult {
     let Some(stored) = service.rollout.as_deref() else {
-        return Advanced::Kept(service);
+        return AdvanceResult::Kept(service);
     };
     // A new leader is about to learn which nodes are there. A judgement before that would be a guess.
-    if slots.values().any(|view| view.is_unheard(pass)) {
-        return Advanced::Kept(service);
+    if slots.values().any(|view| view.has_unseen_node(pass)) {
+        return AdvanceResult::Kept(service);
     }
     let slots = slot_state::classify(pass, &service, slots);
     let mut record = rollout_condition::record(pass, &service, stored, &slots);
-    if record.trust == Trust::Unproven {
+    if let Some(AnalysisState::Failed(figures)) = record.analysis.clone()
+        && !record.state.is_rollback()
+    {
+        return fail(pass, service, record, &figures);
+    }
+    if record.trust == RolloutConfidence::Unproven {
         match rollout_condition::watched_until(rollout::config(&service), &record, &slots) {
             Some(at) if at > pass.now => pass.wake_at(service.id, at),
-            Some(_) => record.trust = Trust::Proven,
+            Some(_) => record.trust = RolloutConfidence::Proven,
             None => {}
         }
     }
@@ -87,7 +95,17 @@ fn advance_once(pass: &mut Pass<'_, '_>, service: Service, slots: &Slots<'_>) ->
     }
     match condition {
         RolloutCondition::Progressing => {}
-        RolloutCondition::CanariesReady => hold_canaries(&service, &mut record, &slots),
+        RolloutCondition::CanariesReady => {
+            match (service.spec.update.analysis, record.analysis.clone()) {
+                (Some(analysis), None) => {
+                    record.analysis = Some(AnalysisState::Running { since: pass.now });
+                    record.message = format!("the canaries get {analysis}");
+                }
+                // The leader's verdict comes as a command.
+                (Some(_), Some(AnalysisState::Running { .. })) => {}
+                (_, _) => hold_canaries(&service, &mut record, &slots),
+            }
+        }
         RolloutCondition::Complete => complete(pass, &service, &mut record, &slots),
         RolloutCondition::TooManyFailures => {
             let failed = rollout_condition::failed_count(&record, &slots);
@@ -107,33 +125,35 @@ fn advance_once(pass: &mut Pass<'_, '_>, service: Service, slots: &Slots<'_>) ->
             return fail(pass, service, record, &reason);
         }
     }
-    Advanced::Kept(store(pass, service, record))
+    AdvanceResult::Kept(store(pass, service, record))
 }
 
 fn hold_canaries(service: &Service, record: &mut Rollout, slots: &[ClassifiedSlot<'_, '_>]) {
     let name = &service.spec.name;
     let (working, failed) = canary::sorted(record, slots);
-    let failures = match failed.is_empty() {
-        true => String::new(),
-        false => {
-            let first = words::first_failure(service, record);
-            format!(
-                "; {} failed, which is allowed; {first}",
-                words::names(name, &failed)
-            )
-        }
+    let failures = if failed.is_empty() {
+        String::new()
+    } else {
+        let first = words::first_failure(service, record);
+        format!(
+            "; {} failed, which is allowed; {first}",
+            words::names(name, &failed)
+        )
     };
     record.state = RolloutState::Paused;
-    record.hold = Some(Hold::Canary);
+    record.hold = Some(PauseReason::Canary);
     record.message = format!(
         "{} of {} tasks of {name} run the new version as canaries{failures}; go on with `muster service promote {name}`, \
          or back with `muster service rollback {name}`",
         working.len(),
         slots.len(),
     );
+    if let Some(AnalysisState::Inconclusive(figures)) = &record.analysis {
+        record.message = format!("{figures}; {}", record.message);
+    }
 }
 
-fn store(pass: &mut Pass<'_, '_>, service: Service, record: Rollout) -> Service {
+fn store(pass: &mut PlanPass<'_, '_>, service: Service, record: Rollout) -> Service {
     if service.rollout.as_deref() == Some(&record) {
         return service;
     }
@@ -145,7 +165,7 @@ fn store(pass: &mut Pass<'_, '_>, service: Service, record: Rollout) -> Service 
 }
 
 fn complete(
-    pass: &Pass<'_, '_>,
+    pass: &PlanPass<'_, '_>,
     service: &Service,
     record: &mut Rollout,
     slots: &[ClassifiedSlot<'_, '_>],
@@ -194,6 +214,9 @@ fn complete(
             "; {} could not be placed yet: {why}",
             words::names(name, &unplaceable)
         ));
+    }
+    if let Some(AnalysisState::Passed(figures)) = &record.analysis {
+        message.push_str(&format!("; promoted: {figures}"));
     }
     record.message = message;
     record.state = rollout::completed(record);
@@ -248,9 +271,14 @@ fn give_up_on<'v, 'a: 'v>(
     newly
 }
 
-/// Reacts to a failed rollout as the spec asks. A failed rollback has no version to return to and
+/// Reacts to a failed rollout as the spec says. A failed rollback has no version to return to and
 /// pauses. A rollout that continues after failures also pauses if it is stuck for good.
-fn fail(pass: &mut Pass<'_, '_>, service: Service, mut record: Rollout, reason: &str) -> Advanced {
+fn fail(
+    pass: &mut PlanPass<'_, '_>,
+    service: Service,
+    mut record: Rollout,
+    reason: &str,
+) -> AdvanceResult {
     let name = &service.spec.name;
     let wants_rollback = match rollout::config(&service).failure_action {
         FailureAction::Rollback => !record.state.is_rollback(),
@@ -260,7 +288,7 @@ fn fail(pass: &mut Pass<'_, '_>, service: Service, mut record: Rollout, reason: 
         match way_back(pass, &service) {
             Ok((previous, allocation)) => {
                 let restored = effect::restore(&service, &previous, allocation);
-                return Advanced::RolledBack(start_rollback(pass, restored, &record, reason));
+                return AdvanceResult::RolledBack(start_rollback(pass, restored, &record, reason));
             }
             Err(obstacle) => {
                 record.message = format!(
@@ -278,12 +306,15 @@ fn fail(pass: &mut Pass<'_, '_>, service: Service, mut record: Rollout, reason: 
         );
     }
     record.state = rollout::paused(&record);
-    record.hold = Some(Hold::Failure);
-    Advanced::Kept(store(pass, service, record))
+    record.hold = Some(PauseReason::Failure);
+    AdvanceResult::Kept(store(pass, service, record))
 }
 
 /// Returns the previous spec with its ports and addresses, or the obstacle to a rollback.
-fn way_back(pass: &Pass<'_, '_>, service: &Service) -> Result<(PreviousSpec, Allocation), String> {
+fn way_back(
+    pass: &PlanPass<'_, '_>,
+    service: &Service,
+) -> Result<(PreviousSpec, Allocation), String> {
     let previous = service
         .previous
         .as_deref()
@@ -299,9 +330,10 @@ fn way_back(pass: &Pass<'_, '_>, service: &Service) -> Result<(PreviousSpec, All
     Ok((previous.clone(), allocation))
 }
 
-/// Returns whether all tasks of the previous spec had ended for good before the update, as those of a
-/// periodic task do. A rollback would then restore no running task, and only run the command again.
-fn has_run_once(pass: &Pass<'_, '_>, service: &Service, previous: &PreviousSpec) -> bool {
+/// Returns whether all tasks of the previous spec had terminated for good before the update, as
+/// those of a periodic task do. A rollback would then restore no running task, and only run the
+/// command again.
+fn has_run_once(pass: &PlanPass<'_, '_>, service: &Service, previous: &PreviousSpec) -> bool {
     let condition = previous.spec.task.restart.condition;
     let mut latest: BTreeMap<Slot, &Task> = BTreeMap::new();
     let tasks = pass.draft.state().tasks_of_service(service.id);
@@ -311,14 +343,15 @@ fn has_run_once(pass: &Pass<'_, '_>, service: &Service, previous: &PreviousSpec)
             *known = task;
         }
     }
-    let has_ended = |task: &&Task| task.status.state == TaskState::Complete;
+    let has_terminated = |task: &&Task| task.status.state == TaskState::Complete;
     match condition {
         RestartCondition::Any => false,
-        RestartCondition::OnFailure => !latest.is_empty() && latest.values().all(has_ended),
+        RestartCondition::OnFailure => !latest.is_empty() && latest.values().all(has_terminated),
         RestartCondition::None => {
             let mut forced = previous.spec.template();
             forced.spec.force_update = service.spec.task.force_update;
-            let is_over = |task: &&Task| has_ended(task) || task.status.state == TaskState::Failed;
+            let is_over =
+                |task: &&Task| has_terminated(task) || task.status.state == TaskState::Failed;
             forced == *service.template || !latest.is_empty() && latest.values().all(is_over)
         }
     }
@@ -327,7 +360,7 @@ fn has_run_once(pass: &Pass<'_, '_>, service: &Service, previous: &PreviousSpec)
 /// Starts a rollback. The first failures that led to it stay in its record, with room left for its
 /// own.
 fn start_rollback(
-    pass: &mut Pass<'_, '_>,
+    pass: &mut PlanPass<'_, '_>,
     mut restored: Service,
     failed: &Rollout,
     reason: &str,
@@ -347,6 +380,10 @@ fn start_rollback(
         .collect();
     let back = Rollout {
         failures: led_here,
+        analysis: failed
+            .analysis
+            .clone()
+            .filter(|state| matches!(state, AnalysisState::Failed(_))),
         ..fresh
     };
     restored.rollout = Some(Box::new(back.clone()));

@@ -14,9 +14,9 @@ use muster_types::{
 };
 
 use super::{
-    dirty::Scope,
+    dirty::PlanScope,
     disruption::{Disruption, disruption},
-    pass::Pass,
+    pass::PlanPass,
 };
 use crate::state::State;
 
@@ -53,7 +53,7 @@ impl<'a> SlotView<'a> {
         }
     }
 
-    /// Returns the tasks that should run. This includes a task that ended by itself and was not
+    /// Returns the tasks that should run. This includes a task that exited by itself and was not
     /// replaced yet. A slot exists while it has such a task.
     pub(super) fn current(&self) -> impl Iterator<Item = ClassifiedTask<'a>> + '_ {
         self.rows
@@ -66,9 +66,9 @@ impl<'a> SlotView<'a> {
         self.current().next().is_some()
     }
 
-    /// Returns whether a task of the slot is on a node that a new leader has not heard from yet. It
+    /// Returns whether a task of the slot is on a node that a new leader has not seen yet. It
     /// is unknown whether that task runs, for at most one lease.
-    pub(super) fn is_unheard(&self, pass: &Pass<'_, '_>) -> bool {
+    pub(super) fn has_unseen_node(&self, pass: &PlanPass<'_, '_>) -> bool {
         self.current().any(|task| {
             task.holds_resources()
                 && task
@@ -79,7 +79,7 @@ impl<'a> SlotView<'a> {
 
     /// Returns the end of the outage that holds back a task of the slot, if it is known. Everything
     /// about the slot may change then.
-    pub(super) fn outage_end(&self, pass: &Pass<'_, '_>) -> Option<Timestamp> {
+    pub(super) fn outage_end(&self, pass: &PlanPass<'_, '_>) -> Option<Timestamp> {
         let waiting = self
             .current()
             .find_map(|task| pass.outage.waiting(task.node_id?));
@@ -95,10 +95,10 @@ impl<'a> SlotView<'a> {
 }
 
 /// Returns the tasks of a part of a service, in order of slot and id.
-pub(super) fn rows_of<'a>(state: &'a State, service: ServiceId, part: &Scope) -> Vec<&'a Task> {
+pub(super) fn rows_of<'a>(state: &'a State, service: ServiceId, part: &PlanScope) -> Vec<&'a Task> {
     match part {
-        Scope::Whole => state.tasks_of_service(service).collect(),
-        Scope::Slots(slots) => {
+        PlanScope::Whole => state.tasks_of_service(service).collect(),
+        PlanScope::Slots(slots) => {
             let rows = |slot: &Slot| state.tasks_of_slot(service, *slot);
             slots.iter().flat_map(rows).collect()
         }
@@ -106,7 +106,11 @@ pub(super) fn rows_of<'a>(state: &'a State, service: ServiceId, part: &Scope) ->
 }
 
 /// Returns the slots of the service that have a task. `rows` must be in order of slot.
-pub(super) fn slots_of<'a>(pass: &Pass<'_, '_>, service: &Service, rows: &[&'a Task]) -> Slots<'a> {
+pub(super) fn slots_of<'a>(
+    pass: &PlanPass<'_, '_>,
+    service: &Service,
+    rows: &[&'a Task],
+) -> Slots<'a> {
     let slots = rows.chunk_by(|one, other| one.slot == other.slot);
     let view = |rows: &[&'a Task]| {
         let classified = rows.iter().map(|task| ClassifiedTask {
@@ -122,7 +126,7 @@ pub(super) fn slots_of<'a>(pass: &Pass<'_, '_>, service: &Service, rows: &[&'a T
 }
 
 /// Returns whether the task serves, as far as the managers can know.
-pub(super) fn serves(pass: &Pass<'_, '_>, task: &Task) -> bool {
+pub(super) fn serves(pass: &PlanPass<'_, '_>, task: &Task) -> bool {
     task.status.state == TaskState::Running && !pass.is_down(task.node_id)
 }
 

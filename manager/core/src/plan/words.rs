@@ -8,7 +8,7 @@ use muster_types::{
     task::{Slot, Task},
 };
 
-/// Returns the first failure as a clause: `first web.1: ended with exit code 1`. The record of a
+/// Returns the first failure as a clause: `first web.1: exited with code 1`. The record of a
 /// rollback also has the failures that led to it, which are skipped.
 pub(super) fn first_failure(service: &Service, rollout: &Rollout) -> String {
     let is_its_own =
@@ -30,7 +30,7 @@ pub(super) fn rolling_back(reason: &str) -> String {
     format!("{ROLLING_BACK}{reason}")
 }
 
-/// Returns why the planner started this rollback. None if a user asked for it.
+/// Returns why the planner started this rollback. None if a user requested it.
 ///
 /// This is the only place of the planner that reads a message, and the result only goes into the next
 /// message. A field for the reason would need a new log format, which would keep a cluster from
@@ -40,12 +40,12 @@ pub(super) fn reason_for_rollback(rollout: &Rollout) -> Option<&str> {
 }
 
 /// Returns what went wrong, or what the task waits for.
-pub(super) fn cause(task: &Task) -> String {
+pub(crate) fn cause(task: &Task) -> String {
     if let Some(error) = &task.status.error {
         return error.clone();
     }
     match (task.status.exit_code, &task.waiting) {
-        (Some(code), _) if task.status.state.is_final() => format!("ended with exit code {code}"),
+        (Some(code), _) if task.status.state.is_final() => format!("exited with code {code}"),
         (_, Some(waiting)) => waiting.to_string(),
         (_, None) if task.status.message.is_empty() => task.status.state.to_string().to_lowercase(),
         (_, None) => task.status.message.clone(),

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use muster_types::{
-    id::{NodeId, ServiceId},
+    id::{NodeId, ServiceId, TaskId},
     node::Availability,
     progress::{ProgressState, TaskProgress},
     task::{Slot, Task},
@@ -15,12 +15,12 @@ use super::{
     BLOCKED_MAX, Down, FAILURES_MAX, held,
     task::{failure, is_blocked, is_serving, waits_to_restart},
 };
-use crate::state::State;
+use crate::{liveness::Liveness, operations::moves, stack::ClusterView, state::State, volumes};
 
 /// Reason for a task without a better one.
 const LOST: &str = "its node is down, so it is not known whether it still runs";
 
-/// State that is kept from one look to the next.
+/// State that is kept from one check to the next.
 #[derive(Debug)]
 pub struct DrainJudge {
     node: NodeId,
@@ -68,21 +68,27 @@ impl DrainJudge {
     }
 }
 
-/// Returns the tasks that are still on the node. If the node is down, tasks that were told to stop
-/// count as gone, because their real state is unknown.
+/// Returns the tasks that are still on the node. If the node is down, tasks that were marked for
+/// shutdown count as gone, because their real state is unknown.
 fn remaining(state: &State, down: &Down, node: NodeId) -> Vec<TaskProgress> {
-    let remains = |task: &&Task| match down.contains(&node) {
-        true => task.is_active(),
-        false => !task.status.state.is_final(),
+    let remains = |task: &&Task| {
+        if down.contains(&node) {
+            task.is_active()
+        } else {
+            !task.status.state.is_final()
+        }
     };
-    let here = state.tasks_of_node(node).filter(remains);
-    let mut services: BTreeMap<ServiceId, Movers> = BTreeMap::new();
+    let here = state
+        .tasks_of_node(node)
+        .filter(remains)
+        .filter(|task| !volumes::leaves_with_volume(state, task));
+    let mut services: BTreeMap<ServiceId, MovingSlots> = BTreeMap::new();
     let mut remaining: Vec<TaskProgress> = here
         .map(|task| {
             let mut turn = || {
                 let movers = services
                     .entry(task.service_id)
-                    .or_insert_with(|| Movers::of(state, down, task.service_id));
+                    .or_insert_with(|| MovingSlots::of(state, down, task.service_id));
                 movers.turn(task)
             };
             let (state, reason) = leaving(state, down, node, task, &mut turn);
@@ -94,11 +100,57 @@ fn remaining(state: &State, down: &Down, node: NodeId) -> Vec<TaskProgress> {
             }
         })
         .collect();
+    remaining.extend(remaining_volumes(state, down, node));
     remaining.sort_by(|a, b| (&a.name, a.task).cmp(&(&b.name, b.task)));
     remaining
 }
 
-/// Returns the state of a task that has to leave the node. `turn` tells the state of a task that
+/// Returns an entry for each volume that has yet to move, and for each service that does not run again after
+/// its move. A volume stands for its tasks.
+fn remaining_volumes(state: &State, down: &Down, node: NodeId) -> Vec<TaskProgress> {
+    let Some(drain) = state.operations().drains.get(&node) else {
+        return Vec::new();
+    };
+    let (mut liveness, now) = (Liveness::default(), state.stamped());
+    for id in state.nodes().map(|node| node.id) {
+        if down.contains(&id) {
+            liveness.down(id, now)
+        } else {
+            liveness.ready(id)
+        }
+    }
+    let view = ClusterView {
+        state,
+        liveness: &liveness,
+        now,
+    };
+    let volumes = moves::draining(state, node).map(|name| {
+        let (state, reason) = moves::drain_progress(view, node, name);
+        TaskProgress {
+            task: TaskId::from_bits(0),
+            name: format!("volume {name}"),
+            state,
+            reason,
+        }
+    });
+    let moved = state.operations().finished.iter().filter(|one| {
+        one.source == Some(node) && one.started_at >= drain.since && one.failure.is_none()
+    });
+    let starting = moved.flat_map(|one| one.starting_tasks(state)).map(|task| {
+        let stuck = stuck(state, down, task).map(|why| (ProgressState::Stuck, why));
+        let (state, reason) =
+            stuck.unwrap_or_else(|| (ProgressState::Underway, replacement_is(task)));
+        TaskProgress {
+            task: task.id,
+            name: task.name(),
+            state,
+            reason,
+        }
+    });
+    volumes.chain(starting).collect()
+}
+
+/// Returns the state of a task that has to leave the node. `turn` returns the state of a task that
 /// waits for other tasks of its service.
 fn leaving(
     state: &State,
@@ -152,13 +204,13 @@ pub(super) fn replacement_is(next: &Task) -> String {
 /// The slots of a service that are between two tasks. A task waits for those of other slots, so two
 /// of each kind are enough to know.
 #[derive(Debug, Default)]
-struct Movers {
+struct MovingSlots {
     moving: Vec<Slot>,
     /// Slot, name and reason of tasks that do not come up.
     stuck: Vec<(Slot, String, String)>,
 }
 
-impl Movers {
+impl MovingSlots {
     const ENOUGH: usize = 2;
 
     fn of(state: &State, down: &Down, service: ServiceId) -> Self {
@@ -194,7 +246,7 @@ impl Movers {
 }
 
 /// Returns the reason why a replacement does not come up. A replacement that keeps failing also
-/// counts as stuck in the pauses between its attempts.
+/// counts as stuck in the delays between its attempts.
 fn stuck(state: &State, down: &Down, next: &Task) -> Option<String> {
     if is_blocked(next, down) {
         let waiting = next.waiting.as_ref();

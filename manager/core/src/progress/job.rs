@@ -4,7 +4,7 @@ use muster_types::{progress::SlotPhase, service::Service, task::Task};
 
 use super::{
     Down,
-    slots::{self, Versions},
+    slots::{self, VersionFilter},
 };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct JobCounts {
 /// `tasks` must have all tasks of the job.
 #[must_use]
 pub fn job_counts(service: &Service, tasks: &[&Task], down: &Down) -> JobCounts {
-    let slots = slots::of(service, tasks, down, Versions::Present);
+    let slots = slots::of(service, tasks, down, VersionFilter::Present);
     JobCounts {
         open: slots.len() - slots::count(&slots, SlotPhase::Complete),
         failed: slots::count(&slots, SlotPhase::GivenUp),

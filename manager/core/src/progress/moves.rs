@@ -72,7 +72,7 @@ fn moving(one: &TaskMove, state: &State, down: &Down) -> (ProgressState, String)
         return match newest {
             Some(next) if is_serving(next, down) => (ProgressState::Converged, String::new()),
             Some(next) if next.is_active() => underway(next),
-            Some(_) | None => stayed("it ended before it had moved"),
+            Some(_) | None => stayed("it stopped before it had moved"),
         };
     };
     if own.moves_to.is_none() {

@@ -1,9 +1,9 @@
 //! Judges a change of a service.
 //!
 //! A rollout in progress has its own deadline and failure action, so the judge follows it. Without
-//! a rollout, only the rules here can end the wait with a failure. They detect a task that no node
+//! a rollout, only the rules here can fail the wait. They detect a task that no node
 //! accepts for [`BLOCKED_MAX`], a slot that failed [`FAILURES_MAX`] times in a row, a slot whose
-//! next attempt is more than [`PAUSE_MAX`] away, and a slot that is given up.
+//! next attempt is more than [`RESTART_DELAY_MAX`] away, and a slot that is given up.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,31 +12,28 @@ use muster_types::{
     health::HealthPolicy,
     id::TaskId,
     progress::{ServiceChange, ServiceOutcome, ServiceProgress, SlotPhase},
-    rollout::{Hold, Rollout, RolloutState},
+    rollout::{PauseReason, Rollout, RolloutState},
     service::Service,
     task::Task,
     task_state::{DesiredState, TaskState},
 };
 
 use super::{
-    BLOCKED_MAX, Down, FAILURES_MAX, held,
-    slots::{self, SlotTasks, Versions},
+    BLOCKED_MAX, Down, FAILURES_MAX, GIVEN_UP_AFTER, held,
+    slots::{self, SlotTasks, VersionFilter},
     task::{failures_in_a_row, is_lost, is_serving, waits_to_restart},
 };
 
 /// Maximum delay of the next attempt after a failure. Users at a terminal do not wait longer.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Time after which a failed slot counts as given up. If a replacement follows at all, it does so
-/// within milliseconds, or the failed task says that it waits.
-const GIVEN_UP_AFTER: Duration = Duration::from_secs(3);
-/// Time for which new tasks have to run. Most programs that cannot run end within it. Tasks that a
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(60);
+/// Time for which new tasks have to run. Most applications that cannot run exit within it. Tasks that a
 /// health check or a rollout's monitor watches need no extra time.
 const SETTLE: Duration = Duration::from_secs(2);
 /// Time for which a new task has to run if earlier attempts failed.
 const SETTLE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 /// Maximum time until nodes report that they cannot open a port. They try as soon as they learn
 /// about the port.
-const PORTS_TOLD_WITHIN: Duration = Duration::from_secs(1);
+const PORTS_REPORTED_WITHIN: Duration = Duration::from_secs(1);
 /// Time after which a global service without tasks has no suitable node. The plan that creates its
 /// tasks comes right after the service.
 const GLOBAL_EMPTY_MAX: Duration = Duration::from_secs(5);
@@ -52,7 +49,7 @@ pub struct ServiceView<'a> {
     pub has_closed_ports: bool,
 }
 
-/// State that is kept from one look to the next. The times tell since when a condition holds.
+/// State that is kept from one check to the next. The times record since when a condition holds.
 #[derive(Debug)]
 pub struct ServiceJudge {
     change: ServiceChange,
@@ -67,7 +64,7 @@ pub struct ServiceJudge {
     empty_since: Option<Duration>,
 }
 
-enum Stage {
+enum RolloutStage {
     Moving,
     /// The rollout was already paused before the change. Existing replicas keep their version, and
     /// new ones get a version that the managers know to work.
@@ -82,24 +79,28 @@ enum Stage {
     Unwatched,
 }
 
-fn stage(change: &ServiceChange, service: &Service) -> Stage {
+fn stage(change: &ServiceChange, service: &Service) -> RolloutStage {
     let of_present = |rollout: &&Rollout| rollout.target == service.template_version;
     let Some(rollout) = service.rollout.as_deref().filter(of_present) else {
-        return Stage::Unwatched;
+        return RolloutStage::Unwatched;
     };
     let same = change
         .rollout_before
         .filter(|before| before.started_at == rollout.started_at);
     match rollout.state {
-        RolloutState::Updating | RolloutState::RollbackStarted => Stage::Moving,
-        state if state.is_held() && same.is_some_and(|before| before.was_held) => Stage::Held,
-        RolloutState::Paused if rollout.hold == Some(Hold::Canary) => Stage::AwaitsPromotion,
-        RolloutState::Paused | RolloutState::RollbackPaused => Stage::Halted,
-        RolloutState::Completed | RolloutState::RollbackCompleted if same.is_some() => {
-            Stage::Unwatched
+        RolloutState::Updating | RolloutState::RollbackStarted => RolloutStage::Moving,
+        state if state.is_held() && same.is_some_and(|before| before.was_held) => {
+            RolloutStage::Held
         }
-        RolloutState::RollbackCompleted if !change.is_rollback => Stage::RolledBack,
-        RolloutState::Completed | RolloutState::RollbackCompleted => Stage::Monitored,
+        RolloutState::Paused if rollout.hold == Some(PauseReason::Canary) => {
+            RolloutStage::AwaitsPromotion
+        }
+        RolloutState::Paused | RolloutState::RollbackPaused => RolloutStage::Halted,
+        RolloutState::Completed | RolloutState::RollbackCompleted if same.is_some() => {
+            RolloutStage::Unwatched
+        }
+        RolloutState::RollbackCompleted if !change.is_rollback => RolloutStage::RolledBack,
+        RolloutState::Completed | RolloutState::RollbackCompleted => RolloutStage::Monitored,
     }
 }
 
@@ -152,17 +153,17 @@ impl ServiceJudge {
         });
         self.seen_at.get_or_insert(elapsed);
         let stage = stage(&self.change, service);
-        let is_rollout_held = matches!(stage, Stage::Held);
+        let is_rollout_held = matches!(stage, RolloutStage::Held);
         let versions = if is_rollout_held {
-            Versions::Any
+            VersionFilter::Any
         } else {
-            Versions::Present
+            VersionFilter::Present
         };
         let slots = slots::of(service, &view.tasks, view.down, versions);
         ServiceProgress {
             outcome: self.outcome(view, &stage, &slots, elapsed),
             is_rollout_held,
-            counts_all_versions: versions == Versions::Any,
+            counts_all_versions: versions == VersionFilter::Any,
             slots: slots.iter().map(SlotTasks::progress).collect(),
         }
     }
@@ -170,7 +171,7 @@ impl ServiceJudge {
     fn outcome(
         &mut self,
         view: &ServiceView<'_>,
-        stage: &Stage,
+        stage: &RolloutStage,
         slots: &[SlotTasks<'_>],
         elapsed: Duration,
     ) -> Option<ServiceOutcome> {
@@ -178,17 +179,19 @@ impl ServiceJudge {
         let is_left_out =
             |slot: &SlotTasks<'_>| is_rolled_out(view.service) && slot.keeps_version_before();
         match (stage, is_full) {
-            (Stage::Moving, _) => None,
-            (Stage::AwaitsPromotion, _) => Some(ServiceOutcome::RolledOut),
-            (Stage::RolledBack, _) | (Stage::Halted, false) => Some(ServiceOutcome::RolloutFailed),
-            (Stage::Halted | Stage::Monitored, true) => {
+            (RolloutStage::Moving, _) => None,
+            (RolloutStage::AwaitsPromotion, _) => Some(ServiceOutcome::RolledOut),
+            (RolloutStage::RolledBack, _) | (RolloutStage::Halted, false) => {
+                Some(ServiceOutcome::RolloutFailed)
+            }
+            (RolloutStage::Halted | RolloutStage::Monitored, true) => {
                 self.settled(view, slots, Duration::ZERO, elapsed)
             }
-            (Stage::Unwatched | Stage::Held, true) => {
+            (RolloutStage::Unwatched | RolloutStage::Held, true) => {
                 let settle = self.settle(slots);
                 self.settled(view, slots, settle, elapsed)
             }
-            (Stage::Monitored, false) => {
+            (RolloutStage::Monitored, false) => {
                 let lacks_node =
                     |slot: &SlotTasks<'_>| slot.phase == SlotPhase::Blocked || is_left_out(slot);
                 if slots
@@ -200,7 +203,7 @@ impl ServiceJudge {
                     self.stuck(view.service.run.is_some(), slots, elapsed)
                 }
             }
-            (Stage::Unwatched, false)
+            (RolloutStage::Unwatched, false)
                 if slots
                     .iter()
                     .all(|slot| slot.is_served() || is_left_out(slot)) =>
@@ -208,7 +211,7 @@ impl ServiceJudge {
                 let settle = self.settle(slots);
                 self.settled(view, slots, settle, elapsed)
             }
-            (Stage::Unwatched | Stage::Held, false) => {
+            (RolloutStage::Unwatched | RolloutStage::Held, false) => {
                 self.stuck(view.service.run.is_some(), slots, elapsed)
             }
         }
@@ -260,16 +263,16 @@ impl ServiceJudge {
             return (empty >= GLOBAL_EMPTY_MAX).then_some(ServiceOutcome::NoNode);
         }
         let full = held(&mut self.full_since, true, elapsed)?;
-        (full >= settle && !is_stopping_old_task(view) && self.has_heard_of_ports(view, elapsed))
+        (full >= settle && !is_stopping_old_task(view) && self.has_port_reports(view, elapsed))
             .then_some(ServiceOutcome::Served)
     }
 
     /// Returns false while a node may still have to report that it cannot open a new port.
-    fn has_heard_of_ports(&self, view: &ServiceView<'_>, elapsed: Duration) -> bool {
+    fn has_port_reports(&self, view: &ServiceView<'_>, elapsed: Duration) -> bool {
         let is_new = |port: &PortConfig| {
             port.mode == PublishMode::Ingress && !self.change.ports_before.contains(port)
         };
-        elapsed.saturating_sub(self.seen_at.unwrap_or(elapsed)) >= PORTS_TOLD_WITHIN
+        elapsed.saturating_sub(self.seen_at.unwrap_or(elapsed)) >= PORTS_REPORTED_WITHIN
             || view.has_closed_ports
             || !view.service.ports.iter().any(is_new)
     }
@@ -294,17 +297,19 @@ impl ServiceJudge {
         let blocked = held(&mut self.blocked_since, has(SlotPhase::Blocked), elapsed);
         let given_up = held(&mut self.given_up_since, has(SlotPhase::GivenUp), elapsed);
         let underway = || slots.iter().filter(|slot| slot.is_underway());
-        // A job with a limit of attempts ends by itself, and may succeed before.
-        let ends = |task: &Task| is_job && task.template.spec.restart.max_attempts.is_some();
+        // A job with a limit of attempts finishes by itself, and may succeed before.
+        let has_attempt_limit =
+            |task: &Task| is_job && task.template.spec.restart.max_attempts.is_some();
         let fails = |slot: &&SlotTasks<'_>| {
-            slot.task
-                .is_some_and(|task| failures_in_a_row(task) >= FAILURES_MAX && !ends(task))
+            slot.task.is_some_and(|task| {
+                failures_in_a_row(task) >= FAILURES_MAX && !has_attempt_limit(task)
+            })
         };
-        // The planner's own pauses are shorter.
+        // The planner's own delays are shorter.
         let restarts_late = |slot: &&SlotTasks<'_>| {
             slot.task.is_some_and(|task| {
                 let delay = task.template.spec.restart.delay;
-                waits_to_restart(task) && delay.is_some_and(|delay| delay > PAUSE_MAX)
+                waits_to_restart(task) && delay.is_some_and(|delay| delay > RESTART_DELAY_MAX)
             })
         };
         if let Some(slot) = underway().find(fails) {

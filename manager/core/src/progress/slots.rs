@@ -18,11 +18,11 @@ use crate::state::State;
 
 /// One slot and the tasks that determine its phase.
 #[derive(Clone, Debug)]
-pub(super) struct SlotTasks<'a> {
-    pub(super) slot: Slot,
-    pub(super) phase: SlotPhase,
-    pub(super) task: Option<&'a Task>,
-    pub(super) last_failure: Option<&'a Task>,
+pub(crate) struct SlotTasks<'a> {
+    pub(crate) slot: Slot,
+    pub(crate) phase: SlotPhase,
+    pub(crate) task: Option<&'a Task>,
+    pub(crate) last_failure: Option<&'a Task>,
     pub(super) serves_otherwise: bool,
 }
 
@@ -64,7 +64,7 @@ impl SlotTasks<'_> {
 
 /// Selects the tasks that count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Versions {
+pub(crate) enum VersionFilter {
     /// Only tasks of the present template.
     Present,
     Any,
@@ -73,11 +73,11 @@ pub(super) enum Versions {
 /// Returns the slots in order. A replicated service has one for each replica, and a replicated job
 /// for each completion. A global service has one for each node that is up and has tasks of the
 /// service.
-pub(super) fn of<'a>(
+pub(crate) fn of<'a>(
     service: &Service,
     tasks: &[&'a Task],
     down: &Down,
-    versions: Versions,
+    versions: VersionFilter,
 ) -> Vec<SlotTasks<'a>> {
     let mut by_slot: BTreeMap<Slot, Vec<&Task>> = BTreeMap::new();
     let wanted = || {
@@ -153,17 +153,17 @@ fn of_run<'a>(service: &Service, slot: SlotTasks<'a>) -> SlotTasks<'a> {
     SlotTasks { phase, ..slot }
 }
 
-fn counts(service: &Service, task: &Task, versions: Versions) -> bool {
+fn counts(service: &Service, task: &Task, versions: VersionFilter) -> bool {
     if let Some(run) = service.run.as_ref() {
         return run.has(task);
     }
     match versions {
-        Versions::Present => task.template_version == service.template_version,
-        Versions::Any => true,
+        VersionFilter::Present => task.template_version == service.template_version,
+        VersionFilter::Any => true,
     }
 }
 
-/// Returns whether no task follows one that ended successfully. Under the condition `any`, the
+/// Returns whether no task follows one that exited successfully. Under the condition `any`, the
 /// planner is about to create the next task, unless it has noted a reason not to.
 fn stays_complete(task: &Task) -> bool {
     let condition = task.template.spec.restart.condition;
@@ -185,9 +185,12 @@ fn slot_of<'a>(
         first(&|task| is_serving(task, down)),
         first(&Task::is_active),
     );
-    let underway = |task: &Task| match waits_to_restart(task) {
-        true => SlotPhase::Restarting,
-        false => SlotPhase::Underway,
+    let underway = |task: &Task| {
+        if waits_to_restart(task) {
+            SlotPhase::Restarting
+        } else {
+            SlotPhase::Underway
+        }
     };
     let (phase, task) = match (serving, active) {
         (Some(task), _) => (SlotPhase::Running, Some(task)),

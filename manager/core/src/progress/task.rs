@@ -16,7 +16,7 @@ pub(super) fn is_serving(task: &Task, down: &Down) -> bool {
     task.status.state == TaskState::Running && task.is_active() && !is_node_down(task, down)
 }
 
-/// Returns whether the node is down and the task had not ended when the node was last heard from.
+/// Returns whether the node is down and the task had not terminated when the node was last seen.
 pub(super) fn is_lost(task: &Task, down: &Down) -> bool {
     is_node_down(task, down) && !task.status.state.is_final()
 }
@@ -30,7 +30,7 @@ pub(super) fn is_blocked(task: &Task, down: &Down) -> bool {
     let waits = task
         .waiting
         .as_ref()
-        .is_some_and(|waiting| task.start_after.is_none() && !waiting.ends_by_itself());
+        .is_some_and(|waiting| task.start_after.is_none() && !waiting.is_transient());
     is_lost(task, down) || (task.node_id.is_none() && waits)
 }
 
@@ -45,7 +45,7 @@ pub(super) fn is_followed(task: &Task) -> bool {
 
 /// Returns the number of failures in a row. This task's own failure counts if another attempt
 /// follows.
-pub(super) fn failures_in_a_row(task: &Task) -> u32 {
+pub(crate) fn failures_in_a_row(task: &Task) -> u32 {
     task.restarts
         .failures
         .saturating_add(u32::from(is_followed(task)))

@@ -9,7 +9,7 @@ use muster_types::{
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Holder {
+pub(crate) enum AddressHolder {
     /// Reserved by the network's spec for the first node's gateway.
     Gateway,
     Node(NodeId),
@@ -20,15 +20,15 @@ pub(crate) enum Holder {
 }
 
 /// The holders of one network's addresses.
-pub(crate) type Held = BTreeMap<Ipv4Addr, Holder>;
+pub(crate) type HeldAddresses = BTreeMap<Ipv4Addr, AddressHolder>;
 
-/// Invariant: networks without any address have no entry, so that equal tables lead to equal
+/// Invariant: networks without any address have no entry so that equal tables lead to equal
 /// indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Addresses(BTreeMap<NetworkId, Held>);
+pub(crate) struct Addresses(BTreeMap<NetworkId, HeldAddresses>);
 
 impl Addresses {
-    pub(crate) fn take(&mut self, at: NetworkAddress, holder: Holder) {
+    pub(crate) fn take(&mut self, at: NetworkAddress, holder: AddressHolder) {
         self.0
             .entry(at.network_id)
             .or_default()
@@ -36,7 +36,7 @@ impl Addresses {
     }
 
     /// Does nothing if somebody else holds the address.
-    pub(crate) fn give_back(&mut self, at: NetworkAddress, holder: Holder) {
+    pub(crate) fn give_back(&mut self, at: NetworkAddress, holder: AddressHolder) {
         let Some(held) = self.0.get_mut(&at.network_id) else {
             return;
         };
@@ -48,16 +48,16 @@ impl Addresses {
         }
     }
 
-    pub(crate) fn holder(&self, at: NetworkAddress) -> Option<Holder> {
+    pub(crate) fn holder(&self, at: NetworkAddress) -> Option<AddressHolder> {
         self.0.get(&at.network_id)?.get(&at.address).copied()
     }
 
-    pub(crate) fn of(&self, network: NetworkId) -> impl Iterator<Item = (Ipv4Addr, Holder)> {
+    pub(crate) fn of(&self, network: NetworkId) -> impl Iterator<Item = (Ipv4Addr, AddressHolder)> {
         let held = self.0.get(&network).into_iter().flatten();
         held.map(|(address, holder)| (*address, *holder))
     }
 
-    pub(crate) fn held(&self, network: NetworkId) -> Held {
+    pub(crate) fn held(&self, network: NetworkId) -> HeldAddresses {
         self.0.get(&network).cloned().unwrap_or_default()
     }
 }
@@ -68,7 +68,7 @@ pub(crate) fn range(network: &Network) -> Subnet {
 }
 
 /// Returns the first and the last address that can be allocated.
-fn ends(network: &Network) -> (u32, u32) {
+fn bounds(network: &Network) -> (u32, u32) {
     let within = range(network);
     let first = u32::from(within.first()).max(u32::from(network.subnet.first()).saturating_add(1));
     let last = u32::from(within.last()).min(u32::from(network.subnet.last()).saturating_sub(1));
@@ -77,22 +77,22 @@ fn ends(network: &Network) -> (u32, u32) {
 
 /// Returns the number of addresses that the network can allocate.
 pub(crate) fn capacity(network: &Network) -> u64 {
-    let (first, last) = ends(network);
+    let (first, last) = bounds(network);
     (u64::from(last) + 1).saturating_sub(first.into())
 }
 
 /// Returns the first free address from the position that `seed` selects. With random seeds, an
 /// address that was given back is rarely used again soon. Clients that still know it then reach
 /// nothing instead of a stranger.
-pub(crate) fn free(network: &Network, held: &Held, seed: u128) -> Option<Ipv4Addr> {
-    let (first, last) = ends(network);
+pub(crate) fn free(network: &Network, held: &HeldAddresses, seed: u128) -> Option<Ipv4Addr> {
+    let (first, last) = bounds(network);
     let offset = seed.checked_rem(capacity(network).into())?;
     let start = first.checked_add(u32::try_from(offset).ok()?)?;
     gap(held, start, last).or_else(|| gap(held, first, start.checked_sub(1)?))
 }
 
 /// Returns the first address in this range that nobody holds.
-fn gap(held: &Held, first: u32, last: u32) -> Option<Ipv4Addr> {
+fn gap(held: &HeldAddresses, first: u32, last: u32) -> Option<Ipv4Addr> {
     if first > last {
         return None;
     }
@@ -135,10 +135,10 @@ mod tests {
     }
 
     fn last_bytes(network: &Network, seed: u128) -> Vec<u8> {
-        let mut held = Held::new();
+        let mut held = HeldAddresses::new();
         std::iter::from_fn(|| {
             let address = free(network, &held, seed)?;
-            held.insert(address, Holder::Gateway);
+            held.insert(address, AddressHolder::Gateway);
             Some(address.octets()[3])
         })
         .collect()
@@ -158,8 +158,8 @@ mod tests {
             last_bytes(&network("10.0.0.0/24", Some("10.0.0.8/30")), 1),
             [9, 10, 11, 8]
         );
-        assert_eq!(last_bytes(&network("10.0.0.0/31", None), 0), []);
-        assert_eq!(last_bytes(&network("10.0.0.0/32", None), 7), []);
+        assert_eq!(last_bytes(&network("10.0.0.0/31", None), 0), [0u8; 0]);
+        assert_eq!(last_bytes(&network("10.0.0.0/32", None), 7), [0u8; 0]);
     }
 
     #[test]
@@ -171,7 +171,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_free_address_is_found_if_there_is_one(taken in proptest::collection::btree_set(1..15u8, 0..15), seed: u128) {
-            let held = taken.iter().map(|last| (Ipv4Addr::new(10, 0, 0, *last), Holder::Gateway)).collect();
+            let held = taken.iter().map(|last| (Ipv4Addr::new(10, 0, 0, *last), AddressHolder::Gateway)).collect();
             let found = free(&network("10.0.0.0/28", None), &held, seed);
             prop_assert_eq!(found.is_some(), taken.len() < 14);
             prop_assert!(found.is_none_or(|address| !held.contains_key(&address)));

@@ -23,7 +23,7 @@ pub(crate) struct OfNode {
     pub(crate) in_use: NodeUse,
 }
 
-/// Resources that tasks hold on a node. Sums are wide enough for any reservation, so that giving
+/// Resources that tasks hold on a node. Sums are wide enough for any reservation so that giving
 /// back what was taken leaves nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeUse {
@@ -38,31 +38,33 @@ pub(crate) struct NodeUse {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OfService {
-    /// Shared with the table of all tasks, so that reading a service needs no search there.
+    /// Shared with the table of all tasks so that reading a service needs no search there.
     pub(crate) rows: BTreeMap<(Slot, TaskId), Arc<Task>>,
     /// Number of tasks that should run on each node.
     pub(crate) active: BTreeMap<NodeId, u32>,
     /// Tasks that failed or were rejected.
     pub(crate) failed: BTreeSet<TaskId>,
-    /// Number of slots that exist: they have a task that is not told to stop.
+    /// Number of slots that exist: they have a task that is not marked for shutdown.
     pub(crate) slots: usize,
-    /// Number of tasks of each template that are not told to stop.
+    /// Number of tasks of each template that are not marked for shutdown.
     pub(crate) versions: BTreeMap<TemplateVersion, u32>,
 }
 
 impl NodeUse {
     pub(crate) fn take(&mut self, template: &Template, is_active: bool) {
-        let asked = &template.spec.resources.reservations;
-        self.nano_cpus += u128::from(asked.nano_cpus);
-        self.memory_bytes += u128::from(asked.memory_bytes);
+        let requested = &template.spec.resources.reservations;
+        self.nano_cpus += u128::from(requested.nano_cpus);
+        self.memory_bytes += u128::from(requested.memory_bytes);
         self.active += u32::from(is_active);
         self.bind_ports(template);
     }
 
     pub(crate) fn give_back(&mut self, template: &Template, is_active: bool) {
-        let asked = &template.spec.resources.reservations;
-        self.nano_cpus = self.nano_cpus.saturating_sub(asked.nano_cpus.into());
-        self.memory_bytes = self.memory_bytes.saturating_sub(asked.memory_bytes.into());
+        let requested = &template.spec.resources.reservations;
+        self.nano_cpus = self.nano_cpus.saturating_sub(requested.nano_cpus.into());
+        self.memory_bytes = self
+            .memory_bytes
+            .saturating_sub(requested.memory_bytes.into());
         self.active = self.active.saturating_sub(is_active.into());
         self.free_ports(template);
     }
@@ -105,7 +107,7 @@ impl OfNode {
 }
 
 impl OfService {
-    /// `is_alone` tells whether no other task of the slot makes it exist.
+    /// `is_alone` indicates whether no other task of the slot makes it exist.
     pub(crate) fn add(&mut self, task: &Arc<Task>, is_alone: bool) {
         self.rows.insert((task.slot, task.id), Arc::clone(task));
         if let Some(node) = task.node_id.filter(|_| task.is_active()) {
@@ -135,7 +137,7 @@ impl OfService {
     }
 }
 
-/// Returns whether the task is not told to stop. It may have ended by itself.
+/// Returns whether the task is not marked for shutdown. It may have exited by itself.
 pub(crate) fn is_current(task: &Task) -> bool {
     task.desired <= DesiredState::Running
 }

@@ -1,5 +1,5 @@
 //! Secrets and configs, and the number of uses of each revision. A revision that is neither the
-//! newest nor in use is dropped after the command that ended its last use.
+//! newest nor in use is dropped after the command that removed its last use.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,7 +56,10 @@ impl Files {
     pub(crate) fn put(&mut self, file: StoredFile) {
         self.remove(file.id);
         let newest = file.newest();
-        let superseded = file.revisions.keys().filter(|revision| **revision < newest);
+        let superseded = file
+            .revisions
+            .keys()
+            .filter(|revision| **revision != newest);
         self.superseded.extend(superseded.map(|revision| FilePin {
             file_id: file.id,
             revision: *revision,

@@ -1,4 +1,4 @@
-//! Outcomes of recent user requests. A client repeats a request if its answer was lost with a
+//! Outcomes of recent user requests. A client repeats a request if its response was lost with a
 //! leader. The repetition gets the first outcome and is not executed again.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use muster_types::id::RequestId;
 use serde::{Deserialize, Serialize};
 
-use crate::command::Outcome;
+use crate::command::CommandOutcome;
 
 /// Maximum number of remembered requests. A repetition arrives within 10 s, because a request is
 /// retried for that long (`manager/src/api/forward.rs`). The limit thus covers 6,500 requests a
@@ -15,7 +15,7 @@ const REMEMBERED_MAX: usize = 65_536;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Requests {
-    outcomes: BTreeMap<RequestId, Outcome>,
+    outcomes: BTreeMap<RequestId, CommandOutcome>,
     /// Oldest first.
     order: VecDeque<RequestId>,
 }
@@ -23,14 +23,14 @@ pub(crate) struct Requests {
 /// Serialized form.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct Rows(Vec<(RequestId, Outcome)>);
+pub(super) struct RequestRows(Vec<(RequestId, CommandOutcome)>);
 
 impl Requests {
-    pub(crate) fn outcome(&self, id: RequestId) -> Option<&Outcome> {
+    pub(crate) fn outcome(&self, id: RequestId) -> Option<&CommandOutcome> {
         self.outcomes.get(&id)
     }
 
-    pub(crate) fn remember(&mut self, id: RequestId, outcome: Outcome) {
+    pub(crate) fn remember(&mut self, id: RequestId, outcome: CommandOutcome) {
         if self.outcomes.insert(id, outcome).is_none() {
             self.order.push_back(id);
         }
@@ -42,7 +42,7 @@ impl Requests {
     }
 }
 
-impl From<&Requests> for Rows {
+impl From<&Requests> for RequestRows {
     fn from(requests: &Requests) -> Self {
         let row = |id: &RequestId| {
             requests
@@ -54,8 +54,8 @@ impl From<&Requests> for Rows {
     }
 }
 
-impl From<Rows> for Requests {
-    fn from(rows: Rows) -> Self {
+impl From<RequestRows> for Requests {
+    fn from(rows: RequestRows) -> Self {
         let mut requests = Self::default();
         rows.0
             .into_iter()
@@ -70,8 +70,8 @@ mod tests {
 
     use super::*;
 
-    fn done(version: u64) -> Outcome {
-        Outcome::Done {
+    fn done(version: u64) -> CommandOutcome {
+        CommandOutcome::Done {
             version: Version(version),
         }
     }
@@ -89,6 +89,6 @@ mod tests {
             requests.outcome(id(REMEMBERED_MAX)),
             Some(&done(REMEMBERED_MAX as u64))
         );
-        assert_eq!(Requests::from(Rows::from(&requests)), requests);
+        assert_eq!(Requests::from(RequestRows::from(&requests)), requests);
     }
 }

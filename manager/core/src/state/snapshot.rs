@@ -10,7 +10,7 @@
 mod error;
 mod rows;
 
-use super::Volumes;
+use super::{Operations, Routing, Volumes};
 use std::{collections::BTreeMap, sync::Arc};
 
 use muster_types::{
@@ -20,7 +20,7 @@ use muster_types::{
     id::{NodeId, ServiceId, TaskId},
     network::{Network, NetworkAddress},
     node::Node,
-    registry::StoredLogin,
+    registry::StoredCredentials,
     restart::RestartRecord,
     rollout::Rollout,
     service::{JobRun, PreviousSpec, Service, ServiceSpec},
@@ -34,14 +34,14 @@ use muster_types::{
 use serde::{Deserialize, Serialize};
 
 pub use self::error::SnapshotError;
-use self::rows::Rows;
-use super::{State, requests};
-use crate::command::{APPLICATIONS, DOCKER_API, FILES, LogPosition, NETWORKS};
+use self::rows::TableRows;
+use super::{State, requests, stacks::Stacks};
+use crate::command::{APPLICATIONS, DOCKER_API, FILES, LogPosition, NETWORKS, OPERATIONS, STACKS};
 
 /// Newest snapshot format. It is raised when managers of the previous release could not read a
 /// snapshot, and only together with the log format: a leader sends its snapshots to such managers
 /// too.
-pub const SNAPSHOT_FORMAT: u16 = 9;
+pub const SNAPSHOT_FORMAT: u16 = 12;
 
 /// Format that the first release reads and writes.
 const FIRST_RELEASE: u16 = 2;
@@ -58,12 +58,24 @@ const BEFORE_COMPATIBILITY: u16 = 7;
 
 /// Format of the versions that pin no volumes.
 const BEFORE_VOLUMES: u16 = 8;
+/// Format of the versions in which a stack is only a label.
+const BEFORE_STACKS: u16 = 9;
+/// Format of the versions that neither move nor back up volumes.
+const BEFORE_OPERATIONS: u16 = 10;
+/// Format of the versions without routes.
+const BEFORE_ROUTES: u16 = 11;
 
 /// Returns the lowest format that can represent the state. Going back to the previous release thus
 /// works until a new feature is used.
 fn format(state: &State) -> u16 {
-    if state.uses_volumes() {
+    if state.uses_routes() {
         SNAPSHOT_FORMAT
+    } else if state.newest_entry >= OPERATIONS {
+        BEFORE_ROUTES
+    } else if state.newest_entry >= STACKS {
+        BEFORE_OPERATIONS
+    } else if state.uses_volumes() {
+        BEFORE_STACKS
     } else if state.uses_compatibility() {
         BEFORE_VOLUMES
     } else if state.newest_entry >= DOCKER_API {
@@ -89,22 +101,28 @@ pub struct Snapshot {
     cluster: Option<Cluster>,
     templates: BTreeMap<TemplateVersion, Arc<Template>>,
     nodes: Vec<Node>,
-    services: Rows<Service, ServiceRow>,
-    tasks: Rows<Task, TaskRow>,
+    services: TableRows<Service, ServiceRow>,
+    tasks: TableRows<Task, TaskRow>,
     authority: Option<CertificateAuthority>,
     tokens: Tokens,
     removed_nodes: BTreeMap<NodeId, Timestamp>,
-    requests: requests::Rows,
+    requests: requests::RequestRows,
     #[serde(default, skip_serializing_if = "is_zero")]
     newest_entry: u16,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     networks: Vec<Network>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     files: Vec<StoredFile>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    logins: Vec<StoredLogin>,
+    #[serde(rename = "logins", default, skip_serializing_if = "Vec::is_empty")]
+    credentials: Vec<StoredCredentials>,
     #[serde(default, skip_serializing_if = "Volumes::is_empty")]
     volumes: Arc<Volumes>,
+    #[serde(default, skip_serializing_if = "Stacks::is_empty")]
+    stacks: Stacks,
+    #[serde(default, skip_serializing_if = "Operations::is_empty")]
+    operations: Arc<Operations>,
+    #[serde(default, skip_serializing_if = "Routing::is_empty")]
+    routing: Arc<Routing>,
 }
 
 fn is_zero(format: &u16) -> bool {
@@ -177,8 +195,8 @@ impl Snapshot {
             cluster: state.cluster.clone(),
             templates,
             nodes: state.nodes.values().cloned().collect(),
-            services: Rows::Held(state.services.values().cloned().collect()),
-            tasks: Rows::Held(state.tasks.values().cloned().collect()),
+            services: TableRows::Held(state.services.values().cloned().collect()),
+            tasks: TableRows::Held(state.tasks.values().cloned().collect()),
             authority: state.authority.clone(),
             tokens: state.tokens.clone(),
             removed_nodes: state.removed_nodes.clone(),
@@ -186,8 +204,11 @@ impl Snapshot {
             newest_entry: state.newest_entry,
             networks: state.networks().cloned().collect(),
             files: state.files.rows().cloned().collect(),
-            logins: state.logins().cloned().collect(),
+            credentials: state.all_credentials().cloned().collect(),
             volumes: Arc::clone(&state.volumes),
+            stacks: state.stacks.clone(),
+            operations: Arc::clone(&state.operations),
+            routing: Arc::clone(&state.routing),
         }
     }
 
@@ -211,6 +232,9 @@ impl Snapshot {
             requests: self.requests.into(),
             newest_entry: self.newest_entry,
             volumes: self.volumes,
+            stacks: self.stacks,
+            operations: self.operations,
+            routing: self.routing,
             ..State::default()
         };
         for node in self.nodes {
@@ -222,9 +246,9 @@ impl Snapshot {
         self.files
             .into_iter()
             .for_each(|file| state.files.put(file));
-        let logins = self.logins.into_iter();
-        state.logins = logins
-            .map(|login| (login.registry.clone(), login))
+        let credentials = self.credentials.into_iter();
+        state.credentials = credentials
+            .map(|stored| (stored.registry.clone(), stored))
             .collect();
         for network in self.networks {
             let id = network.id;
@@ -251,11 +275,11 @@ impl Snapshot {
             if state.task(task.id).is_some() {
                 return Err(SnapshotError::Twice(task.id.to_string()));
             }
-            // The node of an ended task may have been removed.
-            let ended = task.status.state.is_final();
+            // The node of an terminated task may have been removed.
+            let terminated = task.status.state.is_final();
             if let Some(node) = task
                 .node_id
-                .filter(|id| !ended && !state.nodes.contains_key(id))
+                .filter(|id| !terminated && !state.nodes.contains_key(id))
             {
                 return Err(SnapshotError::NoNode(node));
             }
@@ -455,14 +479,14 @@ mod tests {
         rmp_serde::from_slice(&bytes).expect("and read")
     }
 
-    fn read<T, R>(rows: &mut Rows<T, R>) -> &mut Vec<R> {
+    fn read<T, R>(rows: &mut TableRows<T, R>) -> &mut Vec<R> {
         match rows {
-            Rows::Read(rows) => rows,
-            Rows::Held(_) => panic!("it was read"),
+            TableRows::Read(rows) => rows,
+            TableRows::Held(_) => panic!("it was read"),
         }
     }
 
-    fn twice<T, R: Clone>(rows: &mut Rows<T, R>) {
+    fn twice<T, R: Clone>(rows: &mut TableRows<T, R>) {
         let rows = read(rows);
         rows.push(rows[0].clone());
     }
@@ -481,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_release_refuses_only_a_snapshot_that_it_would_misread() {
+    fn the_first_release_rejects_only_a_snapshot_that_it_would_misread() {
         let (mut state, _) = fixture::cluster([], []);
         assert_eq!(Snapshot::of(&state).format, FIRST_RELEASE);
         state.newest_entry = LAST_SEEN;
@@ -497,12 +521,18 @@ mod tests {
         state.newest_entry = crate::state::COMPATIBILITY;
         assert_eq!(Snapshot::of(&state).format, 8);
         state.newest_entry = crate::state::VOLUMES;
+        assert_eq!(Snapshot::of(&state).format, 9);
+        state.newest_entry = STACKS;
+        assert_eq!(Snapshot::of(&state).format, 10);
+        state.newest_entry = OPERATIONS;
+        assert_eq!(Snapshot::of(&state).format, 11);
+        state.newest_entry = crate::state::ROUTES;
         assert_eq!(Snapshot::of(&state).format, SNAPSHOT_FORMAT);
     }
 
     #[test]
-    fn a_damaged_snapshot_is_refused() {
-        let refused = |damage: fn(&mut Snapshot)| {
+    fn a_damaged_snapshot_is_rejected() {
+        let rejected = |damage: fn(&mut Snapshot)| {
             let mut snapshot = snapshot();
             damage(&mut snapshot);
             snapshot
@@ -510,13 +540,13 @@ mod tests {
                 .expect_err("it is damaged")
                 .to_string()
         };
-        let newer = refused(|s| s.format = SNAPSHOT_FORMAT + 1);
+        let newer = rejected(|s| s.format = SNAPSHOT_FORMAT + 1);
         assert!(newer.contains("start a newer muster"), "{newer}");
-        assert!(refused(|s| s.templates.clear()).contains("template 1"));
-        assert!(refused(|s| s.nodes.clear()).contains("node 0000000000000000000000001"));
-        assert!(refused(|s| twice(&mut s.tasks)).contains("two rows"));
-        assert!(refused(|s| s.nodes.push(s.nodes[0].clone())).contains("two rows"));
-        assert!(refused(|s| twice(&mut s.services)).contains("two rows"));
+        assert!(rejected(|s| s.templates.clear()).contains("template 1"));
+        assert!(rejected(|s| s.nodes.clear()).contains("node 0000000000000000000000001"));
+        assert!(rejected(|s| twice(&mut s.tasks)).contains("two rows"));
+        assert!(rejected(|s| s.nodes.push(s.nodes[0].clone())).contains("two rows"));
+        assert!(rejected(|s| twice(&mut s.services)).contains("two rows"));
         let twins = |s: &mut Snapshot| {
             let services = read(&mut s.services);
             let twin = ServiceRow {
@@ -525,6 +555,6 @@ mod tests {
             };
             services.push(twin);
         };
-        assert!(refused(twins).contains("named service-1"));
+        assert!(rejected(twins).contains("named service-1"));
     }
 }

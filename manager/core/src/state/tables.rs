@@ -10,7 +10,7 @@ use muster_types::{
     task::Task,
 };
 
-use super::{State, addresses::Holder, counts, files};
+use super::{State, addresses::AddressHolder, counts, files};
 
 impl State {
     pub(crate) fn put_service(&mut self, service: impl Into<Arc<Service>>) {
@@ -18,13 +18,14 @@ impl State {
         if let Some(earlier) = self.services.get(&service.id) {
             self.services_by_name.remove(&earlier.spec.name);
             for at in &earlier.virtual_addresses {
-                self.addresses.give_back(*at, Holder::Service(service.id));
+                self.addresses
+                    .give_back(*at, AddressHolder::Service(service.id));
             }
             self.files.release(files::of_service(earlier));
         }
         self.files.take(files::of_service(&service));
         for at in &service.virtual_addresses {
-            self.addresses.take(*at, Holder::Service(service.id));
+            self.addresses.take(*at, AddressHolder::Service(service.id));
         }
         self.services_by_name
             .insert(service.spec.name.clone(), service.id);
@@ -35,7 +36,7 @@ impl State {
         let service = self.services.remove(&id)?;
         self.services_by_name.remove(&service.spec.name);
         for at in &service.virtual_addresses {
-            self.addresses.give_back(*at, Holder::Service(id));
+            self.addresses.give_back(*at, AddressHolder::Service(id));
         }
         self.files.release(files::of_service(&service));
         Some(service)
@@ -108,7 +109,7 @@ impl State {
         };
         if task.holds_resources() {
             for at in &task.addresses {
-                let holder = Holder::Task(task.service_id, task.id);
+                let holder = AddressHolder::Task(task.service_id, task.id);
                 self.addresses.take(*at, holder);
             }
         }
@@ -122,7 +123,7 @@ impl State {
         self.moving_tasks.remove(&task.id);
         self.tasks_without_node.remove(&task.id);
         for at in &task.addresses {
-            let holder = Holder::Task(task.service_id, task.id);
+            let holder = AddressHolder::Task(task.service_id, task.id);
             self.addresses.give_back(*at, holder);
         }
         if let Some(id) = task.node_id
@@ -143,7 +144,7 @@ impl State {
         }
     }
 
-    /// Returns whether the slot has no other task that is not told to stop.
+    /// Returns whether the slot has no other task that is not marked for shutdown.
     fn is_alone(&self, task: &Task) -> bool {
         counts::is_current(task)
             && self
@@ -154,7 +155,7 @@ impl State {
 
 /// Returns the addresses that the network itself holds. A gateway that its spec reserves belongs to
 /// a node as soon as one has it.
-fn fixed_addresses(network: &Network) -> impl Iterator<Item = (NetworkAddress, Holder)> {
+fn fixed_addresses(network: &Network) -> impl Iterator<Item = (NetworkAddress, AddressHolder)> {
     let at = |address| NetworkAddress {
         network_id: network.id,
         address,
@@ -164,19 +165,22 @@ fn fixed_addresses(network: &Network) -> impl Iterator<Item = (NetworkAddress, H
         .spec
         .gateway
         .filter(|reserved| network.gateways.values().all(|held| held != reserved));
-    let of_nodes = of_nodes.map(move |(node, address)| (at(*address), Holder::Node(*node)));
+    let of_nodes = of_nodes.map(move |(node, address)| (at(*address), AddressHolder::Node(*node)));
     let containers = network.containers.iter();
     of_nodes
-        .chain(reserved.map(move |address| (at(address), Holder::Gateway)))
-        .chain(containers.map(move |other| (at(other.address), Holder::Container(other.task_id))))
+        .chain(reserved.map(move |address| (at(address), AddressHolder::Gateway)))
+        .chain(
+            containers
+                .map(move |other| (at(other.address), AddressHolder::Container(other.task_id))),
+        )
 }
 
 /// Returns whether the indexes and counts are the same for both versions of a row. This holds for
 /// most reports.
 fn has_same_place(before: &Task, after: &Task) -> bool {
-    let is_same_end = before.status.state == after.status.state
+    let is_same_termination = before.status.state == after.status.state
         || !before.status.state.is_final() && !after.status.state.is_final();
-    is_same_end
+    is_same_termination
         && before.desired == after.desired
         && before.node_id == after.node_id
         && before.moves_to == after.moves_to

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
     id::NodeId,
-    volume::{Content, Volume, VolumeCopy},
+    volume::{ExpectedContent, Volume, VolumeCopy},
 };
 use serde::{Deserialize, Serialize};
 
@@ -89,7 +89,10 @@ impl Volumes {
     /// Returns whether the volume's node has reported that its data is gone.
     #[must_use]
     pub fn is_missing(&self, volume: &Volume) -> bool {
-        let Some(node) = volume.node.filter(|_| volume.content == Content::Marked) else {
+        let Some(node) = volume
+            .node
+            .filter(|_| volume.content == ExpectedContent::Marked)
+        else {
             return false;
         };
         match self.copy(&volume.name, node) {
@@ -113,7 +116,10 @@ impl Volumes {
 
     pub(crate) fn put(&mut self, volume: Volume) {
         self.remove(&volume.name);
-        if matches!(volume.content, Content::Existing | Content::Imported(_)) {
+        if matches!(
+            volume.content,
+            ExpectedContent::Existing | ExpectedContent::Imported(_)
+        ) {
             self.unmarked
                 .extend(volume.node.map(|node| (node, volume.name.clone())));
         }

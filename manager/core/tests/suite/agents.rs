@@ -1,5 +1,5 @@
 //! Fake agents. Each one carries out the assignments of its node. The image of a task decides how
-//! fast its container is and how it ends.
+//! fast its container is and how it exits.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -16,14 +16,14 @@ use muster_types::{
 
 /// Behavior of the containers of an image.
 #[derive(Clone, Debug)]
-pub(crate) struct Image {
+pub(crate) struct ImageBehavior {
     pub(crate) prepare: Duration,
     /// None if the container never becomes ready.
     pub(crate) start: Option<Duration>,
     pub(crate) exit: Option<(Duration, i32)>,
     pub(crate) stop: Duration,
     /// The image cannot be prepared at all.
-    pub(crate) refused: bool,
+    pub(crate) rejected: bool,
     /// The node that cannot get the image.
     pub(crate) missing_on: Option<NodeId>,
     /// Delay between a failure and the node's report of it.
@@ -32,7 +32,7 @@ pub(crate) struct Image {
     pub(crate) jitter: Duration,
 }
 
-impl Default for Image {
+impl Default for ImageBehavior {
     fn default() -> Self {
         let millis = Duration::from_millis;
         Self {
@@ -40,7 +40,7 @@ impl Default for Image {
             start: Some(millis(300)),
             exit: None,
             stop: millis(500),
-            refused: false,
+            rejected: false,
             missing_on: None,
             late: Duration::ZERO,
             jitter: Duration::ZERO,
@@ -50,7 +50,7 @@ impl Default for Image {
 
 /// An existing container, as its host knows it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Work {
+pub(crate) struct ContainerRecord {
     pub(crate) task: TaskId,
     pub(crate) service: ServiceId,
     pub(crate) slot: Slot,
@@ -72,18 +72,18 @@ struct Container {
     /// Time of the next step, and the state that it leads to.
     next: Option<(Timestamp, TaskState)>,
     /// Time at which the new status is reported. None if there is nothing new.
-    told_at: Option<Timestamp>,
+    report_at: Option<Timestamp>,
 }
 
 /// The agents of all nodes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Agents {
-    pub(crate) images: BTreeMap<String, Image>,
+    pub(crate) images: BTreeMap<String, ImageBehavior>,
     containers: BTreeMap<NodeId, BTreeMap<TaskId, Container>>,
 }
 
 impl Agents {
-    fn image(&self, name: &str) -> Image {
+    fn image(&self, name: &str) -> ImageBehavior {
         self.images.get(name).cloned().unwrap_or_default()
     }
 
@@ -92,13 +92,13 @@ impl Agents {
     }
 
     /// Delivers the assignments of a node.
-    pub(crate) fn hear(&mut self, state: &State, node: NodeId, now: Timestamp) {
+    pub(crate) fn receive_assignments(&mut self, state: &State, node: NodeId, now: Timestamp) {
         let assignments = assign::assignments(state, node);
         let mut held = self.containers.remove(&node).unwrap_or_default();
         held.retain(|task, _| assignments.contains_key(task));
         for (id, assignment) in &assignments {
             let mut image = self.image(&assignment.template.spec.container.image);
-            image.refused |= image.missing_on == Some(node);
+            image.rejected |= image.missing_on == Some(node);
             let row = state.task(*id).expect("an assigned task has a row");
             let container = held.entry(*id).or_insert_with(|| Container {
                 service: row.service_id,
@@ -116,7 +116,7 @@ impl Agents {
                 image: assignment.template.spec.container.image.clone(),
                 on_isolation: assignment.template.spec.on_isolation,
                 next: None,
-                told_at: Some(now),
+                report_at: Some(now),
             });
             container.follow(assignment, &image, now);
         }
@@ -144,7 +144,7 @@ impl Agents {
                 .next
                 .map(|(at, _)| at)
                 .into_iter()
-                .chain(container.told_at)
+                .chain(container.report_at)
         })
         .min()
     }
@@ -153,7 +153,7 @@ impl Agents {
     pub(crate) fn reports(&mut self, node: NodeId, now: Timestamp) -> Vec<TaskReport> {
         let mut reports = Vec::new();
         for (task_id, container) in self.containers.get_mut(&node).into_iter().flatten() {
-            if container.told_at.take_if(|at| *at <= now).is_some() {
+            if container.report_at.take_if(|at| *at <= now).is_some() {
                 let status = container.status.clone();
                 reports.push(TaskReport {
                     task_id: *task_id,
@@ -165,7 +165,7 @@ impl Agents {
         reports
     }
 
-    /// Restarts the host. All its containers have ended.
+    /// Restarts the host. All its containers have exited.
     pub(crate) fn reboot(&mut self, node: NodeId, now: Timestamp) {
         for container in self
             .containers
@@ -181,7 +181,7 @@ impl Agents {
         }
     }
 
-    /// Ends the node's lease. Tasks with `isolation=stop` are told to stop.
+    /// Expires the node's lease. Tasks with `isolation=stop` are marked for shutdown.
     pub(crate) fn isolate(&mut self, node: NodeId, now: Timestamp) {
         let images = self.images.clone();
         for container in self
@@ -213,7 +213,7 @@ impl Agents {
         }
     }
 
-    /// Makes one container end by itself.
+    /// Makes one container exit by itself.
     pub(crate) fn crash(&mut self, node: NodeId, task: TaskId, code: i32, now: Timestamp) {
         if let Some(container) = self
             .containers
@@ -235,7 +235,7 @@ impl Agents {
     }
 
     /// Returns the tasks whose container is starting or running, as the hosts know it.
-    pub(crate) fn at_work(&self) -> impl Iterator<Item = Work> + '_ {
+    pub(crate) fn at_work(&self) -> impl Iterator<Item = ContainerRecord> + '_ {
         self.containers
             .values()
             .flatten()
@@ -250,7 +250,7 @@ impl Agents {
                     has_volume,
                     ..
                 } = container;
-                at_work.then_some(Work {
+                at_work.then_some(ContainerRecord {
                     task: *task,
                     service,
                     slot,
@@ -266,7 +266,7 @@ impl Agents {
         for container in self.containers.values_mut().flat_map(BTreeMap::values_mut) {
             let next = container.next.as_mut().map(|(at, _)| at);
             next.into_iter()
-                .chain(&mut container.told_at)
+                .chain(&mut container.report_at)
                 .for_each(|at| *at = *at + gap);
         }
     }
@@ -287,14 +287,14 @@ impl Container {
         self.status.state = state;
         self.status.at = now;
         self.status.message = state.to_string().to_lowercase();
-        self.told_at = Some(now);
+        self.report_at = Some(now);
         if state == TaskState::Running {
             self.status.running_at = Some(now);
             self.status.address = Some(IpAddr::from([10, 0, 0, 1]));
         }
     }
 
-    fn follow(&mut self, assignment: &Assignment, image: &Image, now: Timestamp) {
+    fn follow(&mut self, assignment: &Assignment, image: &ImageBehavior, now: Timestamp) {
         // A task that was stopped in isolation stays stopped.
         self.desired = self.desired.max(assignment.desired);
         if self.desired == DesiredState::Remove
@@ -302,22 +302,22 @@ impl Container {
             && !self.status.removed
         {
             self.status.removed = true;
-            self.told_at = Some(now);
+            self.report_at = Some(now);
         }
         self.set_out(image, now);
     }
 
     /// Decides on the next step if there is none, or if the present one is no longer wanted.
-    fn set_out(&mut self, image: &Image, now: Timestamp) {
+    fn set_out(&mut self, image: &ImageBehavior, now: Timestamp) {
         let stops = self.desired > DesiredState::Running && !self.status.state.is_final();
         if stops {
             if !matches!(self.next, Some((_, TaskState::Shutdown))) {
-                let pause = if self.status.state >= TaskState::Starting {
+                let delay = if self.status.state >= TaskState::Starting {
                     image.stop
                 } else {
                     Duration::ZERO
                 };
-                self.next = Some((now + pause, TaskState::Shutdown));
+                self.next = Some((now + delay, TaskState::Shutdown));
             }
             return;
         }
@@ -325,7 +325,7 @@ impl Container {
             return;
         }
         self.next = match self.status.state {
-            TaskState::Accepted if image.refused => {
+            TaskState::Accepted if image.rejected => {
                 Some((now + image.prepare, TaskState::Rejected))
             }
             TaskState::Accepted => Some((now + image.prepare, TaskState::Ready)),
@@ -341,14 +341,14 @@ impl Container {
                     };
                     Some((now + start + image.jitter * number, TaskState::Running))
                 }
-                (None, Some((after, code))) => Some((now + after, ended(code))),
+                (None, Some((after, code))) => Some((now + after, exit_state(code))),
                 (None, None) => None,
             },
-            // A container that never becomes ready ends in the state Starting and not here.
+            // A container that never becomes ready exits in the state Starting and not here.
             TaskState::Running => image
                 .start
                 .and(image.exit)
-                .map(|(after, code)| (now + after, ended(code))),
+                .map(|(after, code)| (now + after, exit_state(code))),
             TaskState::New
             | TaskState::Pending
             | TaskState::Assigned
@@ -362,7 +362,7 @@ impl Container {
         };
     }
 
-    fn step(&mut self, image: &Image, now: Timestamp) {
+    fn step(&mut self, image: &ImageBehavior, now: Timestamp) {
         while let Some((at, state)) = self.next.filter(|(at, _)| *at <= now) {
             self.next = None;
             self.enter(state, at);
@@ -370,7 +370,7 @@ impl Container {
                 TaskState::Rejected => self.status.error = Some("no such image".to_owned()),
                 TaskState::Failed => {
                     self.status.exit_code = image.exit.map(|(_, code)| code);
-                    self.told_at = Some(at + image.late);
+                    self.report_at = Some(at + image.late);
                 }
                 TaskState::Complete => self.status.exit_code = Some(0),
                 TaskState::Shutdown if self.desired == DesiredState::Remove => {
@@ -392,7 +392,7 @@ impl Container {
     }
 }
 
-fn ended(code: i32) -> TaskState {
+fn exit_state(code: i32) -> TaskState {
     if code == 0 {
         TaskState::Complete
     } else {

@@ -1,18 +1,18 @@
-//! Events agree with the state: after every entry, they tell which objects exist. The same holds for the
-//! difference of two states, with which a manager replaces the events that it has missed.
+//! Events agree with the state: after every entry, they show which objects exist. The same holds
+//! for the difference of two states, with which a manager replaces the events that it has missed.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use expect_test::expect;
 use muster_core::{
-    apply::apply_telling,
-    command::{Command, Entry, LogPosition},
+    apply::apply_with_events,
+    command::{Command, CommandEntry, LogPosition},
     events::between,
     state::State,
 };
 use muster_types::{
     cluster::ClusterSpec,
-    event::{Action, Event, Subject},
+    event::{Action, Event, EventSubject},
     file::FileKind,
     node::Availability,
     version::Term,
@@ -26,36 +26,53 @@ use crate::{
     world::{World, node_id},
 };
 
-/// Objects that exist. Tasks count until they have ended.
-fn objects(state: &State) -> BTreeSet<Subject> {
-    let files =
-        |kind, subject: fn(_) -> Subject| state.files_of(kind).map(move |file| subject(file.id));
+/// Objects that exist. Tasks count until they have terminated.
+fn objects(state: &State) -> BTreeSet<EventSubject> {
+    let files = |kind, subject: fn(_) -> EventSubject| {
+        state.files_of(kind).map(move |file| subject(file.id))
+    };
     let tasks = state.tasks().filter(|task| !task.status.state.is_final());
-    let services = state.services().map(|service| Subject::Service(service.id));
+    let services = state
+        .services()
+        .map(|service| EventSubject::Service(service.id));
     services
-        .chain(state.nodes().map(|node| Subject::Node(node.id)))
-        .chain(state.networks().map(|network| Subject::Network(network.id)))
+        .chain(state.nodes().map(|node| EventSubject::Node(node.id)))
+        .chain(
+            state
+                .networks()
+                .map(|network| EventSubject::Network(network.id)),
+        )
         .chain(
             state
                 .volumes()
                 .pinned()
-                .map(|volume| Subject::Volume(volume.id)),
+                .map(|volume| EventSubject::Volume(volume.id)),
         )
-        .chain(files(FileKind::Secret, Subject::Secret))
-        .chain(files(FileKind::Config, Subject::Config))
-        .chain(tasks.map(|task| Subject::Task(task.id)))
-        .chain(state.cluster().map(|cluster| Subject::Cluster(cluster.id)))
+        .chain(files(FileKind::Secret, EventSubject::Secret))
+        .chain(files(FileKind::Config, EventSubject::Config))
+        .chain(tasks.map(|task| EventSubject::Task(task.id)))
+        .chain(
+            state
+                .cluster()
+                .map(|cluster| EventSubject::Cluster(cluster.id)),
+        )
         .collect()
 }
 
 /// Returns the objects that exist after these events.
 fn after<'a>(
-    mut there: BTreeSet<Subject>,
+    mut there: BTreeSet<EventSubject>,
     events: impl IntoIterator<Item = &'a Event>,
-) -> BTreeSet<Subject> {
+) -> BTreeSet<EventSubject> {
     for event in events {
         match event.action {
             Action::Create => drop(there.insert(event.subject)),
+            // An operation has ended, and its volume stays.
+            Action::Complete | Action::Fail
+                if matches!(
+                    event.subject,
+                    EventSubject::Volume(_) | EventSubject::Cluster(_)
+                ) => {}
             Action::Remove
             | Action::Shutdown
             | Action::Complete
@@ -69,9 +86,9 @@ fn after<'a>(
 }
 
 /// Checks the events of one entry.
-pub(crate) fn check(before: &State, now: &State, told: &[Event]) {
+pub(crate) fn check(before: &State, now: &State, emitted: &[Event]) {
     let expected = objects(now);
-    assert_eq!(after(objects(before), told), expected, "{told:#?}");
+    assert_eq!(after(objects(before), emitted), expected, "{emitted:#?}");
     let difference = between(before, now);
     assert_eq!(
         after(objects(before), &difference),
@@ -80,11 +97,12 @@ pub(crate) fn check(before: &State, now: &State, told: &[Event]) {
     );
 }
 
-/// Nonsense gives out the ids of ended tasks and of volumes again, and those of removed secrets to configs.
-fn lasting(objects: BTreeSet<Subject>) -> BTreeSet<Subject> {
+/// Nonsense gives out the ids of terminated tasks and of volumes again, and those of removed
+/// secrets to configs.
+fn lasting(objects: BTreeSet<EventSubject>) -> BTreeSet<EventSubject> {
     let objects = objects.into_iter().filter_map(|subject| match subject {
-        Subject::Task(_) | Subject::Volume(_) => None,
-        Subject::Config(id) => Some(Subject::Secret(id)),
+        EventSubject::Task(_) | EventSubject::Volume(_) => None,
+        EventSubject::Config(id) => Some(EventSubject::Secret(id)),
         other => Some(other),
     });
     objects.collect()
@@ -96,7 +114,7 @@ proptest! {
     /// A manager applies some commands, gets a snapshot in place of others, and applies the rest. Tasks are
     /// left to [`check`].
     #[test]
-    fn a_snapshot_in_between_tells_the_same_objects(
+    fn a_snapshot_in_between_reports_the_same_objects(
         commands in prop::collection::vec(
             (nonsense::command(), nonsense::at(), nonsense::request()), 1..40
         ),
@@ -114,16 +132,16 @@ proptest! {
             }
             let command = nonsense::informed(&state, command);
             let position = LogPosition { term: Term(1), index: number as u64 + 1 };
-            let mut told = Vec::new();
-            apply_telling(&mut state, position, &Entry::new(at, request, command), &mut told);
+            let mut emitted = Vec::new();
+            apply_with_events(&mut state, position, &CommandEntry::new(at, request, command), &mut emitted);
             if missed.is_none() {
-                events.extend(told);
+                events.extend(emitted);
             }
         }
         events.extend(missed.iter().flat_map(|former| between(former, &state)));
-        let told = lasting(after(BTreeSet::new(), &events));
+        let emitted = lasting(after(BTreeSet::new(), &events));
         let there = lasting(objects(&state));
-        prop_assert_eq!(told, there);
+        prop_assert_eq!(emitted, there);
     }
 }
 

@@ -4,12 +4,16 @@
 mod agents;
 mod events;
 mod nonsense;
+mod operations;
+mod preview;
+mod problems;
 mod progress;
 mod promises;
 mod properties;
 mod rebalancing;
 mod scenario;
 mod spec;
+mod stacks;
 mod trace;
 mod volumes;
 mod world;

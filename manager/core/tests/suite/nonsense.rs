@@ -2,28 +2,33 @@
 //! exist. Applying them must neither panic nor leave a state that cannot be stored, and planning
 //! must cope with every resulting state.
 
+mod routing;
+mod stacks;
 mod volumes;
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use muster_core::{
-    action::{Action, Grant},
+    action::{Action, AddressGrant},
     apply::apply,
-    command::{Command, Departure, Entry, InitialTrust, LogPosition, Move, OtherTokens, Steer},
+    command::{
+        Command, CommandEntry, Departure, InitialTrust, LogPosition, Move, OtherTokens,
+        RolloutControl,
+    },
     liveness::Liveness,
-    plan::{Dirty, IdSource, Input, plan},
+    plan::{DirtySet, IdSource, PlanInput, plan},
     state::{State, snapshot::Snapshot},
 };
 use muster_types::{
     assignment::TaskReport,
     cluster::ClusterSpec,
-    file::{ContentChange, FileKind, FileSpec, Sealed},
+    file::{ContentChange, FileKind, FileSpec, SealedContent},
     id::{ClusterId, FileId, NetworkId, NodeId, RequestId, ServiceId, TaskId, TokenId},
     network::{ForeignContainer, NetworkSpec},
     node::{Availability, NodeSpec, Role},
     registry::Registry,
     restart::RestartRecord,
-    rollout::{Rollout, RolloutState, Trust},
+    rollout::{Rollout, RolloutConfidence, RolloutState},
     service::{Mode, ServiceSpec},
     task::{Evidence, Slot, TaskStatus},
     task_state::{DesiredState, TaskState},
@@ -36,7 +41,7 @@ use proptest::prelude::*;
 
 use crate::{properties, spec};
 
-/// Generates few different ids, so that most entries refer to an existing object.
+/// Generates few different ids so that most entries refer to an existing object.
 fn id() -> impl Strategy<Value = u128> {
     0..5u128
 }
@@ -67,7 +72,7 @@ fn desired() -> impl Strategy<Value = DesiredState> {
 }
 
 fn text() -> impl Strategy<Value = String> {
-    // One of the two texts is cut inside a character, whatever the length limit is.
+    // One of the two strings is cut inside a character, whatever the length limit is.
     let long = (0..2usize).prop_map(|before| "a".repeat(before) + &"é".repeat(3_000));
     prop_oneof![4 => Just("text".to_owned()), 1 => long, 1 => Just(String::new())]
 }
@@ -127,6 +132,7 @@ fn service_spec() -> impl Strategy<Value = ServiceSpec> {
         "network=other:a",
         "secret=a",
         "secret=b@1",
+        "route=a.test:80",
     ]);
     let count = prop::sample::select(vec![0, 1, u32::MAX]);
     (name, mode, ratio, span, port, count).prop_map(|(name, mode, ratio, span, word, count)| {
@@ -141,6 +147,12 @@ fn service_spec() -> impl Strategy<Value = ServiceSpec> {
             config.max_failure_ratio = ratio;
             config.parallelism = count;
             config.canary = count;
+            config.analysis =
+                word.starts_with("route")
+                    .then(|| muster_types::canary::CanaryAnalysis {
+                        duration: span,
+                        ..Default::default()
+                    });
             (config.delay, config.monitor, config.progress_deadline) = (span, span, span);
         }
         made
@@ -157,6 +169,7 @@ fn rollout() -> impl Strategy<Value = Rollout> {
         RolloutState::RollbackCompleted,
     ]);
     (state, index(), at(), slot()).prop_map(|(state, target, at, slot)| Rollout {
+        analysis: None,
         state,
         target: TemplateVersion(target),
         started_at: at,
@@ -167,7 +180,7 @@ fn rollout() -> impl Strategy<Value = Rollout> {
         failures: Vec::new(),
         message: String::new(),
         hold: None,
-        trust: Trust::default(),
+        trust: RolloutConfidence::default(),
         canaries: [slot].into(),
         unfit: [slot].into(),
     })
@@ -188,10 +201,10 @@ fn placement() -> impl Strategy<Value = Result<NodeId, WaitingOn>> {
     ]
 }
 
-fn grants() -> impl Strategy<Value = Vec<Grant>> {
+fn grants() -> impl Strategy<Value = Vec<AddressGrant>> {
     let address = || (0..8u8).prop_map(|last| Ipv4Addr::new(10, 9, 0, last));
     let grant = (id(), address(), address(), any::<bool>());
-    let grant = grant.prop_map(|(network, address, gateway, makes_room)| Grant {
+    let grant = grant.prop_map(|(network, address, gateway, makes_room)| AddressGrant {
         makes_room,
         network_id: NetworkId::from_bits(network),
         address,
@@ -202,14 +215,14 @@ fn grants() -> impl Strategy<Value = Vec<Grant>> {
 
 fn network_spec() -> impl Strategy<Value = NetworkSpec> {
     let subnet = || {
-        let texts = vec![
+        let strings = vec![
             "10.9.0.0/29",
             "10.9.0.0/31",
             "10.9.0.4/30",
             "0.0.0.0/0",
             "10.9.0.1/32",
         ];
-        prop::option::of(prop::sample::select(texts).prop_map(|text| text.parse().expect(text)))
+        prop::option::of(prop::sample::select(strings).prop_map(|text| text.parse().expect(text)))
     };
     let gateway = prop::option::of((0..8u8).prop_map(|last| Ipv4Addr::new(10, 9, 0, last)));
     let name = prop::sample::select(vec!["app", "other"]);
@@ -225,7 +238,7 @@ fn network_spec() -> impl Strategy<Value = NetworkSpec> {
 /// Commands about secrets and configs.
 fn file() -> impl Strategy<Value = Command> {
     let file = || id().prop_map(FileId::from_bits);
-    let content = || Sealed::new(vec![1, 2, 3]);
+    let content = || SealedContent::new(vec![1, 2, 3]);
     let kind = prop::sample::select(vec![FileKind::Secret, FileKind::Config]);
     let name = prop::sample::select(vec!["a", "b"]);
     let change = prop::sample::select(vec![
@@ -254,19 +267,19 @@ fn file() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Commands about logins at registries.
+/// Commands about registry credentials.
 fn login() -> impl Strategy<Value = Command> {
     let registry = || {
         let images = vec!["app", "ghcr.io/app", "localhost/app"];
         prop::sample::select(images).prop_map(Registry::of_image)
     };
     prop_oneof![
-        (registry(), text()).prop_map(|(registry, username)| Command::StoreLogin {
+        (registry(), text()).prop_map(|(registry, username)| Command::StoreCredentials {
             registry,
             username,
-            secret: Sealed::new(vec![1, 2, 3]),
+            secret: SealedContent::new(vec![1, 2, 3]),
         }),
-        registry().prop_map(|registry| Command::RemoveLogin { registry }),
+        registry().prop_map(|registry| Command::RemoveCredentials { registry }),
     ]
 }
 
@@ -396,7 +409,7 @@ fn membership() -> impl Strategy<Value = Command> {
     let node = || id().prop_map(NodeId::from_bits);
     let others = prop::sample::select(vec![OtherTokens::Kept, OtherTokens::Voided]);
     let departure = prop::sample::select(vec![
-        Departure::Untold,
+        Departure::Unspecified,
         Departure::TakenOut,
         Departure::Left,
     ]);
@@ -428,7 +441,7 @@ fn membership() -> impl Strategy<Value = Command> {
         (token(), others).prop_map(|(token, others)| Command::CreateToken { token, others }),
         authority().prop_map(|authority| Command::RotateRoot { authority }),
         Just(Command::FinishRootRotation),
-        prop::option::of(Just(Sealed::new(vec![1]))).prop_map(Command::SetUnlockKey),
+        prop::option::of(Just(SealedContent::new(vec![1]))).prop_map(Command::SetUnlockKey),
         index().prop_map(|version| Command::UpdateCluster {
             version: Version(version),
             spec: Box::new(ClusterSpec {
@@ -521,13 +534,15 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         }),
         1 => id().prop_map(|id| Command::RemoveNetwork { id: NetworkId::from_bits(id) }),
         2 => attachment(),
-        2 => (service(), version(), prop::sample::select(vec![Steer::Pause, Steer::Resume, Steer::Promote]))
+        2 => (service(), version(), prop::sample::select(vec![RolloutControl::Pause, RolloutControl::Resume, RolloutControl::Promote]))
             .prop_map(|(id, version, steer)| Command::SteerRollout { id, version, steer }),
         1 => (node(), version(), node_spec()).prop_map(|(id, version, spec)| Command::UpdateNode { id, version, spec }),
         4 => membership(),
         3 => file(),
         1 => login(),
+        5 => stacks::command().prop_map(Command::Stack),
         3 => volumes::command().prop_map(Command::Volumes),
+        2 => routing::command().prop_map(Command::from),
         1 => id().prop_map(|task| Command::NoteExec { task: TaskId::from_bits(task), program: "sh".to_owned() }),
         4 => prop::collection::vec(report(), 0..6).prop_map(|reports| Command::ReportTasks { reports }),
         2 => prop::collection::vec((id(), index(), id()), 0..4).prop_map(|moves| Command::MoveTasks {
@@ -618,7 +633,9 @@ pub(crate) fn informed(state: &State, mut command: Command) -> Command {
                 }
             }
         }
+        Command::Stack(command) => stacks::inform(state, command),
         Command::CreateCluster { .. }
+        | Command::Routing(_)
         | Command::CreateService { .. }
         | Command::RemoveService { .. }
         | Command::CreateNetwork { .. }
@@ -626,8 +643,8 @@ pub(crate) fn informed(state: &State, mut command: Command) -> Command {
         | Command::AttachContainer { .. }
         | Command::DetachContainer { .. }
         | Command::CreateFile { .. }
-        | Command::StoreLogin { .. }
-        | Command::RemoveLogin { .. }
+        | Command::StoreCredentials { .. }
+        | Command::RemoveCredentials { .. }
         | Command::RemoveFile { .. }
         | Command::AdmitNode { .. }
         | Command::CertifyNode { .. }
@@ -648,27 +665,27 @@ pub(crate) fn informed(state: &State, mut command: Command) -> Command {
     command
 }
 
-struct Ids(u128);
+struct TestIds(u128);
 
-impl IdSource for Ids {
+impl IdSource for TestIds {
     fn task_id(&mut self) -> TaskId {
         self.0 += 1;
         TaskId::from_bits(1 << 64 | self.0)
     }
 }
 
-fn look(state: &State, now: Timestamp) {
+fn exercise(state: &State, now: Timestamp) {
     let mut liveness = Liveness::default();
     liveness.ready(NodeId::from_bits(1));
     liveness.down(NodeId::from_bits(2), now);
-    let input = Input {
+    let input = PlanInput {
         state,
         liveness: &liveness,
         now,
-        dirty: &Dirty::Everything,
+        dirty: &DirtySet::Everything,
     };
-    let planned = plan(input, &mut Ids(0));
-    // The actions of one slot stay together, so a plan may end a little before the limit.
+    let planned = plan(input, &mut TestIds(0));
+    // The actions of one slot stay together, so a plan may stop a little before the limit.
     assert!(
         planned.actions.len() <= muster_core::plan::ACTIONS_MAX,
         "{} actions",
@@ -703,8 +720,8 @@ fn reads_back(state: &State) {
 proptest! {
     #![proptest_config(properties::config(96))]
 
-    /// Planted bug: a text that is cut inside a character (caught after 749 sequences of entries,
-    /// because the generator includes such texts).
+    /// Planted bug: a string that is cut inside a character (caught after 749 sequences of entries,
+    /// because the generator includes such strings).
     #[test]
     fn nonsense_is_survived(
         commands in prop::collection::vec((command(), at(), any::<bool>(), request()), 1..40)
@@ -713,10 +730,10 @@ proptest! {
         for (number, (command, at, well_informed, request)) in (1..).zip(commands) {
             let command = if well_informed { informed(&state, command) } else { command };
             let position = LogPosition { term: Term(1), index: number };
-            apply(&mut state, position, &Entry::new(at, request, command));
+            apply(&mut state, position, &CommandEntry::new(at, request, command));
             prop_assert_eq!(state.applied(), position);
             reads_back(&state);
-            look(&state, at);
+            exercise(&state, at);
         }
     }
 }

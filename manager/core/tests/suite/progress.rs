@@ -35,10 +35,10 @@ fn run(world: &mut World, millis: u64) {
 }
 
 fn set(world: &mut World, number: u32, availability: Availability) {
-    let refused = update_node(world, node_id(number), |node| {
+    let rejected = update_node(world, node_id(number), |node| {
         node.availability = availability;
     });
-    assert_eq!(refused, None);
+    assert_eq!(rejected, None);
 }
 
 fn down(world: &World) -> Down {
@@ -109,7 +109,7 @@ fn a_drain_whose_replacements_fail_is_stuck() {
 }
 
 #[test]
-fn a_node_that_is_down_has_no_task_that_was_told_to_stop() {
+fn a_node_that_is_down_has_no_task_marked_for_shutdown() {
     let mut world = world(2);
     create(&mut world, &["replicas=2"]);
     set(&mut world, 1, Availability::Drain);
@@ -155,5 +155,5 @@ fn moves_converge_one_by_one() {
             return;
         }
     }
-    panic!("the moves are not over: {}", world.told());
+    panic!("the moves are not over: {}", world.trace_text());
 }

@@ -14,7 +14,7 @@ use muster_types::{
     isolation::OnIsolation,
     node::Availability,
     resources::Resources,
-    rollout::{RolloutState, Trust, UpdateOrder},
+    rollout::{RolloutConfidence, RolloutState, UpdateOrder},
     service::{Mode, Service},
     task::{Slot, Task},
     task_state::{DesiredState, TaskState},
@@ -108,12 +108,16 @@ impl Promises {
                 known.is_subset(&run.completed),
                 "{known:?} of {} was forgotten\n{}",
                 service.spec.name,
-                world.told()
+                world.trace_text()
             );
             known.clone_from(&run.completed);
             let mut active = world.state.tasks_of_service(service.id);
             let again = active.find(|task| task.is_active() && run.completed.contains(&task.slot));
-            assert!(again.is_none(), "{again:?} runs again\n{}", world.told());
+            assert!(
+                again.is_none(),
+                "{again:?} runs again\n{}",
+                world.trace_text()
+            );
         }
     }
 
@@ -189,7 +193,7 @@ impl Promises {
             };
             // Even without the planner, the slot's task would be gone by now, or might be.
             let lost = &self.lost;
-            let ended_by_itself = |slot: &Slot| {
+            let exited_by_itself = |slot: &Slot| {
                 let ran = world
                     .state
                     .tasks_of_slot(*id, *slot)
@@ -201,14 +205,14 @@ impl Promises {
                 })
             };
             let is_excused =
-                |slot: &Slot| failed(slot) || out_of_reach(slot) || ended_by_itself(slot);
+                |slot: &Slot| failed(slot) || out_of_reach(slot) || exited_by_itself(slot);
             slots.retain(|slot| wanted(slot) && !serves(slot) && !is_excused(slot));
             let allowed = self.parallelism.get(id).copied().unwrap_or_default();
             assert!(
                 slots.len() <= allowed,
                 "{slots:?} of {} were given up\n{}",
                 service.spec.name,
-                world.told()
+                world.trace_text()
             );
         }
     }
@@ -252,17 +256,17 @@ impl Promises {
                 at_work <= most,
                 "{at_work} of {} run, {replicas} are wanted\n{}",
                 service.spec.name,
-                world.told()
+                world.trace_text()
             );
         }
     }
 
     /// Checks slots that stop first or cannot run twice. Their newest wanted task must not be at
-    /// work beside an older one, even if the older one was told to stop. The exception is an older
-    /// task that has to leave its node, because a drain is start-first if the slot can run twice.
+    /// work beside an older one, even if the older one was marked for shutdown. The exception is an
+    /// older task that has to leave its node, because a drain is start-first if the slot can run twice.
     ///
     /// Planted bugs: a drain that never stops first (caught after 15 `begun_op` and 93 `crowded_op`
-    /// histories), and a default order that only looks at the new version (caught by the first
+    /// histories), and a default order that only checks the new version (caught by the first
     /// `begun_op` history, and after 33 `crowded_op` histories).
     ///
     /// Real bugs that this check found: a task that can run twice was started beside an exclusive
@@ -300,12 +304,12 @@ impl Promises {
             let beside = older
                 .iter()
                 .find(|task| is_exclusive || !is_wanted(task) || !leaves(&world.state, task));
-            let told = || world.told();
+            let trace_text = || world.trace_text();
             assert!(
                 !alone || beside.is_none(),
                 "{} runs beside {beside:?}\n{}",
                 newest.id,
-                told()
+                trace_text()
             );
         }
     }
@@ -328,7 +332,7 @@ impl Promises {
             assert!(
                 before == now || before.0 < now.0,
                 "{now:?} runs after {before:?}\n{}",
-                world.told()
+                world.trace_text()
             );
         }
     }
@@ -349,8 +353,8 @@ fn only_what_must_goes_first(world: &World, service: ServiceId, slot: Slot) {
     let must = match order(service) {
         UpdateOrder::StopFirst => true,
         // The default order also stops the old task first if its successor finds no room otherwise.
-        UpdateOrder::Auto => rows().any(|task| is_exclusive(task) || asks_for_room(task)),
-        // A user who explicitly asks for start-first accepts the risk, except on a drained node.
+        UpdateOrder::Auto => rows().any(|task| is_exclusive(task) || needs_room(task)),
+        // A user who explicitly requests start-first accepts the risk, except on a drained node.
         UpdateOrder::StartFirst => rows().any(is_exclusive),
     };
     let writes_on_stopping_host = |task: &Task| {
@@ -362,7 +366,7 @@ fn only_what_must_goes_first(world: &World, service: ServiceId, slot: Slot) {
         !is_wanted || must || rows().any(writes_on_stopping_host),
         "slot {slot} of {} was given up\n{}",
         service.spec.name,
-        world.told()
+        world.trace_text()
     );
 }
 
@@ -383,7 +387,7 @@ fn at_most_one_is_one(world: &World) {
                 "{} runs beside {other} in slot {}\n{}",
                 work.task,
                 work.slot,
-                world.told()
+                world.trace_text()
             );
         }
     }
@@ -399,7 +403,7 @@ pub(crate) fn replicas_max(service: &Service) -> Option<usize> {
     };
     let waits = service.rollout.as_ref().is_some_and(|rollout| {
         let is_update = matches!(rollout.state, RolloutState::Updating | RolloutState::Paused);
-        is_update && rollout.trust < Trust::Promoted && service.spec.update.canary > 0
+        is_update && rollout.trust < RolloutConfidence::Promoted && service.spec.update.canary > 0
     });
     let before = match service
         .previous
@@ -435,9 +439,9 @@ fn order(service: &Service) -> UpdateOrder {
 /// Returns true if the task serves and has to leave its node.
 fn leaves(state: &State, task: &Task) -> bool {
     let node = task.node_id.and_then(|node| state.node(node));
-    let is_told = task.moves_to.is_some()
+    let is_marked = task.moves_to.is_some()
         || node.is_none_or(|node| node.spec.availability == Availability::Drain);
-    is_told && task.is_active() && task.status.state == TaskState::Running
+    is_marked && task.is_active() && task.status.state == TaskState::Running
 }
 
 fn is_exclusive(task: &Task) -> bool {
@@ -452,7 +456,7 @@ fn is_exclusive(task: &Task) -> bool {
             .any(|mount| mount.is_exclusive())
 }
 
-fn asks_for_room(task: &Task) -> bool {
+fn needs_room(task: &Task) -> bool {
     let spec = &task.template.spec;
     let reserved = &spec.resources.reservations;
     reserved.nano_cpus > 0
@@ -483,7 +487,7 @@ pub(crate) fn serving(world: &World) -> Serving {
 
 /// Checks after every entry that the tasks on a node fit there, and that each host port has one
 /// owner. A successor that is only prepared binds its port after the slot's previous task has
-/// ended.
+/// terminated.
 ///
 /// Planted bugs: resources that only count while their task runs, and host ports that are ignored
 /// (caught after 56 `crowded_op` histories).
@@ -506,9 +510,9 @@ pub(crate) fn nothing_is_given_out_twice(state: &State) {
             .tasks_of_node(node.id)
             .filter(|task| task.holds_resources())
         {
-            let asked = &task.template.spec.resources.reservations;
-            reserved.nano_cpus += asked.nano_cpus;
-            reserved.memory_bytes += asked.memory_bytes;
+            let requested = &task.template.spec.resources.reservations;
+            reserved.nano_cpus += requested.nano_cpus;
+            reserved.memory_bytes += requested.memory_bytes;
             let binds =
                 task.desired == DesiredState::Running || task.status.state >= TaskState::Starting;
             for port in task
@@ -541,10 +545,10 @@ pub(crate) fn nothing_is_given_out_twice(state: &State) {
     }
 }
 
-/// Checks that a rollout that has ended or is paused gives a reason.
+/// Checks that a rollout that has finished or is paused gives a reason.
 ///
 /// Planted bug: no message if a rollout finds no task to replace (caught after 16 histories).
-pub(crate) fn every_end_has_a_reason(service: &Service) {
+pub(crate) fn every_finished_rollout_has_a_reason(service: &Service) {
     if let Some(rollout) = service
         .rollout
         .as_deref()
@@ -552,20 +556,20 @@ pub(crate) fn every_end_has_a_reason(service: &Service) {
     {
         assert!(
             !rollout.message.is_empty(),
-            "{} ended silently",
+            "{} finished silently",
             service.spec.name
         );
     }
 }
 
-/// Checks that drains, moves and rollouts end once every node is reachable again, the nodes that
+/// Checks that drains, moves and rollouts finish once every node is reachable again, the nodes that
 /// accept tasks have room, and time has passed. Drains and moves are not checked for global
 /// services, nor for services with a task that no node takes or whose image does not stay up.
 ///
 /// Planted bugs: a successor that was cancelled before it ran and still counts as a migration in
 /// progress, and a rollout that treats a slot as unfinished while the slot's new task is on a
 /// drained node.
-pub(crate) fn what_was_begun_ends(world: &World, works: impl Fn(&str) -> bool) {
+pub(crate) fn started_operations_finish(world: &World, works: impl Fn(&str) -> bool) {
     for service in world.state.services() {
         let current = || {
             world
@@ -573,15 +577,15 @@ pub(crate) fn what_was_begun_ends(world: &World, works: impl Fn(&str) -> bool) {
                 .tasks_of_service(service.id)
                 .filter(|task| task.desired <= DesiredState::Running)
         };
-        let has_ended = service
+        let has_terminated = service
             .rollout
             .as_ref()
             .is_none_or(|rollout| !rollout.state.is_moving());
         assert!(
-            has_ended,
+            has_terminated,
             "the rollout of {} goes on for ever\n{}",
             service.spec.name,
-            world.told()
+            world.trace_text()
         );
         let could =
             |task: &Task| task.node_id.is_some() && works(&task.template.spec.container.image);
@@ -595,13 +599,13 @@ pub(crate) fn what_was_begun_ends(world: &World, works: impl Fn(&str) -> bool) {
                 left,
                 "{} never leaves its drained node\n{}",
                 task.name(),
-                world.told()
+                world.trace_text()
             );
             assert!(
                 task.moves_to.is_none(),
                 "{} never moves\n{}",
                 task.name(),
-                world.told()
+                world.trace_text()
             );
         }
     }

@@ -24,7 +24,7 @@ use std::{
 };
 
 use muster_core::{
-    command::{Command, Departure, Steer},
+    command::{Command, Departure, RolloutControl},
     state::State,
 };
 use muster_types::{
@@ -38,7 +38,7 @@ use muster_types::{
 use proptest::prelude::*;
 
 use crate::{
-    agents::Image,
+    agents::ImageBehavior,
     promises,
     scenario::update_node,
     spec, trace,
@@ -58,15 +58,15 @@ enum Op {
     Create(Vec<&'static str>),
     Update(usize, Vec<&'static str>),
     Rollback(usize),
-    Steer(usize, Steer),
+    Steer(usize, RolloutControl),
     Remove(usize),
     Node(u32, NodeOp),
     /// Moves at most this many tasks.
     Rebalance(usize),
-    /// Ends the running container with this index.
+    /// Stops the running container with this index.
     Crash(usize, i32),
     /// Delivers a report again. The index counts from the newest report.
-    HearAgain(usize),
+    ResendReport(usize),
     Run(u64),
     /// Sets the leader's clock forward by this many milliseconds.
     Step(u64),
@@ -92,16 +92,16 @@ enum NodeOp {
     Label,
 }
 
-/// Runs `cases` histories, which is few enough for every build, or as many as the environment asks
+/// Runs `cases` histories, which is few enough for every build, or as many as the environment calls
 /// for.
 pub(crate) fn config(cases: u32) -> ProptestConfig {
     // The tester chooses the number of cases. No decision of a manager depends on it.
     #[expect(clippy::disallowed_methods)]
-    let asked = std::env::var("MUSTER_CASES")
+    let requested = std::env::var("MUSTER_CASES")
         .ok()
         .map(|cases| cases.parse().expect("a number of cases"));
     ProptestConfig {
-        cases: asked.unwrap_or(cases),
+        cases: requested.unwrap_or(cases),
         ..ProptestConfig::default()
     }
 }
@@ -114,7 +114,7 @@ fn word() -> impl Strategy<Value = &'static str> {
         Just("replicas=6"),
         Just("image=v1"),
         Just("image=crashes"),
-        Just("image=refused"),
+        Just("image=rejected"),
         Just("image=slow"),
         Just("image=never"),
         Just("image=once"),
@@ -168,7 +168,7 @@ fn service_op() -> impl Strategy<Value = Op> {
         }),
         6 => (0..3usize, words(0..3)).prop_map(|(which, words)| Op::Update(which, words)),
         1 => (0..3usize).prop_map(Op::Rollback),
-        2 => (0..3usize, prop::sample::select(vec![Steer::Pause, Steer::Resume, Steer::Promote]))
+        2 => (0..3usize, prop::sample::select(vec![RolloutControl::Pause, RolloutControl::Resume, RolloutControl::Promote]))
             .prop_map(|(which, steer)| Op::Steer(which, steer)),
         1 => (0..3usize).prop_map(Op::Remove),
     ]
@@ -203,7 +203,7 @@ fn op() -> impl Strategy<Value = Op> {
         1 => prop::sample::select(vec![(1_000, 3_000), (500, 1_000), (2_000, 20_000)])
             .prop_map(|(heartbeat, lease)| Op::LeaseTiming(heartbeat, lease)),
         1 => (1..5usize).prop_map(Op::Rebalance),
-        1 => (0..12usize).prop_map(Op::HearAgain),
+        1 => (0..12usize).prop_map(Op::ResendReport),
         1 => Just(Op::NewLeader),
     ]
 }
@@ -219,7 +219,7 @@ fn steady_op() -> impl Strategy<Value = Op> {
             .prop_map(|(node, verb)| Op::Node(node, verb)),
         5 => prop_oneof![Just(0), Just(100), Just(400), Just(1_500), Just(9_000)].prop_map(Op::Run),
         1 => (1..5usize).prop_map(Op::Rebalance),
-        1 => (0..12usize).prop_map(Op::HearAgain),
+        1 => (0..12usize).prop_map(Op::ResendReport),
         1 => Just(Op::NewLeader),
     ]
 }
@@ -249,7 +249,11 @@ fn begun_op() -> impl Strategy<Value = Op> {
         1 => Just(NodeOp::Up),
         1 => Just(NodeOp::Reboot),
     ];
-    let steer = prop::sample::select(vec![Steer::Pause, Steer::Resume, Steer::Promote]);
+    let steer = prop::sample::select(vec![
+        RolloutControl::Pause,
+        RolloutControl::Resume,
+        RolloutControl::Promote,
+    ]);
     prop_oneof![
         3 => (0..2usize, prop::collection::vec(words, 1..3)).prop_map(|(which, words)| Op::Update(which, words)),
         1 => (0..2usize).prop_map(Op::Rollback),
@@ -257,12 +261,12 @@ fn begun_op() -> impl Strategy<Value = Op> {
         4 => (1..=SIZES[0], verb).prop_map(|(node, verb)| Op::Node(node, verb)),
         1 => (1..5usize).prop_map(Op::Rebalance),
         5 => prop::sample::select(vec![0, 400, 1_500, 4_000, 9_000]).prop_map(Op::Run),
-        1 => (0..12usize).prop_map(Op::HearAgain),
+        1 => (0..12usize).prop_map(Op::ResendReport),
         1 => Just(Op::NewLeader),
     ]
 }
 
-/// Rollouts and drains of services that nearly fill their nodes, so that a successor finds room
+/// Rollouts and drains of services that nearly fill their nodes so that a successor finds room
 /// only when another task leaves.
 fn crowded_op() -> impl Strategy<Value = Op> {
     let words = prop::sample::select(vec![
@@ -271,7 +275,7 @@ fn crowded_op() -> impl Strategy<Value = Op> {
         "image=slow",
         "image=never",
         "image=crashes",
-        "image=refused",
+        "image=rejected",
         "order=start-first",
         "order=stop-first",
         "order=auto",
@@ -295,18 +299,18 @@ fn crowded_op() -> impl Strategy<Value = Op> {
     prop_oneof![
         4 => (0..2usize, prop::collection::vec(words, 1..3)).prop_map(|(which, words)| Op::Update(which, words)),
         1 => (0..2usize).prop_map(Op::Rollback),
-        1 => (0..2usize, prop::sample::select(vec![Steer::Pause, Steer::Resume]))
+        1 => (0..2usize, prop::sample::select(vec![RolloutControl::Pause, RolloutControl::Resume]))
             .prop_map(|(which, steer)| Op::Steer(which, steer)),
         4 => (1..=SIZES[0], verb).prop_map(|(node, verb)| Op::Node(node, verb)),
         1 => (0..8usize).prop_map(|which| Op::Crash(which, 1)),
         1 => (1..5usize).prop_map(Op::Rebalance),
         6 => prop::sample::select(vec![0, 200, 400, 1_500, 4_000]).prop_map(Op::Run),
-        1 => (0..12usize).prop_map(Op::HearAgain),
+        1 => (0..12usize).prop_map(Op::ResendReport),
         1 => Just(Op::NewLeader),
     ]
 }
 
-/// Operations that can coincide with a lease, its end and the grace period after it.
+/// Operations that can coincide with a lease, its expiry and the grace period after it.
 fn cut_op() -> impl Strategy<Value = Op> {
     let verb = prop_oneof![
         4 => Just(NodeOp::Cut),
@@ -330,12 +334,12 @@ fn cut_op() -> impl Strategy<Value = Op> {
     prop_oneof![
         6 => (1..=SIZES[0] + 1, verb).prop_map(|(node, verb)| Op::Node(node, verb)),
         2 => (0..2usize, prop::collection::vec(words, 1..3)).prop_map(|(which, words)| Op::Update(which, words)),
-        // A lease of 3 s, its end, and the grace period.
+        // A lease of 3 s, its expiry, and the grace period.
         8 => prop::sample::select(vec![100, 500, 1_000, 2_900, 3_000, 9_000, 12_000]).prop_map(Op::Run),
         1 => prop::sample::select(vec![150, 3_000, 60_000]).prop_map(Op::Step),
         1 => prop::sample::select(vec![(1_000, 3_000), (500, 1_000), (2_000, 20_000)])
             .prop_map(|(heartbeat, lease)| Op::LeaseTiming(heartbeat, lease)),
-        1 => (0..12usize).prop_map(Op::HearAgain),
+        1 => (0..12usize).prop_map(Op::ResendReport),
         1 => Just(Op::NewLeader),
     ]
 }
@@ -349,25 +353,25 @@ pub(crate) fn world(nodes: u32) -> World {
     // So small that services run out of addresses.
     world.create_network("app", Some("10.9.0.0/29"));
     let seconds = Duration::from_secs;
-    let image = Image::default;
+    let image = ImageBehavior::default;
     for (name, image) in [
         (
             "crashes",
-            Image {
+            ImageBehavior {
                 exit: Some((seconds(0), 1)),
                 ..image()
             },
         ),
         (
-            "refused",
-            Image {
-                refused: true,
+            "rejected",
+            ImageBehavior {
+                rejected: true,
                 ..image()
             },
         ),
         (
             "slow",
-            Image {
+            ImageBehavior {
                 start: Some(seconds(3)),
                 stop: seconds(2),
                 ..image()
@@ -375,7 +379,7 @@ pub(crate) fn world(nodes: u32) -> World {
         ),
         (
             "never",
-            Image {
+            ImageBehavior {
                 start: None,
                 stop: seconds(3),
                 ..image()
@@ -383,7 +387,7 @@ pub(crate) fn world(nodes: u32) -> World {
         ),
         (
             "once",
-            Image {
+            ImageBehavior {
                 exit: Some((seconds(4), 0)),
                 ..image()
             },
@@ -456,7 +460,7 @@ fn perform(world: &mut World, op: &Op) {
                 world.agents.crash(*node, *task, *code, now);
             }
         }
-        Op::HearAgain(which) => world.hear_again(*which),
+        Op::ResendReport(which) => world.resend_report(*which),
         Op::Run(millis) => {
             let end = world.now + Duration::from_millis(*millis);
             world.run_until(end);
@@ -508,7 +512,7 @@ fn perform_on_node(world: &mut World, number: u32, verb: NodeOp) {
         }
         NodeOp::EngineOff => world.describe(
             id,
-            EngineHealth::Unavailable("it does not answer".to_owned()),
+            EngineHealth::Unavailable("it does not respond".to_owned()),
         ),
         NodeOp::EngineOn => world.describe(id, EngineHealth::Ok),
         NodeOp::Down => world.set_liveness(id, NodeState::Down),
@@ -530,10 +534,10 @@ fn perform_on_node(world: &mut World, number: u32, verb: NodeOp) {
 }
 
 fn availability(world: &mut World, number: u32, availability: Availability) {
-    let refused = update_node(world, node_id(number), |spec| {
+    let rejected = update_node(world, node_id(number), |spec| {
         spec.availability = availability
     });
-    assert_eq!(refused, None);
+    assert_eq!(rejected, None);
 }
 
 fn with_short_deadline(op: &Op) -> Op {
@@ -587,23 +591,23 @@ fn no_more_serve_than_wanted(world: &World) {
     }
 }
 
-/// Checks the number of ended tasks in each slot.
+/// Checks the number of terminated tasks in each slot.
 ///
 /// Planted bug: the task that ran last is kept in addition to the limit (caught after 28
 /// histories).
 fn history_is_bounded(world: &World) {
-    let mut ended: BTreeMap<_, u32> = BTreeMap::new();
+    let mut terminated: BTreeMap<_, u32> = BTreeMap::new();
     for task in world.state.tasks() {
         // The tasks of a removed node may continue to run there for a while, and their rows stay
         // for as long.
         let counts = task.status.state.is_final() && task.status.state != TaskState::Orphaned;
         if task.desired == DesiredState::Shutdown && counts {
-            *ended.entry((task.service_id, task.slot)).or_default() += 1;
+            *terminated.entry((task.service_id, task.slot)).or_default() += 1;
         }
     }
     assert!(
-        ended.values().all(|count| *count <= HISTORY_LIMIT),
-        "{ended:?}"
+        terminated.values().all(|count| *count <= HISTORY_LIMIT),
+        "{terminated:?}"
     );
 }
 
@@ -652,7 +656,7 @@ proptest! {
             perform(&mut world, op);
             no_more_serve_than_wanted(&world);
             history_is_bounded(&world);
-            world.state.services().for_each(promises::every_end_has_a_reason);
+            world.state.services().for_each(promises::every_finished_rollout_has_a_reason);
             nothing_waits_silently(&world.state);
             world.check();
         }
@@ -668,7 +672,7 @@ proptest! {
         let mut world = world(SIZES[0]);
         let exclusive = |op: &Op| match op {
             Op::Create(words) => Op::Create(words.iter().copied().chain(["volume=data"]).collect()),
-            // A user who explicitly asks for an order accepts its risk.
+            // A user who explicitly requests an order accepts its risk.
             Op::Update(which, words) => {
                 Op::Update(*which, words.iter().copied().chain(["order=auto"]).collect())
             }
@@ -751,7 +755,7 @@ proptest! {
         }
     }
 
-    /// Once the faults are over, every rollout ends and every service is as requested, as far as
+    /// Once the faults are over, every rollout finishes and every service is as requested, as far as
     /// its image allows.
     ///
     /// Planted bugs: a rollback without a deadline (caught after 78 histories), and rows that
@@ -771,7 +775,7 @@ proptest! {
             perform_on_node(&mut world, number, NodeOp::Active);
             perform_on_node(&mut world, number, NodeOp::EngineOn);
         }
-        // Enough for six slots, each with a deadline and a pause of its own, and the same again for
+        // Enough for six slots, each with a deadline and a delay of its own, and the same again for
         // a rollback.
         perform(&mut world, &Op::Run(600_000));
         for service in world.state.services() {
@@ -793,9 +797,9 @@ proptest! {
     /// Checks that nothing hangs, whatever happened before, even before the last drain.
     ///
     /// Planted bug: a rollback without a deadline (caught after 505 histories). Other promises
-    /// catch the bugs listed at `what_was_begun_ends` earlier, after 84 and 106 histories.
+    /// catch the bugs listed at `started_operations_finish` earlier, after 84 and 106 histories.
     #[test]
-    fn drains_moves_and_rollouts_end(
+    fn drains_moves_and_rollouts_finish(
         ops in prop::collection::vec(begun_op(), 1..25),
         drained in prop::collection::btree_set(2..=SIZES[0], 1..3),
     ) {
@@ -817,8 +821,30 @@ proptest! {
             }
         }
         perform(&mut world, &Op::Run(900_000));
-        promises::what_was_begun_ends(&world, |image| WORKING.contains(&image));
+        promises::started_operations_finish(&world, |image| WORKING.contains(&image));
     }
+}
+
+/// The slot whose task is still stopping takes one of the two places, and not also the other.
+#[test]
+fn a_job_that_is_scaled_up_while_a_task_stops_keeps_its_limit() {
+    let mut world = world(SIZES[0]);
+    for op in [
+        Op::Create(vec!["job=3", "at-once=2", "image=once", "volume=data"]),
+        Op::Run(1_500),
+        Op::Update(0, vec!["replicas=0"]),
+        Op::Crash(0, 0),
+        Op::NewLeader,
+        Op::Update(0, vec!["replicas=3"]),
+    ] {
+        perform(&mut world, &op);
+    }
+    for _ in 0..300 {
+        perform(&mut world, &Op::Run(100));
+        assert!(world.agents.at_work().count() <= 2);
+    }
+    let run = nth_service(&world, 0).and_then(|job| job.run).unwrap();
+    assert_eq!(run.completed, (1..=3).map(Slot::Number).collect());
 }
 
 /// One log entry holds a limited number of actions. The rest comes with the next plans, and no task

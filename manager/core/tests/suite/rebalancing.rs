@@ -4,8 +4,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use muster_core::{
-    command::{Command, Outcome},
-    plan::rebalance::{self, Held, Rebalance},
+    command::{Command, CommandOutcome},
+    plan::rebalance::{self, HoldReason, Rebalance},
 };
 use muster_types::{
     cluster::ClusterSpec,
@@ -141,10 +141,10 @@ fn imbalance(world: &World) -> (BTreeMap<ServiceId, usize>, usize) {
     (services, all.values().map(|count| count * count).sum())
 }
 
-/// The new leader hears of the nodes one after the other, and of the second task's node first. The
+/// The new leader sees the nodes one after the other, and of the second task's node first. The
 /// two tasks would move in turn.
 #[test]
-fn a_new_leader_that_hears_of_one_node_first_comes_to_rest() {
+fn a_new_leader_that_sees_one_node_first_converges() {
     let mut world = crowded(&[vec!["replicas=4"]], 1);
     let plan = world.rebalance(2);
     assert_eq!(plan.moves.len(), 2);
@@ -171,7 +171,7 @@ fn an_automatic_rebalance_says_why_it_is_held() {
     assert_eq!(
         automatic(&world, long_ago),
         Rebalance::default(),
-        "nobody asked for it"
+        "nobody requested it"
     );
     let cluster = world.state.cluster().expect("a cluster").clone();
     let spec = Box::new(ClusterSpec {
@@ -186,7 +186,7 @@ fn an_automatic_rebalance_says_why_it_is_held() {
     let until = world.now + Duration::from_secs(10);
     assert_eq!(
         automatic(&world, world.now).held,
-        Some(Held::Quiet { until })
+        Some(HoldReason::Quiet { until })
     );
     let plan = automatic(&world, long_ago);
     assert!(
@@ -194,12 +194,12 @@ fn an_automatic_rebalance_says_why_it_is_held() {
         "a task of another service that no node takes is no reason: {plan:?}"
     );
     world.move_tasks(&plan);
-    assert_eq!(automatic(&world, long_ago).held, Some(Held::Moving));
+    assert_eq!(automatic(&world, long_ago).held, Some(HoldReason::Moving));
     run(&mut world, 10_000);
     world.set_liveness(node_id(4), NodeState::Down);
     assert_eq!(
         automatic(&world, long_ago).held,
-        Some(Held::NodesAway([node_id(4)].into()))
+        Some(HoldReason::NodesAway([node_id(4)].into()))
     );
 }
 
@@ -225,7 +225,11 @@ fn rest(
         }
         let before = (ready(&world), imbalance(&world));
         let outcome = world.move_tasks(&plan);
-        prop_assert!(matches!(outcome, Outcome::Done { .. }), "{:?}", outcome);
+        prop_assert!(
+            matches!(outcome, CommandOutcome::Done { .. }),
+            "{:?}",
+            outcome
+        );
         for step in 0..20 {
             if leader == Some(step) {
                 world.new_leader();
@@ -247,7 +251,7 @@ fn rest(
             .state
             .tasks()
             .any(|task| task.is_active() && task.moves_to.is_some());
-        prop_assert!(!is_left, "a move neither ends nor is given up");
+        prop_assert!(!is_left, "a move neither completes nor is given up");
         for one in &plan.moves {
             let there = world
                 .state

@@ -3,7 +3,7 @@
 //! commit it.
 //!
 //!     cluster [nodes=3] [history=5] [auto-rebalance] [log-format=3]
-//!     image NAME [exit=CODE after=1s] [never] [refused] [missing=NODE]
+//!     image NAME [exit=CODE after=1s] [never] [rejected] [missing=NODE]
 //!         [prepare=1s] [start=1s] [stop=1s] [late=1s] [jitter=1ms]
 //!     service create|update NAME key=…
 //!     service scale NAME N
@@ -27,10 +27,10 @@
 
 use std::{fs, path::Path};
 
-use muster_core::command::{Command, Departure, LOG_FORMAT, Outcome, Steer};
+use muster_core::command::{Command, CommandOutcome, Departure, LOG_FORMAT, RolloutControl};
 use muster_types::{
     cluster::ClusterSpec,
-    file::{ContentChange, FileKind, FileSpec, Sealed},
+    file::{ContentChange, FileKind, FileSpec, SealedContent},
     id::{FileId, NodeId, TaskId},
     network::ForeignContainer,
     node::{Availability, EngineHealth, NodeSpec, NodeState},
@@ -38,20 +38,20 @@ use muster_types::{
 };
 
 use crate::{
-    agents::Image,
+    agents::ImageBehavior,
     spec, trace,
     world::{World, node_id},
 };
 
 #[test]
 fn scenarios() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
-    let mut files: Vec<_> = fs::read_dir(&folder)
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
+    let mut files: Vec<_> = fs::read_dir(&dir)
         .expect("the scenarios")
         .map(|entry| entry.expect("a file").path())
         .collect();
     files.sort();
-    assert!(!files.is_empty(), "no scenario in {}", folder.display());
+    assert!(!files.is_empty(), "no scenario in {}", dir.display());
     let update = std::env::var_os("UPDATE_EXPECT").is_some();
     let mut differing = Vec::new();
     for file in files {
@@ -127,7 +127,7 @@ fn play(text: &str) -> String {
     out
 }
 
-fn command(world: &mut Option<World>, line: &str) -> Vec<String> {
+pub(crate) fn command(world: &mut Option<World>, line: &str) -> Vec<String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let (verb, rest) = words.split_first().expect("a command");
     if *verb == "cluster" {
@@ -142,7 +142,7 @@ fn command(world: &mut Option<World>, line: &str) -> Vec<String> {
         "secret" => world_says(world, |world| secret(world, rest)),
         "volume" if rest == ["show"] => crate::volumes::show(&world.state),
         "volume" => world_says(world, |world| {
-            refusal(world.commit(crate::volumes::command(rest)))
+            rejection(world.commit(crate::volumes::command(rest)))
         }),
         "node" => world_says(world, |world| node(world, rest)),
         "run" => {
@@ -169,12 +169,12 @@ fn command(world: &mut Option<World>, line: &str) -> Vec<String> {
     }
 }
 
-/// Returns the answer to a command, followed by the events that it caused.
+/// Returns the response to a command, followed by the events that it caused.
 fn world_says(world: &mut World, act: impl FnOnce(&mut World) -> Option<String>) -> Vec<String> {
-    let answer = act(world);
+    let response = act(world);
     world.settle();
     world.check();
-    answer
+    response
         .into_iter()
         .chain(std::mem::take(&mut world.trace))
         .collect()
@@ -207,7 +207,7 @@ fn cluster(words: &[&str]) -> World {
 
 fn image(world: &mut World, words: &[&str]) -> Vec<String> {
     let (name, options) = words.split_first().expect("the image's name");
-    let mut image = Image::default();
+    let mut image = ImageBehavior::default();
     let mut after = std::time::Duration::from_secs(1);
     let mut code = None;
     for option in options {
@@ -220,7 +220,7 @@ fn image(world: &mut World, words: &[&str]) -> Vec<String> {
             ("late", value) => image.late = spec::duration(value),
             ("jitter", value) => image.jitter = spec::duration(value),
             ("never", _) => image.start = None,
-            ("refused", _) => image.refused = true,
+            ("rejected", _) => image.rejected = true,
             ("missing", node) => image.missing_on = Some(node_id(node.parse().expect("a node"))),
             (other, _) => panic!("an option of image: {other}"),
         }
@@ -269,9 +269,9 @@ fn service(world: &mut World, words: &[&str]) -> Option<String> {
         "pause" | "resume" | "promote" => {
             let service = stored.expect("a service of this name");
             let steer = match *verb {
-                "pause" => Steer::Pause,
-                "resume" => Steer::Resume,
-                _ => Steer::Promote,
+                "pause" => RolloutControl::Pause,
+                "resume" => RolloutControl::Resume,
+                _ => RolloutControl::Promote,
             };
             Command::SteerRollout {
                 id: service.id,
@@ -284,14 +284,14 @@ fn service(world: &mut World, words: &[&str]) -> Option<String> {
         },
         other => panic!("a verb of service: {other}"),
     };
-    refusal(world.commit(command))
+    rejection(world.commit(command))
 }
 
 fn network(world: &mut World, words: &[&str]) -> Option<String> {
     let [verb, name, options @ ..] = words else {
         panic!("network VERB NAME")
     };
-    refusal(match *verb {
+    rejection(match *verb {
         "create" => world.create_network(name, options.first().copied()),
         "rm" => {
             let id = world.state.network_named(name).expect("a network").id;
@@ -312,7 +312,7 @@ fn attachment(world: &mut World, verb: &str, network: &str, options: &[&str]) ->
     let node = NodeId::from_bits(number);
     let container = (*container).to_owned();
     if verb == "disconnect" {
-        return refusal(world.commit(Command::DetachContainer {
+        return rejection(world.commit(Command::DetachContainer {
             network,
             node,
             container,
@@ -329,7 +329,7 @@ fn attachment(world: &mut World, verb: &str, network: &str, options: &[&str]) ->
             name_servers: Vec::new(),
         }),
     });
-    refusal(outcome).or_else(|| {
+    rejection(outcome).or_else(|| {
         let mut all = world.state.network(network)?.containers.iter();
         let other = all.find(|other| other.is(node, &container))?;
         Some(format!("{} {}", container, other.address))
@@ -341,7 +341,7 @@ fn secret(world: &mut World, words: &[&str]) -> Option<String> {
     let [verb, name] = words else {
         panic!("secret VERB NAME")
     };
-    let content = || Sealed::new(b"sealed".to_vec());
+    let content = || SealedContent::new(b"sealed".to_vec());
     let stored = world.state.file_named(FileKind::Secret, name).cloned();
     let updated = |content| {
         let file = stored.clone().expect("a secret of this name");
@@ -370,7 +370,7 @@ fn secret(world: &mut World, words: &[&str]) -> Option<String> {
         },
         other => panic!("a verb of secret: {other}"),
     };
-    refusal(world.commit(command))
+    rejection(world.commit(command))
 }
 
 /// `dry` only shows the plan, `auto` runs the rebalance that the leader starts by itself, and a
@@ -389,14 +389,14 @@ fn rebalance(world: &mut World, words: &[&str]) -> Vec<String> {
     if words.contains(&"dry") {
         return said;
     }
-    let followed = world_says(world, |world| refusal(world.move_tasks(&plan)));
+    let followed = world_says(world, |world| rejection(world.move_tasks(&plan)));
     said.into_iter().chain(followed).collect()
 }
 
-fn refusal(outcome: Outcome) -> Option<String> {
+fn rejection(outcome: CommandOutcome) -> Option<String> {
     match outcome {
-        Outcome::Rejected(rejection) => Some(format!("refused: {rejection}")),
-        Outcome::Done { .. } | Outcome::Partly { .. } => None,
+        CommandOutcome::Rejected(rejection) => Some(format!("rejected: {rejection}")),
+        CommandOutcome::Done { .. } | CommandOutcome::Partly { .. } => None,
     }
 }
 
@@ -415,8 +415,8 @@ fn node(world: &mut World, words: &[&str]) -> Option<String> {
         }
         "drain" => return update_node(world, id, |spec| spec.availability = Availability::Drain),
         "pause" => return update_node(world, id, |spec| spec.availability = Availability::Pause),
-        "rm" => return refusal(world.remove_node(id, Departure::TakenOut)),
-        "leave" => return refusal(world.remove_node(id, Departure::Left)),
+        "rm" => return rejection(world.remove_node(id, Departure::TakenOut)),
+        "leave" => return rejection(world.remove_node(id, Departure::Left)),
         "cut" => world.cut(id),
         "new" => {
             world.join(number.parse().expect("a node's number"));
@@ -424,7 +424,7 @@ fn node(world: &mut World, words: &[&str]) -> Option<String> {
         }
         "engine-off" => world.describe(
             id,
-            EngineHealth::Unavailable("its engine does not answer".to_owned()),
+            EngineHealth::Unavailable("its engine does not respond".to_owned()),
         ),
         "shutdown" => world.set_shutting_down(id, true),
         "started" => world.set_shutting_down(id, false),
@@ -455,7 +455,7 @@ pub(crate) fn update_node(
     let node = world.state.node(id)?;
     let (version, mut spec) = (node.version, node.spec.clone());
     change(&mut spec);
-    refusal(world.commit(Command::UpdateNode { id, version, spec }))
+    rejection(world.commit(Command::UpdateNode { id, version, spec }))
 }
 
 fn show(world: &World, words: &[&str]) -> Vec<String> {

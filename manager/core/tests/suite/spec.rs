@@ -96,6 +96,10 @@ pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
                 mode => *mode = Mode::Replicated { replicas: count },
             }
         }
+        "route" => spec
+            .endpoint
+            .routes
+            .push(muster_types::parse::route(value).expect("a route")),
         "global" => spec.mode = Mode::Global,
         "job" => {
             spec.task.restart.condition = RestartCondition::OnFailure;
@@ -143,7 +147,7 @@ pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
             spec.task.on_isolation = match value {
                 "keep" => OnIsolation::Keep,
                 "stop" => OnIsolation::Stop,
-                other => panic!("an answer to isolation: {other}"),
+                other => panic!("an isolation policy: {other}"),
             }
         }
         "label" => {
@@ -183,6 +187,11 @@ pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
                 value: value.to_owned(),
             });
         }
+        "avoid" => spec.task.placement.constraints.push(Constraint {
+            field: NodeField::Hostname,
+            comparison: Comparison::NotEqual,
+            value: value.to_owned(),
+        }),
         "spread" => spec
             .task
             .placement

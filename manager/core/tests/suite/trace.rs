@@ -2,8 +2,8 @@
 //! image.
 
 use muster_core::{
-    action::{Action, Grant},
-    plan::rebalance::{Held, Rebalance},
+    action::{Action, AddressGrant},
+    plan::rebalance::{HoldReason, Rebalance},
     state::State,
 };
 use muster_types::{
@@ -110,7 +110,7 @@ pub(crate) fn listen(world: &World, event: Event<'_>, trace: &mut Vec<String>) {
     }
 }
 
-fn addresses(grants: &[Grant]) -> String {
+fn addresses(grants: &[AddressGrant]) -> String {
     let each = grants
         .iter()
         .map(|grant| format!(", {} behind {}", grant.address, grant.gateway));
@@ -206,12 +206,12 @@ pub(crate) fn plan(state: &State, plan: &Rebalance) -> Vec<String> {
     };
     let mut lines = Vec::new();
     lines.extend(plan.held.as_ref().map(|held| match held {
-        Held::NodesAway(nodes) => {
+        HoldReason::NodesAway(nodes) => {
             let nodes: Vec<String> = nodes.iter().map(|id| node(*id)).collect();
             format!("held: {} away", nodes.join(", "))
         }
-        Held::Quiet { until } => format!("held: quiet until {}", clock(*until)),
-        Held::Moving => "held: tasks are moving".to_owned(),
+        HoldReason::Quiet { until } => format!("held: quiet until {}", clock(*until)),
+        HoldReason::Moving => "held: tasks are moving".to_owned(),
     }));
     lines.extend(plan.moves.iter().map(|one| {
         format!(

@@ -7,7 +7,7 @@ use muster_core::{
 };
 use muster_types::{
     id::{NodeId, VolumeId},
-    volume::{Content, VolumeCopy},
+    volume::{ExpectedContent, VolumeCopy},
 };
 
 pub(crate) fn command(words: &[&str]) -> Command {
@@ -26,8 +26,8 @@ pub(crate) fn command(words: &[&str]) -> Command {
             node: node(on),
             changes: vec![(name.to_owned(), Some(VolumeCopy::Unmarked))],
         },
-        ["adopt", name, on] => replace(name, Some(node(on)), Content::Existing),
-        ["reset", name] => replace(name, None, Content::Reset),
+        ["adopt", name, on] => replace(name, Some(node(on)), ExpectedContent::Existing),
+        ["reset", name] => replace(name, None, ExpectedContent::Reset),
         _ => panic!("a command about volumes: {words:?}"),
     })
 }

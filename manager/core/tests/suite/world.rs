@@ -9,12 +9,12 @@ use std::{
 
 use muster_core::{
     action::Action,
-    apply::{Touched, apply_telling},
-    command::{Command, Departure, Entry, LOG_FORMAT, LogPosition, Outcome},
+    apply::{TouchedObjects, apply_with_events},
+    command::{Command, CommandEntry, CommandOutcome, Departure, LOG_FORMAT, LogPosition},
     lease_timing::{self, LeaseTiming},
     liveness::Liveness,
     plan::{
-        Dirty, IdSource, Input, Plan,
+        DirtySet, IdSource, Plan, PlanInput,
         affected::{OutageWatch, slots_of_nodes},
         plan,
         rebalance::{Rebalance, Relocation, automatic, rebalance},
@@ -28,7 +28,7 @@ use muster_types::{
     network::{NetworkAddress, NetworkSpec, Networking},
     node::{EngineHealth, NodeDescription, NodeSpec, NodeState, Role},
     resources::{NANO_CPUS_PER_CORE, Resources},
-    task::Settings,
+    task::SettingsLevel,
     time::Timestamp,
     version::Term,
 };
@@ -41,9 +41,9 @@ use crate::{
 
 /// Ids t1, t2, … in order of creation.
 #[derive(Clone, Debug, Default)]
-struct Counter(u128);
+struct SequentialIds(u128);
 
-impl IdSource for Counter {
+impl IdSource for SequentialIds {
     fn task_id(&mut self) -> TaskId {
         self.0 += 1;
         TaskId::from_bits(self.0)
@@ -70,24 +70,24 @@ pub(crate) struct World {
     /// Events for users, oldest first.
     pub(crate) events: Vec<muster_types::event::Event>,
     liveness: Liveness,
-    /// Nodes that the managers do not hear.
+    /// Nodes that cannot reach the managers.
     silent: BTreeSet<NodeId>,
-    /// End of each silent node's lease, as counted by the managers and by the node itself.
-    ends: BTreeMap<NodeId, Timestamp>,
-    ends_there: BTreeMap<NodeId, Timestamp>,
+    /// Expiry of each silent node's lease, as counted by the managers and by the node itself.
+    expiries: BTreeMap<NodeId, Timestamp>,
+    node_expiries: BTreeMap<NodeId, Timestamp>,
     /// All reports of the nodes, oldest first.
-    told: Vec<(NodeId, TaskReport)>,
+    sent_reports: Vec<(NodeId, TaskReport)>,
     promises: Promises,
-    touched: Touched,
+    touched: TouchedObjects,
     /// Nodes that came, went or changed since the last plan.
     changed_nodes: BTreeSet<NodeId>,
     /// The last time that a node came or went, as far as this leader knows.
     nodes_changed: Timestamp,
     outage: OutageWatch,
-    look_everywhere: bool,
+    plan_everything: bool,
     wake: BTreeMap<ServiceId, Timestamp>,
     position: LogPosition,
-    ids: Counter,
+    ids: SequentialIds,
     services_made: u128,
 }
 
@@ -109,21 +109,21 @@ impl World {
             events: Vec::new(),
             liveness: Liveness::default(),
             silent: BTreeSet::new(),
-            ends: BTreeMap::new(),
-            ends_there: BTreeMap::new(),
-            told: Vec::new(),
+            expiries: BTreeMap::new(),
+            node_expiries: BTreeMap::new(),
+            sent_reports: Vec::new(),
             promises: Promises::default(),
-            touched: Touched::default(),
+            touched: TouchedObjects::default(),
             changed_nodes: BTreeSet::new(),
             nodes_changed: START,
             outage: OutageWatch::default(),
-            look_everywhere: true,
+            plan_everything: true,
             wake: BTreeMap::new(),
             position: LogPosition {
                 term: Term(1),
                 index: 0,
             },
-            ids: Counter::default(),
+            ids: SequentialIds::default(),
             services_made: 0,
         };
         let command = Command::CreateCluster {
@@ -188,7 +188,7 @@ impl World {
             problems: Vec::new(),
             muster_version: "0.1.0".to_owned(),
             takes_files: true,
-            settings: Settings::NEWEST,
+            settings: SettingsLevel::NEWEST,
             networking: Networking {
                 unavailable: None,
                 subnets: Vec::new(),
@@ -224,17 +224,17 @@ impl World {
     }
 
     pub(crate) fn set_liveness(&mut self, node: NodeId, state: NodeState) {
-        self.ends.remove(&node);
+        self.expiries.remove(&node);
         match state {
             NodeState::Ready => {
                 self.silent.remove(&node);
-                self.ends_there.remove(&node);
+                self.node_expiries.remove(&node);
                 self.liveness.ready(node);
             }
             NodeState::Down => {
                 self.silent.insert(node);
                 self.liveness.down(node, self.now);
-                self.ends_there.remove(&node);
+                self.node_expiries.remove(&node);
                 self.agents.isolate(node, self.now);
             }
             NodeState::Unknown => {
@@ -249,9 +249,10 @@ impl World {
     pub(crate) fn set_shutting_down(&mut self, node: NodeId, is_shutting_down: bool) {
         self.liveness.set_shutting_down(node, is_shutting_down);
         self.note_changed(node);
-        let health = match is_shutting_down {
-            true => EngineHealth::Unavailable("the host is shutting down".to_owned()),
-            false => EngineHealth::Ok,
+        let health = if is_shutting_down {
+            EngineHealth::Unavailable("the host is shutting down".to_owned())
+        } else {
+            EngineHealth::Ok
         };
         self.describe(node, health);
     }
@@ -266,14 +267,14 @@ impl World {
         if self.state.node(node).is_some() && !self.silent.contains(&node) {
             self.silent.insert(node);
             let lease = LeaseTiming::of(&self.state).lease;
-            self.ends.insert(node, self.now + lease);
-            self.ends_there.insert(node, self.now + lease);
+            self.expiries.insert(node, self.now + lease);
+            self.node_expiries.insert(node, self.now + lease);
         }
     }
 
-    /// Removes a node, which then hears nothing more. The managers do not know what it runs until
+    /// Removes a node, which then receives nothing more. The managers do not know what it runs until
     /// its lease is over. A host that leaves by itself stops its containers.
-    pub(crate) fn remove_node(&mut self, node: NodeId, departure: Departure) -> Outcome {
+    pub(crate) fn remove_node(&mut self, node: NodeId, departure: Departure) -> CommandOutcome {
         let lease = LeaseTiming::of(&self.state).lease;
         let outcome = self.commit(Command::RemoveNode {
             id: node,
@@ -284,10 +285,10 @@ impl World {
                 self.agents.leave(node, self.now);
             }
             if !self.silent.contains(&node) {
-                self.ends_there.insert(node, self.now + lease);
+                self.node_expiries.insert(node, self.now + lease);
             }
             self.silent.insert(node);
-            self.ends.remove(&node);
+            self.expiries.remove(&node);
             self.liveness.forget(node);
         }
         outcome
@@ -298,25 +299,30 @@ impl World {
         self.now = self.now + gap;
         self.liveness.skip(gap, self.now);
         self.agents.skip(gap);
-        for end in self.ends.values_mut().chain(self.ends_there.values_mut()) {
+        for end in self
+            .expiries
+            .values_mut()
+            .chain(self.node_expiries.values_mut())
+        {
             *end = *end + gap;
         }
     }
 
-    /// Ends the leases that have run out.
-    fn end_leases(&mut self) {
-        let over = |ends: &BTreeMap<NodeId, Timestamp>, now| -> Vec<NodeId> {
-            ends.iter()
+    /// Expires the leases that have run out.
+    fn expire_leases(&mut self) {
+        let over = |expiries: &BTreeMap<NodeId, Timestamp>, now| -> Vec<NodeId> {
+            expiries
+                .iter()
                 .filter(|(_, end)| **end <= now)
                 .map(|(node, _)| *node)
                 .collect()
         };
-        for node in over(&self.ends_there, self.now) {
-            self.ends_there.remove(&node);
+        for node in over(&self.node_expiries, self.now) {
+            self.node_expiries.remove(&node);
             self.agents.isolate(node, self.now);
         }
-        for node in over(&self.ends, self.now) {
-            self.ends.remove(&node);
+        for node in over(&self.expiries, self.now) {
+            self.expiries.remove(&node);
             self.liveness.down(node, self.now);
             self.note_changed(node);
         }
@@ -331,7 +337,7 @@ impl World {
     }
 
     /// Returns the trace, for the message of a failed check.
-    pub(crate) fn told(&self) -> String {
+    pub(crate) fn trace_text(&self) -> String {
         self.trace.join("\n")
     }
 
@@ -343,7 +349,7 @@ impl World {
         self.position.index
     }
 
-    pub(crate) fn create_network(&mut self, name: &str, subnet: Option<&str>) -> Outcome {
+    pub(crate) fn create_network(&mut self, name: &str, subnet: Option<&str>) -> CommandOutcome {
         let number = self.state.networks().count() + 1;
         let mut spec = NetworkSpec::new(name);
         spec.attachable = name.starts_with("open");
@@ -360,14 +366,15 @@ impl World {
     }
 
     /// Commits one entry and applies it.
-    pub(crate) fn commit(&mut self, command: Command) -> Outcome {
+    pub(crate) fn commit(&mut self, command: Command) -> CommandOutcome {
         self.position.index += 1;
-        let entry = Entry::new(self.now, None, command);
+        let entry = CommandEntry::new(self.now, None, command);
         let before = self.state.clone();
-        let mut told = Vec::new();
-        let (outcome, touched) = apply_telling(&mut self.state, self.position, &entry, &mut told);
-        events::check(&before, &self.state, &told);
-        self.events.append(&mut told);
+        let mut emitted = Vec::new();
+        let (outcome, touched) =
+            apply_with_events(&mut self.state, self.position, &entry, &mut emitted);
+        events::check(&before, &self.state, &emitted);
+        self.events.append(&mut emitted);
         check::step(&before, &self.state, &outcome, &touched);
         promises::nothing_is_given_out_twice(&self.state);
         self.promises.note_specs(&self.state);
@@ -396,15 +403,15 @@ impl World {
         automatic(&self.state, &self.liveness, self.now, self.nodes_changed)
     }
 
-    pub(crate) fn move_tasks(&mut self, plan: &Rebalance) -> Outcome {
+    pub(crate) fn move_tasks(&mut self, plan: &Rebalance) -> CommandOutcome {
         self.commit(Command::MoveTasks {
             moves: plan.moves.iter().map(Relocation::as_move).collect(),
         })
     }
 
-    fn plan_of(&self, dirty: &Dirty) -> (Plan, Counter) {
+    fn plan_of(&self, dirty: &DirtySet) -> (Plan, SequentialIds) {
         let mut ids = self.ids.clone();
-        let input = Input {
+        let input = PlanInput {
             state: &self.state,
             liveness: &self.liveness,
             now: self.now,
@@ -415,7 +422,7 @@ impl World {
     }
 
     /// Plans until there is nothing left to do. That must be the case after one plan, unless the
-    /// plan asks for another one.
+    /// plan requests another one.
     pub(crate) fn settle(&mut self) {
         let (mut may_follow, mut again) = (true, BTreeSet::new());
         for _ in 0..PLANS_TO_REST_MAX {
@@ -424,14 +431,14 @@ impl World {
             std::mem::take(&mut again)
                 .into_iter()
                 .for_each(|service| dirty.add_service(service));
-            let (complete, ids) = self.plan_of(&Dirty::Everything);
-            if std::mem::take(&mut self.look_everywhere) {
+            let (complete, ids) = self.plan_of(&DirtySet::Everything);
+            if std::mem::take(&mut self.plan_everything) {
                 self.wake.clone_from(&complete.wake);
             } else {
-                self.look_only_at(&dirty, &complete);
+                self.check_partial_plan(&dirty, &complete);
             }
             self.ids = ids;
-            self.hear(&touched.nodes);
+            self.receive_assignments(&touched.nodes);
             if complete.actions.is_empty() {
                 self.observe();
                 return;
@@ -452,7 +459,7 @@ impl World {
     }
 
     /// Returns the parts of the services that are dirty according to the leader's hints.
-    fn dirty(&mut self, touched: &Touched) -> Dirty {
+    fn dirty(&mut self, touched: &TouchedObjects) -> DirtySet {
         let mut dirty = touched.dirty.clone();
         let due = self.wake.iter().filter(|(_, at)| **at <= self.now);
         due.for_each(|(service, _)| dirty.add_service(*service));
@@ -464,10 +471,11 @@ impl World {
 
     /// Checks that the hints are sufficient: nothing happens in other services and slots, and every
     /// service is woken when a time that matters to it has come.
-    fn look_only_at(&mut self, dirty: &Dirty, complete: &Plan) {
-        let partial = match dirty.is_nothing() {
-            true => Plan::default(),
-            false => self.plan_of(dirty).0,
+    fn check_partial_plan(&mut self, dirty: &DirtySet, complete: &Plan) {
+        let partial = if dirty.is_nothing() {
+            Plan::default()
+        } else {
+            self.plan_of(dirty).0
         };
         assert_eq!(
             partial.actions,
@@ -497,12 +505,12 @@ impl World {
             actions: actions.clone(),
         });
         let stale: BTreeMap<u32, String> = match outcome {
-            Outcome::Done { .. } => BTreeMap::new(),
-            Outcome::Partly { stale, .. } => stale
+            CommandOutcome::Done { .. } => BTreeMap::new(),
+            CommandOutcome::Partly { stale, .. } => stale
                 .into_iter()
                 .map(|(at, why)| (at, why.to_string()))
                 .collect(),
-            Outcome::Rejected(rejection) => panic!("a fresh plan was rejected: {rejection}"),
+            CommandOutcome::Rejected(rejection) => panic!("a fresh plan was rejected: {rejection}"),
         };
         let mut trace = std::mem::take(&mut self.trace);
         for (place, action) in (0..).zip(&actions) {
@@ -526,10 +534,11 @@ impl World {
         self.promises = promises;
     }
 
-    fn hear(&mut self, nodes: &BTreeSet<NodeId>) {
+    fn receive_assignments(&mut self, nodes: &BTreeSet<NodeId>) {
         for node in nodes {
             if !self.silent.contains(node) {
-                self.agents.hear(&self.state, *node, self.now);
+                self.agents
+                    .receive_assignments(&self.state, *node, self.now);
             }
         }
     }
@@ -553,7 +562,7 @@ impl World {
         self.commit(Command::ReportTasks {
             reports: reports.clone(),
         });
-        self.told.extend(reports.iter().cloned());
+        self.sent_reports.extend(reports.iter().cloned());
         let mut trace = std::mem::take(&mut self.trace);
         for (node, report) in &reports {
             (self.listener)(self, Event::Reported(*node, report.task_id), &mut trace);
@@ -564,8 +573,8 @@ impl World {
 
     /// Delivers a report again, as if it had been delayed or repeated on its way. `which` counts
     /// from the newest report.
-    pub(crate) fn hear_again(&mut self, which: usize) {
-        if let Some(report) = self.told.iter().rev().nth(which).cloned() {
+    pub(crate) fn resend_report(&mut self, which: usize) {
+        if let Some(report) = self.sent_reports.iter().rev().nth(which).cloned() {
             self.commit(Command::ReportTasks {
                 reports: vec![report],
             });
@@ -576,7 +585,7 @@ impl World {
     /// time.
     pub(crate) fn run_until(&mut self, end: Timestamp) {
         loop {
-            self.end_leases();
+            self.expire_leases();
             self.settle();
             // This includes hosts that were removed.
             let nodes = self.agents.nodes();
@@ -587,7 +596,11 @@ impl World {
                 continue;
             }
             let steps = nodes.iter().filter_map(|node| self.agents.next_step(*node));
-            let leases = self.ends.values().chain(self.ends_there.values()).copied();
+            let leases = self
+                .expiries
+                .values()
+                .chain(self.node_expiries.values())
+                .copied();
             let next = steps
                 .chain(self.wake.values().copied())
                 .chain(leases)
@@ -597,7 +610,7 @@ impl World {
                 Some(at) => self.now = at,
                 None => {
                     self.now = end;
-                    self.end_leases();
+                    self.expire_leases();
                     self.settle();
                     return;
                 }
@@ -614,7 +627,7 @@ impl World {
         self.agents.step(node, self.now);
         self.collect_reports();
         self.settle();
-        self.agents.hear(&self.state, node, self.now);
+        self.agents.receive_assignments(&self.state, node, self.now);
     }
 
     /// Elects another leader. It knows nothing of liveness, wake-up times and touched objects, so
@@ -622,9 +635,9 @@ impl World {
     pub(crate) fn new_leader(&mut self) {
         self.position.term.0 += 1;
         self.wake.clear();
-        self.touched = Touched::default();
+        self.touched = TouchedObjects::default();
         self.outage = OutageWatch::default();
-        self.look_everywhere = true;
+        self.plan_everything = true;
         let nodes: Vec<NodeId> = self.state.nodes().map(|node| node.id).collect();
         let former = std::mem::take(&mut self.liveness);
         self.liveness.begin(self.now);
@@ -636,7 +649,7 @@ impl World {
         let first_lease = lease_timing::longest_lease(&self.state, self.now);
         for node in nodes {
             if self.silent.contains(&node) {
-                self.ends.insert(node, self.now + first_lease);
+                self.expiries.insert(node, self.now + first_lease);
             } else {
                 self.reconnect(node);
             }
@@ -657,7 +670,12 @@ mod check {
     use super::*;
     use muster_types::task_state::DesiredState;
 
-    pub(super) fn step(before: &State, after: &State, outcome: &Outcome, touched: &Touched) {
+    pub(super) fn step(
+        before: &State,
+        after: &State,
+        outcome: &CommandOutcome,
+        touched: &TouchedObjects,
+    ) {
         for task in before.tasks() {
             let Some(now) = after.task(task.id) else {
                 assert!(
@@ -687,7 +705,7 @@ mod check {
                 );
             }
         }
-        if let Outcome::Rejected(_) = outcome {
+        if let CommandOutcome::Rejected(_) = outcome {
             assert_eq!(
                 before.services().collect::<Vec<_>>(),
                 after.services().collect::<Vec<_>>()
@@ -719,22 +737,22 @@ mod check {
     }
 
     /// Checks that a manager that only sends touched objects sends everything that changed.
-    fn touched_is_enough(before: &State, after: &State, touched: &Touched) {
-        let told = |state: &State, node| muster_core::assign::assignments(state, node);
+    fn touched_is_enough(before: &State, after: &State, touched: &TouchedObjects) {
+        let view = |state: &State, node| muster_core::assign::assignments(state, node);
         for node in after
             .nodes()
             .filter(|node| !touched.nodes.contains(&node.id))
         {
             assert_eq!(
-                told(before, node.id),
-                told(after, node.id),
+                view(before, node.id),
+                view(after, node.id),
                 "node {} was not touched",
                 node.id
             );
         }
         if !touched.ingress {
-            let told = |state: &State| muster_core::assign::ingress(state, &BTreeSet::new());
-            assert_eq!(told(before), told(after));
+            let view = |state: &State| muster_core::assign::ingress(state, &BTreeSet::new());
+            assert_eq!(view(before), view(after));
         }
         let orders = |state: &State, node| muster_core::assign::orders(state, node);
         for node in after

@@ -6,7 +6,7 @@ use muster_types::{
     network::Networking,
     node::{Availability, EngineHealth, NodeDescription, Role},
     resources::Resources,
-    task::Settings,
+    task::SettingsLevel,
     trust::{CertificateAuthority, Digest, NodeCertificate, Root, Token},
     version::RaftId,
 };
@@ -68,7 +68,7 @@ fn description() -> NodeDescription {
         problems: Vec::new(),
         muster_version: "0.2.0".to_owned(),
         takes_files: true,
-        settings: Settings::NEWEST,
+        settings: SettingsLevel::NEWEST,
         networking: Networking::default(),
     }
 }
@@ -144,7 +144,7 @@ fn older(mut admission: Command) -> Command {
 }
 
 impl Log {
-    fn role(&mut self, id: NodeId, role: Role) -> Outcome {
+    fn role(&mut self, id: NodeId, role: Role) -> CommandOutcome {
         let version = self.state.node(id).expect("the node").version;
         self.apply(Command::ChangeRole { id, version, role })
     }
@@ -153,13 +153,13 @@ impl Log {
         self.state.node(id).expect("the node").raft_id
     }
 
-    fn asked(&mut self, request: u128, command: Command) -> Outcome {
+    fn request(&mut self, request: u128, command: Command) -> CommandOutcome {
         self.index += 1;
         let at = LogPosition {
             term: TERM,
             index: self.index,
         };
-        let entry = Entry::new(
+        let entry = CommandEntry::new(
             Timestamp::from_millis(self.index),
             Some(RequestId::from_bits(request)),
             command,
@@ -183,7 +183,7 @@ fn a_node_cannot_move_to_the_address_of_another() {
     };
     assert_eq!(
         log.apply(describe("10.0.0.1:7377")),
-        Outcome::Rejected(taken)
+        CommandOutcome::Rejected(taken)
     );
     assert_eq!(
         log.state.node(B).expect("the node").address,
@@ -219,13 +219,13 @@ fn a_host_is_admitted_once_in_the_role_of_its_token() {
     );
     log.done(admission(B, 2, TokenId::from_bits(3)));
     assert_eq!(
-        log.refused(admission(B, 9, WORKERS)),
+        log.rejected(admission(B, 9, WORKERS)),
         Rejection::OtherKey(B)
     );
-    let used_up = log.refused(admission(C, 3, TokenId::from_bits(3)));
+    let used_up = log.rejected(admission(C, 3, TokenId::from_bits(3)));
     assert_eq!(used_up, Rejection::TokenUsedUp { role: Role::Worker });
     assert_eq!(
-        log.refused(admission(C, 3, TokenId::from_bits(77))),
+        log.rejected(admission(C, 3, TokenId::from_bits(77))),
         Rejection::TokenUnknown
     );
     log.done(admission(C, 3, MANAGERS));
@@ -245,7 +245,7 @@ fn a_token_that_expired_admits_nobody() {
         others: OtherTokens::Kept,
     });
     log.done(admission(B, 2, TokenId::from_bits(3)));
-    let expired = log.refused(admission(C, 3, TokenId::from_bits(3)));
+    let expired = log.rejected(admission(C, 3, TokenId::from_bits(3)));
     assert_eq!(
         expired,
         Rejection::TokenExpired {
@@ -265,7 +265,7 @@ fn an_address_belongs_to_one_node() {
         address: "10.0.0.1:7377".to_owned(),
         node: NODE,
     };
-    assert_eq!(log.refused(second), taken);
+    assert_eq!(log.rejected(second), taken);
 }
 
 #[test]
@@ -281,7 +281,7 @@ fn a_manager_must_read_the_log_and_uses_up_no_token_otherwise() {
     });
     let reads = LOG_FORMAT - 1;
     assert_eq!(
-        log.refused(older(admission(B, 2, MANAGERS))),
+        log.rejected(older(admission(B, 2, MANAGERS))),
         Rejection::ReadsOlderLog {
             reads,
             uses: LOG_FORMAT
@@ -290,7 +290,7 @@ fn a_manager_must_read_the_log_and_uses_up_no_token_otherwise() {
     log.done(older(admission(C, 3, WORKERS)));
     assert_eq!(
         log.role(C, Role::Manager),
-        Outcome::Rejected(Rejection::ReadsOlderLog {
+        CommandOutcome::Rejected(Rejection::ReadsOlderLog {
             reads,
             uses: LOG_FORMAT
         })
@@ -320,24 +320,30 @@ fn every_promotion_gives_another_raft_id() {
     let mut log = bootstrapped();
     log.done(admission(B, 2, WORKERS));
     for number in [2, 3] {
-        assert!(matches!(log.role(B, Role::Manager), Outcome::Done { .. }));
+        assert!(matches!(
+            log.role(B, Role::Manager),
+            CommandOutcome::Done { .. }
+        ));
         assert_eq!(log.raft_id(B), Some(RaftId(number)));
         assert!(!log.state.is_retired(RaftId(number)));
-        assert!(matches!(log.role(B, Role::Worker), Outcome::Done { .. }));
+        assert!(matches!(
+            log.role(B, Role::Worker),
+            CommandOutcome::Done { .. }
+        ));
         assert!(log.raft_id(B).is_none() && log.state.is_retired(RaftId(number)));
     }
-    assert!(!log.state.is_retired(RaftId(4)), "nobody has heard of it");
+    assert!(!log.state.is_retired(RaftId(4)), "it is unknown");
     assert_eq!(
         log.role(NODE, Role::Worker),
-        Outcome::Rejected(Rejection::LastManager(NODE))
+        CommandOutcome::Rejected(Rejection::LastManager(NODE))
     );
-    assert_eq!(log.refused(remove(NODE)), Rejection::LastManager(NODE));
+    assert_eq!(log.rejected(remove(NODE)), Rejection::LastManager(NODE));
     let late = Command::ChangeRole {
         id: B,
         version: Version(1),
         role: Role::Manager,
     };
-    assert!(matches!(log.refused(late), Rejection::NodeChanged { .. }));
+    assert!(matches!(log.rejected(late), Rejection::NodeChanged { .. }));
 }
 
 #[test]
@@ -351,7 +357,7 @@ fn a_certificate_is_for_the_role_there_is_and_changes_no_version() {
         log_format: LOG_FORMAT,
     };
     assert_eq!(
-        log.refused(certify(Role::Manager)),
+        log.rejected(certify(Role::Manager)),
         Rejection::OtherRole(B, Role::Worker)
     );
     log.done(certify(Role::Worker));
@@ -383,11 +389,11 @@ fn a_removed_node_stays_out_and_loses_its_tasks() {
         (TaskState::Orphaned, true)
     );
     assert_eq!(
-        log.refused(admission(B, 2, WORKERS)),
+        log.rejected(admission(B, 2, WORKERS)),
         Rejection::NodeRemoved(B)
     );
-    assert_eq!(log.refused(remove(B)), Rejection::NoSuchNode(B));
-    // The certificate of B ends at 1,000 ms and can be renewed for another day.
+    assert_eq!(log.rejected(remove(B)), Rejection::NoSuchNode(B));
+    // The certificate of B expires at 1,000 ms and can be renewed for another day.
     log.done(admission(C, 3, WORKERS));
     log.index = 1_000 + DAY_MS - 2;
     log.done(remove(C));
@@ -399,7 +405,7 @@ fn a_removed_node_stays_out_and_loses_its_tasks() {
 
 #[test]
 fn tasks_record_how_their_node_left_the_cluster() {
-    let ended = |departure, on_isolation| {
+    let terminated = |departure, on_isolation| {
         let mut log = bootstrapped();
         log.done(admission(B, 2, WORKERS));
         let address = log.state.node(B).expect("the node").address.clone();
@@ -408,11 +414,11 @@ fn tasks_record_how_their_node_left_the_cluster() {
             description: Box::new(description()),
             address,
         });
-        let mut asked = spec("v1");
-        asked.task.on_isolation = on_isolation;
+        let mut request = spec("v1");
+        request.task.on_isolation = on_isolation;
         log.done(Command::CreateService {
             id: WEB,
-            spec: Box::new(asked),
+            spec: Box::new(request),
         });
         let mut made = creation(0, log.web().template_version.0);
         if let Action::CreateTask { placement, .. } = &mut made {
@@ -427,21 +433,21 @@ fn tasks_record_how_their_node_left_the_cluster() {
         "the node was removed from the cluster; what became of the task is not known".to_owned();
     let there = Some("b".to_owned());
     assert_eq!(
-        ended(Departure::Left, OnIsolation::Keep),
+        terminated(Departure::Left, OnIsolation::Keep),
         (TaskState::Shutdown, None, there.clone())
     );
     assert_eq!(
-        ended(Departure::Left, OnIsolation::Stop),
+        terminated(Departure::Left, OnIsolation::Stop),
         (TaskState::Orphaned, None, there.clone()),
         "its successor has to wait until it has certainly stopped"
     );
     assert_eq!(
-        ended(Departure::TakenOut, OnIsolation::Keep),
+        terminated(Departure::TakenOut, OnIsolation::Keep),
         (TaskState::Orphaned, Some(lost.clone()), there)
     );
     // Managers of the previous release derive the same state from this entry.
     assert_eq!(
-        ended(Departure::Untold, OnIsolation::Keep),
+        terminated(Departure::Unspecified, OnIsolation::Keep),
         (TaskState::Orphaned, Some(lost), None)
     );
 }
@@ -524,7 +530,7 @@ fn a_rotation_voids_the_tokens_of_its_role_and_there_is_a_limit() {
         token: of(130),
         others: OtherTokens::Kept,
     };
-    assert_eq!(log.refused(one_more()), Rejection::TooManyTokens(128));
+    assert_eq!(log.rejected(one_more()), Rejection::TooManyTokens(128));
     log.done(Command::CreateToken {
         token: of(131),
         others: OtherTokens::Voided,
@@ -556,18 +562,18 @@ fn a_root_is_given_up_once_nobody_needs_it() {
     };
     assert_eq!(roots(&log), [2, 1]);
     assert_eq!(
-        log.refused(Command::RotateRoot {
+        log.rejected(Command::RotateRoot {
             authority: authority(3)
         }),
         Rejection::RotationUnderWay
     );
     assert_eq!(
-        log.refused(Command::FinishRootRotation),
+        log.rejected(Command::FinishRootRotation),
         Rejection::NotCertified(NODE)
     );
     for (id, role) in [(NODE, Role::Manager), (B, Role::Worker)] {
         assert!(matches!(
-            log.refused(Command::FinishRootRotation),
+            log.rejected(Command::FinishRootRotation),
             Rejection::NotCertified(_)
         ));
         let mut certify = |shown| {
@@ -593,28 +599,31 @@ fn a_root_is_given_up_once_nobody_needs_it() {
 }
 
 #[test]
-fn a_repeated_request_is_answered_and_not_carried_out_again() {
+fn a_repeated_request_gets_the_first_outcome_and_is_not_applied_again() {
     let mut log = bootstrapped();
     let create = |id| Command::CreateService {
         id: ServiceId::from_bits(id),
         spec: Box::new(spec("v1")),
     };
-    let first = log.asked(1, create(1));
-    assert!(matches!(first, Outcome::Done { .. }));
-    let taken = log.asked(2, create(2));
+    let first = log.request(1, create(1));
+    assert!(matches!(first, CommandOutcome::Done { .. }));
+    let taken = log.request(2, create(2));
     assert!(matches!(
         taken,
-        Outcome::Rejected(Rejection::NameTaken { .. })
+        CommandOutcome::Rejected(Rejection::NameTaken { .. })
     ));
     log.done(Command::RemoveService { id: WEB });
     let before = log.state.clone();
-    assert_eq!(log.asked(1, create(1)), first);
+    assert_eq!(log.request(1, create(1)), first);
     assert_eq!(
-        log.asked(2, create(2)),
+        log.request(2, create(2)),
         taken,
-        "also what was refused and would be accepted by now"
+        "also what was rejected and would be accepted by now"
     );
     (log.state.applied, log.state.stamped) = (before.applied, before.stamped);
     assert!(log.state == before);
-    assert!(matches!(log.asked(3, create(1)), Outcome::Done { .. }));
+    assert!(matches!(
+        log.request(3, create(1)),
+        CommandOutcome::Done { .. }
+    ));
 }

@@ -8,16 +8,16 @@ use std::{
 use muster_types::{
     id::{NetworkId, NodeId},
     task::Task,
-    waiting::{Refusal, WaitingOn},
+    waiting::{FilterFailure, WaitingOn},
 };
 
 use super::{idle_nodes, pair, pair_without};
 use crate::{
-    action::Grant,
+    action::AddressGrant,
     command::APPLICATIONS,
     state::{
         State,
-        addresses::{self, Held, Holder},
+        addresses::{self, AddressHolder, HeldAddresses},
     },
 };
 
@@ -25,10 +25,10 @@ use crate::{
 pub(in crate::plan) struct Allocator<'a> {
     state: &'a State,
     /// Addresses of the networks that this plan allocates in, including those that it has allocated.
-    held: BTreeMap<NetworkId, Held>,
+    held: BTreeMap<NetworkId, HeldAddresses>,
     gateways: BTreeMap<(NetworkId, NodeId), Ipv4Addr>,
     /// Nodes that had no task when the plan began. They are determined once, because each waiting task
-    /// asks for them while a network is full.
+    /// requests them while a network is full.
     idle: BTreeMap<NetworkId, BTreeSet<NodeId>>,
     /// Idle nodes that have to give up their address, because the network was full.
     vacated: BTreeSet<(NetworkId, NodeId)>,
@@ -50,7 +50,7 @@ impl<'a> Allocator<'a> {
         &mut self,
         task: &Task,
         node: NodeId,
-    ) -> Result<Vec<Grant>, WaitingOn> {
+    ) -> Result<Vec<AddressGrant>, WaitingOn> {
         let mut grants = Vec::new();
         for name in task.template.spec.network_names() {
             match self.grant_in(name, task, node) {
@@ -64,13 +64,19 @@ impl<'a> Allocator<'a> {
         Ok(grants)
     }
 
-    fn grant_in(&mut self, name: &str, task: &Task, node: NodeId) -> Result<Grant, WaitingOn> {
+    fn grant_in(
+        &mut self,
+        name: &str,
+        task: &Task,
+        node: NodeId,
+    ) -> Result<AddressGrant, WaitingOn> {
         // Networks in use cannot be removed, so this is only a precaution.
         let network = self.state.network_named(name).ok_or_else(|| {
-            let refusal = Refusal::NetworksUnavailable(format!("network {name} was removed"));
+            let rejection =
+                FilterFailure::NetworksUnavailable(format!("network {name} was removed"));
             WaitingOn::NoSuitableNode {
                 nodes: 1,
-                refusals: vec![(1, refusal)],
+                rejections: vec![(1, rejection)],
             }
         })?;
         let full = || WaitingOn::NoAddress {
@@ -104,10 +110,10 @@ impl<'a> Allocator<'a> {
             }
         }
         let (gateway, address) = found.ok_or_else(full)?;
-        held.insert(gateway, Holder::Node(node));
-        held.insert(address, Holder::Task(task.service_id, task.id));
+        held.insert(gateway, AddressHolder::Node(node));
+        held.insert(address, AddressHolder::Task(task.service_id, task.id));
         self.gateways.insert((network.id, node), gateway);
-        Ok(Grant {
+        Ok(AddressGrant {
             network_id: network.id,
             address,
             gateway,
@@ -115,10 +121,10 @@ impl<'a> Allocator<'a> {
         })
     }
 
-    fn take_back(&mut self, task: &Task, grants: &[Grant]) {
+    fn take_back(&mut self, task: &Task, grants: &[AddressGrant]) {
         for grant in grants {
             if let Some(held) = self.held.get_mut(&grant.network_id) {
-                let own = Holder::Task(task.service_id, task.id);
+                let own = AddressHolder::Task(task.service_id, task.id);
                 held.retain(|_, holder| *holder != own);
             }
         }

@@ -1,9 +1,10 @@
 //! Slots of a job. A slot that has succeeded gets no further task. The others are filled like those
 //! of any service, with at most `max_concurrent` tasks at a time.
 //!
-//! A job has no rollout. When it runs again, the tasks of the earlier run are told to stop, and no slot
-//! gets a task until they have ended. In a global job, each node waits only for its own. A slot without an attempt left keeps its place, so that a job that
-//! cannot succeed does not start all its tasks.
+//! A job has no rollout. When it runs again, the tasks of the earlier run are marked for shutdown,
+//! and no slot gets a task until they have terminated. In a global job, each node waits only for
+//! its own. A slot without an attempt left keeps its place so that a job that cannot succeed does
+//! not start all its tasks.
 
 use std::collections::BTreeSet;
 
@@ -14,33 +15,38 @@ use muster_types::{
     time::Timestamp,
 };
 
-use super::{Wanted, fresh, global, surplus};
+use super::{DesiredSlots, fresh, global, surplus};
 use crate::plan::{
-    pass::Pass,
+    pass::PlanPass,
     predecessor::{self, MayRun},
     view::{SlotView, Slots},
 };
 
 /// Slots of a job, sorted by what is left to do in them.
 #[derive(Default)]
-struct Sorted<'a> {
+struct JobSlots<'a> {
     /// Slots that have not succeeded.
     open: Slots<'a>,
     /// Slots that get no task in this plan.
     closed: BTreeSet<Slot>,
     /// Tasks that nobody needs any more.
     needless: Vec<SlotView<'a>>,
-    /// Tasks of an earlier run are told to stop in this plan.
+    /// Tasks of an earlier run are marked for shutdown in this plan.
     has_earlier_run: bool,
-    /// Tasks of an earlier run were told to stop, and may still run.
+    /// Tasks of an earlier run were marked for shutdown, and may still run.
     is_stopping: bool,
-    /// Time at which the first of them has certainly ended, if no agent can report it.
+    /// Time at which the first of them has certainly terminated, if no agent can report it.
     wake: Option<Timestamp>,
 }
 
-impl Sorted<'_> {
-    /// Returns whether a task of an earlier run in this slot was told to stop and may still run.
-    fn note_stopping(&mut self, pass: &Pass<'_, '_>, run: &JobRun, view: &SlotView<'_>) -> bool {
+impl JobSlots<'_> {
+    /// Returns whether a task of an earlier run in this slot was marked for shutdown and may still run.
+    fn note_stopping(
+        &mut self,
+        pass: &PlanPass<'_, '_>,
+        run: &JobRun,
+        view: &SlotView<'_>,
+    ) -> bool {
         let mut is_stopping = false;
         for task in view.rows.iter().filter(|task| !run.has(task)) {
             match predecessor::may_run(pass, task) {
@@ -57,8 +63,8 @@ impl Sorted<'_> {
     }
 }
 
-fn sorted<'a>(pass: &Pass<'a, '_>, run: &JobRun, slots: Slots<'a>) -> Sorted<'a> {
-    let mut sorted = Sorted::default();
+fn sorted<'a>(pass: &PlanPass<'a, '_>, run: &JobRun, slots: Slots<'a>) -> JobSlots<'a> {
+    let mut sorted = JobSlots::default();
     for (slot, mut view) in slots {
         let is_earlier = view.current().any(|task| !run.has(&task));
         let is_stopping = sorted.note_stopping(pass, run, &view);
@@ -87,12 +93,12 @@ fn sorted<'a>(pass: &Pass<'a, '_>, run: &JobRun, slots: Slots<'a>) -> Sorted<'a>
 }
 
 pub(super) fn on_nodes<'a>(
-    pass: &Pass<'a, '_>,
+    pass: &PlanPass<'a, '_>,
     service: &Service,
     run: &JobRun,
     slots: Slots<'a>,
     nodes: impl Iterator<Item = &'a Node>,
-) -> Wanted<'a> {
+) -> DesiredSlots<'a> {
     let sorted = sorted(pass, run, slots);
     let open = nodes.filter(|node| !sorted.closed.contains(&Slot::Node(node.id)));
     let mut wanted = global(pass, service, sorted.open, open);
@@ -103,12 +109,12 @@ pub(super) fn on_nodes<'a>(
 }
 
 pub(super) fn replicated<'a>(
-    pass: &Pass<'a, '_>,
+    pass: &PlanPass<'a, '_>,
     run: &JobRun,
     slots: Slots<'a>,
     completions: u32,
     max_concurrent: Option<u32>,
-) -> Wanted<'a> {
+) -> DesiredSlots<'a> {
     let remaining = run.remaining(completions);
     let mut sorted = sorted(pass, run, slots);
     let left = sorted.open.values().filter(|view| !view.exists());
@@ -129,8 +135,10 @@ pub(super) fn replicated<'a>(
         let free = places.saturating_sub(existing.saturating_add(stopping));
         remaining.saturating_sub(existing).min(free)
     };
-    let (slots, is_cut) = fresh(sorted.open, &sorted.closed, missing);
-    Wanted {
+    let (mut slots, is_cut) = fresh(sorted.open, &sorted.closed, missing);
+    // A new task would hide the stopping one from the count.
+    slots.retain(|_, view| view.exists() || !may_run(pass, view));
+    DesiredSlots {
         slots,
         gone,
         left: sorted.needless,
@@ -140,7 +148,7 @@ pub(super) fn replicated<'a>(
 }
 
 /// Returns whether a task of the slot may still run on a node that is up.
-fn may_run(pass: &Pass<'_, '_>, view: &SlotView<'_>) -> bool {
+fn may_run(pass: &PlanPass<'_, '_>, view: &SlotView<'_>) -> bool {
     view.rows
         .iter()
         .any(|task| predecessor::may_run(pass, task) == MayRun::Yes)

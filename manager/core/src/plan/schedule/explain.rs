@@ -1,52 +1,61 @@
-//! Explains why a slot gets no node, using the refusals of the filters that turned the nodes down.
+//! Explains why a slot gets no node, using the rejections of the filters that turned the nodes down.
 
 use std::collections::BTreeMap;
 
 use muster_types::{
     id::NodeId,
+    node::Availability,
     task::Template,
-    waiting::{Refusal, WaitingOn},
+    waiting::{FilterFailure, WaitingOn},
 };
 
 use super::{
     filter,
-    focus::Focus,
+    focus::ServiceCache,
     footprint::Footprint,
-    offer::Offer,
-    seats::{Seat, Seats},
+    offer::NodeOffer,
+    seats::{NodeSeat, NodeSeats},
 };
 
-/// Maximum number of refusals in a reason. The reason is stored with each task that waits for it,
+/// Maximum number of rejections in a reason. The reason is stored with each task that waits for it,
 /// and every engine may be unavailable for a reason of its own.
-const REFUSALS_MAX: usize = 8;
+const REJECTIONS_MAX: usize = 8;
 
 /// Returns the only node for a global or pinned slot, or what the node lacks.
 pub(super) fn one_seat(
-    seats: &Seats<'_>,
-    focus: &Focus<'_>,
+    seats: &NodeSeats<'_>,
+    focus: &ServiceCache<'_>,
     template: &Template,
     node: NodeId,
+    ignores_availability: bool,
 ) -> Result<NodeId, WaitingOn> {
     let Some(index) = seats.index_of(node) else {
         return Err(WaitingOn::NoNodes);
     };
-    match filter::check(
-        &seats.want(template),
-        &seats.at(index).offer(focus.in_use.on(node)),
-    ) {
+    let offer = seats.at(index).offer(focus.in_use.on(node));
+    let active = ignores_availability.then(|| {
+        let mut node = offer.node.clone();
+        node.spec.availability = Availability::Active;
+        node
+    });
+    let offer = NodeOffer {
+        node: active.as_ref().unwrap_or(offer.node),
+        ..offer
+    };
+    match filter::check(&seats.want(template), &offer) {
         Ok(()) => Ok(node),
         Err(_) if waits_for_predecessor(seats, focus, template) => Err(WaitingOn::Predecessor),
-        Err(refusal) => Err(WaitingOn::NoSuitableNode {
+        Err(rejection) => Err(WaitingOn::NoSuitableNode {
             nodes: 1,
-            refusals: vec![(1, refusal)],
+            rejections: vec![(1, rejection)],
         }),
     }
 }
 
 /// Returns why none of the nodes fits. `at` is the index of the template's ranking.
 pub(super) fn every_seat(
-    seats: &Seats<'_>,
-    focus: &mut Focus<'_>,
+    seats: &NodeSeats<'_>,
+    focus: &mut ServiceCache<'_>,
     template: &Template,
     at: usize,
 ) -> WaitingOn {
@@ -65,17 +74,21 @@ pub(super) fn every_seat(
     let offers = seats
         .iter()
         .map(|seat| seat.offer(focus.in_use.on(seat.node.id)));
-    let refusals = offers.filter_map(|offer| filter::check(&want, &offer).err());
+    let rejections = offers.filter_map(|offer| filter::check(&want, &offer).err());
     let waiting = WaitingOn::NoSuitableNode {
         nodes: u32::try_from(seats.len()).unwrap_or(u32::MAX),
-        refusals: tally(refusals),
+        rejections: tally(rejections),
     };
     focus.rankings[at].explained = Some((seats.change_count(), waiting.clone()));
     waiting
 }
 
-/// Returns whether a node would fit once a leaving task of this slot has ended.
-fn waits_for_predecessor(seats: &Seats<'_>, focus: &Focus<'_>, template: &Template) -> bool {
+/// Returns whether a node would fit once a leaving task of this slot has terminated.
+fn waits_for_predecessor(
+    seats: &NodeSeats<'_>,
+    focus: &ServiceCache<'_>,
+    template: &Template,
+) -> bool {
     focus
         .in_use
         .leaving()
@@ -83,10 +96,10 @@ fn waits_for_predecessor(seats: &Seats<'_>, focus: &Focus<'_>, template: &Templa
 }
 
 /// Returns whether the node of `gone` would fit once that task and the slot's other leaving tasks
-/// there have ended.
+/// there have terminated.
 pub(super) fn would_do(
-    seats: &Seats<'_>,
-    focus: &Focus<'_>,
+    seats: &NodeSeats<'_>,
+    focus: &ServiceCache<'_>,
     template: &Template,
     gone: &Footprint,
 ) -> bool {
@@ -94,83 +107,113 @@ pub(super) fn would_do(
         .in_use
         .leaving()
         .filter(|leaving| leaving.node == gone.node);
-    let ended = leaving.chain(Some(gone).filter(|gone| gone.active));
-    passes_without(seats, focus, gone.node, ended, |offer| {
+    let terminated = leaving.chain(Some(gone).filter(|gone| gone.active));
+    passes_without(seats, focus, gone.node, terminated, |offer| {
         filter::check(&seats.want(template), offer)
     })
 }
 
-/// Returns whether the node passes the check once these tasks on it have ended.
+/// Returns whether the node passes the check once these tasks on it have terminated.
 pub(super) fn passes_without<'f>(
-    seats: &Seats<'_>,
-    focus: &Focus<'_>,
+    seats: &NodeSeats<'_>,
+    focus: &ServiceCache<'_>,
     node: NodeId,
-    ended: impl Iterator<Item = &'f Footprint>,
-    check: impl FnOnce(&Offer<'_>) -> Result<(), Refusal>,
+    terminated: impl Iterator<Item = &'f Footprint>,
+    check: impl FnOnce(&NodeOffer<'_>) -> Result<(), FilterFailure>,
 ) -> bool {
     let Some(index) = seats.index_of(node) else {
         return false;
     };
     let mut in_use = seats.at(index).in_use.clone();
-    ended.for_each(|ended| in_use.give_back(&ended.template, ended.active));
-    let seat = Seat {
+    terminated.for_each(|terminated| in_use.give_back(&terminated.template, terminated.active));
+    let seat = NodeSeat {
         in_use,
         ..*seats.at(index)
     };
     check(&seat.offer(focus.in_use.on(node))).is_ok()
 }
 
-/// Counts the refusals, the most frequent first. Equal counts are in the order of [`Refusal`].
-fn tally(refusals: impl Iterator<Item = Refusal>) -> Vec<(u32, Refusal)> {
-    let mut counts: BTreeMap<Refusal, (u32, u64)> = BTreeMap::new();
-    for refusal in refusals {
-        let (cause, free) = without_free(refusal);
+/// Counts the rejections, the most frequent first. Equal counts are in the order of [`FilterFailure`].
+pub(super) fn tally(rejections: impl Iterator<Item = FilterFailure>) -> Vec<(u32, FilterFailure)> {
+    let mut counts: BTreeMap<FilterFailure, (u32, u64)> = BTreeMap::new();
+    for rejection in rejections {
+        let (cause, free) = without_free(rejection);
         let (count, free_max) = counts.entry(cause).or_default();
         *count += 1;
         *free_max = free.max(*free_max);
     }
-    let mut tallied: Vec<(u32, Refusal)> = counts
+    let mut tallied: Vec<(u32, FilterFailure)> = counts
         .into_iter()
         .map(|(cause, (count, free_max))| (count, with_free(cause, free_max)))
         .collect();
     tallied.sort_by_key(|(count, _)| std::cmp::Reverse(*count));
-    tallied.truncate(REFUSALS_MAX);
+    tallied.truncate(REJECTIONS_MAX);
     tallied
 }
 
-/// Separates the free amount, which differs from node to node, from the cause of the refusal.
-fn without_free(refusal: Refusal) -> (Refusal, u64) {
-    match refusal {
-        Refusal::Cpu { asked, free_max } => (Refusal::Cpu { asked, free_max: 0 }, free_max),
-        Refusal::Memory { asked, free_max } => (Refusal::Memory { asked, free_max: 0 }, free_max),
-        Refusal::NodeDown
-        | Refusal::NodeUnknown
-        | Refusal::NodePaused
-        | Refusal::NodeDrained
-        | Refusal::EngineUnavailable(_)
-        | Refusal::Constraint(_)
-        | Refusal::Platform(_)
-        | Refusal::HostPort(_)
-        | Refusal::MaxReplicas(_)
-        | Refusal::NetworksUnavailable(_)
-        | Refusal::TooOld => (refusal, 0),
+/// Separates the free amount, which differs from node to node, from the cause of the rejection.
+fn without_free(rejection: FilterFailure) -> (FilterFailure, u64) {
+    match rejection {
+        FilterFailure::Cpu {
+            requested,
+            free_max,
+        } => (
+            FilterFailure::Cpu {
+                requested,
+                free_max: 0,
+            },
+            free_max,
+        ),
+        FilterFailure::Memory {
+            requested,
+            free_max,
+        } => (
+            FilterFailure::Memory {
+                requested,
+                free_max: 0,
+            },
+            free_max,
+        ),
+        FilterFailure::NodeDown
+        | FilterFailure::NodeUnknown
+        | FilterFailure::NodePaused
+        | FilterFailure::NodeDrained
+        | FilterFailure::EngineUnavailable(_)
+        | FilterFailure::Constraint(_)
+        | FilterFailure::Platform(_)
+        | FilterFailure::HostPort(_)
+        | FilterFailure::MaxReplicas(_)
+        | FilterFailure::NetworksUnavailable(_)
+        | FilterFailure::TooOld => (rejection, 0),
     }
 }
 
-fn with_free(cause: Refusal, free_max: u64) -> Refusal {
+fn with_free(cause: FilterFailure, free_max: u64) -> FilterFailure {
     match cause {
-        Refusal::Cpu { asked, free_max: _ } => Refusal::Cpu { asked, free_max },
-        Refusal::Memory { asked, free_max: _ } => Refusal::Memory { asked, free_max },
-        Refusal::NodeDown
-        | Refusal::NodeUnknown
-        | Refusal::NodePaused
-        | Refusal::NodeDrained
-        | Refusal::EngineUnavailable(_)
-        | Refusal::Constraint(_)
-        | Refusal::Platform(_)
-        | Refusal::HostPort(_)
-        | Refusal::MaxReplicas(_)
-        | Refusal::NetworksUnavailable(_)
-        | Refusal::TooOld => cause,
+        FilterFailure::Cpu {
+            requested,
+            free_max: _,
+        } => FilterFailure::Cpu {
+            requested,
+            free_max,
+        },
+        FilterFailure::Memory {
+            requested,
+            free_max: _,
+        } => FilterFailure::Memory {
+            requested,
+            free_max,
+        },
+        FilterFailure::NodeDown
+        | FilterFailure::NodeUnknown
+        | FilterFailure::NodePaused
+        | FilterFailure::NodeDrained
+        | FilterFailure::EngineUnavailable(_)
+        | FilterFailure::Constraint(_)
+        | FilterFailure::Platform(_)
+        | FilterFailure::HostPort(_)
+        | FilterFailure::MaxReplicas(_)
+        | FilterFailure::NetworksUnavailable(_)
+        | FilterFailure::TooOld => cause,
     }
 }

@@ -2,7 +2,7 @@
 //! explains.
 //!
 //! To add a filter, add its file, its line in this module, and the values that it reads in the spec
-//! and in [`muster_types::waiting::Refusal`].
+//! and in [`muster_types::waiting::FilterFailure`].
 
 mod availability;
 mod constraint;
@@ -17,13 +17,13 @@ mod version;
 pub(super) use self::constraint::check as constraints;
 use muster_types::{
     node::{Node, NodeState},
-    waiting::Refusal,
+    waiting::FilterFailure,
 };
 
-use super::offer::{Offer, Want};
+use super::offer::{NodeOffer, PlacementRequest};
 
-type NodeFilter = fn(&Want<'_>, &Node) -> Result<(), Refusal>;
-type RoomFilter = fn(&Want<'_>, &Offer<'_>) -> Result<(), Refusal>;
+type NodeFilter = fn(&PlacementRequest<'_>, &Node) -> Result<(), FilterFailure>;
+type RoomFilter = fn(&PlacementRequest<'_>, &NodeOffer<'_>) -> Result<(), FilterFailure>;
 
 /// Filters that decide from the node's spec and description whether the task belongs there. The
 /// most permanent reasons come first.
@@ -40,19 +40,29 @@ const ROOM: [RoomFilter; 3] = [max_replicas::check, resources::check, host_port:
 
 /// Applies all filters except those for room. A drain or an unmet constraint is reported even for a
 /// node that is down.
-pub(super) fn fitness(want: &Want<'_>, node: &Node, state: NodeState) -> Result<(), Refusal> {
+pub(super) fn fitness(
+    want: &PlacementRequest<'_>,
+    node: &Node,
+    state: NodeState,
+) -> Result<(), FilterFailure> {
     FITNESS.iter().try_for_each(|check| check(want, node))?;
     ready::check(node, state)
 }
 
 /// Checks what the template requires of a node that already runs one of its tasks.
-pub(super) fn demands(want: &Want<'_>, offer: &Offer<'_>) -> Result<(), Refusal> {
+pub(super) fn demands(
+    want: &PlacementRequest<'_>,
+    offer: &NodeOffer<'_>,
+) -> Result<(), FilterFailure> {
     constraint::check(want, offer.node)?;
     resources::check(want, offer)
 }
 
-/// Applies every filter. The first refusal counts.
-pub(super) fn check(want: &Want<'_>, offer: &Offer<'_>) -> Result<(), Refusal> {
+/// Applies every filter. The first rejection counts.
+pub(super) fn check(
+    want: &PlacementRequest<'_>,
+    offer: &NodeOffer<'_>,
+) -> Result<(), FilterFailure> {
     ready::check(offer.node, offer.state)?;
     FITNESS
         .iter()

@@ -18,13 +18,13 @@ use muster_types::{
     restart::{RestartPolicy, RestartRecord},
     rollout::UpdateConfig,
     service::{Mode, Service, ServiceSpec},
-    task::{Settings, Slot, Task, TaskSpec, TaskStatus, Template},
+    task::{SettingsLevel, Slot, Task, TaskSpec, TaskStatus, Template},
     task_state::{DesiredState, TaskState},
     time::Timestamp,
     version::{Fence, TemplateVersion, Version},
 };
 
-use super::offer::{Offer, Want};
+use super::offer::{NodeOffer, PlacementRequest};
 use crate::{
     command::LOG_FORMAT,
     liveness::Liveness,
@@ -82,7 +82,7 @@ pub(crate) fn node(number: u128) -> Node {
             problems: Vec::new(),
             muster_version: "0.1.0".into(),
             takes_files: true,
-            settings: Settings::NEWEST,
+            settings: SettingsLevel::NEWEST,
             networking: Networking {
                 unavailable: None,
                 subnets: Vec::new(),
@@ -150,17 +150,17 @@ pub(crate) fn task(number: u128, service: &Service, slot: u32, node: &Node) -> T
     }
 }
 
-/// Returns what a task of this template asks in a cluster without networks.
-pub(super) fn want(template: &Template) -> Want<'_> {
+/// Returns what a task of this template requires in a cluster without networks.
+pub(super) fn want(template: &Template) -> PlacementRequest<'_> {
     static EMPTY: LazyLock<State> = LazyLock::new(State::default);
-    Want {
+    PlacementRequest {
         template,
         state: &EMPTY,
     }
 }
 
-pub(super) fn offer<'a>(node: &'a Node, in_use: &'a NodeUse, replicas: u32) -> Offer<'a> {
-    Offer {
+pub(super) fn offer<'a>(node: &'a Node, in_use: &'a NodeUse, replicas: u32) -> NodeOffer<'a> {
+    NodeOffer {
         node,
         state: NodeState::Ready,
         in_use,

@@ -19,7 +19,7 @@ pub(super) struct Footprint {
 }
 
 impl Footprint {
-    /// Returns None if the task has no node yet or has ended.
+    /// Returns None if the task has no node yet or has terminated.
     pub(super) fn of(task: &Task) -> Option<Self> {
         let node = task.node_id.filter(|_| task.holds_resources())?;
         Some(Self {

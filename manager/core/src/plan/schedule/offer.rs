@@ -9,7 +9,7 @@ use crate::state::{State, counts::NodeUse};
 
 /// The task to place.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Want<'a> {
+pub(super) struct PlacementRequest<'a> {
     pub template: &'a Template,
     /// Has the networks that the template names.
     pub state: &'a State,
@@ -17,7 +17,7 @@ pub(super) struct Want<'a> {
 
 /// A node and its free resources.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Offer<'a> {
+pub(super) struct NodeOffer<'a> {
     pub node: &'a Node,
     pub state: NodeState,
     pub in_use: &'a NodeUse,

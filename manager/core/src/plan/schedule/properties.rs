@@ -15,7 +15,7 @@ use muster_types::{
 };
 use proptest::{collection::vec, prelude::*, sample::Index};
 
-use super::{Placer, Start, fixture};
+use super::{Placer, StartCondition, fixture};
 use crate::{liveness::Liveness, state::State};
 
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ enum Op {
         service: Index,
         slot: u32,
     },
-    /// Tells a task to stop. The task still holds its resources.
+    /// Marks a task for shutdown. The task still holds its resources.
     Retire(Index),
     End(Index),
 }
@@ -180,8 +180,8 @@ proptest! {
                     let service = service.get(&services);
                     let (later, _) = cluster(&nodes, tasks.values().cloned());
                     let anew = Placer::new(&later, &liveness, fixture::NOW)
-                        .decide(service, &service.template, Slot::Number(slot), Start::AtOnce);
-                    let placed = placer.decide(service, &service.template, Slot::Number(slot), Start::AtOnce);
+                        .decide(service, &service.template, Slot::Number(slot), StartCondition::AtOnce);
+                    let placed = placer.decide(service, &service.template, Slot::Number(slot), StartCondition::AtOnce);
                     prop_assert_eq!(&placed, &anew);
                     placed.ok().map(|node| fixture::task(number, service, slot, &fixture::node(node.bits())))
                 }
@@ -203,13 +203,13 @@ proptest! {
     }
 
     #[test]
-    fn a_refusal_counts_every_node_once(nodes in nodes(), services in services()) {
+    fn a_rejection_counts_every_node_once(nodes in nodes(), services in services()) {
         let (state, liveness) = cluster(&nodes, []);
         let service = &services[0];
-        let placed = Placer::new(&state, &liveness, fixture::NOW).decide(service, &service.template, Slot::Number(1), Start::AtOnce);
-        if let Err(WaitingOn::NoSuitableNode { nodes: all, refusals }) = placed {
+        let placed = Placer::new(&state, &liveness, fixture::NOW).decide(service, &service.template, Slot::Number(1), StartCondition::AtOnce);
+        if let Err(WaitingOn::NoSuitableNode { nodes: all, rejections }) = placed {
             prop_assert_eq!(all as usize, nodes.len());
-            prop_assert_eq!(refusals.iter().map(|(count, _)| *count).sum::<u32>(), all);
+            prop_assert_eq!(rejections.iter().map(|(count, _)| *count).sum::<u32>(), all);
         }
     }
 
@@ -226,7 +226,7 @@ proptest! {
                 let node = fixture::node(on[(*number - 1) as usize]);
                 placer.note(TaskId::from_bits(*number), Some(&fixture::task(*number, &service, *number as u32, &node)));
             }
-            placer.decide(&service, &service.template, Slot::Number(99), Start::AtOnce)
+            placer.decide(&service, &service.template, Slot::Number(99), StartCondition::AtOnce)
         };
         let mut sorted = order.clone();
         sorted.sort_unstable();
@@ -247,7 +247,7 @@ proptest! {
         let mut placer = Placer::new(&state, &liveness, fixture::NOW);
         let mut per_node: BTreeMap<NodeId, u32> = nodes.iter().map(|node| (node.id, 0)).collect();
         for slot in 1..=replicas {
-            let id = placer.decide(&service, &service.template, Slot::Number(slot), Start::AtOnce).expect("every node takes it");
+            let id = placer.decide(&service, &service.template, Slot::Number(slot), StartCondition::AtOnce).expect("every node takes it");
             let task = fixture::task(slot.into(), &service, slot, &fixture::node(id.bits()));
             placer.note(task.id, Some(&task));
             *per_node.entry(id).or_default() += 1;

@@ -22,8 +22,8 @@ use muster_types::{
 
 use super::{
     field, filter,
-    score::{Gain, NodeScore, Reliability, Score},
-    seats::{Seat, SeatIndex, Seats},
+    score::{MoveGain, NodeScore, Reliability, Score},
+    seats::{NodeSeat, NodeSeats, SeatIndex},
     service_use::ServiceUse,
 };
 
@@ -33,7 +33,7 @@ pub(super) struct Ranking {
     failures: BTreeMap<SeatIndex, u32>,
     /// Active tasks of this service in each branch of the preference tree.
     branches: Vec<u32>,
-    leaves: Vec<Leaf>,
+    leaves: Vec<RankingLeaf>,
     places: Vec<RankedSeat>,
     /// Number of seat changes that the ranking includes.
     read: usize,
@@ -43,7 +43,7 @@ pub(super) struct Ranking {
 }
 
 #[derive(Debug, Default)]
-struct Leaf {
+struct RankingLeaf {
     /// From the first preference to the last.
     branches: Vec<usize>,
     nodes: BTreeSet<NodeScore>,
@@ -54,14 +54,14 @@ struct Leaf {
 struct RankedSeat {
     leaf: usize,
     of_service: u32,
-    /// None if a filter refuses the node.
+    /// None if a filter rejects the node.
     score: Option<NodeScore>,
 }
 
 impl Ranking {
     pub(super) fn new(
         template: &Arc<Template>,
-        seats: &Seats<'_>,
+        seats: &NodeSeats<'_>,
         in_use: &ServiceUse<'_>,
     ) -> Self {
         let mut ranking = Self {
@@ -92,7 +92,7 @@ impl Ranking {
     }
 
     /// Returns the order of the nodes for a service that has no tasks, requirements or preferences.
-    pub(super) fn common(seats: &Seats<'_>) -> Self {
+    pub(super) fn common(seats: &NodeSeats<'_>) -> Self {
         let template = Template {
             spec: TaskSpec::new(ContainerSpec::new("")),
             host_ports: Vec::new(),
@@ -104,7 +104,11 @@ impl Ranking {
         Arc::ptr_eq(&self.template, template) || self.template == *template
     }
 
-    pub(super) fn best(&mut self, seats: &Seats<'_>, in_use: &ServiceUse<'_>) -> Option<NodeId> {
+    pub(super) fn best(
+        &mut self,
+        seats: &NodeSeats<'_>,
+        in_use: &ServiceUse<'_>,
+    ) -> Option<NodeId> {
         self.read_on(seats, in_use);
         self.leaves
             .iter()
@@ -115,20 +119,20 @@ impl Ranking {
 
     /// Returns the first node in the common order that takes `template` and on which the service
     /// has no task and few failures. No other node has a better score, because every node that
-    /// passes the filters for `template` is in the common order. Examines at most `looks` nodes and
-    /// reduces `looks` by their number.
+    /// passes the filters for `template` is in the common order. Examines at most `checks_left`
+    /// nodes and reduces `checks_left` by their number.
     pub(super) fn best_unused(
         &mut self,
         template: &Template,
-        seats: &Seats<'_>,
+        seats: &NodeSeats<'_>,
         in_use: &ServiceUse<'_>,
-        looks: &mut usize,
+        checks_left: &mut usize,
     ) -> Option<NodeId> {
         self.read_on(seats, &ServiceUse::default());
         let failures = in_use.failures_of(template);
         let nodes = self.leaves.iter().flat_map(|leaf| &leaf.nodes);
-        for score in nodes.take(*looks) {
-            *looks -= 1;
+        for score in nodes.take(*checks_left) {
+            *checks_left -= 1;
             let seat = seats.at(score.seat);
             if in_use.on(seat.node.id) == 0
                 && failures.get(&score.seat).copied().map(Reliability::after)
@@ -145,10 +149,10 @@ impl Ranking {
     /// not counted.
     pub(super) fn better(
         &mut self,
-        seats: &Seats<'_>,
+        seats: &NodeSeats<'_>,
         in_use: &ServiceUse<'_>,
         present: SeatIndex,
-        gain: Gain,
+        gain: MoveGain,
     ) -> Option<NodeId> {
         self.read_on(seats, in_use);
         let best = self
@@ -171,14 +175,14 @@ impl Ranking {
             .then(|| seats.at(best.node.seat).node.id)
     }
 
-    fn read_on(&mut self, seats: &Seats<'_>, in_use: &ServiceUse<'_>) {
+    fn read_on(&mut self, seats: &NodeSeats<'_>, in_use: &ServiceUse<'_>) {
         for index in seats.changes_since(self.read) {
-            self.look_at(*index, seats, in_use);
+            self.refresh_seat(*index, seats, in_use);
         }
         self.read = seats.change_count();
     }
 
-    fn score(&self, leaf: &Leaf) -> Option<Score> {
+    fn score(&self, leaf: &RankingLeaf) -> Option<Score> {
         let node = *leaf.nodes.first()?;
         let branches = leaf
             .branches
@@ -192,9 +196,9 @@ impl Ranking {
         })
     }
 
-    /// Builds the preference tree. Every seat gets a leaf. This includes refused nodes, because
+    /// Builds the preference tree. Every seat gets a leaf. This includes rejected nodes, because
     /// their tasks count towards the spread.
-    fn plant(&mut self, seats: &Seats<'_>) {
+    fn plant(&mut self, seats: &NodeSeats<'_>) {
         let mut branch_of: BTreeMap<Vec<String>, usize> = BTreeMap::new();
         let mut leaf_of: BTreeMap<Vec<String>, usize> = BTreeMap::new();
         for seat in seats.iter() {
@@ -206,7 +210,7 @@ impl Ranking {
                         let next = branch_of.len();
                         *branch_of.entry(path[..depth].to_vec()).or_insert(next)
                     });
-                    self.leaves.push(Leaf {
+                    self.leaves.push(RankingLeaf {
                         branches: branches.collect(),
                         nodes: BTreeSet::new(),
                     });
@@ -223,7 +227,7 @@ impl Ranking {
         self.branches = vec![0; branch_of.len()];
     }
 
-    fn look_at(&mut self, index: SeatIndex, seats: &Seats<'_>, in_use: &ServiceUse<'_>) {
+    fn refresh_seat(&mut self, index: SeatIndex, seats: &NodeSeats<'_>, in_use: &ServiceUse<'_>) {
         let (of_service, score) = self.judge(index, seats, in_use);
         let place = &mut self.places[index];
         if (place.of_service, place.score) == (of_service, score) {
@@ -245,7 +249,7 @@ impl Ranking {
     fn judge(
         &self,
         index: SeatIndex,
-        seats: &Seats<'_>,
+        seats: &NodeSeats<'_>,
         in_use: &ServiceUse<'_>,
     ) -> (u32, Option<NodeScore>) {
         let seat = seats.at(index);
@@ -262,7 +266,7 @@ impl Ranking {
 }
 
 /// Returns the node's value for each preference. Nodes without a value are equal.
-fn path(preferences: &[SpreadOver], seat: &Seat<'_>) -> Vec<String> {
+fn path(preferences: &[SpreadOver], seat: &NodeSeat<'_>) -> Vec<String> {
     let value = |SpreadOver(over): &SpreadOver| {
         field::value(over, seat.node)
             .unwrap_or_default()

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 
 use super::{
-    seats::{SeatIndex, Seats},
+    seats::{NodeSeats, SeatIndex},
     service_use::FAILURES_MANY,
 };
 
@@ -39,9 +39,9 @@ pub(super) struct NodeScore {
 }
 
 /// Improvement that a move has to bring, in the order of [`Score`] but without free resources. Task
-/// sizes differ, so moves for free resources would never come to an end.
+/// sizes differ, so moves for free resources would never converge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Gain {
+pub enum MoveGain {
     /// A better spread of the service.
     Spread,
     /// A better spread, or the same spread and fewer tasks of all services on the node.
@@ -52,12 +52,12 @@ impl Score {
     /// Returns whether this place is better than the present one. The task itself is counted in
     /// neither, so the difference is at least one task. Each move therefore reduces the sums of
     /// squares, and no sequence of moves goes on for ever.
-    pub(super) fn is_gain_over(&self, present: &Self, gain: Gain) -> bool {
+    pub(super) fn is_gain_over(&self, present: &Self, gain: MoveGain) -> bool {
         let spread = (&self.branches, self.node.of_service)
             .cmp(&(&present.branches, present.node.of_service));
         match gain {
-            Gain::Spread => spread.is_lt(),
-            Gain::Load => spread
+            MoveGain::Spread => spread.is_lt(),
+            MoveGain::Load => spread
                 .then(self.node.of_all.cmp(&present.node.of_all))
                 .is_lt(),
         }
@@ -76,7 +76,7 @@ impl Reliability {
 
 impl NodeScore {
     pub(super) fn of(
-        seats: &Seats<'_>,
+        seats: &NodeSeats<'_>,
         index: SeatIndex,
         of_service: u32,
         reliability: Reliability,

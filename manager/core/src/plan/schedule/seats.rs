@@ -9,33 +9,33 @@ use muster_types::{
 
 use super::{
     footprint::Footprint,
-    offer::{Offer, Want},
+    offer::{NodeOffer, PlacementRequest},
 };
 use crate::{
     liveness::Liveness,
     state::{State, counts::NodeUse},
 };
 
-/// Index of a node in [`Seats`]. It stays the same for the whole pass and follows the order of node
+/// Index of a node in [`NodeSeats`]. It stays the same for the whole pass and follows the order of node
 /// ids.
 pub(super) type SeatIndex = usize;
 
 #[derive(Debug)]
-pub(super) struct Seat<'a> {
+pub(super) struct NodeSeat<'a> {
     pub node: &'a Node,
     pub state: NodeState,
     pub in_use: NodeUse,
 }
 
 #[derive(Debug)]
-pub(super) struct Seats<'a> {
+pub(super) struct NodeSeats<'a> {
     state: &'a State,
-    seats: Vec<Seat<'a>>,
+    seats: Vec<NodeSeat<'a>>,
     /// Seats in the order in which they changed, with repetitions. A reader remembers its position.
     changes: Vec<SeatIndex>,
 }
 
-impl Seat<'_> {
+impl NodeSeat<'_> {
     /// Returns the resources that are not reserved. A node that has not described itself yet has
     /// none.
     pub(super) fn free(&self) -> Resources {
@@ -43,8 +43,8 @@ impl Seat<'_> {
     }
 
     /// Returns what the node offers to a service that has `replicas` other tasks there.
-    pub(super) fn offer(&self, replicas: u32) -> Offer<'_> {
-        Offer {
+    pub(super) fn offer(&self, replicas: u32) -> NodeOffer<'_> {
+        NodeOffer {
             node: self.node,
             state: self.state,
             in_use: &self.in_use,
@@ -68,14 +68,14 @@ pub(super) fn free(node: &Node, in_use: &NodeUse) -> Resources {
     }
 }
 
-impl<'a> Seats<'a> {
+impl<'a> NodeSeats<'a> {
     pub(super) fn of(state: &'a State, liveness: &Liveness) -> Self {
         let mut in_use = state.use_of_nodes().peekable();
         let seats = state.nodes().map(|node| {
             // The tasks of a removed node may still be there.
             while in_use.next_if(|(id, _)| *id < node.id).is_some() {}
             let own = in_use.next_if(|(id, _)| *id == node.id);
-            Seat {
+            NodeSeat {
                 node,
                 state: liveness.of(node.id),
                 in_use: own.map(|(_, in_use)| in_use.clone()).unwrap_or_default(),
@@ -88,15 +88,15 @@ impl<'a> Seats<'a> {
         }
     }
 
-    /// Returns what a task of this template asks of the seats.
-    pub(super) fn want<'w>(&'w self, template: &'w Template) -> Want<'w> {
-        Want {
+    /// Returns what a task of this template requires of the seats.
+    pub(super) fn want<'w>(&'w self, template: &'w Template) -> PlacementRequest<'w> {
+        PlacementRequest {
             template,
             state: self.state,
         }
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Seat<'a>> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &NodeSeat<'a>> {
         self.seats.iter()
     }
 
@@ -104,7 +104,7 @@ impl<'a> Seats<'a> {
         self.seats.len()
     }
 
-    pub(super) fn at(&self, index: SeatIndex) -> &Seat<'a> {
+    pub(super) fn at(&self, index: SeatIndex) -> &NodeSeat<'a> {
         &self.seats[index]
     }
 
@@ -127,7 +127,7 @@ impl<'a> Seats<'a> {
         });
     }
 
-    /// Excludes one active task on the node from the count until [`Seats::count_in`].
+    /// Excludes one active task on the node from the count until [`NodeSeats::count_in`].
     pub(super) fn count_out(&mut self, node: NodeId) {
         self.change(node, |in_use| {
             in_use.active = in_use.active.saturating_sub(1)
@@ -138,7 +138,7 @@ impl<'a> Seats<'a> {
         self.change(node, |in_use| in_use.active += 1);
     }
 
-    /// Excludes the ports of one task on the node until [`Seats::bind_ports`].
+    /// Excludes the ports of one task on the node until [`NodeSeats::bind_ports`].
     pub(super) fn free_ports(&mut self, node: NodeId, template: &Template) {
         self.change(node, |in_use| in_use.free_ports(template));
     }

@@ -12,7 +12,7 @@ use muster_types::{
 
 use super::{
     footprint::Footprint,
-    seats::{SeatIndex, Seats},
+    seats::{NodeSeats, SeatIndex},
 };
 use crate::state::{State, counts::OfService};
 
@@ -41,7 +41,7 @@ impl<'a> ServiceUse<'a> {
         state: &'a State,
         service: ServiceId,
         now: Timestamp,
-        seats: &Seats<'_>,
+        seats: &NodeSeats<'_>,
     ) -> Self {
         let stored = state.counts_of_service(service);
         let failed = stored.into_iter().flat_map(|stored| &stored.failed);
@@ -97,7 +97,7 @@ impl<'a> ServiceUse<'a> {
     }
 
     /// Excludes the slot's own tasks from the counts until [`ServiceUse::take_back`].
-    pub(super) fn set_aside(&mut self, slot: Vec<Footprint>, seats: &mut Seats<'_>) {
+    pub(super) fn set_aside(&mut self, slot: Vec<Footprint>, seats: &mut NodeSeats<'_>) {
         debug_assert!(self.aside.is_empty(), "one slot is placed at a time");
         for own in slot.iter().filter(|own| own.active) {
             self.count(own.node, false);
@@ -107,15 +107,15 @@ impl<'a> ServiceUse<'a> {
     }
 
     /// Also excludes the host ports of the slot's own tasks. A task that is prepared now binds them
-    /// only after these tasks have ended.
-    pub(super) fn set_ports_aside(&mut self, seats: &mut Seats<'_>) {
+    /// only after these tasks have terminated.
+    pub(super) fn set_ports_aside(&mut self, seats: &mut NodeSeats<'_>) {
         self.has_ports_aside = true;
         for own in self.aside.iter().filter(|own| own.has_ports()) {
             seats.free_ports(own.node, &own.template);
         }
     }
 
-    pub(super) fn take_back(&mut self, seats: &mut Seats<'_>) {
+    pub(super) fn take_back(&mut self, seats: &mut NodeSeats<'_>) {
         let has_ports = std::mem::take(&mut self.has_ports_aside);
         for own in std::mem::take(&mut self.aside) {
             if has_ports && own.has_ports() {
@@ -129,12 +129,13 @@ impl<'a> ServiceUse<'a> {
     }
 }
 
-/// Returns the number of failures that an ended task counts as. A node rejects a task for what it lacks, such as
-/// the image or the source of a mount, and would reject the next one too.
+/// Returns the number of failures that an terminated task counts as. A node rejects a task for what
+/// it lacks, such as the image or the source of a mount, and would reject the next one too.
 fn weight(task: &Task) -> u32 {
-    match task.status.state == TaskState::Rejected {
-        true => FAILURES_MANY,
-        false => 1,
+    if task.status.state == TaskState::Rejected {
+        FAILURES_MANY
+    } else {
+        1
     }
 }
 

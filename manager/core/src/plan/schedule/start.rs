@@ -4,23 +4,23 @@ use muster_types::{task::Task, task_state::DesiredState, time::Timestamp};
 
 /// If the start is later, the task's node prepares the container now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum StartCondition {
     AtOnce,
-    /// The task starts once the other tasks in its slot have ended.
+    /// The task starts once the other tasks in its slot have terminated.
     AfterPredecessor,
     /// The task also waits for the end of a restart delay.
     At(Timestamp),
 }
 
-impl Start {
+impl StartCondition {
     /// Returns the start time of a task that should run.
     #[must_use]
     pub fn of(task: &Task) -> Self {
         match (task.desired, task.start_after) {
-            (DesiredState::Ready, None) => Start::AfterPredecessor,
-            (DesiredState::Ready, Some(at)) => Start::At(at),
+            (DesiredState::Ready, None) => StartCondition::AfterPredecessor,
+            (DesiredState::Ready, Some(at)) => StartCondition::At(at),
             (DesiredState::Running | DesiredState::Shutdown | DesiredState::Remove, _) => {
-                Start::AtOnce
+                StartCondition::AtOnce
             }
         }
     }
@@ -28,9 +28,9 @@ impl Start {
     /// Returns the two fields of a task that record its start time.
     pub(in crate::plan) fn into_desired(self) -> (DesiredState, Option<Timestamp>) {
         match self {
-            Start::AtOnce => (DesiredState::Running, None),
-            Start::AfterPredecessor => (DesiredState::Ready, None),
-            Start::At(at) => (DesiredState::Ready, Some(at)),
+            StartCondition::AtOnce => (DesiredState::Running, None),
+            StartCondition::AfterPredecessor => (DesiredState::Ready, None),
+            StartCondition::At(at) => (DesiredState::Ready, Some(at)),
         }
     }
 }

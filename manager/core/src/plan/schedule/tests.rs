@@ -12,11 +12,11 @@ use muster_types::{
     service::Service,
     task::{Slot, Task, TaskStatus, Template},
     task_state::{DesiredState, TaskState},
-    waiting::Refusal,
+    waiting::FilterFailure,
 };
 
 use super::{
-    Placer, Start, eligible, fixture,
+    Placer, StartCondition, eligible, fixture,
     service_use::{FAILURES_MANY, FAILURES_WINDOW},
 };
 use crate::{effect::NewTask, liveness::Liveness, plan::draft::Draft, state::State};
@@ -32,7 +32,7 @@ fn place((state, liveness): &(State, Liveness), service: &Service, slot: u32) ->
         service,
         &service.template,
         Slot::Number(slot),
-        Start::AtOnce,
+        StartCondition::AtOnce,
     );
     placed.map_or_else(
         |waiting| waiting.to_string(),
@@ -57,7 +57,7 @@ fn failed(mut task: Task, ago: std::time::Duration) -> Task {
 }
 
 #[test]
-fn each_refusal_is_counted_most_first() {
+fn each_rejection_is_counted_most_first() {
     let mut nodes: Vec<Node> = (1..=9).map(fixture::node).collect();
     nodes[2].spec.availability = Availability::Pause;
     nodes[3].spec.availability = Availability::Drain;
@@ -92,7 +92,7 @@ fn each_refusal_is_counted_most_first() {
         &cluster,
         &service,
         expect![
-            "no node fits: 3 have too little cpu (1.5 asked for, 1 free at most); 1 is down; 1 has not been heard from yet; 1 is paused; 1 is drained; 1 has no working engine (no socket); 1 fails the constraint node.labels.zone!=b"
+            "no node fits: 3 have too little cpu (1.5 requested, 1 free at most); 1 is down; 1 has not been seen yet; 1 is paused; 1 is drained; 1 has no working engine (no socket); 1 fails the constraint node.labels.zone!=b"
         ],
     );
 }
@@ -125,7 +125,7 @@ fn resources_that_other_tasks_reserve_are_not_free() {
         expect!["node 2"],
     );
     let full = fixture::cluster(nodes(), [running(1), running(2)]);
-    expect!["no node fits: both have too little memory (3GiB asked for, 1GiB free at most)"]
+    expect!["no node fits: both have too little memory (3GiB requested, 1GiB free at most)"]
         .assert_eq(&place(&full, &big, 3));
 }
 
@@ -188,7 +188,7 @@ fn replacing_every_slot_start_first_keeps_the_spread() {
                 &service,
                 &service.template,
                 Slot::Number(slot),
-                Start::AtOnce,
+                StartCondition::AtOnce,
             )
             .expect("every node takes it");
         let new = fixture::task(
@@ -209,7 +209,7 @@ fn replacing_every_slot_start_first_keeps_the_spread() {
 }
 
 #[test]
-fn preferences_come_in_order_and_tasks_on_refused_nodes_count_in_their_branch() {
+fn preferences_come_in_order_and_tasks_on_rejected_nodes_count_in_their_branch() {
     let service = service(|template| {
         let over = |key: &str| SpreadOver(NodeField::Label(key.into()));
         template.spec.placement.preferences = vec![over("zone"), over("rack")];
@@ -307,7 +307,7 @@ fn tasks_that_the_draft_placed_count_at_once() {
             start_after: None,
             restarts: RestartRecord::default(),
         });
-        let placement = placer.place(&draft, &web, &web.template, slot, Start::AtOnce);
+        let placement = placer.place(&draft, &web, &web.template, slot, StartCondition::AtOnce);
         placed.push(
             placement
                 .as_ref()
@@ -336,7 +336,12 @@ fn a_global_slot_has_one_node_only() {
     let mut placer = Placer::new(&state, &liveness, fixture::NOW);
     let mut placed = |node: NodeId| {
         placer
-            .decide(&web, &web.template, Slot::Node(node), Start::AtOnce)
+            .decide(
+                &web,
+                &web.template,
+                Slot::Node(node),
+                StartCondition::AtOnce,
+            )
             .map_err(|w| w.to_string())
     };
     assert_eq!(placed(two.id), Ok(two.id));
@@ -355,14 +360,14 @@ fn a_host_port_of_the_slots_own_task_is_free_for_its_successor() {
             .decide(&web, &web.template, Slot::Number(slot), start)
             .ok()
     };
-    assert_eq!(placed(1, Start::AfterPredecessor), Some(one.id));
-    assert_eq!(placed(1, Start::AtOnce), None);
+    assert_eq!(placed(1, StartCondition::AfterPredecessor), Some(one.id));
+    assert_eq!(placed(1, StartCondition::AtOnce), None);
     assert_eq!(
-        placed(2, Start::AfterPredecessor),
+        placed(2, StartCondition::AfterPredecessor),
         None,
         "it is another slot's"
     );
-    assert_eq!(placed(1, Start::AfterPredecessor), Some(one.id));
+    assert_eq!(placed(1, StartCondition::AfterPredecessor), Some(one.id));
 }
 
 #[test]
@@ -371,7 +376,7 @@ fn a_node_without_room_is_eligible_and_one_that_fails_a_constraint_is_not() {
     let (mut node, mut liveness) = (fixture::node(1), Liveness::default());
     assert_eq!(
         eligible(&State::default(), &liveness, &greedy, &node),
-        Err(Refusal::NodeUnknown)
+        Err(FilterFailure::NodeUnknown)
     );
     fixture::see(&mut liveness, node.id, NodeState::Ready);
     assert_eq!(
@@ -381,12 +386,12 @@ fn a_node_without_room_is_eligible_and_one_that_fails_a_constraint_is_not() {
     node.spec.availability = Availability::Drain;
     assert_eq!(
         eligible(&State::default(), &liveness, &greedy, &node),
-        Err(Refusal::NodeDrained)
+        Err(FilterFailure::NodeDrained)
     );
     fixture::see(&mut liveness, node.id, NodeState::Down);
     assert_eq!(
         eligible(&State::default(), &liveness, &greedy, &node),
-        Err(Refusal::NodeDrained),
+        Err(FilterFailure::NodeDrained),
         "down, and drained all the same"
     );
     node.spec.availability = Availability::Active;
@@ -402,6 +407,6 @@ fn a_node_without_room_is_eligible_and_one_that_fails_a_constraint_is_not() {
         .push(elsewhere.clone());
     assert_eq!(
         eligible(&State::default(), &liveness, &greedy, &node),
-        Err(Refusal::Constraint(elsewhere))
+        Err(FilterFailure::Constraint(elsewhere))
     );
 }

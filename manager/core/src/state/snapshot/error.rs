@@ -1,4 +1,4 @@
-//! Reasons why a snapshot is refused.
+//! Reasons why a snapshot is rejected.
 
 use muster_types::{id::NodeId, version::TemplateVersion};
 

@@ -6,34 +6,34 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Rows of a table, shared with the state to be written or read from a snapshot.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Rows<T, R> {
+pub(super) enum TableRows<T, R> {
     Held(Vec<Arc<T>>),
     Read(Vec<R>),
 }
 
-impl<T, R: Serialize + for<'a> From<&'a T>> Serialize for Rows<T, R> {
+impl<T, R: Serialize + for<'a> From<&'a T>> Serialize for TableRows<T, R> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Rows::Held(rows) => serializer.collect_seq(rows.iter().map(|row| R::from(row))),
-            Rows::Read(rows) => serializer.collect_seq(rows),
+            TableRows::Held(rows) => serializer.collect_seq(rows.iter().map(|row| R::from(row))),
+            TableRows::Read(rows) => serializer.collect_seq(rows),
         }
     }
 }
 
-impl<'de, T, R: Deserialize<'de>> Deserialize<'de> for Rows<T, R> {
+impl<'de, T, R: Deserialize<'de>> Deserialize<'de> for TableRows<T, R> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Vec::deserialize(deserializer).map(Rows::Read)
+        Vec::deserialize(deserializer).map(TableRows::Read)
     }
 }
 
-impl<T, R> Rows<T, R> {
+impl<T, R> TableRows<T, R> {
     pub(super) fn into_rows<E>(
         self,
         read: impl Fn(R) -> Result<T, E>,
     ) -> impl Iterator<Item = Result<Arc<T>, E>> {
         let (held, rows) = match self {
-            Rows::Held(held) => (held, Vec::new()),
-            Rows::Read(rows) => (Vec::new(), rows),
+            TableRows::Held(held) => (held, Vec::new()),
+            TableRows::Read(rows) => (Vec::new(), rows),
         };
         held.into_iter()
             .map(Ok)

@@ -1,9 +1,13 @@
 //! Commands and bindings of volumes, for any names, nodes and generations.
 
-use muster_core::{action::Binding, command::VolumeCommand};
+use muster_core::{
+    action::VolumeBinding,
+    command::{OperationCommand, VolumeCommand},
+    operations::{OperationFailure, OperationKind, OperationSpec, OperationStep},
+};
 use muster_types::{
-    id::{NodeId, UploadId, VolumeId},
-    volume::{Content, Marker, VolumeCopy},
+    id::{NodeId, OperationId, UploadId, VolumeId},
+    volume::{ExpectedContent, Marker, VolumeCopy},
 };
 use proptest::prelude::*;
 
@@ -13,9 +17,9 @@ fn name() -> impl Strategy<Value = String> {
     prop::sample::select(vec!["x", "y", ""]).prop_map(str::to_owned)
 }
 
-pub(super) fn bindings() -> impl Strategy<Value = Vec<Binding>> {
+pub(super) fn bindings() -> impl Strategy<Value = Vec<VolumeBinding>> {
     let binding = (name(), id(), any::<bool>(), any::<bool>()).prop_map(
-        |(name, id, is_existing, is_provisional)| Binding {
+        |(name, id, is_existing, is_provisional)| VolumeBinding {
             name,
             id: VolumeId::from_bits(id),
             labels: Default::default(),
@@ -41,11 +45,11 @@ pub(super) fn command() -> impl Strategy<Value = VolumeCommand> {
             .prop_map(|(id, generation)| VolumeCopy::Marked(Marker { id, generation })),
     ];
     let contents = vec![
-        Content::New,
-        Content::Reset,
-        Content::Existing,
-        Content::Imported(UploadId::from_bits(1)),
-        Content::Marked,
+        ExpectedContent::New,
+        ExpectedContent::Reset,
+        ExpectedContent::Existing,
+        ExpectedContent::Imported(UploadId::from_bits(1)),
+        ExpectedContent::Marked,
     ];
     let changes = prop::collection::vec((name(), prop::option::of(copy)), 0..3);
     prop_oneof![
@@ -60,6 +64,7 @@ pub(super) fn command() -> impl Strategy<Value = VolumeCommand> {
             }
         }),
         name().prop_map(|name| VolumeCommand::Remove { name }),
+        operation().prop_map(|command| VolumeCommand::Operation(Box::new(command))),
         (
             volume(),
             name(),
@@ -73,4 +78,34 @@ pub(super) fn command() -> impl Strategy<Value = VolumeCommand> {
                 content
             }),
     ]
+}
+
+fn operation() -> impl Strategy<Value = OperationCommand> {
+    use OperationStep::{Copy, Done, FinalCopy, Prepare, Stop};
+    let steps = prop::sample::select(vec![Prepare, Copy, Stop, FinalCopy, Done]);
+    (0..4u8, id(), prop::collection::vec(name(), 0..3), steps).prop_map(
+        |(kind, node, volumes, step)| {
+            let (id, to) = (OperationId::from_bits(1), NodeId::from_bits(node));
+            match kind {
+                0 => OperationCommand::Begin(OperationSpec {
+                    id,
+                    volumes,
+                    kind: OperationKind::Move {
+                        to,
+                        is_drain: false,
+                    },
+                    bytes_per_second: 0,
+                }),
+                1 => OperationCommand::Fail {
+                    id,
+                    failure: OperationFailure::Cancelled,
+                },
+                _ => OperationCommand::Advance {
+                    id,
+                    step,
+                    output: Default::default(),
+                },
+            }
+        },
+    )
 }

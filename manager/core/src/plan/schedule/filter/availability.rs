@@ -2,16 +2,16 @@
 
 use muster_types::{
     node::{Availability, Node},
-    waiting::Refusal,
+    waiting::FilterFailure,
 };
 
-use crate::plan::schedule::offer::Want;
+use crate::plan::schedule::offer::PlacementRequest;
 
-pub(super) fn check(_: &Want<'_>, node: &Node) -> Result<(), Refusal> {
+pub(super) fn check(_: &PlacementRequest<'_>, node: &Node) -> Result<(), FilterFailure> {
     match node.spec.availability {
         Availability::Active => Ok(()),
-        Availability::Pause => Err(Refusal::NodePaused),
-        Availability::Drain => Err(Refusal::NodeDrained),
+        Availability::Pause => Err(FilterFailure::NodePaused),
+        Availability::Drain => Err(FilterFailure::NodeDrained),
     }
 }
 
@@ -29,7 +29,10 @@ mod tests {
             check(&fixture::want(&template), &node)
         };
         assert_eq!(checked(Availability::Active), Ok(()));
-        assert_eq!(checked(Availability::Pause), Err(Refusal::NodePaused));
-        assert_eq!(checked(Availability::Drain), Err(Refusal::NodeDrained));
+        assert_eq!(checked(Availability::Pause), Err(FilterFailure::NodePaused));
+        assert_eq!(
+            checked(Availability::Drain),
+            Err(FilterFailure::NodeDrained)
+        );
     }
 }

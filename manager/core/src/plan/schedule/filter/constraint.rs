@@ -7,12 +7,15 @@ use std::net::IpAddr;
 use muster_types::{
     node::Node,
     placement::{Comparison, Constraint, NodeField},
-    waiting::Refusal,
+    waiting::FilterFailure,
 };
 
-use crate::plan::schedule::{field, offer::Want};
+use crate::plan::schedule::{field, offer::PlacementRequest};
 
-pub(in crate::plan::schedule) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
+pub(in crate::plan::schedule) fn check(
+    want: &PlacementRequest<'_>,
+    node: &Node,
+) -> Result<(), FilterFailure> {
     let unmet = want
         .template
         .spec
@@ -21,7 +24,7 @@ pub(in crate::plan::schedule) fn check(want: &Want<'_>, node: &Node) -> Result<(
         .iter()
         .find(|constraint| !is_met(constraint, node));
     unmet.map_or(Ok(()), |constraint| {
-        Err(Refusal::Constraint(constraint.clone()))
+        Err(FilterFailure::Constraint(constraint.clone()))
     })
 }
 
@@ -150,7 +153,7 @@ mod tests {
         template.spec.placement.constraints = vec![met, unmet.clone()];
         assert_eq!(
             check(&fixture::want(&template), &fixture::node(1)),
-            Err(Refusal::Constraint(unmet))
+            Err(FilterFailure::Constraint(unmet))
         );
     }
 }

@@ -1,17 +1,20 @@
-//! Checks that the host ports of the new task are free. Every task that has not ended holds its
+//! Checks that the host ports of the new task are free. Every task that has not terminated holds its
 //! ports. A predecessor in the same slot is in the way only if the new task starts immediately.
 //! Engines bind a port when a container starts, so the successor can be prepared beside its
 //! predecessor. An image that cannot be pulled therefore costs no working task.
 
-use muster_types::waiting::Refusal;
+use muster_types::waiting::FilterFailure;
 
-use crate::plan::schedule::offer::{Offer, Want};
+use crate::plan::schedule::offer::{NodeOffer, PlacementRequest};
 
-pub(super) fn check(want: &Want<'_>, offer: &Offer<'_>) -> Result<(), Refusal> {
+pub(super) fn check(
+    want: &PlacementRequest<'_>,
+    offer: &NodeOffer<'_>,
+) -> Result<(), FilterFailure> {
     let held = offer.in_use.host_ports.keys();
-    let mut asked = want.template.host_ports.iter();
-    let taken = asked.find(|port| held.clone().any(|held| port.conflicts_with(held)));
-    taken.map_or(Ok(()), |port| Err(Refusal::HostPort(port.published)))
+    let mut requested = want.template.host_ports.iter();
+    let taken = requested.find(|port| held.clone().any(|held| port.conflicts_with(held)));
+    taken.map_or(Ok(()), |port| Err(FilterFailure::HostPort(port.published)))
 }
 
 #[cfg(test)]
@@ -21,19 +24,22 @@ mod tests {
     use super::*;
     use crate::{plan::schedule::fixture, state::counts::NodeUse};
 
-    fn checked(asked: &[u16], held: &[u16]) -> Result<(), Refusal> {
+    fn checked(requested: &[u16], held: &[u16]) -> Result<(), FilterFailure> {
         let ports = |numbers: &[u16]| {
             numbers
                 .iter()
                 .map(|port| fixture::host_port(*port))
                 .collect()
         };
-        checked_ports(ports(asked), ports(held))
+        checked_ports(ports(requested), ports(held))
     }
 
-    fn checked_ports(asked: Vec<PortConfig>, held: Vec<PortConfig>) -> Result<(), Refusal> {
+    fn checked_ports(
+        requested: Vec<PortConfig>,
+        held: Vec<PortConfig>,
+    ) -> Result<(), FilterFailure> {
         let mut template = fixture::template();
-        template.host_ports = asked;
+        template.host_ports = requested;
         let in_use = NodeUse {
             host_ports: held.into_iter().map(|port| (port, 1)).collect(),
             ..NodeUse::default()
@@ -45,19 +51,22 @@ mod tests {
     }
 
     #[test]
-    fn a_held_port_is_refused_by_number() {
-        assert_eq!(checked(&[80, 443], &[443]), Err(Refusal::HostPort(443)));
+    fn a_held_port_is_rejected_by_number() {
+        assert_eq!(
+            checked(&[80, 443], &[443]),
+            Err(FilterFailure::HostPort(443))
+        );
         assert_eq!(checked(&[80], &[443]), Ok(()));
         assert_eq!(checked(&[], &[80]), Ok(()));
     }
 
     #[test]
     fn ports_conflict_only_in_one_protocol_and_on_one_address() {
-        let checked = |asked: &str, held: &str| {
+        let checked = |requested: &str, held: &str| {
             let port =
                 |text: &str| parse::port(&format!("published=53,target=53,mode=host,{text}"));
-            let (asked, held) = (port(asked).expect(asked), port(held).expect(held));
-            checked_ports(asked, held).is_ok()
+            let (requested, held) = (port(requested).expect(requested), port(held).expect(held));
+            checked_ports(requested, held).is_ok()
         };
         assert!(checked("protocol=udp", "protocol=tcp"));
         assert!(!checked("protocol=udp", "protocol=udp"));

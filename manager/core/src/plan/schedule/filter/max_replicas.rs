@@ -1,13 +1,16 @@
 //! Checks that the node is below the service's limit of replicas. A replica is a slot. The old and
 //! the new task of one slot, side by side in a start-first replacement, count as one.
 
-use muster_types::waiting::Refusal;
+use muster_types::waiting::FilterFailure;
 
-use crate::plan::schedule::offer::{Offer, Want};
+use crate::plan::schedule::offer::{NodeOffer, PlacementRequest};
 
-pub(super) fn check(want: &Want<'_>, offer: &Offer<'_>) -> Result<(), Refusal> {
+pub(super) fn check(
+    want: &PlacementRequest<'_>,
+    offer: &NodeOffer<'_>,
+) -> Result<(), FilterFailure> {
     match want.template.spec.placement.max_replicas_per_node {
-        Some(max) if offer.replicas >= max => Err(Refusal::MaxReplicas(max)),
+        Some(max) if offer.replicas >= max => Err(FilterFailure::MaxReplicas(max)),
         Some(_) | None => Ok(()),
     }
 }
@@ -30,6 +33,6 @@ mod tests {
         };
         assert_eq!(checked(None, 1_000), Ok(()));
         assert_eq!(checked(Some(2), 1), Ok(()));
-        assert_eq!(checked(Some(2), 2), Err(Refusal::MaxReplicas(2)));
+        assert_eq!(checked(Some(2), 2), Err(FilterFailure::MaxReplicas(2)));
     }
 }

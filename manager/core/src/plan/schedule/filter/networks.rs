@@ -1,10 +1,10 @@
 //! Checks that the node can have the networks of the task.
 
-use muster_types::{node::Node, waiting::Refusal};
+use muster_types::{node::Node, waiting::FilterFailure};
 
-use crate::plan::schedule::offer::Want;
+use crate::plan::schedule::offer::PlacementRequest;
 
-pub(super) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
+pub(super) fn check(want: &PlacementRequest<'_>, node: &Node) -> Result<(), FilterFailure> {
     let spec = &want.template.spec;
     let Some(description) = node
         .description
@@ -25,7 +25,7 @@ pub(super) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
     };
     let why = host.unavailable.clone();
     match why.or_else(|| spec.network_names().find_map(overlap)) {
-        Some(why) => Err(Refusal::NetworksUnavailable(why)),
+        Some(why) => Err(FilterFailure::NetworksUnavailable(why)),
         None => Ok(()),
     }
 }
@@ -59,8 +59,8 @@ mod tests {
             network: "app".into(),
             aliases: Vec::new(),
         });
-        let refused = Err(Refusal::NetworksUnavailable("no nft".into()));
-        assert_eq!(checked(&template), refused);
+        let rejected = Err(FilterFailure::NetworksUnavailable("no nft".into()));
+        assert_eq!(checked(&template), rejected);
     }
 
     #[test]
@@ -87,11 +87,11 @@ mod tests {
                 });
             }
             let (template, state) = (&template, &state);
-            check(&Want { template, state }, &node)
+            check(&PlacementRequest { template, state }, &node)
         };
-        let refused = checked([("app", "10.9.1.0/24"), ("other", "10.8.1.0/24")]);
-        let Err(Refusal::NetworksUnavailable(why)) = refused else {
-            panic!("{refused:?}");
+        let rejected = checked([("app", "10.9.1.0/24"), ("other", "10.8.1.0/24")]);
+        let Err(FilterFailure::NetworksUnavailable(why)) = rejected else {
+            panic!("{rejected:?}");
         };
         assert!(why.contains("route to 10.9.0.0/16"), "{why}");
         let swapped = [("app", "10.8.1.0/24"), ("other", "10.9.1.0/24")];

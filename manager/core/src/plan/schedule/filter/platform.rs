@@ -1,11 +1,11 @@
 //! Checks that the node has one of the image's platforms. A constraint on the architecture takes the
-//! place of this check, for nodes that emulate other processors.
+//! place of this check, for nodes that emulate other CPU architectures.
 
-use muster_types::{node::Node, placement::NodeField, waiting::Refusal};
+use muster_types::{node::Node, placement::NodeField, waiting::FilterFailure};
 
-use super::Want;
+use super::PlacementRequest;
 
-pub(super) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
+pub(super) fn check(want: &PlacementRequest<'_>, node: &Node) -> Result<(), FilterFailure> {
     let placement = &want.template.spec.placement;
     let mut constraints = placement.constraints.iter();
     let is_chosen = constraints.any(|constraint| constraint.field == NodeField::PlatformArch);
@@ -20,6 +20,6 @@ pub(super) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
     {
         Ok(())
     } else {
-        Err(Refusal::Platform(platforms.clone()))
+        Err(FilterFailure::Platform(platforms.clone()))
     }
 }

@@ -1,28 +1,31 @@
 //! Checks that the node has enough free resources for the task's reservations. Limits are not
 //! reserved: their sum may exceed what the node has.
 
-use muster_types::waiting::Refusal;
+use muster_types::waiting::FilterFailure;
 
 use crate::plan::schedule::{
-    offer::{Offer, Want},
+    offer::{NodeOffer, PlacementRequest},
     seats,
 };
 
-pub(super) fn check(want: &Want<'_>, offer: &Offer<'_>) -> Result<(), Refusal> {
-    let asked = &want.template.spec.resources.reservations;
-    if asked.nano_cpus == 0 && asked.memory_bytes == 0 {
+pub(super) fn check(
+    want: &PlacementRequest<'_>,
+    offer: &NodeOffer<'_>,
+) -> Result<(), FilterFailure> {
+    let requested = &want.template.spec.resources.reservations;
+    if requested.nano_cpus == 0 && requested.memory_bytes == 0 {
         return Ok(());
     }
     let free = seats::free(offer.node, offer.in_use);
-    if asked.nano_cpus > free.nano_cpus {
-        return Err(Refusal::Cpu {
-            asked: asked.nano_cpus,
+    if requested.nano_cpus > free.nano_cpus {
+        return Err(FilterFailure::Cpu {
+            requested: requested.nano_cpus,
             free_max: free.nano_cpus,
         });
     }
-    if asked.memory_bytes > free.memory_bytes {
-        return Err(Refusal::Memory {
-            asked: asked.memory_bytes,
+    if requested.memory_bytes > free.memory_bytes {
+        return Err(FilterFailure::Memory {
+            requested: requested.memory_bytes,
             free_max: free.memory_bytes,
         });
     }
@@ -36,13 +39,13 @@ mod tests {
     use super::*;
     use crate::{plan::schedule::fixture, state::counts::NodeUse};
 
-    fn checked(asked: (u64, u64), reserved: (u128, u128)) -> Result<(), Refusal> {
+    fn checked(requested: (u64, u64), reserved: (u128, u128)) -> Result<(), FilterFailure> {
         let resources = |(nano_cpus, memory_bytes)| Resources {
             nano_cpus,
             memory_bytes,
         };
         let mut template = fixture::template();
-        template.spec.resources.reservations = resources(asked);
+        template.spec.resources.reservations = resources(requested);
         let mut node = fixture::node(1);
         node.description
             .as_mut()
@@ -66,18 +69,18 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_is_free() {
+    fn a_rejection_says_what_is_free() {
         assert_eq!(
             checked((41, 0), (60, 0)),
-            Err(Refusal::Cpu {
-                asked: 41,
+            Err(FilterFailure::Cpu {
+                requested: 41,
                 free_max: 40
             })
         );
         assert_eq!(
             checked((0, 301), (0, 700)),
-            Err(Refusal::Memory {
-                asked: 301,
+            Err(FilterFailure::Memory {
+                requested: 301,
                 free_max: 300
             })
         );
@@ -87,8 +90,8 @@ mod tests {
     fn a_node_that_shrank_still_takes_tasks_without_reservations() {
         assert_eq!(
             checked((1, 0), (200, 2_000)),
-            Err(Refusal::Cpu {
-                asked: 1,
+            Err(FilterFailure::Cpu {
+                requested: 1,
                 free_max: 0
             })
         );

@@ -1,12 +1,12 @@
-//! Checks that the node's version knows the task's settings. The first release refuses every
-//! assignment if one has a UDP port, and ignores networks, hosts and name servers. Later versions
+//! Checks that the node's version knows the task's settings. The first release rejects every
+//! assignment if one has a UDP port, and ignores networks, hosts and DNS servers. Later versions
 //! ignore secrets, configs and newer settings until they say otherwise.
 
-use muster_types::{endpoint::PortConfig, node::Node, waiting::Refusal};
+use muster_types::{endpoint::PortConfig, node::Node, waiting::FilterFailure};
 
-use crate::plan::schedule::offer::Want;
+use crate::plan::schedule::offer::PlacementRequest;
 
-pub(super) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
+pub(super) fn check(want: &PlacementRequest<'_>, node: &Node) -> Result<(), FilterFailure> {
     let mut ports = want.template.host_ports.iter();
     let container = &want.template.spec.container;
     let takes_files = |node: &Node| {
@@ -14,7 +14,7 @@ pub(super) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
         description.is_none_or(|description| description.takes_files)
     };
     if !container.files.is_empty() && !takes_files(node) {
-        return Err(Refusal::TooOld);
+        return Err(FilterFailure::TooOld);
     }
     let settings = |node: &Node| {
         node.description
@@ -22,7 +22,7 @@ pub(super) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
             .map(|description| description.settings)
     };
     if settings(node).is_some_and(|known| known < want.template.spec.settings()) {
-        return Err(Refusal::TooOld);
+        return Err(FilterFailure::TooOld);
     }
     let has_names = !container.hosts.is_empty() || !container.dns.is_empty();
     let has_news = has_names || !want.template.spec.networks.is_empty();
@@ -31,7 +31,7 @@ pub(super) fn check(want: &Want<'_>, node: &Node) -> Result<(), Refusal> {
     }
     // The first release does not describe its networking.
     match &node.description {
-        Some(description) if description.networking.is_default() => Err(Refusal::TooOld),
+        Some(description) if description.networking.is_default() => Err(FilterFailure::TooOld),
         Some(_) | None => Ok(()),
     }
 }
@@ -61,7 +61,7 @@ mod tests {
         assert_eq!(checked(&template, false), Ok(()));
         let secret = FileMount::new(FileKind::Secret, "db");
         template.spec.container.files.push(secret);
-        assert_eq!(checked(&template, false), Err(Refusal::TooOld));
+        assert_eq!(checked(&template, false), Err(FilterFailure::TooOld));
         assert_eq!(checked(&template, true), Ok(()));
     }
 
@@ -94,9 +94,9 @@ mod tests {
         let mut template = fixture::template();
         template.spec.container.hosts = vec!["db:10.0.0.5".into()];
         let named = check(&fixture::want(&template), &old);
-        assert_eq!(named, Err(Refusal::TooOld));
+        assert_eq!(named, Err(FilterFailure::TooOld));
         for port in [udp, at] {
-            assert_eq!(checked(&port, &old), Err(Refusal::TooOld));
+            assert_eq!(checked(&port, &old), Err(FilterFailure::TooOld));
             assert_eq!(checked(&port, &new), Ok(()));
         }
     }

@@ -1,6 +1,6 @@
-//! Logins at registries: replacement, removal and their limit.
+//! Registry credentials: replacement, removal and their limit.
 
-use muster_types::{file::Sealed, registry::Registry};
+use muster_types::{file::SealedContent, registry::Registry};
 
 use super::*;
 use crate::{
@@ -8,31 +8,31 @@ use crate::{
     state::snapshot::Snapshot,
 };
 
-fn login(registry: &Registry, username: &str) -> Command {
-    Command::StoreLogin {
+fn store_credentials(registry: &Registry, username: &str) -> Command {
+    Command::StoreCredentials {
         registry: registry.clone(),
         username: username.to_owned(),
-        secret: Sealed::new(username.as_bytes().to_vec()),
+        secret: SealedContent::new(username.as_bytes().to_vec()),
     }
 }
 
 fn stored(state: &State) -> Vec<(&str, &str)> {
-    let logins = state.logins();
-    logins
-        .map(|login| (login.registry.as_str(), login.username.as_str()))
+    let credentials = state.all_credentials();
+    credentials
+        .map(|stored| (stored.registry.as_str(), stored.username.as_str()))
         .collect()
 }
 
 #[test]
-fn a_login_replaces_the_earlier_one_at_its_registry() {
+fn credentials_replace_the_earlier_ones_for_their_registry() {
     let mut log = Log::new();
     let (hub, other) = (
         Registry::docker_hub(),
         Registry::of_image("ghcr.io/team/app"),
     );
-    assert_eq!(login(&hub, "anna").format(), APPLICATIONS);
+    assert_eq!(store_credentials(&hub, "anna").format(), APPLICATIONS);
     for (registry, username) in [(&other, "anna"), (&hub, "anna"), (&hub, "bert")] {
-        log.done(login(registry, username));
+        log.done(store_credentials(registry, username));
     }
     assert_eq!(
         stored(&log.state),
@@ -41,14 +41,14 @@ fn a_login_replaces_the_earlier_one_at_its_registry() {
     let restored = Snapshot::of(&log.state).into_state();
     assert_eq!(restored.as_ref(), Ok(&log.state));
 
-    log.done(Command::RemoveLogin {
+    log.done(Command::RemoveCredentials {
         registry: hub.clone(),
     });
     assert_eq!(stored(&log.state), [("ghcr.io", "anna")]);
-    let again = log.refused(Command::RemoveLogin {
+    let again = log.rejected(Command::RemoveCredentials {
         registry: hub.clone(),
     });
-    assert_eq!(again, Rejection::NoLogin(hub));
+    assert_eq!(again, Rejection::NoCredentials(hub));
 }
 
 #[test]
@@ -56,19 +56,19 @@ fn the_number_of_registries_is_limited() {
     let mut log = Log::new();
     let registry = |number: usize| Registry::of_image(&format!("r{number}.example/app"));
     for number in 0..100 {
-        log.done(login(&registry(number), "anna"));
+        log.done(store_credentials(&registry(number), "anna"));
     }
-    let refused = log.refused(login(&registry(100), "anna"));
-    assert_eq!(refused, Rejection::TooManyLogins { max: 100 });
-    log.done(login(&registry(0), "bert"));
+    let rejected = log.rejected(store_credentials(&registry(100), "anna"));
+    assert_eq!(rejected, Rejection::TooManyCredentials { max: 100 });
+    log.done(store_credentials(&registry(0), "bert"));
 }
 
 #[test]
-fn a_command_that_is_refused_does_not_become_the_first_entry_of_its_format() {
+fn a_command_that_is_rejected_does_not_become_the_first_entry_of_its_format() {
     let mut log = Log::with_service();
     log.state.newest_entry = FILES;
     let hub = Registry::docker_hub();
-    let logout = Command::RemoveLogin {
+    let logout = Command::RemoveCredentials {
         registry: hub.clone(),
     };
     let job = |name: &str| {
@@ -89,7 +89,7 @@ fn a_command_that_is_refused_does_not_become_the_first_entry_of_its_format() {
     let before = log.state.clone();
     assert_eq!(
         check_first(&log.state, &logout),
-        Err(Rejection::NoLogin(hub))
+        Err(Rejection::NoCredentials(hub))
     );
     assert_eq!(check_first(&log.state, &update), Err(Rejection::NotAJob));
     assert_eq!(check_first(&log.state, &create), Ok(()));

@@ -1,0 +1,295 @@
+//! Commands about moves, backups and restores. [`crate::operations`] has their steps and invariants.
+
+mod stores;
+
+use std::collections::BTreeSet;
+
+use muster_types::{
+    event::Action,
+    id::{NodeId, OperationId, UploadId, VolumeId},
+    node::Availability,
+    time::Timestamp,
+    version::Version,
+    volume::{ExpectedContent, Volume},
+};
+
+use super::{EntryStamp, TouchedObjects, node, volume};
+use crate::{
+    command::OperationCommand,
+    events,
+    operations::{
+        OperationError, OperationFailure, OperationKind, OperationSpec, OperationStep, StepOutput,
+        VolumeOperation, backups, moves,
+    },
+    rejection::Rejection,
+    state::{LeftCopy, State, VolumeDrain},
+};
+
+/// Number of finished operations that clients and nodes can still look up.
+const FINISHED_MAX: usize = 200;
+
+pub(super) fn apply(
+    state: &mut State,
+    stamp: EntryStamp,
+    command: &OperationCommand,
+    touched: &mut TouchedObjects,
+) -> Result<Version, Rejection> {
+    match command {
+        OperationCommand::Begin(spec) => begin(state, stamp, spec, touched)?,
+        OperationCommand::Advance { id, step, output } => {
+            advance(state, stamp, *id, *step, output, touched)?
+        }
+        OperationCommand::Progress {
+            id,
+            done_bytes,
+            total_bytes,
+        } => {
+            let row = active_mut(state, *id)?;
+            (row.done_bytes, row.total_bytes, row.progress_at) =
+                (*done_bytes, *total_bytes, stamp.at);
+        }
+        OperationCommand::Fail { id, failure } => {
+            let row = active_mut(state, *id)?.clone();
+            finish(state, stamp.at, row, Some(failure.clone()), touched);
+        }
+        OperationCommand::Drain {
+            id,
+            version,
+            spec,
+            keeps_volumes,
+        } => {
+            let version = node::update(state, stamp, *id, *version, spec, touched)?;
+            if spec.availability == Availability::Drain {
+                drain(state, stamp, *id, *keeps_volumes, touched);
+            }
+            return Ok(version);
+        }
+        OperationCommand::ForgetCopy(copy) => {
+            state.operations_mut().left_behind.retain(|own| own != copy)
+        }
+        OperationCommand::PutStore { store, is_update } => stores::put(state, store, *is_update)?,
+        OperationCommand::RemoveStore { name } => stores::remove(state, name)?,
+        OperationCommand::SetCursor {
+            subject,
+            before,
+            after,
+        } => stores::set_cursor(state, subject, before.as_ref(), after.as_ref())?,
+        OperationCommand::NoteOverdue(subject) => {
+            stores::note_overdue(state, stamp.at, subject, touched)?
+        }
+    }
+    Ok(stamp.version())
+}
+
+/// Fails all operations. The disks may be far ahead of a recovered state.
+pub(crate) fn interrupt_operations(state: &mut State) {
+    let operations = state.operations_mut();
+    operations.left_behind.clear();
+    for row in operations.active.clone() {
+        finish(
+            state,
+            row.step_at,
+            row,
+            Some(OperationFailure::Interrupted),
+            &mut TouchedObjects::default(),
+        );
+    }
+}
+
+fn active_mut(state: &mut State, id: OperationId) -> Result<&mut VolumeOperation, OperationError> {
+    let mut active = state.operations_mut().active.iter_mut();
+    active
+        .find(|one| one.spec.id == id)
+        .ok_or(OperationError::Stale)
+}
+
+fn drain(
+    state: &mut State,
+    stamp: EntryStamp,
+    node: NodeId,
+    keeps_volumes: bool,
+    touched: &mut TouchedObjects,
+) {
+    let members: BTreeSet<NodeId> = state.nodes.keys().copied().collect();
+    let drains = &mut state.operations_mut().drains;
+    drains.retain(|node, _| members.contains(node));
+    drains.insert(
+        node,
+        VolumeDrain {
+            keeps_volumes,
+            since: stamp.at,
+        },
+    );
+    touched.every_service(state.services.keys().copied());
+}
+
+fn begin(
+    state: &mut State,
+    stamp: EntryStamp,
+    spec: &OperationSpec,
+    touched: &mut TouchedObjects,
+) -> Result<(), OperationError> {
+    moves::check_beginning(state, spec)?;
+    let step = *spec.steps().first().ok_or(OperationError::Stale)?;
+    if let (OperationKind::Backup { policy, run, .. }, Some(subject)) =
+        (&spec.kind, backups::subject(spec))
+    {
+        stores::note_beginning(state, stamp.at, &subject, policy, *run)?;
+    }
+    for name in &spec.volumes {
+        // Only a restore gets here beside another operation.
+        if let Some(other) = state.operations().of_volume(name).cloned() {
+            finish(
+                state,
+                stamp.at,
+                other,
+                Some(OperationFailure::Cancelled),
+                touched,
+            );
+        }
+        // The target's empty volume must not count as a competing copy.
+        if let (OperationKind::Move { .. }, Some(volume)) =
+            (&spec.kind, state.volumes().get(name).cloned())
+        {
+            state.volumes_mut().put(Volume {
+                provisional_for: None,
+                ..volume
+            });
+        }
+    }
+    let rows = || spec.volumes.iter().map(|name| state.volumes().get(name));
+    let row = VolumeOperation {
+        spec: spec.clone(),
+        source: rows().find_map(|volume| volume?.node),
+        markers: rows().map(|volume| volume.map(Volume::marker)).collect(),
+        started_at: stamp.at,
+        step,
+        step_at: stamp.at,
+        deadline: stamp.at + step.timeout(),
+        stopped: None,
+        done_bytes: 0,
+        total_bytes: 0,
+        progress_at: stamp.at,
+        output: StepOutput::default(),
+        failure: None,
+    };
+    events::of_operation(state, &row, Action::Start, &mut touched.events);
+    state.operations_mut().active.push(row);
+    Ok(())
+}
+
+fn advance(
+    state: &mut State,
+    stamp: EntryStamp,
+    id: OperationId,
+    step: OperationStep,
+    output: &StepOutput,
+    touched: &mut TouchedObjects,
+) -> Result<(), OperationError> {
+    let mut row = active_mut(state, id)?.clone();
+    let has_writer =
+        row.holds_volumes() && !row.spec.is_restore() && row.tasks(state).next().is_some();
+    let lacks_target = row
+        .spec
+        .target()
+        .is_some_and(|node| state.node(node).is_none());
+    if row.step != step || !row.is_current(state) || has_writer || lacks_target {
+        return Err(OperationError::Stale);
+    }
+    row.output = StepOutput {
+        key: row.output.key.or_else(|| output.key.clone()),
+        ..output.clone()
+    };
+    let Some(next) = row
+        .spec
+        .steps()
+        .iter()
+        .skip_while(|own| **own != step)
+        .nth(1)
+    else {
+        replace_volumes(state, stamp, &row, touched);
+        finish(state, stamp.at, row, None, touched);
+        return Ok(());
+    };
+    (row.step, row.step_at, row.deadline) = (*next, stamp.at, stamp.at + next.timeout());
+    (row.done_bytes, row.total_bytes) = (0, 0);
+    if *next == OperationStep::Stop {
+        let grace = row
+            .tasks(state)
+            .map(|task| task.template.spec.container.stop_grace_period)
+            .max();
+        let active = row.tasks(state).filter(|task| task.is_active());
+        let services: BTreeSet<_> = active.map(|task| task.service_id).collect();
+        row.deadline = row.deadline + grace.unwrap_or_default();
+        row.stopped = Some((stamp.version(), services.into_iter().collect()));
+    }
+    if *next == OperationStep::Stop || step == OperationStep::FinalCopy {
+        touched.every_service(state.services.keys().copied());
+    }
+    *active_mut(state, id)? = row;
+    Ok(())
+}
+
+/// Makes the target's copies the next generation.
+fn replace_volumes(
+    state: &mut State,
+    stamp: EntryStamp,
+    row: &VolumeOperation,
+    touched: &mut TouchedObjects,
+) {
+    let (target, bits) = (row.spec.target(), row.spec.id.bits());
+    if target.is_none() {
+        return;
+    }
+    for (name, marker) in row.spec.volumes.iter().zip(&row.markers) {
+        let left = &mut state.operations_mut().left_behind;
+        match row.reader().zip(*marker) {
+            Some((node, marker)) => left.push(LeftCopy {
+                name: name.clone(),
+                node,
+                marker,
+                since: stamp.at,
+            }),
+            // These copies may be newer than the backup, so only a user removes them.
+            None => left.retain(|copy| copy.name != *name),
+        }
+        let next = volume::successor(state, stamp, VolumeId::from_bits(bits), name, target);
+        volume::replace(
+            state,
+            stamp,
+            next,
+            target,
+            ExpectedContent::Imported(UploadId::from_bits(bits)),
+            touched,
+        );
+    }
+}
+
+fn finish(
+    state: &mut State,
+    at: Timestamp,
+    mut row: VolumeOperation,
+    failure: Option<OperationFailure>,
+    touched: &mut TouchedObjects,
+) {
+    if row.holds_volumes() {
+        touched.every_service(state.services.keys().copied());
+    }
+    let (step, action) = if failure.is_some() {
+        (OperationStep::Failed, Action::Fail)
+    } else {
+        (OperationStep::Done, Action::Complete)
+    };
+    (row.step, row.step_at, row.failure, row.output.key) = (step, at, failure, None);
+    stores::note_result(state, &row);
+    events::of_operation(state, &row, action, &mut touched.events);
+    let operations = state.operations_mut();
+    operations.active.retain(|one| one.spec.id != row.spec.id);
+    operations.finished.push(row);
+    if operations.finished.len() > FINISHED_MAX {
+        // Drains and nodes need the failed ones for longer.
+        let mut older = operations.finished.iter().take(FINISHED_MAX / 2);
+        let dropped = older.position(|one| one.failure.is_none() && one.spec.target().is_none());
+        operations.finished.remove(dropped.unwrap_or_default());
+    }
+}

@@ -1,0 +1,183 @@
+//! Backup stores, and the records of their schedules and results.
+
+use muster_types::{
+    backup::BackupPolicy,
+    schedule::{DueRun, ScheduleCursor},
+    time::Timestamp,
+};
+
+use crate::{
+    apply::TouchedObjects,
+    events,
+    operations::{
+        Maintenance, OperationError, OperationFailure, OperationKind, VolumeOperation, backups,
+    },
+    state::{BackupRecord, BackupStore, BackupSubject, State},
+};
+
+/// Maximum number of stores. Each gets the cluster's state.
+const STORES_MAX: usize = 16;
+
+pub(super) fn put(
+    state: &mut State,
+    store: &BackupStore,
+    is_update: bool,
+) -> Result<(), OperationError> {
+    let (operations, name) = (state.operations_mut(), store.name.clone());
+    match (operations.stores.get(&name), is_update) {
+        (Some(_), false) => return Err(OperationError::StoreExists(name)),
+        (None, true) => return Err(OperationError::NoStore(name)),
+        (None, false) if operations.stores.len() >= STORES_MAX => {
+            return Err(OperationError::TooManyStores(STORES_MAX));
+        }
+        // The earlier backups are in another place.
+        (Some(before), true) if before.url != store.url => operations.forget_store(&name),
+        (None, false) | (Some(_), true) => {}
+    }
+    operations.stores.insert(name, store.clone());
+    Ok(())
+}
+
+pub(super) fn remove(state: &mut State, name: &str) -> Result<(), OperationError> {
+    let store = name.to_owned();
+    if !state.operations().stores.contains_key(name) {
+        return Err(OperationError::NoStore(store));
+    }
+    if let Some(service) = backups::user_of_store(state, name) {
+        let user = format!("the backup settings of service {}", service.spec.name);
+        return Err(OperationError::StoreInUse { store, user });
+    }
+    state.operations_mut().forget_store(name);
+    Ok(())
+}
+
+fn exists(state: &State, subject: &BackupSubject) -> bool {
+    match subject {
+        BackupSubject::State(store) => state.operations().stores.contains_key(store),
+        BackupSubject::Volume(name) => state.volumes().get(name).is_some(),
+    }
+}
+
+pub(super) fn set_cursor(
+    state: &mut State,
+    subject: &BackupSubject,
+    before: Option<&ScheduleCursor>,
+    after: Option<&ScheduleCursor>,
+) -> Result<(), OperationError> {
+    let present = state
+        .operations()
+        .record(subject)
+        .and_then(|record| record.cursor.as_ref());
+    if present != before || !exists(state, subject) {
+        return Err(OperationError::Stale);
+    }
+    let record = state.operations_mut().record_mut(subject);
+    record.cursor = after.cloned();
+    if after.is_none() {
+        (record.unmet, record.is_overdue, record.failure) = (None, false, None);
+    }
+    Ok(())
+}
+
+pub(super) fn note_overdue(
+    state: &mut State,
+    at: Timestamp,
+    subject: &BackupSubject,
+    touched: &mut TouchedObjects,
+) -> Result<(), OperationError> {
+    let record = state
+        .operations()
+        .record(subject)
+        .filter(|record| !record.is_overdue);
+    if record
+        .and_then(backups::awaited_since)
+        .is_none_or(|since| since > at)
+    {
+        return Err(OperationError::Stale);
+    }
+    state.operations_mut().record_mut(subject).is_overdue = true;
+    touched.events.extend(events::of_overdue(state, subject));
+    Ok(())
+}
+
+/// A backup to another store says nothing about the scheduled ones.
+fn counts(record: &BackupRecord, policy: &BackupPolicy) -> bool {
+    record.cursor.is_none() || policy.schedule.is_some()
+}
+
+/// Rejects a second run for one due time.
+pub(super) fn note_beginning(
+    state: &mut State,
+    at: Timestamp,
+    subject: &BackupSubject,
+    policy: &BackupPolicy,
+    run: Option<DueRun>,
+) -> Result<(), OperationError> {
+    let mut record = state
+        .operations()
+        .record(subject)
+        .cloned()
+        .unwrap_or_default();
+    if let Some(run) = run {
+        if !record
+            .cursor
+            .as_mut()
+            .is_some_and(|cursor| cursor.start(run))
+        {
+            return Err(OperationError::Stale);
+        }
+        record.unmet.get_or_insert(run.due);
+    }
+    if counts(&record, policy) {
+        record.attempt = Some((at, policy.store.clone()));
+    }
+    *state.operations_mut().record_mut(subject) = record;
+    Ok(())
+}
+
+pub(super) fn note_result(state: &mut State, row: &VolumeOperation) {
+    let (
+        OperationKind::Backup {
+            policy,
+            maintenance,
+            ..
+        },
+        Some(subject),
+    ) = (&row.spec.kind, backups::subject(&row.spec))
+    else {
+        return;
+    };
+    if !exists(state, &subject) || !state.operations().stores.contains_key(&policy.store) {
+        return;
+    }
+    let record = state.operations_mut().record_mut(&subject);
+    if !counts(record, policy) {
+        return;
+    }
+    match &row.failure {
+        // A scheduled backup becomes overdue instead.
+        Some(OperationFailure::Cancelled) => {}
+        // Every backup of the state has itself in progress.
+        Some(OperationFailure::Interrupted) => record.unmet = None,
+        Some(failure) => {
+            record.is_damaged |= matches!(failure, OperationFailure::Damaged(_));
+            record.failure = Some(failure.clone());
+        }
+        None => {
+            record.success = Some((row.started_at, policy.store.clone()));
+            record.failure = row
+                .output
+                .retention_error
+                .clone()
+                .map(OperationFailure::Job);
+            (record.unmet, record.is_overdue) = (None, false);
+            record.is_damaged &= *maintenance != Maintenance::All;
+            if record.maintained_at.is_none()
+                || *maintenance != Maintenance::None && record.failure.is_none()
+            {
+                record.maintained_at = Some(row.started_at);
+                record.checks_passed = record.checks_passed.wrapping_add(1);
+            }
+        }
+    }
+}

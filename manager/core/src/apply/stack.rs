@@ -1,0 +1,370 @@
+//! Commands about stacks: revisions, and the beginning and the completion of their deployments.
+
+mod contents;
+mod step;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use muster_types::{
+    file::StoredFile,
+    id::RequestId,
+    stack::{
+        Deployment, DeploymentStage, FailureReason, Release, RevisionCause, RevisionStatus, Stack,
+        StackRevision, StepAction, StepFailure, StepState, owner,
+    },
+    version::Version,
+};
+
+pub(crate) use self::step::is_held_by_tasks;
+use super::{EntryStamp, TouchedObjects, network};
+use crate::{
+    command::{BeginDeployment, ReleasePart, ReleaseSource, Schedule, StackCommand},
+    events,
+    rejection::Rejection,
+    stack::release,
+    state::State,
+};
+
+/// Number of revisions that a stack keeps, as in Kubernetes and Helm.
+const REVISIONS_MAX: usize = 10;
+/// Maximum number of releases that are uploaded at the same time. Each can have 64 MiB.
+const UPLOADS_MAX: usize = 4;
+
+pub(super) fn apply(
+    state: &mut State,
+    stamp: EntryStamp,
+    command: &StackCommand,
+    touched: &mut TouchedObjects,
+) -> Result<Version, Rejection> {
+    match command {
+        StackCommand::Upload { upload, parts } => store_parts(state, stamp, *upload, parts)?,
+        StackCommand::Discard { upload } => _ = state.stacks.uploads.remove(upload),
+        StackCommand::Begin(command) => atomically(state, touched, |state, touched| {
+            begin(state, stamp, command, touched)
+        })?,
+        StackCommand::Step {
+            stack,
+            deployment,
+            step,
+            event,
+        } => {
+            active(state, stack, *deployment)?;
+            step::apply(state, stamp, stack, *step, event, touched)?;
+        }
+        StackCommand::Finish {
+            stack,
+            deployment,
+            failure,
+            rollback,
+        } => {
+            let mut row = active(state, stack, *deployment)?.clone();
+            let rolls_back = rollback
+                .as_ref()
+                .filter(|_| !row.is_rolling_back())
+                .is_some_and(|schedule| {
+                    let (mut row, failure) = (row.clone(), failure.clone());
+                    row.deployment.baseline = release::undoing(state, &row).map(Arc::new);
+                    contents::update(state, &mut row, &[]);
+                    set_status(&mut row, RevisionStatus::RollingBack, failure);
+                    atomically(state, touched, |state, touched| {
+                        start(state, stamp, row, schedule, touched)
+                    })
+                    .is_ok()
+                });
+            if !rolls_back {
+                finish(&mut row, failure.clone());
+                contents::update(state, &mut row, &[]);
+                state.stacks.rows.insert(row.name.clone(), Arc::new(row));
+                forget_empty(state);
+            }
+        }
+        StackCommand::Forget { stack } => _ = state.stacks.rows.remove(stack),
+    }
+    touched.stacks = true;
+    Ok(stamp.version())
+}
+
+/// Rejects a change of an object with these labels while a deployment has yet to change a service that it
+/// concerns. The deployment would overwrite the change.
+pub(super) fn check_unscheduled(
+    state: &State,
+    labels: &BTreeMap<String, String>,
+    concerns: impl Fn(&str) -> bool,
+) -> Result<(), Rejection> {
+    let stack = owner(labels).and_then(|stack| state.stack(stack));
+    let Some(stack) = stack.filter(|stack| stack.is_active()) else {
+        return Ok(());
+    };
+    let mut steps = stack.deployment.steps.iter();
+    if steps.any(|step| {
+        step.state == StepState::Pending
+            && step.action.changes_own_service()
+            && concerns(&step.name)
+    }) {
+        return Err(Rejection::StackDeploying(stack.name.clone()));
+    }
+    Ok(())
+}
+
+/// Stops all deployments. In a recovered or restored state, their remaining steps may be long outdated.
+pub(crate) fn interrupt_deployments(state: &mut State) {
+    for row in state.stacks.rows.values_mut().filter(|row| row.is_active()) {
+        let failure = StepFailure::new(&row.name, FailureReason::Interrupted, "");
+        finish(Arc::make_mut(row), Some(Box::new(failure)));
+    }
+}
+
+/// Forgets the stacks whose last object is gone, as after `docker stack rm`.
+pub(super) fn forget_empty(state: &mut State) {
+    let has_objects = |stack: &str| {
+        let services = state.services().map(|service| &service.spec.labels);
+        let networks = state.networks().map(|network| &network.spec.labels);
+        let files = state.files.rows().map(|file| &file.spec.labels);
+        networks
+            .chain(files)
+            .chain(services)
+            .any(|labels| owner(labels) == Some(stack))
+    };
+    let empty: Vec<String> = state
+        .stacks()
+        .filter(|stack| !stack.is_active() && !has_objects(&stack.name))
+        .map(|stack| stack.name.clone())
+        .collect();
+    for name in empty {
+        state.stacks.rows.remove(&name);
+    }
+}
+
+/// Makes several changes, or none if one of them is rejected.
+fn atomically<T>(
+    state: &mut State,
+    touched: &mut TouchedObjects,
+    change: impl FnOnce(&mut State, &mut TouchedObjects) -> Result<T, Rejection>,
+) -> Result<T, Rejection> {
+    let (mut draft, mut marked) = (state.clone(), touched.clone());
+    let result = change(&mut draft, &mut marked)?;
+    (*state, *touched) = (draft, marked);
+    Ok(result)
+}
+
+fn active<'a>(state: &'a State, stack: &str, deployment: Version) -> Result<&'a Stack, Rejection> {
+    let row = state.stack(stack);
+    row.filter(|row| row.is_active() && row.deployment.id == deployment)
+        .ok_or_else(|| Rejection::StackChanged(stack.to_owned()))
+}
+
+fn store_parts(
+    state: &mut State,
+    stamp: EntryStamp,
+    id: RequestId,
+    parts: &[ReleasePart],
+) -> Result<(), Rejection> {
+    let uploads = &mut state.stacks.uploads;
+    if uploads.len() >= UPLOADS_MAX && !uploads.contains_key(&id) {
+        return Err(Rejection::TooManyUploads);
+    }
+    let upload = Arc::make_mut(uploads.entry(id).or_default());
+    upload.updated_at = stamp.at;
+    upload.parts.extend_from_slice(parts);
+    Ok(())
+}
+
+fn begin(
+    state: &mut State,
+    stamp: EntryStamp,
+    command: &BeginDeployment,
+    touched: &mut TouchedObjects,
+) -> Result<(), Rejection> {
+    let BeginDeployment {
+        stack,
+        basis,
+        source,
+        takes_over,
+        schedule,
+    } = command;
+    let changed = || Rejection::StackChanged(stack.clone());
+    let mut row = state.stack(stack).cloned().unwrap_or_else(|| Stack {
+        name: stack.clone(),
+        revisions: Vec::new(),
+        deployment: Deployment::default(),
+        contents: [].into(),
+    });
+    if row.is_active() {
+        match source {
+            ReleaseSource::New { .. } => return Err(Rejection::StackDeploying(stack.clone())),
+            ReleaseSource::Revision(_) => set_status(&mut row, RevisionStatus::Cancelled, None),
+        }
+    }
+    let is_newer =
+        |file: &StoredFile| file.version > *basis && owner(&file.spec.labels) == Some(stack);
+    if row.deployment.id.max(row.deployment.last_start) > *basis || state.files.rows().any(is_newer)
+    {
+        return Err(changed());
+    }
+    let mut parts = Vec::new();
+    let (cause, release) = match source {
+        ReleaseSource::Revision(to) => {
+            let revision = row.revision(*to).ok_or_else(changed)?;
+            (
+                RevisionCause::Rollback { to: *to },
+                Arc::clone(&revision.release),
+            )
+        }
+        ReleaseSource::New {
+            upload,
+            parts: last,
+            on_failure,
+        } => {
+            if let Some((id, count)) = upload {
+                let upload = state.stacks.uploads.remove(id);
+                let upload = upload
+                    .filter(|upload| upload.parts.len() == *count)
+                    .ok_or_else(changed)?;
+                parts = Arc::unwrap_or_clone(upload).parts;
+            }
+            parts.extend_from_slice(last);
+            let release = Release {
+                on_failure: *on_failure,
+                ..assembled(&parts, row.latest())
+            };
+            (RevisionCause::Deploy, Arc::new(release))
+        }
+    };
+    let baseline = Arc::new(release::current(state, stack));
+    if *takes_over {
+        record(
+            &mut row,
+            stamp,
+            RevisionCause::Takeover,
+            Arc::clone(&baseline),
+            Vec::new(),
+        );
+        set_status(&mut row, RevisionStatus::Deployed, None);
+    }
+    let steps = schedule.steps.iter();
+    let changed = steps.filter(|step| {
+        step.action.stage() < DeploymentStage::PruneRest && step.action != StepAction::AwaitService
+    });
+    record(
+        &mut row,
+        stamp,
+        cause,
+        release,
+        changed.map(|step| step.name.clone()).collect(),
+    );
+    row.deployment.baseline = Some(baseline);
+    contents::update(state, &mut row, &parts);
+    start(state, stamp, row, schedule, touched)
+}
+
+/// Unchanged services share their memory with the latest revision.
+fn assembled(parts: &[ReleasePart], latest: Option<&StackRevision>) -> Release {
+    let mut release = Release::default();
+    for part in parts {
+        match part {
+            ReleasePart::Service(service) => {
+                let name = &service.spec.name;
+                let known = latest.and_then(|latest| latest.release.services.get(name));
+                let service = known.filter(|known| *known == service).unwrap_or(service);
+                release.services.insert(name.clone(), Arc::clone(service));
+            }
+            ReleasePart::Network(spec) => {
+                _ = release.networks.insert(spec.name.clone(), (**spec).clone())
+            }
+            ReleasePart::File(file) => release.files.push(file.clone()),
+            ReleasePart::Content(..) => {}
+        }
+    }
+    release
+        .files
+        .sort_by(|one, other| one.key().cmp(&other.key()));
+    release
+}
+
+fn record(
+    row: &mut Stack,
+    stamp: EntryStamp,
+    cause: RevisionCause,
+    release: Arc<Release>,
+    changed: Vec<String>,
+) {
+    row.revisions.push(StackRevision {
+        number: row
+            .latest()
+            .map_or(1, |latest| latest.number.saturating_add(1)),
+        version: stamp.version(),
+        created_at: stamp.at,
+        cause,
+        status: RevisionStatus::Deploying,
+        failure: None,
+        changed,
+        release,
+    });
+    while row.revisions.len() > REVISIONS_MAX && drop_oldest(row) {}
+}
+
+/// Drops the oldest revision, but never the latest or the last one that worked. Returns false if none is left
+/// to drop.
+fn drop_oldest(row: &mut Stack) -> bool {
+    let kept = [row.latest(), row.last_deployed()].map(|revision| revision.map(|one| one.number));
+    let oldest = row
+        .revisions
+        .iter()
+        .position(|one| !kept.contains(&Some(one.number)));
+    oldest
+        .map(|position| row.revisions.remove(position))
+        .is_some()
+}
+
+/// Stores the row with new steps, and gives the stack the networks, secrets and configs of their target.
+fn start(
+    state: &mut State,
+    stamp: EntryStamp,
+    mut row: Stack,
+    schedule: &Schedule,
+    touched: &mut TouchedObjects,
+) -> Result<(), Rejection> {
+    let changed = || Rejection::StackChanged(row.name.clone());
+    let target = row.target().ok_or_else(changed)?;
+    for file in &target.files {
+        contents::put_file(state, stamp, &row, file, touched)?;
+    }
+    for (id, name) in &schedule.networks {
+        network::create(
+            state,
+            stamp,
+            *id,
+            target.networks.get(name).ok_or_else(changed)?,
+        )?;
+        events::of_network(None, state.network(*id), &mut touched.events);
+    }
+    row.deployment.id = stamp.version();
+    row.deployment.steps.clone_from(&schedule.steps);
+    row.deployment
+        .skipped_jobs
+        .clone_from(&schedule.skipped_jobs);
+    state.stacks.rows.insert(row.name.clone(), Arc::new(row));
+    Ok(())
+}
+
+fn finish(row: &mut Stack, failure: Option<Box<StepFailure>>) {
+    let is_undoing = row
+        .latest()
+        .is_some_and(|latest| latest.status == RevisionStatus::RollingBack);
+    let status = match (is_undoing, &failure) {
+        (false, None) => RevisionStatus::Deployed,
+        (false, Some(_)) => RevisionStatus::Failed,
+        (true, None) => RevisionStatus::RolledBack,
+        (true, Some(_)) => RevisionStatus::RollbackFailed,
+    };
+    set_status(row, status, failure);
+    row.deployment.baseline = None;
+}
+
+/// The first failure of a revision stays. That of its rollback is in the steps.
+fn set_status(row: &mut Stack, status: RevisionStatus, failure: Option<Box<StepFailure>>) {
+    if let Some(latest) = row.revisions.last_mut() {
+        latest.status = status;
+        latest.failure = latest.failure.take().or(failure);
+    }
+}

@@ -1,0 +1,93 @@
+//! Commands about stacks. Each step of a deployment is a command of its own, because the number of a
+//! command is the version of the template that it creates.
+
+use std::sync::Arc;
+
+use muster_types::{
+    file::{FilePin, SealedContent},
+    id::{NetworkId, RequestId, ServiceId},
+    network::NetworkSpec,
+    stack::{DeploymentStep, OnFailure, ReleaseFile, ReleaseService, StepFailure},
+    version::Version,
+};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum StackCommand {
+    /// Stores parts of a release that is too large for one command. They have no effect until `Begin`.
+    Upload {
+        upload: RequestId,
+        parts: Vec<ReleasePart>,
+    },
+    /// Drops an upload whose `Begin` never came.
+    Discard { upload: RequestId },
+    /// Records a revision, and creates its networks, secrets and configs.
+    Begin(Box<BeginDeployment>),
+    /// Rejected unless the stack is still at the deployment, and the step is in the state before the event.
+    Step {
+        stack: String,
+        deployment: Version,
+        step: u32,
+        event: StepEvent,
+    },
+    /// Finishes the deployment, or replaces its steps with those of a rollback.
+    Finish {
+        stack: String,
+        deployment: Version,
+        failure: Option<Box<StepFailure>>,
+        rollback: Option<Schedule>,
+    },
+    /// Forgets the revisions, and stops a deployment. The objects stay.
+    Forget { stack: String },
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BeginDeployment {
+    pub stack: String,
+    /// Last command of the state that the plan was made from. Rejected if the stack or one of its secrets and
+    /// configs has changed since.
+    pub basis: Version,
+    pub source: ReleaseSource,
+    /// The stack's objects become a revision of their own first.
+    pub takes_over: bool,
+    pub schedule: Schedule,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ReleaseSource {
+    New {
+        /// An upload with further parts, and their number.
+        upload: Option<(RequestId, usize)>,
+        parts: Vec<ReleasePart>,
+        on_failure: OnFailure,
+    },
+    /// A rollback. It supersedes a deployment in progress.
+    Revision(u64),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ReleasePart {
+    Service(Arc<ReleaseService>),
+    Network(Box<NetworkSpec>),
+    File(ReleaseFile),
+    /// New content of a secret or config.
+    Content(FilePin, SealedContent),
+}
+
+/// The work that leads to a release.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Schedule {
+    /// Networks of the release to create.
+    pub networks: Vec<(NetworkId, String)>,
+    /// In order of stage.
+    pub steps: Vec<DeploymentStep>,
+    pub skipped_jobs: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum StepEvent {
+    /// Changes the step's object. A service that has to be created gets the id.
+    Start(ServiceId),
+    Done,
+    Failed(Box<StepFailure>),
+}

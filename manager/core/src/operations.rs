@@ -1,0 +1,273 @@
+//! Moves, backups and restores of volumes. Each is a row with a step and a deadline, so any leader continues it.
+//!
+//! | Operation | Steps |
+//! |---|---|
+//! | move | `Prepare` the target, `Copy`, `Stop`, `FinalCopy` |
+//! | backup | `Prepare` the repository, `Copy`, `Stop` and `FinalCopy` as its method needs them, `Upload` |
+//! | restore | `Copy`, `Stop` |
+//!
+//! Invariants:
+//! - A volume has one operation at a time.
+//! - During `Stop` and `FinalCopy` the volume is *held*: no task is placed with it. `Stop` is complete only when its
+//!   node has reported the exit of every task. A restore does not wait for a node that is down.
+//! - Only the command that completes the last step changes the node and the generation. Any failure before it
+//!   releases the volume, and its tasks start again where they were.
+
+pub mod backups;
+pub mod driver;
+mod error;
+pub mod moves;
+
+use std::time::Duration;
+
+use muster_types::{
+    backup::{BackupMethod, BackupPolicy},
+    file::SealedContent,
+    id::{NodeId, OperationId, ServiceId},
+    schedule::DueRun,
+    task::Task,
+    task_state::{DesiredState, TaskState},
+    time::Timestamp,
+    version::Version,
+    volume::{Marker, Pinning},
+};
+use serde::{Deserialize, Serialize};
+
+pub use self::error::{OperationError, OperationFailure};
+use crate::{state::State, volumes};
+
+/// What a user or the leader requests.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct OperationSpec {
+    pub id: OperationId,
+    /// Only a move has several. A backup of the cluster's state has none.
+    pub volumes: Vec<String>,
+    pub kind: OperationKind,
+    /// Zero is no limit.
+    pub bytes_per_second: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum OperationKind {
+    Move {
+        to: NodeId,
+        is_drain: bool,
+    },
+    Backup {
+        policy: BackupPolicy,
+        run: Option<DueRun>,
+        maintenance: Maintenance,
+    },
+    Restore {
+        to: NodeId,
+        store: String,
+        /// The volume whose backup is read.
+        of: String,
+        backup: StoredBackup,
+        key: SealedContent,
+    },
+}
+
+/// How much of its repository a backup reads back before it prunes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Maintenance {
+    None,
+    Part(u32),
+    All,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct StoredBackup {
+    pub id: String,
+    pub created_at: u64,
+    pub size_bytes: u64,
+    pub added_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OperationStep {
+    Prepare,
+    Copy,
+    Stop,
+    FinalCopy,
+    Upload,
+    Done,
+    Failed,
+}
+
+/// What the steps of a backup yield.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct StepOutput {
+    /// Opens the repository.
+    pub key: Option<SealedContent>,
+    pub backup: Option<StoredBackup>,
+    pub is_store_local: bool,
+    pub frozen_ms: u64,
+    /// Why older backups could not be removed.
+    pub retention_error: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VolumeOperation {
+    pub spec: OperationSpec,
+    /// The node and the markers of the volumes at the beginning.
+    pub source: Option<NodeId>,
+    pub markers: Vec<Option<Marker>>,
+    pub started_at: Timestamp,
+    pub step: OperationStep,
+    pub step_at: Timestamp,
+    pub deadline: Timestamp,
+    /// The command that stopped the tasks, and their services.
+    pub stopped: Option<(Version, Vec<ServiceId>)>,
+    pub done_bytes: u64,
+    pub total_bytes: u64,
+    pub progress_at: Timestamp,
+    pub output: StepOutput,
+    pub failure: Option<OperationFailure>,
+}
+
+impl OperationSpec {
+    #[must_use]
+    pub fn steps(&self) -> &'static [OperationStep] {
+        use OperationStep::{Copy, FinalCopy, Prepare, Stop, Upload};
+        match &self.kind {
+            OperationKind::Move { .. } => &[Prepare, Copy, Stop, FinalCopy],
+            OperationKind::Restore { .. } => &[Copy, Stop],
+            OperationKind::Backup { .. } if self.volumes.is_empty() => &[Upload],
+            OperationKind::Backup { policy, .. } => match policy.method {
+                BackupMethod::Snapshot => &[Prepare, Copy, Upload],
+                BackupMethod::Stop => &[Prepare, Copy, Stop, FinalCopy, Upload],
+                BackupMethod::Command(_) | BackupMethod::Live => &[Prepare, Upload],
+            },
+        }
+    }
+
+    /// Returns the node that gets the next generation.
+    #[must_use]
+    pub fn target(&self) -> Option<NodeId> {
+        match self.kind {
+            OperationKind::Move { to, .. } | OperationKind::Restore { to, .. } => Some(to),
+            OperationKind::Backup { .. } => None,
+        }
+    }
+
+    #[must_use]
+    pub fn store(&self) -> Option<&str> {
+        match &self.kind {
+            OperationKind::Move { .. } => None,
+            OperationKind::Backup { policy, .. } => Some(&policy.store),
+            OperationKind::Restore { store, .. } => Some(store),
+        }
+    }
+
+    #[must_use]
+    pub fn is_restore(&self) -> bool {
+        matches!(self.kind, OperationKind::Restore { .. })
+    }
+
+    #[must_use]
+    pub fn noun(&self) -> &'static str {
+        match self.kind {
+            OperationKind::Move { .. } => "move",
+            OperationKind::Backup { .. } => "backup",
+            OperationKind::Restore { .. } => "restore",
+        }
+    }
+
+    #[must_use]
+    pub fn has_volume(&self, name: &str) -> bool {
+        self.volumes.iter().any(|own| own == name)
+    }
+}
+
+impl OperationStep {
+    /// Returns the time after which the step fails. `Stop` also gets the grace period of its tasks.
+    pub(crate) fn timeout(self) -> Duration {
+        match self {
+            Self::Prepare => Duration::from_mins(30),
+            Self::Copy | Self::Upload => Duration::from_hours(24),
+            Self::Stop => Duration::from_mins(1),
+            Self::FinalCopy => Duration::from_mins(10),
+            Self::Done | Self::Failed => Duration::ZERO,
+        }
+    }
+}
+
+impl VolumeOperation {
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        !matches!(self.step, OperationStep::Done | OperationStep::Failed)
+    }
+
+    #[must_use]
+    pub fn holds_volumes(&self) -> bool {
+        matches!(self.step, OperationStep::Stop | OperationStep::FinalCopy)
+    }
+
+    /// Returns the node that reads the volumes.
+    #[must_use]
+    pub fn reader(&self) -> Option<NodeId> {
+        self.source.filter(|_| !self.spec.is_restore())
+    }
+
+    /// Returns whether the present step is a job of the leader's own host.
+    #[must_use]
+    pub fn runs_on_leader(&self) -> bool {
+        self.is_active()
+            && self.spec.target().is_none()
+            && (self.source.is_none() || self.step == OperationStep::Prepare)
+    }
+
+    /// Returns the tasks that may still use the volumes at their source.
+    pub fn tasks<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Task> {
+        self.source
+            .into_iter()
+            .flat_map(|node| tasks_with(state, node, &self.spec.volumes))
+    }
+
+    /// Returns the successors of the stopped tasks, in the slots in which none has been ready yet.
+    pub fn starting_tasks<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Task> {
+        self.stopped.iter().flat_map(move |(version, services)| {
+            let has_run = |task: &Task| {
+                task.fence.0 > version.0
+                    && (task.status.running_at.is_some()
+                        || task.status.state == TaskState::Complete)
+            };
+            services
+                .iter()
+                .flat_map(|id| state.tasks_of_service(*id))
+                .filter(move |task| {
+                    task.desired <= DesiredState::Running
+                        && volumes::of_task(state, task).any(|one| self.spec.has_volume(&one.name))
+                        && !state.tasks_of_slot(task.service_id, task.slot).any(has_run)
+                })
+        })
+    }
+
+    /// Returns false if a volume has got other data since the beginning.
+    pub(crate) fn is_current(&self, state: &State) -> bool {
+        self.spec
+            .volumes
+            .iter()
+            .zip(&self.markers)
+            .all(|(name, marker)| {
+                let volume = state.volumes().get(name);
+                volume.map(|volume| volume.marker()) == *marker
+                    && volume.and_then(|volume| volume.node) == self.source
+            })
+    }
+}
+
+/// Returns the tasks that have not terminated, and that one of the volumes keeps on the node.
+fn tasks_with<'a>(
+    state: &'a State,
+    node: NodeId,
+    names: &'a [String],
+) -> impl Iterator<Item = &'a Task> {
+    state.tasks_of_node(node).filter(move |task| {
+        task.holds_resources()
+            && volumes::of_task(state, task).any(|one| {
+                one.pinning != Pinning::Never && names.iter().any(|name| *name == one.name)
+            })
+    })
+}

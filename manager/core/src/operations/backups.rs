@@ -1,0 +1,285 @@
+//! The policies of backups, and the backups that are due.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use muster_types::{
+    backup::{BackupPolicy, LABEL_PREFIX},
+    id::{NodeId, OperationId},
+    mount::MountSource,
+    node::NodeState,
+    schedule::{DueRun, ScheduleCursor},
+    service::Service,
+    time::Timestamp,
+    volume::Pinning,
+};
+
+use super::{Maintenance, OperationKind, OperationSpec, VolumeOperation, moves};
+use crate::{
+    command::OperationCommand,
+    plan::IdSource,
+    stack::ClusterView,
+    state::{BackupRecord, BackupSubject, State},
+    volumes,
+};
+
+/// Minimum time between two checks of a repository. It is below a day, so each nightly backup has one.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_hours(23);
+/// Number of checks that together read a whole repository.
+pub const CHECK_PARTS: u32 = 28;
+/// Time after its due time at which a backup is overdue, unless the next due time comes first.
+const OVERDUE_AFTER: Duration = Duration::from_hours(1);
+/// The same for a backup that is in progress.
+const OVERDUE_IN_PROGRESS: Duration = Duration::from_hours(6);
+/// A clock that was set back by less repeats no run. After a larger step, the schedule follows it.
+const CLOCK_STEP_MAX: Duration = Duration::from_hours(3);
+
+/// A policy, and the service that has it.
+pub type Policies<'a> = BTreeMap<BackupSubject, (BackupPolicy, Option<&'a Service>)>;
+
+fn labels(service: &Service) -> impl Iterator<Item = (&String, &String)> {
+    service
+        .spec
+        .labels
+        .iter()
+        .filter(|(key, _)| key.starts_with(LABEL_PREFIX))
+}
+
+pub(crate) fn user_of_store<'a>(state: &'a State, store: &str) -> Option<&'a Service> {
+    state.services().find(|service| {
+        labels(service).any(|(key, value)| key.ends_with(".store") && value == store)
+    })
+}
+
+/// Returns the policies of all stores and pinned volumes. If several services have one for a volume, a service
+/// that writes to it and is no job comes first.
+#[must_use]
+pub fn policies(state: &State) -> Policies<'_> {
+    let mut found = Vec::new();
+    for service in state
+        .services()
+        .filter(|service| labels(service).next().is_some())
+    {
+        let slots = volumes::distinct_slots(service);
+        for mounted in slots.flat_map(|slot| volumes::of_slot(service, &service.template, slot)) {
+            if let MountSource::Volume { name, .. } = &mounted.mount.source
+                && mounted.pinning != Pinning::Never
+                && state
+                    .volumes()
+                    .get(&mounted.name)
+                    .is_some_and(|volume| volume.content.has_data())
+                && let Ok(Some(policy)) = BackupPolicy::from_labels(&service.spec.labels, name)
+            {
+                let rank = (
+                    service.run.is_some(),
+                    mounted.mount.read_only,
+                    &service.spec.name,
+                );
+                found.push((rank, mounted.name.into_owned(), policy, service));
+            }
+        }
+    }
+    found.sort_by_key(|(rank, ..)| *rank);
+    let mut policies = Policies::new();
+    for (_, name, policy, service) in found {
+        policies
+            .entry(BackupSubject::Volume(name))
+            .or_insert((policy, Some(service)));
+    }
+    for store in state.operations().stores.values() {
+        let policy = BackupPolicy {
+            store: store.name.clone(),
+            schedule: Some(store.schedule.clone()),
+            keep: store.keep.clone(),
+            ..BackupPolicy::default()
+        };
+        policies.insert(BackupSubject::State(store.name.clone()), (policy, None));
+    }
+    policies
+}
+
+/// Returns `None` unless the operation is a backup.
+#[must_use]
+pub fn subject(spec: &OperationSpec) -> Option<BackupSubject> {
+    let store = spec.store().filter(|_| !spec.is_restore())?;
+    Some(spec.volumes.first().cloned().map_or_else(
+        || BackupSubject::State(store.to_owned()),
+        BackupSubject::Volume,
+    ))
+}
+
+#[must_use]
+pub fn in_progress<'a>(state: &'a State, of: &BackupSubject) -> Option<&'a VolumeOperation> {
+    state
+        .operations()
+        .active
+        .iter()
+        .find(|one| subject(&one.spec).as_ref() == Some(of))
+}
+
+/// Returns the spec of a backup. `checks` reads the whole repository back.
+#[must_use]
+pub fn spec(
+    view: ClusterView<'_>,
+    id: OperationId,
+    subject: &BackupSubject,
+    policy: BackupPolicy,
+    run: Option<DueRun>,
+    checks: bool,
+) -> OperationSpec {
+    let record = view
+        .state
+        .operations()
+        .record(subject)
+        .cloned()
+        .unwrap_or_default();
+    let maintenance = if checks || record.is_damaged {
+        Maintenance::All
+    } else if record
+        .maintained_at
+        .is_some_and(|at| at + MAINTENANCE_INTERVAL <= view.now)
+    {
+        Maintenance::Part(record.checks_passed % CHECK_PARTS)
+    } else {
+        Maintenance::None
+    };
+    let volumes = match subject {
+        BackupSubject::State(_) => Vec::new(),
+        BackupSubject::Volume(name) => vec![name.clone()],
+    };
+    OperationSpec {
+        id,
+        volumes,
+        kind: OperationKind::Backup {
+            policy,
+            run,
+            maintenance,
+        },
+        bytes_per_second: 0,
+    }
+}
+
+/// Returns the first due time that no success has followed. It may lie ahead.
+#[must_use]
+pub fn awaited_since(record: &BackupRecord) -> Option<Timestamp> {
+    let next = record.cursor.as_ref()?.next;
+    Some(record.unmet.unwrap_or(next))
+}
+
+/// Returns whether the store lacks services that a backup in progress belongs to. A recovery from the store
+/// alone would then have the data, but not its service.
+pub(super) fn lacks_state(state: &State, store: &str) -> bool {
+    let record = state
+        .operations()
+        .record(&BackupSubject::State(store.to_owned()));
+    let Some((attempted_at, _)) = record.and_then(|record| record.attempt.as_ref()) else {
+        return true;
+    };
+    let mut active = state.operations().active.iter();
+    active.any(|one| {
+        one.reader().is_some() && one.spec.store() == Some(store) && one.started_at > *attempted_at
+    }) && (record.is_some_and(|record| record.failure.is_some())
+        || state
+            .services()
+            .any(|service| service.updated_at >= *attempted_at)
+        || state
+            .volumes()
+            .pinned()
+            .any(|volume| volume.created_at >= *attempted_at))
+}
+
+/// Returns the commands that follow the schedules. A node makes one scheduled backup at a time, and a run that
+/// cannot begin waits.
+pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationCommand> {
+    let ClusterView {
+        state,
+        liveness,
+        now,
+    } = view;
+    let (operations, policies) = (state.operations(), policies(state));
+    let mut busy: BTreeSet<NodeId> = operations
+        .active
+        .iter()
+        .filter_map(VolumeOperation::reader)
+        .collect();
+    let subjects: BTreeSet<_> = operations
+        .records()
+        .map(|(subject, _)| subject)
+        .chain(policies.keys().cloned())
+        .collect();
+    let cursor_of = |subject: &BackupSubject| operations.record(subject)?.cursor.as_ref();
+    let mut subjects = Vec::from_iter(subjects);
+    subjects.sort_by_key(|subject| cursor_of(subject).map(|cursor| cursor.next));
+    let mut commands = Vec::new();
+    for subject in subjects {
+        let (policy, cursor) = (
+            policies.get(&subject).map(|(policy, _)| policy),
+            cursor_of(&subject),
+        );
+        let schedule = policy.and_then(|policy| policy.schedule.as_ref());
+        let is_ahead = |cursor: &ScheduleCursor| {
+            ScheduleCursor::new(&cursor.schedule, now + CLOCK_STEP_MAX).next < cursor.next
+        };
+        if cursor.map(|cursor| &cursor.schedule) != schedule || cursor.is_some_and(is_ahead) {
+            let after = schedule.map(|schedule| ScheduleCursor::new(schedule, now));
+            commands.push(OperationCommand::SetCursor {
+                subject,
+                before: cursor.cloned(),
+                after,
+            });
+            continue;
+        }
+        let (Some(policy), Some(cursor)) = (policy, cursor) else {
+            continue;
+        };
+        let run = cursor.due(now);
+        let (node, is_needed) = match &subject {
+            BackupSubject::State(store) => (None, lacks_state(state, store)),
+            BackupSubject::Volume(name) => (
+                state.volumes().get(name).and_then(|volume| volume.node),
+                false,
+            ),
+        };
+        if run.is_some() || is_needed {
+            let id = OperationId::from_bits(ids.task_id().bits());
+            let spec = spec(view, id, &subject, policy.clone(), run, false);
+            if node
+                .is_none_or(|node| liveness.of(node) == NodeState::Ready && !busy.contains(&node))
+                && moves::check_beginning(state, &spec).is_ok()
+            {
+                busy.extend(node);
+                commands.push(OperationCommand::Begin(spec));
+                continue;
+            }
+        }
+        if becomes_overdue(view, &subject, cursor) {
+            commands.push(OperationCommand::NoteOverdue(subject));
+        }
+    }
+    commands
+}
+
+fn becomes_overdue(
+    view: ClusterView<'_>,
+    subject: &BackupSubject,
+    cursor: &ScheduleCursor,
+) -> bool {
+    let record = view
+        .state
+        .operations()
+        .record(subject)
+        .filter(|record| !record.is_overdue);
+    record
+        .and_then(awaited_since)
+        .is_some_and(|since| match in_progress(view.state, subject) {
+            Some(running) => running.started_at + OVERDUE_IN_PROGRESS <= view.now,
+            None => {
+                since <= view.now
+                    && (since + OVERDUE_AFTER)
+                        .min(ScheduleCursor::new(&cursor.schedule, since).next)
+                        <= view.now
+            }
+        })
+}

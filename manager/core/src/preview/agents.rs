@@ -1,0 +1,89 @@
+//! Ideal agents for a dry run. Each task reaches its desired state at once, and the tasks of jobs
+//! succeed. Nodes that are down or unknown do nothing.
+
+use std::collections::BTreeSet;
+
+use muster_types::{
+    assignment::TaskReport,
+    id::{NodeId, ServiceId},
+    node::NodeState,
+    task::{Task, TaskStatus},
+    task_state::{DesiredState, TaskState},
+    time::Timestamp,
+};
+
+use crate::{
+    liveness::Liveness,
+    plan::{DirtySet, PlanScope},
+    state::State,
+};
+
+/// Returns the dirty services, each with its dirty part.
+pub(super) fn scopes<'d>(state: &State, dirty: &'d DirtySet) -> Vec<(ServiceId, &'d PlanScope)> {
+    match dirty {
+        DirtySet::Everything => {
+            let all: BTreeSet<_> = state.service_ids().collect();
+            all.into_iter().map(|id| (id, &PlanScope::Whole)).collect()
+        }
+        DirtySet::Services(services) => services.iter().map(|(id, part)| (*id, part)).collect(),
+    }
+}
+
+/// Returns the reports about the tasks in `planned` that have not reached their desired state.
+pub(super) fn reports(
+    state: &State,
+    liveness: &Liveness,
+    planned: &DirtySet,
+    now: Timestamp,
+) -> Vec<(NodeId, TaskReport)> {
+    let report = |task: &Task| {
+        let node = task.node_id;
+        let node = node.filter(|node| liveness.of(*node) == NodeState::Ready)?;
+        let report = TaskReport {
+            task_id: task.id,
+            fence: task.fence,
+            status: next_status(state, task, now)?,
+        };
+        Some((node, report))
+    };
+    let mut reports = Vec::new();
+    for (id, part) in scopes(state, planned) {
+        match part {
+            PlanScope::Whole => reports.extend(state.tasks_of_service(id).filter_map(report)),
+            PlanScope::Slots(slots) => {
+                let tasks = slots.iter().flat_map(|slot| state.tasks_of_slot(id, *slot));
+                reports.extend(tasks.filter_map(report));
+            }
+        }
+    }
+    reports
+}
+
+/// Returns whether the task's next report is its success.
+pub(super) fn completes(state: &State, task: &Task) -> bool {
+    let service = state.service(task.service_id);
+    task.is_active()
+        && task.desired == DesiredState::Running
+        && service.is_some_and(|service| service.spec.mode.is_job())
+}
+
+fn next_status(state: &State, task: &Task, now: Timestamp) -> Option<TaskStatus> {
+    let present = &task.status;
+    let next = match task.desired {
+        _ if present.state.is_final() => present.state,
+        DesiredState::Ready => present.state.max(TaskState::Ready),
+        DesiredState::Running if completes(state, task) => TaskState::Complete,
+        DesiredState::Running => TaskState::Running,
+        DesiredState::Shutdown | DesiredState::Remove => TaskState::Shutdown,
+    };
+    let removed = present.removed || task.desired == DesiredState::Remove;
+    let has_run = matches!(next, TaskState::Running | TaskState::Complete);
+    (next != present.state || removed != present.removed).then(|| TaskStatus {
+        running_at: present.running_at.or(has_run.then_some(now)),
+        exit_code: present
+            .exit_code
+            .or((next == TaskState::Complete).then_some(0)),
+        removed,
+        ..TaskStatus::new(next, now, "")
+    })
+}

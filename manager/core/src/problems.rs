@@ -1,0 +1,200 @@
+//! Lists the problems of a cluster from its state and from what the leader has in memory.
+//!
+//! The API calls [`list`] for each request. Nothing is remembered between two calls, so a state
+//! counts as a problem when the times in its rows show that it has lasted. The time of a call is
+//! linear in the size of the state.
+
+mod nodes;
+mod services;
+
+use std::collections::BTreeMap;
+
+use muster_types::{
+    endpoint::ClosedPort,
+    id::NodeId,
+    node::Availability,
+    problem::{Problem, ProblemCause, SubjectKind},
+    service::STACK_LABEL,
+    stack::{RevisionStatus, Stack},
+    time::Timestamp,
+    waiting::VolumeObstacle,
+};
+
+use crate::{
+    liveness::Liveness,
+    operations::backups,
+    progress::Down,
+    state::{BackupSubject, State},
+    volumes,
+};
+
+pub use services::START_MAX;
+
+/// What the leader knows besides the replicated state.
+#[derive(Clone, Copy, Debug)]
+pub struct LeaderFacts<'a> {
+    pub now: Timestamp,
+    pub liveness: &'a Liveness,
+    /// The managers that have a vote.
+    pub voters: &'a BTreeMap<NodeId, ManagerHealth>,
+    pub closed_ports: &'a BTreeMap<NodeId, Vec<ClosedPort>>,
+    pub routes: &'a muster_types::route::table::RouteTable,
+    /// The name by which commands find each node of the state.
+    pub node_names: &'a BTreeMap<NodeId, String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ManagerHealth {
+    Working,
+    Unreachable,
+    DiskFull,
+}
+
+/// Returns all problems in order of their subjects, one for each cause.
+#[must_use]
+pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
+    let down: Down = facts.liveness.all_down().map(|(node, _)| node).collect();
+    let mut problems = nodes::problems(state, facts, &down);
+    problems.extend(services::problems(state, facts, &down));
+    problems.retain(|problem| !is_part_of_deployment(state, problem));
+    problems.extend(state.stacks().filter_map(of_stack));
+    problems.extend(of_volumes(state, facts, &down));
+    problems.extend(of_backups(state));
+    problems.extend(crate::routing::problems(state, facts));
+    problems.sort_by(|one, other| one.subject.cmp(&other.subject));
+    problems
+}
+
+/// A failed deployment is a problem until the next deployment or rollback.
+fn of_stack(stack: &Stack) -> Option<Problem> {
+    let latest = stack.latest()?;
+    let (revision, detail) = (latest.number, latest.failure.as_ref()?.summary());
+    let cause = match latest.status {
+        RevisionStatus::Failed if stack.is_rolling_back() => {
+            ProblemCause::RollbackFailed { revision, detail }
+        }
+        RevisionStatus::Failed => ProblemCause::DeploymentFailed { revision, detail },
+        RevisionStatus::RolledBack => ProblemCause::DeploymentRolledBack { revision, detail },
+        RevisionStatus::RollbackFailed => ProblemCause::RollbackFailed { revision, detail },
+        RevisionStatus::Deploying
+        | RevisionStatus::Deployed
+        | RevisionStatus::RollingBack
+        | RevisionStatus::Cancelled => return None,
+    };
+    Some(Problem {
+        stack: Some(stack.name.clone()),
+        since: Some(latest.created_at),
+        ..Problem::new(SubjectKind::Stack, stack.name.clone(), cause)
+    })
+}
+
+/// Returns whether the problem is the rollback of a service that its stack's latest revision reports, or has
+/// superseded.
+fn is_part_of_deployment(state: &State, problem: &Problem) -> bool {
+    let stack = problem
+        .stack
+        .as_deref()
+        .and_then(|stack| state.stack(stack));
+    matches!(problem.cause, ProblemCause::RolledBack { .. })
+        && stack.and_then(Stack::latest).is_some_and(|latest| {
+            let failed = latest.failure.as_ref().map(|failure| &failure.name);
+            failed == Some(&problem.subject.name) || problem.since <= Some(latest.created_at)
+        })
+}
+
+fn of_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Problem> {
+    let mut users = volumes::users(state);
+    for volume in state.volumes().pinned() {
+        users.entry(volume.name.as_str().into()).or_default();
+    }
+    let problems = users.iter().filter_map(|(name, users)| {
+        let pinned = state.volumes().get(name);
+        let (cause, since) = match volumes::obstacle(state, down, facts.node_names, name, users)? {
+            VolumeObstacle::Node { node, .. } => {
+                let id = pinned.and_then(|volume| volume.node);
+                let host = id.and_then(|id| state.node(id));
+                let is_drained =
+                    host.is_some_and(|host| host.spec.availability == Availability::Drain);
+                // This is planned maintenance.
+                if is_drained && !users.tasks.iter().any(|task| task.is_active()) {
+                    return None;
+                }
+                let since = host.and_then(|host| nodes::down_since(host, facts));
+                (ProblemCause::VolumeNodeDown { node }, since)
+            }
+            VolumeObstacle::NodeRemoved { node } => {
+                (ProblemCause::VolumeNodeRemoved { node }, None)
+            }
+            VolumeObstacle::Missing { node } => (ProblemCause::VolumeMissing { node }, None),
+            VolumeObstacle::Copies { nodes } => (ProblemCause::VolumeConflict { nodes }, None),
+            // These are obstacles of a task, not of the volume.
+            VolumeObstacle::Split { .. }
+            | VolumeObstacle::Writer { .. }
+            | VolumeObstacle::Held
+            | VolumeObstacle::Unconfirmed => return None,
+        };
+        let services = users
+            .services
+            .iter()
+            .filter_map(|name| state.service_named(name));
+        let mut labels = pinned
+            .map(|volume| &volume.labels)
+            .into_iter()
+            .chain(services.map(|service| &service.spec.labels));
+        Some(Problem {
+            stack: labels.find_map(|labels| labels.get(STACK_LABEL)).cloned(),
+            since,
+            ..Problem::new(SubjectKind::Volume, name.to_string(), cause)
+        })
+    });
+    problems.collect()
+}
+
+fn of_backups(state: &State) -> Vec<Problem> {
+    let policies = backups::policies(state);
+    let problems = state
+        .operations()
+        .records()
+        .filter_map(|(subject, record)| {
+            let (cause, since) = match (&record.failure, record.attempt.clone()) {
+                (Some(failure), Some((at, store))) => (
+                    ProblemCause::BackupFailed {
+                        store,
+                        detail: failure.to_string(),
+                    },
+                    Some(at),
+                ),
+                (_, _) => {
+                    let (policy, _) = policies.get(&subject).filter(|_| record.is_overdue)?;
+                    (
+                        ProblemCause::BackupOverdue {
+                            store: policy.store.clone(),
+                        },
+                        backups::awaited_since(record),
+                    )
+                }
+            };
+            let (kind, name) = match subject {
+                BackupSubject::State(_) => (SubjectKind::Cluster, String::new()),
+                BackupSubject::Volume(name) => (SubjectKind::Volume, name),
+            };
+            let stack = state
+                .volumes()
+                .get(&name)
+                .and_then(|volume| volume.labels.get(STACK_LABEL))
+                .cloned();
+            Some(Problem {
+                stack,
+                since,
+                ..Problem::new(kind, name, cause)
+            })
+        });
+    problems.collect()
+}
+
+impl LeaderFacts<'_> {
+    fn node_name(&self, node: NodeId) -> String {
+        let name = self.node_names.get(&node);
+        name.map_or_else(|| node.to_string(), Clone::clone)
+    }
+}

@@ -1,0 +1,250 @@
+//! Problems of services: their slots, their rollouts and their published ports.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use muster_types::{
+    endpoint::{ClosedPort, PublishMode},
+    problem::{Problem, ProblemCause, SubjectKind},
+    progress::SlotPhase,
+    restart::RestartPolicy,
+    rollout::{PauseReason, RolloutFailure, RolloutState},
+    service::{STACK_LABEL, Service},
+    task::Task,
+    task_state::TaskState,
+    time::Timestamp,
+};
+
+use super::LeaderFacts;
+use crate::{
+    plan::{schedule, words},
+    progress::{
+        BLOCKED_MAX, Down, FAILURES_MAX, GIVEN_UP_AFTER,
+        slots::{self, SlotTasks, VersionFilter},
+        task::failures_in_a_row,
+    },
+    state::State,
+};
+
+/// Time for which a task may stay in one step of its start. Most images are pulled, and most health
+/// checks pass, within it.
+pub const START_MAX: Duration = Duration::from_secs(120);
+
+/// A cause, and its start if that is known.
+type Finding = (ProblemCause, Option<Timestamp>);
+
+/// Closed ports by their number, each with the names of the nodes where it is closed.
+type PortIndex<'a> = BTreeMap<u16, Vec<(&'a ClosedPort, Vec<String>)>>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum SlotFault {
+    Unplaced,
+    Crashing,
+    Unhealthy,
+    GivenUp,
+    Late,
+}
+
+pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Problem> {
+    let ports = port_index(facts, down);
+    let of_service = |service: &Service| {
+        let tasks: Vec<&Task> = state.tasks_of_service(service.id).collect();
+        // A slot in which any version serves is no problem.
+        let slots = slots::of(service, &tasks, down, VersionFilter::Any);
+        let mut findings = of_slots(service, &slots, facts.now);
+        if slots.is_empty() {
+            findings.extend(without_node(state, facts, service));
+        }
+        findings.extend(rollout(service));
+        findings.extend(closed_ports(service, &ports));
+        let problems = findings.into_iter().map(|(cause, since)| Problem {
+            stack: service.spec.labels.get(STACK_LABEL).cloned(),
+            since,
+            ..Problem::new(SubjectKind::Service, &service.spec.name, cause)
+        });
+        problems.collect::<Vec<_>>()
+    };
+    state.services().flat_map(of_service).collect()
+}
+
+/// Returns one finding for each fault, with the detail of its newest task. Slots without a node have
+/// one for each of the planner's reasons.
+fn of_slots(service: &Service, slots: &[SlotTasks<'_>], now: Timestamp) -> Vec<Finding> {
+    let mut groups: BTreeMap<(SlotFault, Option<String>), Vec<&SlotTasks<'_>>> = BTreeMap::new();
+    for slot in slots {
+        if let Some(fault) = fault(service, slot, now) {
+            let reason = slot
+                .task
+                .filter(|_| fault == SlotFault::Unplaced)
+                .map(|task| {
+                    let waiting = task.waiting.as_ref();
+                    waiting.map_or_else(|| "the node is down".to_owned(), ToString::to_string)
+                });
+            groups.entry((fault, reason)).or_default().push(slot);
+        }
+    }
+    let finding = |((fault, reason), slots): ((SlotFault, Option<String>), Vec<&SlotTasks<'_>>)| {
+        let name = |slot: &&SlotTasks<'_>| format!("{}.{}", service.spec.name, slot.slot);
+        let tasks = slots.iter().map(name).collect();
+        let evidence = slots.iter().filter_map(|slot| match fault {
+            SlotFault::Crashing | SlotFault::Unhealthy => slot.last_failure,
+            SlotFault::Unplaced | SlotFault::GivenUp | SlotFault::Late => slot.task,
+        });
+        let newest = evidence
+            .clone()
+            .max_by_key(|task| (task.created_at, task.id));
+        let detail = reason
+            .or_else(|| newest.map(words::cause))
+            .unwrap_or_default();
+        // The row of a task on a lost node does not say when the node was lost.
+        let since = evidence
+            .filter(|task| task.status.state != TaskState::Running)
+            .map(|task| task.status.at)
+            .min();
+        match fault {
+            SlotFault::Unplaced => (ProblemCause::TasksUnplaced { tasks, detail }, since),
+            // The first failures of a loop may have left the history.
+            SlotFault::Crashing => (ProblemCause::CrashLoop { tasks, detail }, None),
+            SlotFault::Unhealthy => (ProblemCause::TasksUnhealthy { tasks, detail }, None),
+            SlotFault::GivenUp if service.run.is_some() => {
+                (ProblemCause::JobFailed { tasks, detail }, since)
+            }
+            SlotFault::GivenUp => (ProblemCause::TasksGivenUp { tasks, detail }, since),
+            SlotFault::Late => (ProblemCause::ReplicasMissing { tasks, detail }, since),
+        }
+    };
+    groups.into_iter().map(finding).collect()
+}
+
+fn fault(service: &Service, slot: &SlotTasks<'_>, now: Timestamp) -> Option<SlotFault> {
+    let changed_at = slot.task.map_or(service.updated_at, |task| {
+        task.created_at.max(task.status.at)
+    });
+    let lasted = now.since(changed_at);
+    // A job takes as long as it takes, and a rollout has its own deadline.
+    let rollout = service.rollout.as_ref();
+    let is_busy = service.run.is_some() || rollout.is_some_and(|rollout| rollout.state.is_moving());
+    let late = |lasted: Duration| (!is_busy && lasted >= START_MAX).then_some(SlotFault::Late);
+    match slot.phase {
+        SlotPhase::Complete => None,
+        SlotPhase::Blocked => (lasted >= BLOCKED_MAX).then_some(SlotFault::Unplaced),
+        SlotPhase::GivenUp if lasted >= GIVEN_UP_AFTER => Some(SlotFault::GivenUp),
+        SlotPhase::Running | SlotPhase::Restarting if is_periodic(slot) => None,
+        SlotPhase::Underway if is_periodic(slot) => {
+            // The delay is not part of the start.
+            let due = slot.task.and_then(|task| task.start_after);
+            late(due.map_or(lasted, |due| now.since(due.max(changed_at))))
+        }
+        // A slot is also given up between the report of a failure and the planner's next entry.
+        SlotPhase::Running | SlotPhase::GivenUp => crash_loop(slot, now),
+        SlotPhase::Missing | SlotPhase::Underway | SlotPhase::Restarting => {
+            crash_loop(slot, now).or(late(lasted))
+        }
+    }
+}
+
+/// Returns whether the slot's tasks succeed and are repeated after a delay that the user has chosen.
+fn is_periodic(slot: &SlotTasks<'_>) -> bool {
+    slot.last_failure.is_some_and(|task| {
+        task.status.state == TaskState::Complete && task.template.spec.restart.delay.is_some()
+    })
+}
+
+/// A loop lasts until a task has run for long enough that the planner forgets the failures.
+fn crash_loop(slot: &SlotTasks<'_>, now: Timestamp) -> Option<SlotFault> {
+    let task = slot.task?;
+    let ran_until = if task.status.state == TaskState::Running {
+        now
+    } else {
+        task.status.at
+    };
+    let ran_for = ran_until.since(task.status.running_at.unwrap_or(task.status.at));
+    let is_stable = ran_for >= RestartPolicy::STABLE_AFTER;
+    if is_stable || failures_in_a_row(task) < FAILURES_MAX {
+        return None;
+    }
+    let evidence = slot
+        .last_failure
+        .and_then(|failed| failed.status.evidence.as_deref());
+    Some(
+        if evidence.is_some_and(|evidence| evidence.health.is_some()) {
+            SlotFault::Unhealthy
+        } else {
+            SlotFault::Crashing
+        },
+    )
+}
+
+fn without_node(state: &State, facts: &LeaderFacts<'_>, service: &Service) -> Option<Finding> {
+    if !service.spec.mode.is_global() || facts.now.since(service.updated_at) < BLOCKED_MAX {
+        return None;
+    }
+    let detail = schedule::none_eligible(state, facts.liveness, service)?.to_string();
+    Some((ProblemCause::NoEligibleNode { detail }, None))
+}
+
+fn rollout(service: &Service) -> Option<Finding> {
+    let rollout = service.rollout.as_deref()?;
+    let detail = |failure: Option<&RolloutFailure>| match failure {
+        Some(failure) => format!("{}.{}: {}", service.spec.name, failure.slot, failure.error),
+        None => rollout.message.clone(),
+    };
+    match (rollout.state, rollout.hold) {
+        (RolloutState::Updating | RolloutState::RollbackStarted | RolloutState::Completed, _) => {
+            None
+        }
+        (RolloutState::Paused | RolloutState::RollbackPaused, hold) => Some(match hold {
+            Some(PauseReason::ByHand) => (ProblemCause::RolloutPaused, None),
+            Some(PauseReason::Canary) => (ProblemCause::CanaryWaiting, None),
+            Some(PauseReason::Failure) | None => {
+                let failure = rollout.failures.last();
+                let detail = detail(failure);
+                (
+                    ProblemCause::RolloutFailed { detail },
+                    failure.map(|failure| failure.at),
+                )
+            }
+        }),
+        // Only the planner's rollback leaves no previous spec. The next change sets one again.
+        (RolloutState::RollbackCompleted, _) => service.previous.is_none().then(|| {
+            let detail = detail(rollout.failures.first());
+            (
+                ProblemCause::RolledBack { detail },
+                Some(rollout.started_at),
+            )
+        }),
+    }
+}
+
+fn port_index<'a>(facts: &LeaderFacts<'a>, down: &Down) -> PortIndex<'a> {
+    let mut index = PortIndex::new();
+    for (node, ports) in facts.closed_ports {
+        let Some(name) = facts.node_names.get(node).filter(|_| !down.contains(node)) else {
+            continue;
+        };
+        for port in ports {
+            let groups = index.entry(port.port).or_default();
+            match groups.iter_mut().find(|(known, _)| *known == port) {
+                Some((_, nodes)) => nodes.push(name.clone()),
+                None => groups.push((port, vec![name.clone()])),
+            }
+        }
+    }
+    index
+}
+
+fn closed_ports(service: &Service, index: &PortIndex<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for own in service
+        .ports
+        .iter()
+        .filter(|own| own.mode == PublishMode::Ingress)
+    {
+        for (port, nodes) in index.get(&own.published).into_iter().flatten() {
+            if port.protocol == own.protocol {
+                let (port, nodes) = ((*port).clone(), nodes.clone());
+                findings.push((ProblemCause::PortClosed { port, nodes }, None));
+            }
+        }
+    }
+    findings
+}

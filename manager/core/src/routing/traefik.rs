@@ -1,0 +1,302 @@
+//! Reads routes from the labels of Traefik 2 and 3. An unknown option could be the password check, so it closes its route.
+
+mod middleware;
+mod rule;
+
+use std::collections::BTreeMap;
+
+use muster_types::{
+    parse::{self, QuotedInput},
+    route::{
+        BackendProtocol, TlsMode,
+        table::{Middleware, PathMatch, RouteRule},
+    },
+};
+
+type Labels = BTreeMap<String, String>;
+/// The options of one router, service or middleware. Their names are in lower case.
+type Options<'a> = BTreeMap<String, &'a str>;
+
+/// Returns the objects below `traefik.http.KIND` by name.
+fn objects<'a>(labels: &'a Labels, kind: &str) -> BTreeMap<String, Options<'a>> {
+    let (prefix, mut objects) = (
+        format!("traefik.http.{kind}."),
+        BTreeMap::<String, Options<'a>>::new(),
+    );
+    for (key, value) in labels {
+        if let Some((name, option)) = key
+            .to_ascii_lowercase()
+            .strip_prefix(&prefix)
+            .and_then(|rest| rest.split_once('.'))
+        {
+            objects
+                .entry(name.to_owned())
+                .or_default()
+                .insert(option.to_owned(), value.trim());
+        }
+    }
+    objects
+}
+
+fn list(value: &str) -> impl Iterator<Item = &str> {
+    value
+        .split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+}
+
+fn is_on(value: &str) -> bool {
+    parse::truth(value) == Ok(true)
+}
+
+/// Removes the provider that labels have.
+fn local_name(name: &str) -> String {
+    name.trim_end_matches("@docker")
+        .trim_end_matches("@swarm")
+        .to_ascii_lowercase()
+}
+
+fn unsupported(option: &str) -> String {
+    format!(
+        "muster does not support the option {} or its value",
+        QuotedInput(option)
+    )
+}
+
+/// The middlewares of all services, because a router may use those of another one.
+pub(super) struct Middlewares(BTreeMap<String, Result<Vec<Middleware>, String>>);
+
+impl Middlewares {
+    pub(super) fn of<'a>(services: impl Iterator<Item = &'a Labels>) -> Self {
+        let mut all = BTreeMap::new();
+        for (name, options) in services.flat_map(|labels| objects(labels, "middlewares")) {
+            let read = middleware::read(&options);
+            let known = all.entry(name).or_insert_with(|| read.clone());
+            if *known != read {
+                *known = Err("two services define it differently".to_owned());
+            }
+        }
+        Self(all)
+    }
+}
+
+pub(super) fn rules(labels: &Labels, middlewares: &Middlewares) -> Vec<RouteRule> {
+    let (routers, services, mut rules) = (
+        objects(labels, "routers"),
+        objects(labels, "services"),
+        Vec::new(),
+    );
+    let nowhere = |why: String| RouteRule {
+        matching: PathMatch::Never,
+        tls: TlsMode::Off,
+        closed: Some(why),
+        ..RouteRule::default()
+    };
+    if labels
+        .keys()
+        .any(|key| key.starts_with("traefik.tcp.") || key.starts_with("traefik.udp."))
+    {
+        rules.push(nowhere(
+            "muster does not support routers for TCP and UDP, which need a published port"
+                .to_owned(),
+        ));
+    } else if routers.is_empty() && objects(labels, "middlewares").is_empty() {
+        rules.push(nowhere("there is no label traefik.http.routers.NAME.rule, and muster reads no labels of Traefik 1".to_owned()));
+    }
+    for (name, router) in &routers {
+        let text = router.get("rule").copied().unwrap_or_default();
+        let mut base = RouteRule {
+            priority: i64::try_from(text.len()).unwrap_or_default(),
+            ..RouteRule::default()
+        };
+        let (matchers, rule_error) = rule::parse(text);
+        let read = read_router(router, middlewares, &mut base)
+            .and_then(|()| read_service(router, &services, &mut base));
+        base.closed = rule_error
+            .or(read.err())
+            .map(|why| format!("router {}: {why}", QuotedInput(name)));
+        if matchers.is_empty() {
+            rules.extend(base.closed.clone().map(nowhere));
+        }
+        rules.extend(matchers.into_iter().map(|matcher| RouteRule {
+            host: matcher.host,
+            path: matcher.path,
+            matching: if matcher.is_exact {
+                PathMatch::Exact
+            } else {
+                PathMatch::Prefix
+            },
+            ..base.clone()
+        }));
+    }
+    rules
+}
+
+fn read_router(
+    router: &Options<'_>,
+    middlewares: &Middlewares,
+    rule: &mut RouteRule,
+) -> Result<(), String> {
+    let has_tls = router
+        .iter()
+        .any(|(option, value)| option.starts_with("tls.") || option == "tls" && is_on(value));
+    let (plain, secure): (Vec<_>, Vec<_>) = list(router.get("entrypoints").unwrap_or(&""))
+        .partition(|name| matches!(*name, "web" | "http"));
+    rule.tls = if has_tls || !secure.is_empty() {
+        TlsMode::Auto
+    } else {
+        TlsMode::Off
+    };
+    rule.is_https_only = has_tls || plain.is_empty() && !secure.is_empty();
+    match router.get("priority").map(|value| value.parse()) {
+        None | Some(Ok(0)) => {}
+        Some(priority) => rule.priority = priority.map_err(|_| unsupported("priority"))?,
+    }
+    const KNOWN: [&str; 7] = [
+        "rule",
+        "entrypoints",
+        "tls",
+        "tls.certresolver",
+        "middlewares",
+        "service",
+        "priority",
+    ];
+    if let Some(option) = router
+        .keys()
+        .find(|option| !KNOWN.contains(&option.as_str()))
+    {
+        return Err(unsupported(option));
+    }
+    for name in list(router.get("middlewares").unwrap_or(&"")) {
+        let found = middlewares
+            .0
+            .get(&local_name(name))
+            .cloned()
+            .unwrap_or_else(|| Err("it is not defined in labels".to_owned()));
+        rule.middlewares
+            .extend(found.map_err(|why| format!("middleware {}: {why}", QuotedInput(name)))?);
+    }
+    Ok(())
+}
+
+fn read_service(
+    router: &Options<'_>,
+    services: &BTreeMap<String, Options<'_>>,
+    rule: &mut RouteRule,
+) -> Result<(), String> {
+    const NO_PORT: &str = "it needs one label traefik.http.services.NAME.loadbalancer.server.port";
+    let service = match router.get("service") {
+        Some(name) => services.get(&local_name(name)).ok_or_else(|| {
+            format!(
+                "its service {} is not defined in the same labels",
+                QuotedInput(name)
+            )
+        })?,
+        None => services
+            .values()
+            .next()
+            .filter(|_| services.len() == 1)
+            .ok_or(NO_PORT)?,
+    };
+    for (option, value) in service {
+        match (
+            option.strip_prefix("loadbalancer.").unwrap_or_default(),
+            *value,
+        ) {
+            ("server.port", _) => rule.port = value.parse().map_err(|_| unsupported(option))?,
+            ("server.scheme", "h2c") => rule.protocol = BackendProtocol::H2c,
+            ("server.scheme", "http") => {}
+            ("passhostheader", _) if is_on(value) => {}
+            ("sticky" | "sticky.cookie", _) => rule.sticky = is_on(value),
+            (_, _) => return Err(unsupported(option)),
+        }
+    }
+    if rule.port == 0 {
+        Err(NO_PORT.to_owned())
+    } else {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(lines: &[&str]) -> Vec<RouteRule> {
+        let lines = [
+            "services.s.loadbalancer.server.port=80",
+            "routers.r.rule=Host(`a.test`)",
+        ]
+        .iter()
+        .chain(lines);
+        let labels = lines
+            .filter_map(|line| line.split_once('='))
+            .map(|(key, value)| (format!("traefik.http.{key}"), value.to_owned()))
+            .collect();
+        rules(&labels, &Middlewares::of([&labels].into_iter()))
+    }
+
+    #[test]
+    fn a_router_gives_a_rule_for_each_alternative() {
+        let rules = read(&[
+            "routers.r.rule=(Host(`A.test`) || Host(`b.test`)) && PathPrefix(`/api`)",
+            "routers.r.entryPoints=websecure",
+            "routers.r.middlewares=m@swarm",
+            "middlewares.m.stripPrefix.prefixes=/api",
+        ]);
+        assert_eq!(
+            rules.iter().map(RouteRule::name).collect::<Vec<_>>(),
+            ["a.test/api", "b.test/api"]
+        );
+        assert_eq!(
+            rules[0].middlewares,
+            [Middleware::StripPrefix(vec!["/api".to_owned()])]
+        );
+        assert_eq!(
+            (rules[0].port, rules[0].is_https_only, &rules[0].closed),
+            (80, true, &None)
+        );
+    }
+
+    #[test]
+    fn what_is_unknown_closes_the_route_and_keeps_its_place() {
+        for (lines, named) in [
+            (&["routers.r.middlewares=auth@file"][..], "auth@file"),
+            (
+                &[
+                    "routers.r.middlewares=m",
+                    "middlewares.m.forwardauth.address=x",
+                ],
+                "forwardauth",
+            ),
+            (
+                &[
+                    "routers.r.middlewares=m",
+                    "middlewares.m.basicauth.removeheader=true",
+                ],
+                "no user",
+            ),
+            (
+                &["routers.r.rule=Host(`a.test`) && Method(`GET`)"],
+                "Method",
+            ),
+            (&["routers.r.rule=Host(`a.test`) && !Path(`/a`)"], "!"),
+            (&["routers.r.tls.options=mtls"], "tls.options"),
+            (&["routers.r.service=api@internal"], "api@internal"),
+        ] {
+            let rules = read(lines);
+            assert!(
+                rules[0].name() == "a.test" && rules[0].closed.as_ref().unwrap().contains(named),
+                "{rules:?}"
+            );
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_rule_is_served_or_explained(rule in r"(Host\(`a`\)|Path\(`/b`,`/`\)|PathPrefix|&&|\|\||[()!`, ]|\PC){0,12}") {
+            let rules = read(&[&format!("routers.r.rule={rule}")]);
+            proptest::prop_assert!(!rules.is_empty() && rules.iter().all(|rule| rule.matching != PathMatch::Never || rule.closed.is_some()));
+        }
+    }
+}

@@ -1,0 +1,315 @@
+//! The order in which a deployment changes its services.
+//!
+//! A service follows its dependencies. It also follows a service that gives up a port, a name in a network
+//! or a volume that it takes. If that service is not in the release, it is removed first.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use muster_types::{
+    endpoint::{PortConfig, Protocol, PublishMode},
+    mount::MountSource,
+    service::{Service, ServiceSpec},
+    stack::{Release, owner},
+    volume::Pinning,
+};
+
+use super::{Conflict, PlanNote};
+use crate::{plan::addresses, state::State};
+
+/// Something that passes from one service to another.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Claim {
+    Port(Protocol, u16),
+    Name { network: String, name: String },
+    Volume(String),
+    Route(String),
+}
+
+impl Claim {
+    pub(super) fn noun(&self) -> &'static str {
+        match self {
+            Claim::Port(..) => "port",
+            Claim::Name { .. } => "name",
+            Claim::Volume(_) => "volume",
+            Claim::Route(_) => "route",
+        }
+    }
+
+    pub(super) fn verb(&self) -> &'static str {
+        match self {
+            Claim::Port(..) => "published by",
+            Claim::Name { .. } | Claim::Volume(_) | Claim::Route(_) => "used by",
+        }
+    }
+}
+
+impl fmt::Display for Claim {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Claim::Port(protocol, number) => write!(out, "port {number}/{protocol}"),
+            Claim::Name { network, name } => write!(out, "the name {name} in network {network}"),
+            Claim::Volume(name) => write!(out, "volume {name}"),
+            Claim::Route(name) => write!(out, "the route {name}"),
+        }
+    }
+}
+
+/// Whether the cluster lets a second service have the same claim. Host ports and volumes are shared, but two
+/// tasks that have one still get in each other's way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Sharing {
+    Exclusive,
+    Shared,
+    /// The ports of all routes.
+    AmongRoutes,
+}
+
+fn claims(state: &State, spec: &ServiceSpec, ports: &[PortConfig]) -> BTreeMap<Claim, Sharing> {
+    let mut claims = BTreeMap::new();
+    claims.extend(
+        spec.endpoint
+            .routes
+            .iter()
+            .map(|route| (Claim::Route(route.name()), Sharing::Exclusive)),
+    );
+    let settings = &state.routing().settings;
+    if crate::routing::has_routes(settings, spec) {
+        claims.extend(
+            settings
+                .proxy
+                .ports()
+                .map(|port| (Claim::Port(Protocol::Tcp, port), Sharing::AmongRoutes)),
+        );
+    }
+    for port in ports.iter().filter(|port| port.published != 0) {
+        let sharing = match port.mode {
+            PublishMode::Ingress => Sharing::Exclusive,
+            PublishMode::Host => Sharing::Shared,
+        };
+        claims.insert(Claim::Port(port.protocol, port.published), sharing);
+    }
+    for attachment in &spec.task.networks {
+        for name in addresses::reserved_names(spec, attachment, true) {
+            let (network, name) = (attachment.network.clone(), name.to_ascii_lowercase());
+            claims.insert(Claim::Name { network, name }, Sharing::Exclusive);
+        }
+    }
+    for mount in &spec.task.container.mounts {
+        if let MountSource::Volume { name, .. } = &mount.source
+            && mount.is_exclusive()
+            && Pinning::of(mount, spec.mode) != Some(Pinning::Never)
+            && !name.is_empty()
+        {
+            claims.insert(Claim::Volume(name.clone()), Sharing::Shared);
+        }
+    }
+    claims
+}
+
+/// For each service, those that come before it.
+type Edges<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+
+#[derive(Debug, Default)]
+pub(super) struct ServiceOrder<'a> {
+    /// The services of the release, each after those in its set.
+    pub(super) services: Vec<(&'a str, BTreeSet<&'a str>)>,
+    /// Services outside the release that hold a claim of one inside.
+    pub(super) vacated: BTreeSet<&'a str>,
+    pub(super) conflicts: Vec<Conflict>,
+    pub(super) notes: Vec<PlanNote>,
+}
+
+/// A claim that one service of the release gives up and another one takes.
+struct Handover<'a> {
+    claim: Claim,
+    sharing: Sharing,
+    from: &'a str,
+    to: &'a str,
+}
+
+impl Handover<'_> {
+    /// The scheduler keeps two tasks with one host port apart by itself. Nothing else keeps two writers of a
+    /// volume apart.
+    fn is_required(&self) -> bool {
+        self.sharing == Sharing::Exclusive || matches!(self.claim, Claim::Volume(_))
+    }
+}
+
+/// `leftovers` are the services that stay in the release only because the request does not prune.
+pub(super) fn order<'a>(
+    state: &'a State,
+    stack: &str,
+    release: &'a Release,
+    leftovers: &BTreeSet<&str>,
+    is_rollback: bool,
+) -> ServiceOrder<'a> {
+    let mut order = ServiceOrder::default();
+    let handovers = handovers(state, stack, release, leftovers, &mut order);
+    let edges = |with_dependencies: bool, with_host_ports: bool| {
+        let mut edges = Edges::new();
+        for (name, service) in &release.services {
+            let known = service.depends_on.iter().map(String::as_str);
+            let known = known.filter(|on| with_dependencies && release.services.contains_key(*on));
+            edges.insert(name, known.collect());
+        }
+        for one in &handovers {
+            if with_host_ports || one.is_required() {
+                edges.entry(one.to).or_default().insert(one.from);
+            }
+        }
+        edges
+    };
+    // A rollback reverses each handover, which can contradict the dependencies. It must work all the same.
+    let sorted = sorted(edges(true, true))
+        .or_else(|_| sorted(edges(true, false)))
+        .or_else(|cycle| {
+            if is_rollback {
+                sorted(edges(false, false))
+            } else {
+                Err(cycle)
+            }
+        });
+    match sorted {
+        Ok(services) => order.services = services,
+        Err(cycle) => {
+            let stuck = handovers.iter().filter(|one| {
+                one.is_required() && cycle.contains(one.from) && cycle.contains(one.to)
+            });
+            order
+                .conflicts
+                .extend(stuck.map(|one| Conflict::CannotMove {
+                    claim: one.claim.clone(),
+                    from: one.from.to_owned(),
+                    to: one.to.to_owned(),
+                }));
+            if order.conflicts.is_empty() {
+                let names = cycle.into_iter().map(str::to_owned).collect();
+                order.conflicts.push(Conflict::DependencyCycle(names));
+            }
+        }
+    }
+    order
+}
+
+/// Returns the handovers inside the release, and records the other claims that are held in `order`.
+fn handovers<'a>(
+    state: &'a State,
+    stack: &str,
+    release: &'a Release,
+    leftovers: &BTreeSet<&str>,
+    order: &mut ServiceOrder<'a>,
+) -> Vec<Handover<'a>> {
+    let mut held: BTreeMap<Claim, Vec<(&Service, Sharing)>> = BTreeMap::new();
+    for service in state.services() {
+        for (claim, sharing) in claims(state, &service.spec, &service.ports) {
+            held.entry(claim).or_default().push((service, sharing));
+        }
+    }
+    let wanted: BTreeMap<&str, _> = release
+        .services
+        .iter()
+        .filter(|(name, _)| !leftovers.contains(name.as_str()))
+        .map(|(name, one)| {
+            (
+                name.as_str(),
+                claims(state, &one.spec, &one.spec.endpoint.ports),
+            )
+        })
+        .collect();
+    let mut handovers = Vec::new();
+    for (to, claims) in &wanted {
+        for (claim, sharing) in claims {
+            for (holder, held_as) in held.get(claim).into_iter().flatten() {
+                let from = holder.spec.name.as_str();
+                let together = |other: Sharing| {
+                    if other == *sharing {
+                        other
+                    } else {
+                        Sharing::Exclusive
+                    }
+                };
+                let (claim, sharing) = (claim.clone(), together(*held_as));
+                if sharing == Sharing::AmongRoutes {
+                    continue;
+                }
+                let is_own = owner(&holder.spec.labels) == Some(stack);
+                let is_leftover = leftovers.contains(from);
+                let (service, holder) = ((*to).to_owned(), from.to_owned());
+                let kept = wanted
+                    .get(from)
+                    .filter(|_| is_own)
+                    .map(|claims| claims.get(&claim).copied());
+                match (kept, sharing) {
+                    _ if from == *to => {}
+                    (Some(kept), _) if kept.is_none_or(|kept| together(kept) != sharing) => {
+                        handovers.push(Handover {
+                            claim,
+                            sharing,
+                            from,
+                            to,
+                        });
+                    }
+                    (None, _) if is_own && !is_leftover => _ = order.vacated.insert(from),
+                    (None, Sharing::Exclusive) if is_leftover => {
+                        order.conflicts.push(Conflict::TakenByLeftover {
+                            claim,
+                            service,
+                            holder,
+                        });
+                    }
+                    (_, Sharing::Exclusive) => {
+                        order.conflicts.push(Conflict::Taken {
+                            claim,
+                            service,
+                            holder,
+                        });
+                    }
+                    (_, Sharing::Shared | Sharing::AmongRoutes) => {
+                        if let (Claim::Volume(volume), true) = (claim, is_leftover) {
+                            order.notes.push(PlanNote::SharedVolume {
+                                service: holder,
+                                volume,
+                            });
+                        }
+                    }
+                }
+            }
+        }
+    }
+    handovers
+}
+
+/// Sorts the services in waves, each in order of name. Fails with the services in or behind a cycle.
+fn sorted(mut edges: Edges<'_>) -> Result<Vec<(&str, BTreeSet<&str>)>, BTreeSet<&str>> {
+    let mut open: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut followers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (name, before) in &edges {
+        open.insert(name, before.len());
+        for earlier in before {
+            followers.entry(earlier).or_default().push(name);
+        }
+    }
+    let free = open.iter().filter(|(_, count)| **count == 0);
+    let mut wave: BTreeSet<&str> = free.map(|(name, _)| *name).collect();
+    let mut sorted = Vec::new();
+    while !wave.is_empty() {
+        for name in std::mem::take(&mut wave) {
+            sorted.extend(edges.remove_entry(name));
+            for follower in followers.get(name).into_iter().flatten() {
+                let count = open.entry(follower).or_default();
+                *count = count.saturating_sub(1);
+                if *count == 0 {
+                    wave.insert(follower);
+                }
+            }
+        }
+    }
+    if edges.is_empty() {
+        Ok(sorted)
+    } else {
+        Err(edges.into_keys().collect())
+    }
+}

@@ -1,0 +1,369 @@
+//! Plans of deployments and rollbacks. A plan is tried on a copy of the state, with the real `apply` and the
+//! real planner. That finds its rejections, and the tasks that it replaces.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_types::{
+    file::{FileKind, FilePin, SealedContent},
+    id::ServiceId,
+    network::NetworkSpec,
+    preview::Preview,
+    stack::{
+        DeploymentStage, DeploymentStep, OnFailure, Release, ReleaseFile, ReleaseService,
+        RevisionStatus, Stack, StackRevision,
+    },
+    time::Timestamp,
+    version::Version,
+};
+
+use super::{
+    Conflict, PlanNote, PlannedChange, conflict, release,
+    schedule::{Comparison, Difference},
+};
+use crate::{
+    command::{
+        BeginDeployment, Command, ReleasePart, ReleaseSource, StackCommand, StepEvent,
+        VolumeCommand,
+    },
+    liveness::Liveness,
+    plan::IdSource,
+    preview::Simulation,
+    progress::Down,
+    state::State,
+};
+
+/// A stack as its Compose files describe it, after admission.
+#[derive(Clone, Debug, Default)]
+pub struct DeployRequest {
+    pub stack: String,
+    pub services: Vec<ReleaseService>,
+    pub networks: Vec<NetworkSpec>,
+    /// Unchanged content keeps its pin. New content has one from [`super::next_pin`].
+    pub files: Vec<ReleaseFile>,
+    pub new_contents: Vec<(FilePin, SealedContent)>,
+    pub external_files: Vec<(FileKind, String)>,
+    pub on_failure: OnFailure,
+    pub prunes: bool,
+}
+
+/// The cluster as the leader knows it.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterView<'a> {
+    pub state: &'a State,
+    pub liveness: &'a Liveness,
+    pub now: Timestamp,
+}
+
+#[derive(Clone, Debug)]
+pub struct StackPlan {
+    /// In the order of the deployment.
+    pub changes: Vec<PlannedChange>,
+    pub tasks: Preview,
+    pub notes: Vec<PlanNote>,
+    /// Completed jobs that a rollback does not run again.
+    pub skipped_jobs: Vec<String>,
+    /// The revision that a rollback returns to.
+    pub returns_to: Option<u64>,
+    /// `None` if the latest revision is deployed and equals the request.
+    pub begin: Option<BeginDeployment>,
+}
+
+pub fn plan_deploy(
+    input: ClusterView<'_>,
+    request: &DeployRequest,
+    ids: &mut dyn IdSource,
+) -> Result<StackPlan, Vec<Conflict>> {
+    let (state, stack) = (input.state, request.stack.as_str());
+    let current = release::current(state, stack);
+    let target = release::requested(state, request, &current);
+    let named: BTreeSet<&str> = request
+        .services
+        .iter()
+        .map(|one| one.spec.name.as_str())
+        .collect();
+    let all = target.services.keys().map(String::as_str);
+    let comparison = Comparison {
+        state,
+        down: &down(input.liveness),
+        stack,
+        current: &current,
+        target: &target,
+        leftovers: all.filter(|name| !named.contains(name)).collect(),
+        is_rollback: false,
+    };
+    let mut conflicts = conflict::of_request(state, request);
+    let mut difference = match comparison.difference(ids) {
+        Ok(difference) if conflicts.is_empty() => difference,
+        other => {
+            conflicts.extend(other.err().unwrap_or_default());
+            return Err(conflicts);
+        }
+    };
+    difference.notes.extend(leftovers(&comparison, request));
+    let is_recorded = |latest: &StackRevision| {
+        let order = |release: &Release| -> Vec<_> {
+            let services = release.services.values();
+            services
+                .map(|one| (one.depends_on.clone(), one.keeps_scale))
+                .collect()
+        };
+        latest.status == RevisionStatus::Deployed
+            && latest.release.on_failure == target.on_failure
+            && order(&latest.release) == order(&target)
+            && release::is_running(state, &latest.release, &current)
+    };
+    let is_noop = difference.changes.iter().all(PlannedChange::is_kept)
+        && state
+            .stack(stack)
+            .and_then(Stack::latest)
+            .is_some_and(is_recorded);
+    let source = (!is_noop).then(|| ReleaseSource::New {
+        upload: None,
+        parts: parts(&target, request),
+        on_failure: target.on_failure,
+    });
+    complete(input, &comparison, difference, source)
+}
+
+/// Plans the return to a revision. After a failed deployment, the default is the last one that worked. Otherwise it is
+/// the last one that differs from what runs now.
+pub fn plan_rollback(
+    input: ClusterView<'_>,
+    stack: &str,
+    number: Option<u64>,
+    ids: &mut dyn IdSource,
+) -> Result<StackPlan, Vec<Conflict>> {
+    let state = input.state;
+    let current = release::current(state, stack);
+    let revision = chosen(state, stack, number, &current).map_err(|conflict| vec![conflict])?;
+    let comparison = Comparison {
+        state,
+        down: &down(input.liveness),
+        stack,
+        current: &current,
+        target: &revision.release,
+        leftovers: BTreeSet::new(),
+        is_rollback: true,
+    };
+    let mut difference = comparison.difference(ids)?;
+    if difference.changes.iter().all(PlannedChange::is_kept) {
+        difference
+            .notes
+            .push(PlanNote::AlreadyRunning(revision.number));
+    }
+    let source = ReleaseSource::Revision(revision.number);
+    Ok(StackPlan {
+        returns_to: Some(revision.number),
+        ..complete(input, &comparison, difference, Some(source))?
+    })
+}
+
+pub(super) fn down(liveness: &Liveness) -> Down {
+    liveness.all_down().map(|(node, _)| node).collect()
+}
+
+fn chosen<'a>(
+    state: &'a State,
+    stack: &str,
+    number: Option<u64>,
+    current: &Release,
+) -> Result<&'a StackRevision, Conflict> {
+    let name = stack.to_owned();
+    let row = state
+        .stack(stack)
+        .ok_or_else(|| Conflict::NoRevisions(name.clone()))?;
+    let is_deployed = |revision: &&StackRevision| revision.status == RevisionStatus::Deployed;
+    let Some(number) = number else {
+        let mut candidates = row.revisions.iter().rev().filter(is_deployed);
+        let has_failed = row.latest().is_some_and(|latest| !is_deployed(&latest));
+        let found = candidates.find(|one| {
+            has_failed
+                || !release::is_running(state, &one.release, current)
+                || row
+                    .latest()
+                    .is_some_and(|latest| release::has_other_scale(&one.release, &latest.release))
+        });
+        return found.ok_or(Conflict::NoEarlierRevision(name));
+    };
+    match row.revision(number) {
+        None => Err(Conflict::NoSuchRevision {
+            stack: name,
+            number,
+        }),
+        Some(revision) if is_deployed(&revision) => Ok(revision),
+        Some(_) => Err(Conflict::NeverDeployed {
+            stack: name,
+            number,
+        }),
+    }
+}
+
+/// Names the objects that stay although the request lacks them.
+fn leftovers(comparison: &Comparison<'_>, request: &DeployRequest) -> Option<PlanNote> {
+    let target = comparison.target;
+    let is_complete = comparison.leftovers.is_empty()
+        && (target.files.len(), target.networks.len())
+            == (request.files.len(), request.networks.len());
+    if is_complete {
+        return None;
+    }
+    let pruned = DeployRequest {
+        prunes: true,
+        ..request.clone()
+    };
+    let pruned = release::requested(comparison.state, &pruned, comparison.current);
+    let files = target.files.iter().map(ReleaseFile::key);
+    let files = files.filter(|(kind, name)| pruned.file(*kind, name).is_none());
+    let networks = target
+        .networks
+        .keys()
+        .filter(|name| !pruned.networks.contains_key(*name));
+    let names: Vec<String> = (comparison.leftovers.iter().copied())
+        .chain(files.map(|(_, name)| name))
+        .chain(networks.map(String::as_str))
+        .map(str::to_owned)
+        .collect();
+    (!names.is_empty()).then_some(PlanNote::Leftovers(names))
+}
+
+fn parts(target: &Release, request: &DeployRequest) -> Vec<ReleasePart> {
+    let contents = request.new_contents.iter().cloned();
+    let networks = target.networks.values().cloned().map(Box::new);
+    contents
+        .map(|(pin, content)| ReleasePart::Content(pin, content))
+        .chain(target.files.iter().cloned().map(ReleasePart::File))
+        .chain(networks.map(ReleasePart::Network))
+        .chain(target.services.values().cloned().map(ReleasePart::Service))
+        .collect()
+}
+
+/// Adds the command and its effect on the tasks.
+fn complete(
+    input: ClusterView<'_>,
+    comparison: &Comparison<'_>,
+    difference: Difference,
+    source: Option<ReleaseSource>,
+) -> Result<StackPlan, Vec<Conflict>> {
+    let Comparison {
+        state,
+        stack,
+        current,
+        ..
+    } = *comparison;
+    let Difference {
+        changes,
+        mut notes,
+        schedule,
+    } = difference;
+    let latest = state.stack(stack).and_then(Stack::latest);
+    notes.extend(
+        latest
+            .filter(|one| one.status.is_active())
+            .map(|one| PlanNote::InProgress(one.number)),
+    );
+    // After a failure, the objects are a mixture that nobody wants to return to.
+    let is_unrecorded = !current.services.is_empty()
+        && latest.is_none_or(|latest| {
+            let worked = state.stack(stack).and_then(Stack::last_deployed);
+            matches!(
+                latest.status,
+                RevisionStatus::Deployed | RevisionStatus::RolledBack
+            ) && worked.is_some_and(|worked| !release::is_running(state, &worked.release, current))
+        });
+    let skipped_jobs = schedule.skipped_jobs.clone();
+    let begin = source.map(|source| BeginDeployment {
+        stack: stack.to_owned(),
+        basis: Version(state.applied().index),
+        source,
+        takes_over: is_unrecorded && !changes.iter().all(PlannedChange::is_kept),
+        schedule,
+    });
+    let tasks = match &begin {
+        Some(begin) => simulate(input, begin)?,
+        None => Preview::default(),
+    };
+    Ok(StackPlan {
+        changes,
+        tasks,
+        notes,
+        skipped_jobs,
+        returns_to: None,
+        begin,
+    })
+}
+
+fn simulate(input: ClusterView<'_>, begin: &BeginDeployment) -> Result<Preview, Vec<Conflict>> {
+    let stack = &begin.stack;
+    let mut simulation = Simulation::new(input.state.clone(), input.liveness, input.now);
+    let apply = |simulation: &mut Simulation, command| {
+        simulation.apply(command).map_err(|rejection| {
+            let (name, rejection) = (format!("stack {stack}"), rejection.to_string());
+            vec![Conflict::Rejected { name, rejection }]
+        })
+    };
+    if !input.state.uses_volumes() {
+        apply(&mut simulation, Command::Volumes(VolumeCommand::Begin))?;
+    }
+    if let Some(active) = input.state.stack(stack).filter(|row| row.is_active()) {
+        let finish = StackCommand::Finish {
+            stack: stack.clone(),
+            deployment: active.deployment.id,
+            failure: None,
+            rollback: None,
+        };
+        apply(&mut simulation, Command::Stack(finish))?;
+    }
+    let deployment = apply(
+        &mut simulation,
+        Command::Stack(StackCommand::Begin(Box::new(begin.clone()))),
+    )?;
+    for wave in waves(&begin.schedule.steps) {
+        for step in wave {
+            // The same ids in each simulation give the same plan.
+            let id = ServiceId::from_bits(u128::from(deployment.0) << 32 | u128::from(step));
+            let (stack, event) = (stack.clone(), StepEvent::Start(id));
+            apply(
+                &mut simulation,
+                Command::Stack(StackCommand::Step {
+                    stack,
+                    deployment,
+                    step,
+                    event,
+                }),
+            )?;
+        }
+        simulation.settle();
+    }
+    let row = simulation.state().stack(stack);
+    let steps = row.iter().flat_map(|row| &row.deployment.steps);
+    let conflicts: Vec<Conflict> = steps
+        .filter_map(|step| step.state.failure())
+        .map(|failure| Conflict::Rejected {
+            name: format!("service {}", failure.name),
+            rejection: failure.detail.clone(),
+        })
+        .collect();
+    if conflicts.is_empty() {
+        Ok(simulation.finish())
+    } else {
+        Err(conflicts)
+    }
+}
+
+/// Groups the steps about services that can run at the same time.
+fn waves(steps: &[DeploymentStep]) -> Vec<Vec<u32>> {
+    let mut depths: BTreeMap<u32, usize> = BTreeMap::new();
+    let mut waves: BTreeMap<(DeploymentStage, usize), Vec<u32>> = BTreeMap::new();
+    for (position, step) in (0..).zip(steps) {
+        let earlier = step.after.iter().filter_map(|after| depths.get(after));
+        let depth = earlier.max().map_or(0, |depth| depth + 1);
+        depths.insert(position, depth);
+        if step.action.stage() < DeploymentStage::PruneRest {
+            waves
+                .entry((step.action.stage(), depth))
+                .or_default()
+                .push(position);
+        }
+    }
+    waves.into_values().collect()
+}

@@ -1,0 +1,227 @@
+//! Decides whether a running step has finished. A service is judged as for a user who waits for it.
+
+use std::time::Duration;
+
+use muster_types::{
+    id::ServiceId,
+    node::NodeState,
+    progress::{ServiceChange, ServiceOutcome, ServiceProgress, SlotPhase},
+    rollout::{PauseReason, RolloutFailure, RolloutState, UpdateConfig},
+    service::Service,
+    stack::{DeploymentStep, FailureReason, StepAction, StepFailure, StepState},
+    task::Task,
+};
+
+use crate::{
+    command::StepEvent,
+    liveness::Liveness,
+    progress::{Down, ServiceJudge, ServiceView},
+    state::State,
+};
+
+#[derive(Debug)]
+pub(super) struct StepView<'a> {
+    pub(super) state: &'a State,
+    pub(super) liveness: &'a Liveness,
+    pub(super) down: &'a Down,
+    pub(super) elapsed: Duration,
+}
+
+/// The timers of one step.
+#[derive(Debug)]
+pub(super) struct StepMonitor {
+    /// An earlier leader started the step.
+    is_resumed: bool,
+    judge: Option<ServiceJudge>,
+    /// The most slots that were ready at once, and the time at which the step last made progress.
+    ready_max: usize,
+    progressed_at: Duration,
+}
+
+impl StepMonitor {
+    pub(super) fn new(step: &DeploymentStep, elapsed: Duration) -> Self {
+        Self {
+            is_resumed: step.state != StepState::Pending,
+            judge: None,
+            ready_max: 0,
+            progressed_at: elapsed,
+        }
+    }
+
+    /// Returns the time since the step was due, or last made progress.
+    pub(super) fn age(&self, elapsed: Duration) -> Duration {
+        elapsed.saturating_sub(self.progressed_at)
+    }
+
+    /// Returns `None` while the step is in progress.
+    pub(super) fn verdict(
+        &mut self,
+        view: &StepView<'_>,
+        step: &DeploymentStep,
+        id: ServiceId,
+        change: &ServiceChange,
+    ) -> Option<StepEvent> {
+        let tasks: Vec<&Task> = view.state.tasks_of_service(id).collect();
+        let is_on = |task: &Task, state| {
+            task.node_id
+                .is_some_and(|node| view.liveness.of(node) == state)
+        };
+        if step.action == StepAction::VacateService {
+            let may_run = |task: &Task| {
+                task.node_id.is_some()
+                    && !task.status.state.is_final()
+                    && !is_on(task, NodeState::Down)
+            };
+            let Some(stopping) = tasks.iter().copied().find(|task| may_run(task)) else {
+                return Some(StepEvent::Done);
+            };
+            let deadline = UpdateConfig::PROGRESS_DEADLINE
+                .saturating_add(stopping.template.spec.container.stop_grace_period);
+            return (self.age(view.elapsed) >= deadline).then(|| {
+                let detail = format!("{} does not stop", stopping.name());
+                failed(StepFailure::new(
+                    &step.name,
+                    FailureReason::DeadlineExceeded,
+                    detail,
+                ))
+            });
+        }
+        let Some(service) = view.state.service(id) else {
+            return Some(failed(StepFailure::new(
+                &step.name,
+                FailureReason::Removed,
+                "",
+            )));
+        };
+        // A node that this leader has not seen yet may have been lost with the last leader, or may take a task.
+        let is_unconfirmed = tasks
+            .iter()
+            .any(|task| task.is_active() && is_on(task, NodeState::Unknown));
+        let is_resumed = self.is_resumed;
+        let judge = self.judge.get_or_insert_with(|| {
+            ServiceJudge::new(ServiceChange {
+                is_resumed,
+                ..change.clone()
+            })
+        });
+        let service_view = ServiceView {
+            service,
+            tasks,
+            down: view.down,
+            has_closed_ports: false,
+        };
+        let progress = judge.progress(&service_view, view.elapsed);
+        // The old tasks of a rollout that a failure has paused say nothing about the new version.
+        let has_failed = service
+            .rollout
+            .as_ref()
+            .is_some_and(|rollout| rollout.hold == Some(PauseReason::Failure));
+        let is_awaited_in_vain = has_failed && step.action == StepAction::AwaitService;
+        match is_awaited_in_vain
+            .then_some(ServiceOutcome::RolloutFailed)
+            .or(progress.outcome)
+        {
+            _ if is_unconfirmed => None,
+            Some(outcome) if outcome.is_success() => Some(StepEvent::Done),
+            Some(outcome) => Some(failed(failure(
+                view.state,
+                service,
+                &progress,
+                Some(outcome),
+            ))),
+            None => self
+                .is_overdue(service, &progress, view.elapsed)
+                .then(|| failed(failure(view.state, service, &progress, None))),
+        }
+    }
+
+    /// A rollout has its own deadline, and a job may run for any time. This deadline is for new tasks that
+    /// neither become ready nor fail.
+    fn is_overdue(
+        &mut self,
+        service: &Service,
+        progress: &ServiceProgress,
+        elapsed: Duration,
+    ) -> bool {
+        let slots = progress.slots.iter();
+        let ready = slots
+            .filter(|slot| slot.phase == SlotPhase::Running)
+            .count();
+        let is_rolling = service
+            .rollout
+            .as_ref()
+            .is_some_and(|rollout| rollout.state.is_moving());
+        if ready > self.ready_max
+            || ready == progress.slots.len()
+            || is_rolling
+            || service.run.is_some()
+        {
+            (self.ready_max, self.progressed_at) = (ready.max(self.ready_max), elapsed);
+        }
+        let deadline = service.spec.update.progress_deadline;
+        !deadline.is_zero() && self.age(elapsed) >= deadline
+    }
+}
+
+fn failed(failure: StepFailure) -> StepEvent {
+    StepEvent::Failed(Box::new(failure))
+}
+
+/// Collects the evidence. `outcome` is `None` if the deadline has passed.
+fn failure(
+    state: &State,
+    service: &Service,
+    progress: &ServiceProgress,
+    outcome: Option<ServiceOutcome>,
+) -> StepFailure {
+    let name = &service.spec.name;
+    if let (Some(ServiceOutcome::RolloutFailed), Some(rollout)) =
+        (outcome, service.rollout.as_deref())
+    {
+        let reason = if rollout.state == RolloutState::Paused {
+            FailureReason::RolloutPaused
+        } else {
+            FailureReason::RolloutFailed
+        };
+        return StepFailure {
+            task: rollout.failures.first().cloned(),
+            ..StepFailure::new(name, reason, &rollout.message)
+        };
+    }
+    let reason = match outcome {
+        None => FailureReason::DeadlineExceeded,
+        Some(ServiceOutcome::Blocked | ServiceOutcome::NoNode) => FailureReason::NoNode,
+        Some(_) if service.run.is_some() => FailureReason::JobFailed,
+        Some(_) => FailureReason::TasksFail,
+    };
+    let open = || {
+        let slots = progress.slots.iter();
+        slots.filter(|slot| !matches!(slot.phase, SlotPhase::Running | SlotPhase::Complete))
+    };
+    let pending = open().find_map(|slot| state.task(slot.task?).filter(|task| task.is_active()));
+    let detail = match (reason, pending) {
+        (FailureReason::NoNode, None) => "no node is active and meets its constraints".to_owned(),
+        (FailureReason::NoNode | FailureReason::DeadlineExceeded, Some(task)) => {
+            let waiting = task.waiting.as_ref().map(ToString::to_string);
+            waiting.unwrap_or_else(|| task.status.message.clone())
+        }
+        (_, _) => String::new(),
+    };
+    let task = open().find_map(|slot| state.task(slot.last_failure?));
+    StepFailure {
+        task: task.map(|task| RolloutFailure {
+            task_id: task.id,
+            slot: task.slot,
+            node_id: task.node_id,
+            at: task.status.at,
+            error: task
+                .status
+                .error
+                .clone()
+                .unwrap_or_else(|| task.status.message.clone()),
+            exit_code: task.status.exit_code,
+            evidence: task.status.evidence.clone(),
+        }),
+        ..StepFailure::new(name, reason, detail)
+    }
+}

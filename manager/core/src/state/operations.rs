@@ -1,0 +1,158 @@
+//! Operations on volumes, backup stores, and what is known about the backups in them.
+
+use std::collections::BTreeMap;
+
+use muster_types::{
+    backup::Retention,
+    file::SealedContent,
+    id::{NodeId, OperationId},
+    schedule::{Schedule, ScheduleCursor},
+    time::Timestamp,
+    volume::Marker,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::operations::{OperationFailure, VolumeOperation};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Operations {
+    /// In the order of their beginning.
+    pub active: Vec<VolumeOperation>,
+    /// In the order of their completion.
+    pub finished: Vec<VolumeOperation>,
+    /// A drained node without an entry keeps its volumes, and their tasks keep running.
+    pub drains: BTreeMap<NodeId, VolumeDrain>,
+    pub left_behind: Vec<LeftCopy>,
+    pub stores: BTreeMap<String, BackupStore>,
+    volume_backups: BTreeMap<String, BackupRecord>,
+    state_backups: BTreeMap<String, BackupRecord>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VolumeDrain {
+    pub keeps_volumes: bool,
+    pub since: Timestamp,
+}
+
+/// The data that a move has left at its source.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LeftCopy {
+    pub name: String,
+    pub node: NodeId,
+    pub marker: Marker,
+    pub since: Timestamp,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BackupStore {
+    pub name: String,
+    pub url: String,
+    /// Name of a secret.
+    pub credentials: Option<String>,
+    pub password: SealedContent,
+    /// For the cluster's state, like `keep`.
+    pub schedule: Schedule,
+    pub keep: Retention,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum BackupSubject {
+    /// The cluster's state in the store with this name.
+    State(String),
+    Volume(String),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct BackupRecord {
+    pub cursor: Option<ScheduleCursor>,
+    /// Beginning and store of the latest backup, and of the latest one that succeeded.
+    pub attempt: Option<(Timestamp, String)>,
+    pub success: Option<(Timestamp, String)>,
+    pub failure: Option<OperationFailure>,
+    /// The first due time whose run has started, and that no success has followed.
+    pub unmet: Option<Timestamp>,
+    pub is_overdue: bool,
+    pub maintained_at: Option<Timestamp>,
+    pub checks_passed: u32,
+    /// Damage was found, and no complete check has passed since.
+    pub is_damaged: bool,
+}
+
+impl Operations {
+    #[must_use]
+    pub fn get(&self, id: OperationId) -> Option<&VolumeOperation> {
+        self.newest_first().find(|one| one.spec.id == id)
+    }
+
+    pub fn newest_first(&self) -> impl Iterator<Item = &VolumeOperation> {
+        self.finished.iter().chain(&self.active).rev()
+    }
+
+    /// Returns the operation that is in progress for a volume.
+    #[must_use]
+    pub fn of_volume(&self, name: &str) -> Option<&VolumeOperation> {
+        self.active.iter().find(|one| one.spec.has_volume(name))
+    }
+
+    #[must_use]
+    pub fn holds(&self, name: &str) -> bool {
+        self.of_volume(name)
+            .is_some_and(VolumeOperation::holds_volumes)
+    }
+
+    /// Returns whether the node is drained, and its volumes move to other nodes.
+    #[must_use]
+    pub fn evacuates(&self, node: NodeId) -> bool {
+        self.drains
+            .get(&node)
+            .is_some_and(|drain| !drain.keeps_volumes)
+    }
+
+    #[must_use]
+    pub fn record(&self, subject: &BackupSubject) -> Option<&BackupRecord> {
+        match subject {
+            BackupSubject::State(store) => self.state_backups.get(store),
+            BackupSubject::Volume(name) => self.volume_backups.get(name),
+        }
+    }
+
+    pub fn records(&self) -> impl Iterator<Item = (BackupSubject, &BackupRecord)> {
+        let states = self
+            .state_backups
+            .iter()
+            .map(|(store, record)| (BackupSubject::State(store.clone()), record));
+        states.chain(
+            self.volume_backups
+                .iter()
+                .map(|(name, record)| (BackupSubject::Volume(name.clone()), record)),
+        )
+    }
+
+    pub(crate) fn record_mut(&mut self, subject: &BackupSubject) -> &mut BackupRecord {
+        match subject {
+            BackupSubject::State(store) => self.state_backups.entry(store.clone()).or_default(),
+            BackupSubject::Volume(name) => self.volume_backups.entry(name.clone()).or_default(),
+        }
+    }
+
+    pub(crate) fn forget_volume(&mut self, name: &str) {
+        self.volume_backups.remove(name);
+        self.left_behind.retain(|copy| copy.name != name);
+    }
+
+    pub(crate) fn forget_store(&mut self, name: &str) {
+        self.stores.remove(name);
+        self.state_backups.remove(name);
+        for record in self.volume_backups.values_mut() {
+            record.success.take_if(|(_, store)| store == name);
+            if record.attempt.take_if(|(_, store)| store == name).is_some() {
+                record.failure = None;
+            }
+        }
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}

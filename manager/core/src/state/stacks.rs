@@ -1,0 +1,40 @@
+//! The table of stacks, and releases that are being uploaded.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use muster_types::{id::RequestId, stack::Stack, time::Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::State;
+use crate::command::ReleasePart;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Stacks {
+    pub(crate) rows: BTreeMap<String, Arc<Stack>>,
+    pub(crate) uploads: BTreeMap<RequestId, Arc<ReleaseUpload>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ReleaseUpload {
+    pub(crate) updated_at: Timestamp,
+    pub(crate) parts: Vec<ReleasePart>,
+}
+
+impl Stacks {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rows.is_empty() && self.uploads.is_empty()
+    }
+}
+
+impl State {
+    /// Returns `None` also for a stack that the managers have never deployed.
+    #[must_use]
+    pub fn stack(&self, name: &str) -> Option<&Stack> {
+        self.stacks.rows.get(name).map(Arc::as_ref)
+    }
+
+    /// Returns the stacks that the managers have deployed, in order of name.
+    pub fn stacks(&self) -> impl Iterator<Item = &Stack> {
+        self.stacks.rows.values().map(Arc::as_ref)
+    }
+}

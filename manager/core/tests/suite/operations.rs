@@ -1,0 +1,364 @@
+//! Moves, drains and schedules, with the real planner and jobs that the test controls.
+
+use std::time::Duration;
+
+use muster_core::{
+    command::{Command, CommandOutcome, OperationCommand, VolumeCommand},
+    operations::{
+        OperationFailure, OperationKind, OperationSpec, OperationStep, backups,
+        driver::{self, JobReport, JobState},
+        moves,
+    },
+    plan::IdSource,
+    preview::Simulation,
+    progress::DrainJudge,
+    stack::ClusterView,
+    state::{BackupStore, BackupSubject},
+};
+use muster_types::{
+    backup::{self, Retention},
+    cluster::ClusterSpec,
+    file::SealedContent,
+    id::{NodeId, OperationId, TaskId},
+    node::{Availability, NodeSpec, NodeState},
+    progress::ProgressState,
+    schedule::Schedule,
+    task_state::TaskState,
+    volume::VolumeCopy,
+};
+
+use crate::{
+    spec,
+    world::{World, node_id},
+};
+
+const TICK: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+struct OperationIds(u128);
+
+impl IdSource for OperationIds {
+    fn task_id(&mut self) -> TaskId {
+        self.0 += 1;
+        TaskId::from_bits(self.0)
+    }
+}
+
+/// The service `db` with the volume `data` begins on the first of three nodes.
+struct Lab {
+    world: World,
+    ids: OperationIds,
+    /// Every job fails in this step.
+    fails_at: Option<OperationStep>,
+}
+
+fn view(world: &World) -> ClusterView<'_> {
+    ClusterView {
+        state: &world.state,
+        liveness: world.liveness(),
+        now: world.now,
+    }
+}
+
+impl Lab {
+    fn new(words: &[&str], labels: &[(&str, &str)]) -> Self {
+        let mut world = World::new(ClusterSpec::default(), 3);
+        world.commit(Command::Volumes(VolumeCommand::Confirm));
+        let mut spec = Box::new(spec::base("db"));
+        ["pinned=data"]
+            .iter()
+            .chain(words)
+            .for_each(|word| spec::set(&mut spec, word));
+        spec.labels.extend(
+            labels
+                .iter()
+                .map(|(key, value)| (backup::label("data", key), (*value).to_owned())),
+        );
+        let id = world.next_service_id();
+        world.commit(Command::CreateService { id, spec });
+        let mut lab = Self {
+            world,
+            ids: OperationIds(0),
+            fails_at: None,
+        };
+        lab.run(4);
+        assert_eq!(lab.running(), [node_id(1)]);
+        lab
+    }
+
+    fn run(&mut self, seconds: u32) {
+        for _ in 0..seconds * 2 {
+            let view = view(&self.world);
+            let steps = view.state.operations().active.iter().filter_map(|row| {
+                let failure = (self.fails_at == Some(row.step))
+                    .then(|| OperationFailure::Job("broken".to_owned()));
+                let report = JobReport {
+                    state: JobState::Done,
+                    failure,
+                    ..JobReport::default()
+                };
+                driver::next(view, row, &report, &report)
+            });
+            let mut commands: Vec<_> = steps.collect();
+            // A deposed leader proposes the same runs under other ids.
+            commands.extend(
+                [
+                    backups::due(view, &mut self.ids),
+                    backups::due(view, &mut self.ids),
+                ]
+                .concat(),
+            );
+            commands
+                .extend(moves::next_of_drains(view, &mut self.ids).map(OperationCommand::Begin));
+            commands
+                .into_iter()
+                .for_each(|command| _ = self.world.commit(command.into()));
+            self.world.run_until(self.world.now + TICK);
+            let mut active = self.world.state.operations().active.iter();
+            let is_copying = active.any(|row| row.step == OperationStep::FinalCopy);
+            assert!(self.running().len() <= usize::from(!is_copying));
+        }
+    }
+
+    fn running(&self) -> Vec<NodeId> {
+        self.world
+            .state
+            .tasks()
+            .filter(|task| task.status.state == TaskState::Running)
+            .filter_map(|task| task.node_id)
+            .collect()
+    }
+
+    fn availability(&self, availability: Availability, keeps_volumes: bool) -> Command {
+        let node = self.world.state.node(node_id(1)).expect("a node");
+        let spec = NodeSpec {
+            availability,
+            ..node.spec.clone()
+        };
+        OperationCommand::Drain {
+            id: node.id,
+            version: node.version,
+            spec,
+            keeps_volumes,
+        }
+        .into()
+    }
+
+    fn set(&mut self, availability: Availability, keeps_volumes: bool) {
+        self.world
+            .commit(self.availability(availability, keeps_volumes));
+    }
+
+    fn drain_progress(&self) -> Vec<(ProgressState, String)> {
+        let (_, left) =
+            DrainJudge::new(node_id(1)).progress(&self.world.state, &[].into(), Duration::ZERO);
+        left.into_iter()
+            .map(|one| (one.state, one.reason))
+            .collect()
+    }
+
+    fn begin_move(&mut self) {
+        let kind = OperationKind::Move {
+            to: node_id(2),
+            is_drain: false,
+        };
+        let spec = OperationSpec {
+            id: OperationId::from_bits(self.ids.task_id().bits()),
+            volumes: vec!["data".to_owned()],
+            kind,
+            bytes_per_second: 0,
+        };
+        assert!(matches!(
+            self.world.commit(OperationCommand::Begin(spec).into()),
+            CommandOutcome::Done { .. }
+        ));
+    }
+}
+
+#[test]
+fn a_drain_moves_the_volume_as_its_dry_run_says_whatever_the_restart_policy() {
+    let mut lab = Lab::new(&["restart=none"], &[]);
+    let mut simulation =
+        Simulation::new(lab.world.state.clone(), lab.world.liveness(), lab.world.now);
+    simulation
+        .apply(lab.availability(Availability::Drain, false))
+        .expect("accepted");
+    simulation.settle();
+    let predicted = simulation
+        .state()
+        .volumes()
+        .get("data")
+        .and_then(|volume| volume.node);
+    lab.set(Availability::Drain, false);
+    lab.run(10);
+    assert_eq!(
+        (lab.running(), predicted),
+        (vec![node_id(2)], Some(node_id(2)))
+    );
+    assert_eq!(lab.drain_progress(), []);
+}
+
+#[test]
+fn after_a_failure_in_any_step_the_task_runs_on_its_drained_or_paused_node() {
+    use OperationStep::{Copy, FinalCopy, Prepare, Stop};
+    for step in [Prepare, Copy, Stop, FinalCopy] {
+        let mut lab = Lab::new(&[], &[]);
+        lab.fails_at = Some(step);
+        lab.set(Availability::Pause, false);
+        lab.begin_move();
+        lab.run(10);
+        assert_eq!(lab.running(), [node_id(1)], "{step:?}");
+        lab.set(Availability::Drain, false);
+        lab.run(20);
+        assert_eq!(lab.running(), [node_id(1)], "{step:?}");
+        let (state, reason) = lab.drain_progress().remove(0);
+        assert!(
+            state == ProgressState::Stuck && reason.starts_with("its move failed: broken"),
+            "{reason}"
+        );
+        lab.fails_at = None;
+        lab.run(40);
+        if matches!(step, Stop | FinalCopy) {
+            assert_eq!(lab.running(), [node_id(1)], "two outages are enough");
+            lab.set(Availability::Drain, false);
+            lab.run(10);
+        }
+        assert_eq!(lab.running(), [node_id(2)], "{step:?}");
+    }
+}
+
+#[test]
+fn no_other_task_takes_the_room_of_a_stopped_one() {
+    let mut lab = Lab::new(&["host-port=80"], &[]);
+    lab.fails_at = Some(OperationStep::FinalCopy);
+    let mut spec = Box::new(spec::base("other"));
+    spec::set(&mut spec, "host-port=80");
+    spec.task
+        .placement
+        .constraints
+        .push(muster_types::parse::constraint(&format!("node.id=={}", node_id(1))).expect("valid"));
+    let id = lab.world.next_service_id();
+    lab.world.commit(Command::CreateService { id, spec });
+    lab.begin_move();
+    lab.run(10);
+    assert!(
+        lab.world
+            .state
+            .tasks_of_service(id)
+            .all(|task| task.node_id.is_none())
+    );
+    assert_eq!(lab.running(), [node_id(1)]);
+}
+
+#[test]
+fn with_keep_volumes_the_task_waits_for_its_node() {
+    let mut lab = Lab::new(&[], &[]);
+    lab.set(Availability::Drain, true);
+    lab.run(10);
+    assert_eq!((lab.running(), lab.drain_progress()), (vec![], vec![]));
+    lab.set(Availability::Active, false);
+    lab.run(4);
+    assert_eq!(lab.running(), [node_id(1)]);
+}
+
+#[test]
+fn the_source_keeps_its_copy_for_a_day_and_while_the_volume_is_in_doubt() {
+    let mut lab = Lab::new(&[], &[]);
+    lab.begin_move();
+    lab.run(10);
+    let expired = |world: &World, hours| {
+        driver::expired(ClusterView {
+            now: world.now + Duration::from_hours(hours),
+            ..view(world)
+        })
+        .count()
+    };
+    assert_eq!(
+        expired(&lab.world, 25),
+        0,
+        "the target has not confirmed its data"
+    );
+    let copy = lab
+        .world
+        .state
+        .volumes()
+        .get("data")
+        .map(|volume| VolumeCopy::Marked(volume.marker()));
+    lab.world.commit(Command::Volumes(VolumeCommand::Report {
+        node: node_id(2),
+        changes: vec![("data".to_owned(), copy)],
+    }));
+    assert_eq!([23, 25].map(|hours| expired(&lab.world, hours)), [0, 1]);
+    lab.world.set_liveness(node_id(2), NodeState::Down);
+    assert_eq!(expired(&lab.world, 25), 0);
+}
+
+#[test]
+fn each_due_time_starts_one_backup_and_a_missed_one_is_overdue_until_it_is_made() {
+    let mut lab = Lab::new(
+        &[],
+        &[
+            ("store", "nas"),
+            ("schedule", "* * * * *"),
+            ("method", "stop"),
+        ],
+    );
+    let store = BackupStore {
+        name: "nas".to_owned(),
+        url: "/mnt".to_owned(),
+        credentials: None,
+        password: SealedContent::new(Vec::new()),
+        schedule: Schedule::new("@yearly", "UTC").expect("valid"),
+        keep: Retention::default(),
+    };
+    lab.world.commit(
+        OperationCommand::PutStore {
+            store,
+            is_update: false,
+        }
+        .into(),
+    );
+    let runs = |lab: &Lab| -> Vec<OperationSpec> {
+        lab.world
+            .state
+            .operations()
+            .newest_first()
+            .map(|row| row.spec.clone())
+            .filter(|spec| spec.has_volume("data"))
+            .collect()
+    };
+    let is_overdue = |lab: &Lab| {
+        lab.world
+            .state
+            .operations()
+            .record(&BackupSubject::Volume("data".to_owned()))
+            .expect("a record")
+            .is_overdue
+    };
+    while runs(&lab).is_empty() {
+        lab.run(1);
+    }
+    for _ in 0..5 {
+        lab.world.new_leader();
+        lab.run(26);
+    }
+    assert_eq!(
+        (runs(&lab).len(), is_overdue(&lab), lab.running()),
+        (3, false, vec![node_id(1)])
+    );
+    let late = OperationSpec {
+        id: OperationId::from_bits(1 << 64),
+        ..runs(&lab).remove(0)
+    };
+    assert!(matches!(
+        lab.world.commit(OperationCommand::Begin(late).into()),
+        CommandOutcome::Rejected(_)
+    ));
+
+    lab.world.set_liveness(node_id(1), NodeState::Down);
+    lab.run(180);
+    assert_eq!((runs(&lab).len(), is_overdue(&lab)), (3, true));
+    lab.world.set_liveness(node_id(1), NodeState::Ready);
+    lab.run(20);
+    assert_eq!((runs(&lab).len(), is_overdue(&lab)), (4, false));
+}
