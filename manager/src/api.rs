@@ -1,11 +1,11 @@
-//! The RPCs for users: who may call them, how calls reach the leader, and what they do.
+//! The RPCs: who may call them, how calls reach the leader, and what they do. Only the agents'
+//! sessions are elsewhere, in [`crate::dispatcher`].
 
 pub mod authorization;
 pub mod containers;
 pub mod control;
+pub mod events;
 pub mod forward;
-pub mod leaderless;
 pub(crate) mod logs;
-pub(crate) mod names;
-pub(crate) mod status;
-pub(crate) mod streams;
+pub mod membership;
+pub mod raft;

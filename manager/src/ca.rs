@@ -4,10 +4,11 @@
 //! A node's identity is the subject of its certificate: common name = node id, organization =
 //! cluster id, organizational unit = role, serial number = a manager's Raft id. No other statement
 //! of a peer is trusted. Called by the daemon (to create and use identities), by code that connects
-//! to another node ([`Keeper`]), and by RPCs (to ask [`peer`] for the caller's identity).
+//! to another node ([`IdentityKeeper`]), and by RPCs (to get the caller's identity from [`peer`]).
 //! Deliberately does not know where keys are stored, nor what a caller may do.
 
 mod authority;
+pub(crate) mod backup_stores;
 pub mod bootstrap;
 mod cluster_key;
 mod credentials;
@@ -18,11 +19,12 @@ mod error;
 pub(crate) mod files;
 mod handshake;
 mod keeper;
-pub(crate) mod logins;
 mod names;
 mod node_key;
 mod peer;
 mod pinned;
+pub(crate) mod registry_credentials;
+pub(crate) mod routes;
 #[cfg(test)]
 mod tests;
 pub mod unlock;
@@ -36,12 +38,12 @@ pub use self::{
     authority::Authority,
     cluster_key::{ClusterKey, SealError},
     credentials::Credentials,
-    dial::{DIAL_MAX, Expect, dial_pinned},
+    dial::{DIAL_MAX, ExpectedPeer, dial_pinned},
     dial_error::DialError,
     digest::{digest, digests},
     error::CaError,
     handshake::{Alpn, NETWORK_PREFACE},
-    keeper::{Keeper, Presented, Worthless},
+    keeper::{IdentityKeeper, InvalidCertificate, PresentedCertificate},
     names::{manager_name, node_name},
     node_key::NodeKey,
     peer::{CertifiedRole, PeerIdentity, peer},

@@ -1,71 +1,69 @@
-//! Collects what the applied entries touched, for readers that look later: the leader loop and the
+//! Collects what the applied entries touched, for readers that poll later: the leader loop and the
 //! dispatcher.
 //!
 //! Level-triggered: a watcher that sleeps through a thousand entries wakes once and finds them
-//! merged into one set of places to look at. There is no queue that could overflow.
+//! merged into one set of places to check. There is no queue that could overflow.
 
 pub(crate) mod debounce;
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
-use muster_core::apply::Touched;
+use muster_core::apply::TouchedObjects;
+use muster_types::lock::MutexExt;
 use tokio::sync::Notify;
 
-/// Places to look at since the last look.
+/// Places to check since the last poll.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Changed {
-    /// The state was replaced by a snapshot, or this is the watcher's first look.
+pub enum ChangeScope {
+    /// The state was replaced by a snapshot, or this is the watcher's first poll.
     Everything,
-    Some(Touched),
+    Some(TouchedObjects),
 }
 
 #[derive(Debug)]
-struct Gathered {
+struct PendingChanges {
     /// Set if the reader plans. Other readers get no hints for plans, which can be long lists.
     plans: bool,
-    changed: Mutex<Option<Changed>>,
+    changed: Mutex<Option<ChangeScope>>,
     wake: Notify,
 }
 
 /// Sending side, held by the state machine.
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
-    watchers: Mutex<Vec<Weak<Gathered>>>,
+    watchers: Mutex<Vec<Weak<PendingChanges>>>,
 }
 
 /// Changes collected for one reader.
 #[derive(Debug)]
-pub struct Watcher(Arc<Gathered>);
+pub struct Watcher(Arc<PendingChanges>);
 
 impl Publisher {
     pub(crate) fn watch(&self) -> Watcher {
         self.add_watcher(false)
     }
 
-    /// Returns a watcher that also collects [`Touched::dirty`].
+    /// Returns a watcher that also collects [`TouchedObjects::dirty`].
     pub(crate) fn watch_to_plan(&self) -> Watcher {
         self.add_watcher(true)
     }
 
     fn add_watcher(&self, plans: bool) -> Watcher {
-        let gathered = Arc::new(Gathered {
+        let gathered = Arc::new(PendingChanges {
             plans,
-            changed: Mutex::new(Some(Changed::Everything)),
+            changed: Mutex::new(Some(ChangeScope::Everything)),
             wake: Notify::new(),
         });
-        let mut watchers = self.watchers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watchers = self.watchers.locked();
         watchers.retain(|watcher| watcher.strong_count() > 0);
         watchers.push(Arc::downgrade(&gathered));
         Watcher(gathered)
     }
 
-    pub(crate) fn publish(&self, changed: &Changed) {
-        let watchers = self.watchers.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn publish(&self, changed: &ChangeScope) {
+        let watchers = self.watchers.locked();
         for watcher in watchers.iter().filter_map(Weak::upgrade) {
-            let mut held = watcher
-                .changed
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut held = watcher.changed.locked();
             *held = Some(merge(held.take(), changed, watcher.plans));
             watcher.wake.notify_one();
         }
@@ -73,16 +71,11 @@ impl Publisher {
 }
 
 impl Watcher {
-    /// Returns the changes since the last call. The first call returns [`Changed::Everything`].
+    /// Returns the changes since the last call. The first call returns [`ChangeScope::Everything`].
     /// Cancel-safe: changes that were not returned are kept.
-    pub async fn changed(&self) -> Changed {
+    pub async fn changed(&self) -> ChangeScope {
         loop {
-            let taken = self
-                .0
-                .changed
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .take();
+            let taken = self.0.changed.locked().take();
             match taken {
                 Some(changed) => return changed,
                 None => self.0.wake.notified().await,
@@ -91,20 +84,22 @@ impl Watcher {
     }
 }
 
-fn merge(held: Option<Changed>, new: &Changed, plans: bool) -> Changed {
+fn merge(held: Option<ChangeScope>, new: &ChangeScope, plans: bool) -> ChangeScope {
     let (mut held, new) = match (held, new) {
-        (Some(Changed::Everything), _) | (_, Changed::Everything) => return Changed::Everything,
-        (None, Changed::Some(new)) => (Touched::default(), new),
-        (Some(Changed::Some(held)), Changed::Some(new)) => (held, new),
+        (Some(ChangeScope::Everything), _) | (_, ChangeScope::Everything) => {
+            return ChangeScope::Everything;
+        }
+        (None, ChangeScope::Some(new)) => (TouchedObjects::default(), new),
+        (Some(ChangeScope::Some(held)), ChangeScope::Some(new)) => (held, new),
     };
     merge_touched(&mut held, new, plans);
-    Changed::Some(held)
+    ChangeScope::Some(held)
 }
 
 /// Adds `new` to `held`, with the hints for plans only if the reader plans.
-pub(crate) fn merge_touched(held: &mut Touched, new: &Touched, plans: bool) {
-    // Destructured, so that a field added later is not forgotten here.
-    let Touched {
+pub(crate) fn merge_touched(held: &mut TouchedObjects, new: &TouchedObjects, plans: bool) {
+    // Destructured so that a field added later is not forgotten here.
+    let TouchedObjects {
         services,
         dirty,
         nodes,
@@ -112,6 +107,7 @@ pub(crate) fn merge_touched(held: &mut Touched, new: &Touched, plans: bool) {
         ingress,
         networks,
         orders,
+        stacks,
         events: _,
     } = new;
     held.services.extend(services);
@@ -123,6 +119,7 @@ pub(crate) fn merge_touched(held: &mut Touched, new: &Touched, plans: bool) {
     held.ingress |= ingress;
     held.networks |= networks;
     held.orders |= orders;
+    held.stacks |= stacks;
 }
 
 #[cfg(test)]
@@ -131,10 +128,10 @@ mod tests {
 
     use super::*;
 
-    fn service(bits: u128) -> Changed {
-        Changed::Some(Touched {
+    fn service(bits: u128) -> ChangeScope {
+        ChangeScope::Some(TouchedObjects {
             services: [ServiceId::from_bits(bits)].into(),
-            ..Touched::default()
+            ..TouchedObjects::default()
         })
     }
 
@@ -142,15 +139,15 @@ mod tests {
     async fn a_late_watcher_finds_one_merged_set() {
         let publisher = Publisher::default();
         let watcher = publisher.watch();
-        assert_eq!(watcher.changed().await, Changed::Everything);
+        assert_eq!(watcher.changed().await, ChangeScope::Everything);
         publisher.publish(&service(1));
         publisher.publish(&service(2));
         let both = [ServiceId::from_bits(1), ServiceId::from_bits(2)].into();
         assert_eq!(
             watcher.changed().await,
-            Changed::Some(Touched {
+            ChangeScope::Some(TouchedObjects {
                 services: both,
-                ..Touched::default()
+                ..TouchedObjects::default()
             })
         );
     }
@@ -161,8 +158,8 @@ mod tests {
         let watcher = publisher.watch();
         watcher.changed().await;
         publisher.publish(&service(1));
-        publisher.publish(&Changed::Everything);
+        publisher.publish(&ChangeScope::Everything);
         publisher.publish(&service(2));
-        assert_eq!(watcher.changed().await, Changed::Everything);
+        assert_eq!(watcher.changed().await, ChangeScope::Everything);
     }
 }

@@ -12,15 +12,16 @@ mod files;
 mod filled;
 mod hello;
 pub(crate) mod log_streams;
-mod logins;
 mod outbox;
 mod placeholders;
+mod registry_credentials;
 pub mod reports;
+pub(crate) mod route_table;
 mod session;
 pub(crate) mod sessions;
 pub(crate) mod volume_requests;
 
-use std::{pin::Pin, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures_util::Stream;
 use muster_proto::v1::{
@@ -35,7 +36,16 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::{api::status, ca, manager::Handle};
+use self::{reports::ReportBatcher, sessions::Sessions};
+use crate::{
+    ca::{self, ClusterKey},
+    leases::Leases,
+    platform::clock::Clock,
+    raft::leadership::QuorumContact,
+    replica::Replica,
+    status,
+    streams::Streams,
+};
 
 /// Maximum time from the call to the agent's first message. A silent call is held no longer than
 /// this.
@@ -44,21 +54,27 @@ const HELLO_DEADLINE: Duration = Duration::from_secs(10);
 /// where newer ones replace them.
 const OUT_MAX: usize = 4;
 
-impl Handle {
-    /// Returns the service for the nodes, to be served under mutual TLS.
-    #[must_use]
-    pub fn dispatcher(&self) -> DispatcherServer<Dispatcher> {
-        DispatcherServer::new(Dispatcher {
-            handle: self.clone(),
-        })
-        .max_decoding_message_size(AGENT_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MANAGER_MESSAGE_BYTES_MAX)
-    }
-}
-
+/// The service for the nodes, with the parts of the manager that it calls.
 #[derive(Debug)]
 pub struct Dispatcher {
-    handle: Handle,
+    pub(crate) advertise_addr: String,
+    pub(crate) cluster_key: ClusterKey,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) replica: Replica,
+    pub(crate) quorum_contact: QuorumContact,
+    pub(crate) leases: Leases,
+    pub(crate) reports: ReportBatcher,
+    pub(crate) sessions: Sessions,
+    pub(crate) route_tables: Arc<route_table::RouteTables>,
+    pub(crate) streams: Streams,
+}
+
+impl Dispatcher {
+    pub(crate) fn into_server(self) -> DispatcherServer<Self> {
+        DispatcherServer::new(self)
+            .max_decoding_message_size(AGENT_MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MANAGER_MESSAGE_BYTES_MAX)
+    }
 }
 
 #[tonic::async_trait]
@@ -73,24 +89,23 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let mut inbound = request.into_inner();
         let hello = first_message(&mut inbound).await?;
         // Fails unless this manager leads. After it, a node that was just admitted is known here.
-        self.handle
-            .replica
+        self.replica
             .barrier()
             .await
             .map_err(|error| status::unproposed(&error))?;
-        let (node, address) = self.handle.replica.read(|state| {
+        let (node, address) = self.replica.read(|state| {
             let node = hello::check(&hello, &peer, state)?;
             Ok::<_, Status>((
                 node,
-                hello::address(&hello, node, state, &self.handle.config.advertise_addr)?,
+                hello::address(&hello, node, state, &self.advertise_addr)?,
             ))
         })?;
         // The place is taken only after the first message. Otherwise silent calls of one node could
         // take the places of all others.
-        let place = self.handle.streams.admit()?;
+        let place = self.streams.admit()?;
         let (out, outbound) = mpsc::channel(OUT_MAX);
-        let session = session::Session::begin(&self.handle, node, address, hello)?;
-        self.handle.streams.spawn(async move {
+        let session = session::Session::begin(self, node, address, hello)?;
+        self.streams.spawn(async move {
             session.run(inbound, out).await;
             drop(place);
         });
@@ -102,7 +117,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         request: Request<v1::FetchFileRequest>,
     ) -> Result<Response<v1::FetchFileResponse>, Status> {
         let node = ca::peer(&request)?.node_id;
-        files::fetch(&self.handle, node, request.into_inner()).map(Response::new)
+        files::fetch(self, node, request.into_inner()).map(Response::new)
     }
 
     async fn fetch_login(
@@ -110,7 +125,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         request: Request<v1::FetchLoginRequest>,
     ) -> Result<Response<v1::FetchLoginResponse>, Status> {
         let node = ca::peer(&request)?.node_id;
-        logins::fetch(&self.handle, node, request.get_ref()).map(Response::new)
+        registry_credentials::fetch(self, node, request.get_ref()).map(Response::new)
     }
 
     async fn fetch_cleanup(
@@ -118,7 +133,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         request: Request<v1::FetchCleanupRequest>,
     ) -> Result<Response<v1::FetchCleanupResponse>, Status> {
         let node = ca::peer(&request)?.node_id;
-        let fetched = cleanup::fetch(&self.handle, node, request.into_inner());
+        let fetched = cleanup::fetch(self, node, request.into_inner());
         fetched.await.map(Response::new)
     }
 }
@@ -135,6 +150,7 @@ async fn first_message(
             agent_message::Message::Heartbeat(_)
             | agent_message::Message::Reports(_)
             | agent_message::Message::Log(_)
+            | agent_message::Message::Routes(_)
             | agent_message::Message::Volumes(_),
         )
         | None => Err(Status::invalid_argument("a session begins with Hello")),

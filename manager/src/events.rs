@@ -1,12 +1,10 @@
-//! History of the cluster's events on this manager, and the RPC that shows it.
+//! History of the cluster's events on this manager. [`crate::api::events`] shows it.
 //!
 //! `muster_core` derives the events from the commands in the log, so all managers have the same ones under
 //! the same positions. The state machine passes them to [`History`], where a thread of its own stores them. A
 //! slow disk therefore never delays the log. The history holds no state: if it is lost or cannot be used, the
 //! manager begins a new one and notes the gap ([ADR 27](../../docs/adr/0027-events-from-the-log.md)).
 
-pub(crate) mod exec;
-pub mod service;
 mod store;
 mod writer;
 
@@ -25,10 +23,9 @@ use muster_proto::v1;
 use muster_types::{event::Event, time::Timestamp};
 use tokio::sync::{mpsc, oneshot, watch};
 
+pub(crate) use self::writer::gap;
 use self::writer::{GATHERED_MAX, Writer};
 
-/// Name of the folder in that of the manager. Versions without events ignore it.
-pub(crate) const FOLDER: &str = "events";
 /// Maximum number of orders that wait for the thread.
 const ORDERS_MAX: usize = 4_096;
 /// Maximum number of events that wait for the thread, which is twice as many as the history has. If the disk is
@@ -73,7 +70,7 @@ impl From<Position> for v1::EventPosition {
 
 /// An event with its place and time.
 #[derive(Clone, Debug)]
-pub(crate) struct Told {
+pub(crate) struct PositionedEvent {
     position: Position,
     at: Timestamp,
     /// It comes from the comparison of two states.
@@ -82,27 +79,32 @@ pub(crate) struct Told {
 }
 
 /// Numbers the events of the command that the state has applied last.
-pub(crate) fn of_command(state: &State, events: Vec<Event>) -> impl Iterator<Item = Told> + use<> {
+pub(crate) fn of_command(
+    state: &State,
+    events: Vec<Event>,
+) -> impl Iterator<Item = PositionedEvent> + use<> {
     let (command, at) = (state.applied().index, state.stamped());
-    (0..).zip(events).map(move |(number, event)| Told {
-        position: Position { command, number },
-        at,
-        from_snapshot: false,
-        event,
-    })
+    (0..)
+        .zip(events)
+        .map(move |(number, event)| PositionedEvent {
+            position: Position { command, number },
+            at,
+            from_snapshot: false,
+            event,
+        })
 }
 
 /// Events of the history, in order.
 #[derive(Debug, Default)]
-struct Page {
-    events: Vec<v1::Event>,
+pub(crate) struct Page {
+    pub(crate) events: Vec<v1::Event>,
     /// Where the history begins, and when. Earlier events are not known any more.
-    floor: (Position, Timestamp),
+    pub(crate) floor: (Position, Timestamp),
 }
 
-enum Order {
+enum WriterRequest {
     Add {
-        told: Vec<Told>,
+        positioned: Vec<PositionedEvent>,
         /// Events before these were lost.
         is_late: bool,
     },
@@ -118,10 +120,10 @@ enum Order {
     },
     Read {
         after: Position,
-        tell: oneshot::Sender<Page>,
+        tx: oneshot::Sender<Page>,
     },
     Close {
-        tell: oneshot::Sender<()>,
+        tx: oneshot::Sender<()>,
     },
 }
 
@@ -131,11 +133,11 @@ pub(crate) struct History(Option<Queue>);
 
 #[derive(Clone)]
 struct Queue {
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<WriterRequest>,
     newest: watch::Receiver<Position>,
     waiting: Arc<AtomicUsize>,
     has_lost: Arc<AtomicBool>,
-    /// Pauses between writes of events, and must be woken for anything more urgent.
+    /// Sleeps between writes of events, and must be woken for anything more urgent.
     writer: thread::Thread,
 }
 
@@ -146,18 +148,18 @@ impl fmt::Debug for History {
 }
 
 impl History {
-    /// Starts the thread that keeps the history in this folder.
-    pub(crate) fn open(folder: Option<PathBuf>) -> io::Result<Self> {
-        let Some(folder) = folder else {
+    /// Starts the thread that keeps the history in this directory.
+    pub(crate) fn open(dir: Option<PathBuf>) -> io::Result<Self> {
+        let Some(dir) = dir else {
             return Ok(Self::default());
         };
         let (orders, queue) = mpsc::channel(ORDERS_MAX);
-        let (tell, newest) = watch::channel(Position::default());
+        let (tx, newest) = watch::channel(Position::default());
         let waiting = Arc::<AtomicUsize>::default();
         let counter = Arc::clone(&waiting);
         let writer = thread::Builder::new()
             .name("events".to_owned())
-            .spawn(move || Writer::open(folder, tell).run(queue, &counter))?;
+            .spawn(move || Writer::open(dir, tx).run(queue, &counter))?;
         Ok(Self(Some(Queue {
             orders,
             newest,
@@ -168,19 +170,27 @@ impl History {
     }
 
     /// Adds events without waiting.
-    pub(crate) fn add(&self, mut told: Vec<Told>) {
-        let Some(queue) = self.0.as_ref().filter(|_| !told.is_empty()) else {
+    pub(crate) fn add(&self, mut positioned: Vec<PositionedEvent>) {
+        let Some(queue) = self.0.as_ref().filter(|_| !positioned.is_empty()) else {
             return;
         };
-        if told.len() > WAITING_MAX {
-            told.drain(..told.len() - WAITING_MAX);
+        if positioned.len() > WAITING_MAX {
+            positioned.drain(..positioned.len() - WAITING_MAX);
             queue.has_lost.store(true, Ordering::Relaxed);
         }
-        let count = told.len();
+        let count = positioned.len();
         let is_late = queue.has_lost.swap(false, Ordering::Relaxed);
         let waiting = queue.waiting.fetch_add(count, Ordering::Relaxed);
         let has_room = waiting < WAITING_MAX;
-        if !has_room || queue.orders.try_send(Order::Add { told, is_late }).is_err() {
+        if !has_room
+            || queue
+                .orders
+                .try_send(WriterRequest::Add {
+                    positioned,
+                    is_late,
+                })
+                .is_err()
+        {
             queue.waiting.fetch_sub(count, Ordering::Relaxed);
             queue.has_lost.store(true, Ordering::Relaxed);
         }
@@ -191,7 +201,7 @@ impl History {
 
     /// Notes that the manager continues with this state, which it has not derived from the log by itself.
     pub(crate) fn begin(&self, state: &State) {
-        self.note(Order::Begin {
+        self.note(WriterRequest::Begin {
             command: state.applied().index,
             at: state.stamped(),
         });
@@ -204,11 +214,11 @@ impl History {
         }
         if former.cluster().is_some() && former.applied() < state.applied() {
             let events = muster_core::events::between(former, state);
-            let told = of_command(state, events).map(|told| Told {
+            let positioned = of_command(state, events).map(|positioned| PositionedEvent {
                 from_snapshot: true,
-                ..told
+                ..positioned
             });
-            self.add(told.collect());
+            self.add(positioned.collect());
             self.keep(state);
         } else {
             self.begin(state);
@@ -220,13 +230,13 @@ impl History {
         // Lost events would otherwise count as known after a restart.
         let has_lost = |queue: &Queue| queue.has_lost.load(Ordering::Relaxed);
         if !self.0.as_ref().is_some_and(has_lost) {
-            self.note(Order::Keep {
+            self.note(WriterRequest::Keep {
                 command: state.applied().index,
             });
         }
     }
 
-    fn note(&self, order: Order) {
+    fn note(&self, order: WriterRequest) {
         let Some(queue) = &self.0 else { return };
         if queue.orders.try_send(order).is_err() {
             queue.has_lost.store(true, Ordering::Relaxed);
@@ -235,22 +245,26 @@ impl History {
     }
 
     /// Returns some of the events after a position. None if there is no history.
-    async fn read(&self, after: Position) -> Option<Page> {
-        let (tell, told) = oneshot::channel();
+    pub(crate) async fn read(&self, after: Position) -> Option<Page> {
+        let (tx, positioned) = oneshot::channel();
         let queue = self.0.as_ref()?;
-        queue.orders.send(Order::Read { after, tell }).await.ok()?;
+        queue
+            .orders
+            .send(WriterRequest::Read { after, tx })
+            .await
+            .ok()?;
         queue.writer.unpark();
-        told.await.ok()
+        positioned.await.ok()
     }
 
     /// Returns the position of the newest event that was added before this call.
-    async fn newest(&self) -> Option<Position> {
+    pub(crate) async fn newest(&self) -> Option<Position> {
         self.read(Position::after(u64::MAX)).await?;
         Some(*self.0.as_ref()?.newest.borrow())
     }
 
     /// Returns once there are events after this position.
-    async fn grown(&self, beyond: Position) {
+    pub(crate) async fn grown(&self, beyond: Position) {
         let newest = self.0.as_ref().map(|queue| queue.newest.clone());
         let Some(mut newest) = newest else {
             return std::future::pending().await;
@@ -260,15 +274,15 @@ impl History {
         }
     }
 
-    /// Returns once the thread has released the folder.
+    /// Returns once the thread has released the directory.
     pub(crate) async fn close(&self) {
-        let (tell, told) = oneshot::channel();
+        let (tx, positioned) = oneshot::channel();
         if let Some(queue) = &self.0
-            && queue.orders.send(Order::Close { tell }).await.is_ok()
+            && queue.orders.send(WriterRequest::Close { tx }).await.is_ok()
         {
             queue.writer.unpark();
-            // An error means that the thread has ended already.
-            let _ = told.await;
+            // An error means that the thread has exited already.
+            let _ = positioned.await;
         }
     }
 }

@@ -1,30 +1,31 @@
-//! The leader loop: looks at changes, plans, and proposes the plan. There is one plan at a time.
+//! The leader loop: inspects changes, plans, and proposes the plan. There is one plan at a time.
 //!
 //! The loop acts only while this manager leads. It plans only once everything that was committed
-//! before its term is applied here. A plan carries the term in which it was made, so that a plan
-//! that outlives its leader is void. The data kept between events only hints where to look. Losing
-//! all of it costs one look at everything.
+//! before its term is applied here. A plan carries the term in which it was made so that a plan
+//! that outlives its leader is void. The data kept between events only hints what to check. Losing
+//! all of it costs one pass over everything.
 
 mod agenda;
 mod backoff;
 pub(crate) mod discovery;
-mod ids;
+pub(crate) mod ids;
 mod last_seen;
-pub mod leases;
-pub(crate) mod managers;
+pub(crate) mod operations;
 mod planning;
 pub(crate) mod root_rotation;
+pub(crate) mod routes;
+pub(crate) mod stacks;
 pub(crate) mod volumes;
 
 use std::{collections::BTreeSet, future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use futures_util::future::OptionFuture;
 use muster_core::{
-    command::{Command, Move, Outcome},
+    command::{Command, CommandOutcome, Move},
     plan::{
-        Dirty, Plan,
+        DirtySet, Plan,
         affected::{OutageWatch, slots_of_nodes},
-        rebalance::{self, Held, Rebalance, Relocation},
+        rebalance::{self, HoldReason, Rebalance, Relocation},
     },
     state::State,
 };
@@ -33,14 +34,14 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    changes::Changed,
+    changes::ChangeScope,
     leader::{
         agenda::Agenda,
         backoff::Backoff,
         ids::RandomIds,
-        leases::Leases,
-        planning::{Basis, Executed, Look},
+        planning::{ExecutionResult, PlanBasis, PlanJob},
     },
+    leases::{self, Leases},
     platform::{Random, clock::Clock},
     raft::leadership::Leadership,
     replica::{ProposeError, Replica},
@@ -57,21 +58,21 @@ const BALANCE_TICK: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 enum Event {
     Leadership(Leadership),
-    Changed(Changed),
+    Changed(ChangeScope),
     /// Nodes became ready or were lost.
     Nodes(BTreeSet<NodeId>),
     LeaseTick,
     BalanceTick,
     /// A wake-up time of a plan has come.
     Due,
-    /// The pause after a failure is over.
+    /// The backoff after a failure is over.
     Rested,
     CaughtUp(Result<(), ProposeError>),
     /// A long plan was made.
-    Planned(Box<(Look, Plan)>),
-    Executed(Dirty, Result<Executed, ProposeError>),
-    Moved(Result<Outcome, ProposeError>),
-    Noted(Result<Outcome, ProposeError>),
+    Planned(Box<(PlanJob, Plan)>),
+    Executed(DirtySet, Result<ExecutionResult, ProposeError>),
+    Moved(Result<CommandOutcome, ProposeError>),
+    Noted(Result<CommandOutcome, ProposeError>),
     Stop,
 }
 
@@ -97,7 +98,7 @@ pub(crate) struct Service {
     /// Time at which a node last came or went, as far as this leader knows.
     nodes_changed: Timestamp,
     /// Reason why no task moves automatically, as it was last logged.
-    balance_held: Option<Held>,
+    balance_held: Option<HoldReason>,
     /// A check for tasks to rebalance is due.
     balance_due: bool,
     /// The state may lack heartbeat times of nodes that this leader knows.
@@ -160,11 +161,11 @@ impl Service {
             };
             match event {
                 Event::Leadership(now) => self.take_leadership(&now),
-                Event::Changed(changed) => self.look_at_changed(changed),
+                Event::Changed(changed) => self.check_changed(changed),
                 Event::Nodes(nodes) => {
                     self.nodes_changed = self.clock.now();
                     self.notes_due = true;
-                    self.look_at_nodes(&nodes);
+                    self.check_nodes(&nodes);
                 }
                 Event::LeaseTick => self.leases.tick(self.clock.now()),
                 Event::BalanceTick => (self.balance_due, self.notes_due) = (true, true),
@@ -198,7 +199,7 @@ impl Service {
         }
     }
 
-    /// Drops the work under way. If its proposal is committed all the same, the term in it tells
+    /// Drops the work under way. If its proposal is committed all the same, the term in it shows
     /// whether it counts.
     fn restart(&mut self, phase: Phase) {
         self.phase = phase;
@@ -209,20 +210,20 @@ impl Service {
         self.nodes_changed = self.clock.now();
     }
 
-    fn look_at_changed(&mut self, changed: Changed) {
+    fn check_changed(&mut self, changed: ChangeScope) {
         if self.phase == Phase::Following {
             return;
         }
         match changed {
-            Changed::Everything => {
+            ChangeScope::Everything => {
                 self.cover_nodes();
-                self.agenda.add(Dirty::Everything);
+                self.agenda.add(DirtySet::Everything);
             }
-            Changed::Some(touched) => {
+            ChangeScope::Some(touched) => {
                 self.agenda.add(touched.dirty);
                 if touched.capacity {
                     let nodes = self.cover_nodes();
-                    self.look_at_nodes(&nodes);
+                    self.check_nodes(&nodes);
                 }
             }
         }
@@ -236,7 +237,7 @@ impl Service {
         })
     }
 
-    fn look_at_nodes(&mut self, nodes: &BTreeSet<NodeId>) {
+    fn check_nodes(&mut self, nodes: &BTreeSet<NodeId>) {
         if self.phase == Phase::Following {
             return;
         }
@@ -254,7 +255,7 @@ impl Service {
                 let now = self.clock.now();
                 self.replica.read(|state| self.leases.begin(now, state));
                 self.cover_nodes();
-                self.agenda.add(Dirty::Everything);
+                self.agenda.add(DirtySet::Everything);
             }
             (Ok(()), Phase::Following | Phase::Leading(_)) => {}
             (Err(why), Phase::Following | Phase::CatchingUp(_) | Phase::Leading(_)) => {
@@ -264,17 +265,17 @@ impl Service {
         }
     }
 
-    fn executed(&mut self, dirty: Dirty, result: Result<Executed, ProposeError>) {
+    fn executed(&mut self, dirty: DirtySet, result: Result<ExecutionResult, ProposeError>) {
         match result {
-            Ok(Executed {
+            Ok(ExecutionResult {
                 rejection: Some(why),
                 ..
             }) => {
                 tracing::debug!(%why, "a plan was rejected");
-                self.agenda.add(Dirty::Everything);
+                self.agenda.add(DirtySet::Everything);
                 self.backoff.failed();
             }
-            Ok(Executed {
+            Ok(ExecutionResult {
                 actions,
                 stale,
                 void,
@@ -297,7 +298,7 @@ impl Service {
             }
             Err(why) => {
                 tracing::warn!(error = %why, "a plan was not carried out; planning again");
-                self.agenda.add(Dirty::Everything);
+                self.agenda.add(DirtySet::Everything);
                 self.backoff.failed();
             }
         }
@@ -323,7 +324,7 @@ impl Service {
     }
 
     /// Moved tasks are planned like any other change. The next tick checks for further moves.
-    fn moved(&mut self, result: &Result<Outcome, ProposeError>) {
+    fn moved(&mut self, result: &Result<CommandOutcome, ProposeError>) {
         match result {
             Ok(outcome) => tracing::debug!(?outcome, "tasks are marked to move"),
             Err(why) => {
@@ -350,7 +351,7 @@ impl Service {
     }
 
     /// A failed note is repeated with the next tick.
-    fn noted(&mut self, result: &Result<Outcome, ProposeError>) {
+    fn noted(&mut self, result: &Result<CommandOutcome, ProposeError>) {
         if let Err(why) = result {
             tracing::warn!(error = %why, "the time of the nodes' last heartbeats could not be saved; trying again");
             self.backoff.failed();
@@ -391,37 +392,37 @@ impl Service {
             .replica
             .read(|state| self.outage.changed(state, &liveness, now));
         self.agenda.add(held);
-        let mut look = Look {
+        let mut input = PlanJob {
             term,
             now,
             liveness,
             dirty: self.agenda.take()?,
             ids: self.ids.clone(),
-            basis: Basis {
+            basis: PlanBasis {
                 down: self.leases.down_now(),
-                ..Basis::default()
+                ..PlanBasis::default()
             },
         };
         let planned = self
             .replica
-            .read(|state| look.is_short(state).then(|| look.plan(state)));
+            .read(|state| input.is_short(state).then(|| input.plan(state)));
         if let Some(plan) = planned {
-            return self.planned(look, plan);
+            return self.planned(input, plan);
         }
         let state = self.replica.read(State::clone);
         Some(Box::pin(async move {
-            Event::Planned(Box::new(look.plan_apart(state).await))
+            Event::Planned(Box::new(input.plan_apart(state).await))
         }))
     }
 
-    fn planned(&mut self, look: Look, mut plan: Plan) -> Option<Work> {
-        let Look {
+    fn planned(&mut self, input: PlanJob, mut plan: Plan) -> Option<Work> {
+        let PlanJob {
             term,
             now,
             dirty,
             basis,
             ..
-        } = look;
+        } = input;
         self.agenda
             .planned(now, &dirty, std::mem::take(&mut plan.wake));
         if plan.actions.is_empty() {

@@ -3,9 +3,12 @@
 //!
 //! This crate makes no decisions. `muster_core` decides what should happen, and this crate carries
 //! it out.
+//!
+//! The modules depend on each other in one direction, from [`manager`] at the top to [`platform`] near
+//! the bottom. `tests/tests/tidy.rs` has the order.
 
 // Openraft's storage traits return its own large error by value. The error is created once, when
-// everything ends.
+// everything stops.
 #![allow(clippy::result_large_err)]
 
 pub mod api;
@@ -14,16 +17,24 @@ pub mod changes;
 pub mod dispatcher;
 pub mod events;
 mod failure;
+pub mod handle;
 pub mod leader;
+pub mod leases;
 pub mod manager;
 pub mod membership;
+mod names;
 pub mod platform;
 pub mod raft;
+pub mod raft_group;
+mod raft_types;
 pub mod replica;
+mod status;
 pub mod storage;
+mod streams;
 
 pub use api::control::volumes::stranded_volumes;
 pub use ca::bootstrap::Bootstrap;
-pub use manager::{Config, Handle, Manager, OpenError, RunError, Start};
+pub use handle::{Config, Handle};
+pub use manager::{Manager, OpenError, RunError, Start};
 pub use platform::Platform;
 pub use storage::OpenError as StorageError;

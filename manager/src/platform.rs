@@ -1,5 +1,5 @@
 //! Everything that a manager takes from its environment: time, randomness, the network and the
-//! disk. Each is a trait, so that a simulation can run many managers in one thread and decide all
+//! disk. Each is a trait so that a simulation can run many managers in one thread and decide all
 //! of it. [`Platform::of_host`] puts together what the daemon uses.
 //!
 //! Durations are measured on tokio's clock, which a simulation pauses. Secrets deliberately come
@@ -10,25 +10,25 @@ pub mod clock;
 pub mod connect;
 pub mod disk;
 pub mod network;
+pub(crate) mod open_error;
+mod peer;
 pub mod preflight;
 pub mod random;
 pub(crate) mod store;
 pub(crate) mod tasks;
+pub mod transport;
 
-use std::{future::Future, io, path::Path, sync::Arc};
+use std::{future::Future, sync::Arc};
 
 pub use self::{
-    disk::{Commits, Disk, Durable, FileIn, FileOut, Files, Missing, SnapshotEvery, Space},
+    disk::{Commits, Disk, Durable, FileIn, FileOut, Files, IfMissing, SnapshotEvery, Space},
     network::Network,
+    peer::Peer,
     random::Random,
     store::{Pair, Store, Write},
     tasks::{TaskGate, inherit},
 };
-use crate::{
-    platform::clock::{Clock, WallClock},
-    raft::transport::Transport,
-    storage::disk::HostDisk,
-};
+use crate::platform::{clock::Clock, transport::Transport};
 
 #[derive(Clone, Debug)]
 pub struct Platform {
@@ -42,24 +42,6 @@ pub struct Platform {
 }
 
 impl Platform {
-    /// Returns what the daemon uses.
-    #[must_use]
-    pub fn of_host(transport: Arc<dyn Transport>) -> Self {
-        Self {
-            clock: Arc::new(WallClock),
-            random: Arc::new(random::HostRandom),
-            transport,
-            network: Arc::new(network::HostNetwork),
-            disk: Arc::new(HostDisk),
-            gate: None,
-        }
-    }
-
-    /// Returns the space of this host's disk that holds a folder. Blocking.
-    pub fn space(folder: &Path) -> io::Result<Space> {
-        HostDisk.space(folder)
-    }
-
     /// Runs `work` as part of this manager. Tasks that it spawns with [`inherit`] are part of it,
     /// too.
     pub fn run<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {

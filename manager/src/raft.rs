@@ -1,12 +1,8 @@
-//! Openraft's type configuration and settings. Openraft's own types stay inside this crate: callers
-//! see [`crate::replica`].
+//! Replication of the log with openraft, and its settings. Openraft's own types stay inside this crate:
+//! callers see [`crate::replica`].
 
 pub mod alone;
-pub(crate) mod batch;
-pub(crate) mod disk_watch;
 pub(crate) mod election;
-pub(crate) mod entry;
-pub mod group;
 pub mod grpc;
 pub mod inbox;
 pub(crate) mod last_contact;
@@ -19,74 +15,22 @@ pub(crate) mod propose_error;
 pub(crate) mod proposer;
 pub(crate) mod read_index;
 pub(crate) mod recent;
-pub(crate) mod runtime;
-pub mod service;
 pub(crate) mod shared;
 pub(crate) mod state_clock;
 pub(crate) mod state_machine;
-pub mod transport;
 pub mod wire;
 
-use std::{
-    fmt,
-    ops::{Bound, RangeBounds},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use muster_core::{command::Outcome, recovery::RAFT_ID_BITS};
-use muster_types::{id::NodeId, version::Term};
-use serde::{Deserialize, Serialize};
+use muster_core::recovery::RAFT_ID_BITS;
+use muster_types::version::Term;
 
-pub(crate) use self::batch::Batch;
+pub use crate::platform::Peer;
 use crate::platform::disk::SnapshotEvery;
-
-/// The outcomes of a [`Batch`], in its order. Empty for entries that openraft makes itself.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Outcomes(pub(crate) Vec<Outcome>);
-
-/// A member of the Raft group, as the membership entries name it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Peer {
-    pub node_id: NodeId,
-    /// `host:port`.
-    pub address: String,
-}
-
-/// A snapshot's file: saved here, or being received from another manager.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SnapshotFile {
-    pub(crate) path: PathBuf,
-}
-
-/// Openraft requires a default for members that are added without a node. Muster never adds such
-/// members.
-impl Default for Peer {
-    fn default() -> Self {
-        Self {
-            node_id: NodeId::from_bits(0),
-            address: String::new(),
-        }
-    }
-}
-
-impl fmt::Display for Peer {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} at {}", self.node_id, self.address)
-    }
-}
-
-openraft::declare_raft_types!(
-    pub(crate) TypeConfig:
-        D = Batch,
-        R = Outcomes,
-        NodeId = u64,
-        Node = Peer,
-        Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = SnapshotFile,
-        AsyncRuntime = runtime::Runtime,
-);
+pub(crate) use crate::raft_types::{
+    Batch, LogId, Metrics, Outcomes, Raft, SnapshotFile, SnapshotMeta, StorageError,
+    StoredMembership, TypeConfig, Vote, bounds_of,
+};
 
 /// Returns the term of a leader in the form that everything outside Raft uses. Two managers can
 /// lead one after the other in the same openraft term. So the low [`RAFT_ID_BITS`] bits of the
@@ -102,20 +46,12 @@ pub fn raft_term(term: Term) -> u64 {
     term.0 >> RAFT_ID_BITS
 }
 
-pub(crate) type Raft = openraft::Raft<TypeConfig>;
-pub(crate) type LogId = openraft::LogId<u64>;
-pub(crate) type Vote = openraft::Vote<u64>;
-pub(crate) type StoredMembership = openraft::StoredMembership<u64, Peer>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, Peer>;
-pub(crate) type StorageError = openraft::StorageError<u64>;
-pub(crate) type Metrics = openraft::RaftMetrics<u64, Peer>;
-
 /// Interval between heartbeats. A voter stands for election after four missed heartbeats at the
 /// earliest, see [`election`].
 const HEARTBEAT: Duration = Duration::from_millis(100);
-/// Maximum time to wait for the answer to one vote request.
+/// Maximum time to wait for the response to one vote request.
 pub(crate) const VOTE_MAX: Duration = Duration::from_millis(300);
-/// Leader lease: a voter that has heard from a leader refuses all other candidates for this long.
+/// Leader lease: a voter that has had contact with a leader rejects all other candidates for this long.
 pub(crate) const LEASE: Duration = Duration::from_millis(400);
 /// Maximum number of entries in one message to a follower. The transport also limits the message in
 /// bytes.
@@ -141,19 +77,4 @@ pub(crate) fn config(cluster: String, snapshot_every: SnapshotEvery) -> Arc<open
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Returns the first index of a range of entries, and the index after its last one.
-pub(crate) fn ends_of(range: &impl RangeBounds<u64>) -> (u64, u64) {
-    let from = match range.start_bound() {
-        Bound::Included(from) => *from,
-        Bound::Excluded(before) => before + 1,
-        Bound::Unbounded => 0,
-    };
-    let to = match range.end_bound() {
-        Bound::Included(last) => last + 1,
-        Bound::Excluded(to) => *to,
-        Bound::Unbounded => u64::MAX,
-    };
-    (from, to)
 }

@@ -6,7 +6,7 @@ pub mod digest;
 use std::{sync::Arc, time::Duration};
 
 use muster_core::{
-    command::{Command, DEPARTURES, DOCKER_API, Departure, Outcome},
+    command::{Command, CommandOutcome, DEPARTURES, DOCKER_API, Departure},
     state::State,
 };
 use muster_types::{
@@ -21,26 +21,26 @@ use tokio::{
 
 pub use crate::raft::propose_error::{DEADLINE, ProposeError};
 use crate::{
-    api::names::Names,
     changes::Watcher,
     failure::Failure,
+    names::NodeNames,
     raft::{
         leadership::Leadership,
         proposer::{self, Proposal},
         read_index::Waiting,
-        shared::Shared,
+        shared::SharedState,
     },
     storage::disk_space::DiskSpace,
 };
 
-/// Additional wait for a proposal's answer after its deadline.
-const ANSWER_GRACE: Duration = Duration::from_secs(1);
+/// Additional wait for a proposal's response after its deadline.
+const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct Replica(Arc<Inner>);
 
 struct Inner {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     proposals: mpsc::Sender<Proposal>,
     read_index: mpsc::Sender<Waiting>,
     leadership: watch::Receiver<Leadership>,
@@ -60,7 +60,7 @@ impl std::fmt::Debug for Inner {
 
 impl Replica {
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        shared: Arc<SharedState>,
         proposals: mpsc::Sender<Proposal>,
         read_index: mpsc::Sender<Waiting>,
         leadership: watch::Receiver<Leadership>,
@@ -80,31 +80,32 @@ impl Replica {
 
     /// Returns once the command is committed and applied here. Waits for a leader if there is none.
     /// Dropping the future does not withdraw the proposal.
-    pub async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
+    pub async fn propose(&self, command: Command) -> Result<CommandOutcome, ProposeError> {
         self.enqueue(None, command).await
     }
 
     /// Like [`Replica::propose`], for a command that a client may repeat under the same id. The
-    /// command is carried out once, and each repetition is answered with the first outcome.
+    /// command is carried out once, and each repetition returns the first outcome.
     pub async fn propose_as(
         &self,
         request: RequestId,
         command: Command,
-    ) -> Result<Outcome, ProposeError> {
+    ) -> Result<CommandOutcome, ProposeError> {
         self.enqueue(Some(request), command).await
     }
 
     /// Returns `departure`, or the value of the older log format while a manager cannot read newer
     /// entries.
     pub(crate) fn departure(&self, departure: Departure) -> Departure {
-        match self.read(State::log_format) >= DEPARTURES {
-            true => departure,
-            false => Departure::Untold,
+        if self.read(State::log_format) >= DEPARTURES {
+            departure
+        } else {
+            Departure::Unspecified
         }
     }
 
-    /// Refuses a command that some manager cannot read, because its entry would stop that manager.
-    fn readable_by_all(&self, command: &Command) -> Result<(), ProposeError> {
+    /// Rejects a command that some manager cannot read, because its entry would stop that manager.
+    pub(crate) fn readable_by_all(&self, command: &Command) -> Result<(), ProposeError> {
         let needs = command.format();
         self.read(|state| {
             match state
@@ -113,7 +114,7 @@ impl Replica {
             {
                 None => Ok(()),
                 Some(oldest) => Err(ProposeError::OlderManager {
-                    manager: Names::new(state).of(oldest),
+                    manager: NodeNames::new(state).of(oldest),
                     reads: oldest.log_format,
                     needs,
                 }),
@@ -125,7 +126,7 @@ impl Replica {
         &self,
         request: Option<RequestId>,
         mut command: Command,
-    ) -> Result<Outcome, ProposeError> {
+    ) -> Result<CommandOutcome, ProposeError> {
         if self.read(State::log_format) < DOCKER_API {
             command.forget_as_written();
         }
@@ -136,13 +137,13 @@ impl Replica {
         let begun = Instant::now();
         let deadline = begun + DEADLINE;
         let bytes = proposer::checked_len(&command)?;
-        let (answer, answered) = oneshot::channel();
+        let (response, responded) = oneshot::channel();
         let proposal = Proposal {
             request,
             command,
             bytes,
             deadline,
-            answer,
+            response,
         };
         match timeout_at(deadline, self.0.proposals.send(proposal)).await {
             Ok(Ok(())) => {}
@@ -150,7 +151,7 @@ impl Replica {
             Err(_elapsed) => return Err(ProposeError::Busy),
         }
         // The proposer enforces the deadline, and knows the reason better.
-        match timeout_at(deadline + ANSWER_GRACE, answered).await {
+        match timeout_at(deadline + RESPONSE_GRACE, responded).await {
             Ok(Ok(outcome)) => {
                 self.0.writes.add(begun.elapsed());
                 outcome
@@ -166,30 +167,34 @@ impl Replica {
         self.0.writes.read()
     }
 
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.0.disk_space.is_full()
+    }
+
     /// Reads the state. The closure must be short, because no entry is applied meanwhile.
-    pub fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        self.0.shared.read(look)
+    pub fn read<T>(&self, inspect: impl FnOnce(&State) -> T) -> T {
+        self.0.shared.read(inspect)
     }
 
     /// Waits for a read index. After it, [`Replica::read`] sees every change that was acknowledged
     /// before the call, by whichever manager.
     pub async fn barrier(&self) -> Result<(), ProposeError> {
         let deadline = Instant::now() + DEADLINE;
-        let (tell, told) = oneshot::channel();
-        match timeout_at(deadline, self.0.read_index.send(tell)).await {
+        let (tx, rx) = oneshot::channel();
+        match timeout_at(deadline, self.0.read_index.send(tx)).await {
             Ok(Ok(())) => {}
-            Ok(Err(_closed)) => return Err(self.ended()),
+            Ok(Err(_closed)) => return Err(self.stop_reason()),
             Err(_elapsed) => return Err(ProposeError::NoLeader),
         }
-        match timeout_at(deadline, told).await {
+        match timeout_at(deadline, rx).await {
             Ok(Ok(found)) => found,
-            Ok(Err(_dropped)) => Err(self.ended()),
+            Ok(Err(_dropped)) => Err(self.stop_reason()),
             Err(_elapsed) => Err(ProposeError::NoLeader),
         }
     }
 
-    /// Returns the reason why the replica no longer answers.
-    fn ended(&self) -> ProposeError {
+    /// Returns the reason why the replica no longer responds.
+    fn stop_reason(&self) -> ProposeError {
         self.0
             .failure
             .get()
@@ -202,8 +207,8 @@ impl Replica {
         self.0.shared.applied.subscribe()
     }
 
-    /// Returns the collected changes for one reader. Its first answer is
-    /// [`crate::changes::Changed::Everything`].
+    /// Returns the collected changes for one reader. Its first result is
+    /// [`crate::changes::ChangeScope::Everything`].
     #[must_use]
     pub fn watch(&self) -> Watcher {
         self.0.shared.changes.watch()

@@ -1,11 +1,11 @@
-//! The manager's folder: the Raft log and the vote in a store, with snapshots as files beside it.
+//! The manager's directory: the Raft log and the vote in a store, with snapshots as files beside it.
 //!
 //! Acknowledged data is never silently missing. A marker file shows that a store must exist, a
 //! watermark shows how far it must reach, and a checksum and a number on every record show that the
-//! record is whole. An inconsistent store is refused at start and left as it was.
+//! record is whole. An inconsistent store is rejected at start and left as it was.
 //!
 //! ```text
-//! manager/STORE       marker: the format of everything here; written last when the folder is made
+//! manager/STORE       marker: the format of everything here; written last when the directory is made
 //! manager/log/        see [`journal`]
 //! manager/watermark   how far the log was durable, see [`watermark`]
 //! manager/snapshots/  see [`crate::storage::snapshots`]
@@ -16,7 +16,6 @@ pub(crate) mod commit;
 pub(crate) mod compaction;
 pub(crate) mod disk;
 pub(crate) mod disk_space;
-pub(crate) mod error;
 pub(crate) mod files;
 pub(crate) mod journal;
 pub(crate) mod log;
@@ -31,35 +30,38 @@ use std::{
     sync::Arc,
 };
 
-pub use self::error::OpenError;
+pub use crate::platform::open_error::OpenError;
 use crate::{
-    platform::disk::{Disk, Missing},
+    platform::disk::{Disk, IfMissing},
     storage::{journal::Journal, log::Log, snapshots::Snapshots},
 };
 
-/// Format of the folder: names, record layout and snapshot files. Entries have a format of their
+/// Format of the directory: names, record layout and snapshot files. Entries have a format of their
 /// own.
 pub(crate) const FORMAT: u32 = 2;
+
+/// Name of the directory with the history of events. Versions without events ignore it.
+pub(crate) const EVENTS_DIR: &str = "events";
 
 const MARKER: &str = "STORE";
 const MARKER_FIRST_LINE: &str = "muster store";
 
 #[derive(Debug)]
-pub(crate) struct Opened {
+pub(crate) struct OpenedStorage {
     pub(crate) log: Log,
     pub(crate) snapshots: Arc<Snapshots>,
 }
 
-/// Opens the store after a first look at it. A store that is refused stays as it was, except that
+/// Opens the store after inspecting it. A store that is rejected stays as it was, except that
 /// half-written files are removed.
 pub(crate) fn open(
     disk: &Arc<dyn Disk>,
     dir: &Path,
-    missing: Missing,
-) -> Result<Opened, OpenError> {
-    let look = disk.look(dir, missing)?;
-    let purged = log::check_all(&*look, dir)?;
-    drop(look);
+    missing: IfMissing,
+) -> Result<OpenedStorage, OpenError> {
+    let inspect = disk.inspect(dir, missing)?;
+    let purged = log::check_all(&*inspect, dir)?;
+    drop(inspect);
     let snapshots = Snapshots::open(disk.clone(), dir.join("snapshots"), purged)?;
     let store = disk.open(dir)?;
     let commits = disk.commits(store.clone());
@@ -69,14 +71,14 @@ pub(crate) fn open(
     })?;
     let covered = snapshots.newest().and_then(|saved| saved.meta.last_log_id);
     let covered = covered.map(|last| last.index);
-    Ok(Opened {
+    Ok(OpenedStorage {
         log: Log::open(store, commits, dir, covered)?,
         snapshots: Arc::new(snapshots),
     })
 }
 
-/// Refuses a folder without a usable store, or creates one.
-fn require(dir: &Path, missing: Missing) -> Result<(), OpenError> {
+/// Rejects a directory without a usable store, or creates one.
+fn require(dir: &Path, missing: IfMissing) -> Result<(), OpenError> {
     let marker = dir.join(MARKER);
     let found = match fs::read(&marker) {
         Ok(text) => Some(read_marker(dir, &String::from_utf8_lossy(&text))?),
@@ -89,21 +91,21 @@ fn require(dir: &Path, missing: Missing) -> Result<(), OpenError> {
         }
     };
     match (found, missing) {
-        (Some(FORMAT), Missing::Create | Missing::Refuse) => {}
-        (Some(found), Missing::Create | Missing::Refuse) => {
+        (Some(FORMAT), IfMissing::Create | IfMissing::Fail) => {}
+        (Some(found), IfMissing::Create | IfMissing::Fail) => {
             return Err(OpenError::Format {
                 path: dir.to_owned(),
                 found,
                 known: FORMAT,
             });
         }
-        (None, Missing::Refuse) if !dir.join(journal::LOG).exists() => {
+        (None, IfMissing::Fail) if !dir.join(journal::LOG).exists() => {
             return Err(OpenError::Missing {
                 path: dir.to_owned(),
             });
         }
-        (None, Missing::Refuse) => return Err(OpenError::damaged(dir, journal::MARKER_GONE)),
-        (None, Missing::Create) => create(dir)?,
+        (None, IfMissing::Fail) => return Err(OpenError::damaged(dir, journal::MARKER_GONE)),
+        (None, IfMissing::Create) => create(dir)?,
     }
     files::check_writable(dir).map_err(|source| OpenError::Unusable {
         path: dir.to_owned(),
@@ -111,7 +113,7 @@ fn require(dir: &Path, missing: Missing) -> Result<(), OpenError> {
     })
 }
 
-/// Creates the folder, or completes one whose creation was interrupted before anything could be
+/// Creates the directory, or completes one whose creation was interrupted before anything could be
 /// stored in it.
 fn create(dir: &Path) -> Result<(), OpenError> {
     let unusable = |source| OpenError::Unusable {
@@ -147,7 +149,7 @@ fn read_marker(dir: &Path, text: &str) -> Result<u32, OpenError> {
     })
 }
 
-pub(crate) fn folder(data_dir: &Path) -> PathBuf {
+pub(crate) fn dir(data_dir: &Path) -> PathBuf {
     data_dir.join("manager")
 }
 

@@ -5,13 +5,13 @@ use std::{collections::BTreeSet, future::Future, path::Path, sync::Arc, time::Du
 
 use async_trait::async_trait;
 use muster_core::{
-    command::{Command, Outcome},
+    command::{Command, CommandOutcome},
     rejection::Rejection,
     state::State,
 };
 use muster_manager::{
     Bootstrap, Config, Handle, Manager, OpenError, Platform, Start, ca::ClusterKey,
-    platform::preflight::Preflight, raft::alone::Alone,
+    platform::preflight::Preflight, raft::alone::SingleNodeTransport,
 };
 use muster_types::{
     as_written::AsWritten,
@@ -22,14 +22,14 @@ use muster_types::{
     id::{ClusterId, NodeId, ServiceId},
     isolation::OnIsolation,
     node::{EngineHealth, NodeDescription, NodeSpec, NodeState},
-    pin::{Resolution, Unresolved},
+    pin::{Resolution, ResolveError},
     placement::Placement,
-    registry::{Login, Unconfirmed},
+    registry::{CredentialsError, RegistryCredentials},
     resources::{ResourceRequirements, Resources},
     restart::RestartPolicy,
     rollout::UpdateConfig,
     service::{Mode, ServiceSpec},
-    task::{Settings, TaskSpec, TaskStatus},
+    task::{SettingsLevel, TaskSpec, TaskStatus},
     task_state::TaskState,
     time::Timestamp,
 };
@@ -41,8 +41,8 @@ const CLUSTER: ClusterId = ClusterId::from_bits(1);
 const NODE: NodeId = NodeId::from_bits(2);
 const OTHER: NodeId = NodeId::from_bits(4);
 const SERVICE: ServiceId = ServiceId::from_bits(3);
-/// Generous, so that a machine under load does not fail a test.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous so that a machine under load does not fail a test.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 struct NoHost;
@@ -52,12 +52,15 @@ impl Preflight for NoHost {
     async fn resolve_image(
         &self,
         image: &str,
-        _login: Option<&Login>,
-    ) -> Result<Resolution, Unresolved> {
-        Err(Unresolved::Unknown(format!("nobody here knows {image}")))
+        _credentials: Option<&RegistryCredentials>,
+    ) -> Result<Resolution, ResolveError> {
+        Err(ResolveError::Unknown(format!("nobody here knows {image}")))
     }
 
-    async fn check_login(&self, _login: &Login) -> Result<Option<String>, Unconfirmed> {
+    async fn check_login(
+        &self,
+        _credentials: &RegistryCredentials,
+    ) -> Result<Option<String>, CredentialsError> {
         Ok(None)
     }
 
@@ -86,16 +89,16 @@ fn new_cluster() -> Start {
 }
 
 fn host() -> Platform {
-    Platform::of_host(Arc::new(Alone))
+    Platform::of_host(Arc::new(SingleNodeTransport))
 }
 
-struct Running {
+struct RunningManager {
     handle: Handle,
     stop: CancellationToken,
     run: JoinHandle<()>,
 }
 
-impl Running {
+impl RunningManager {
     async fn open(dir: &Path, begin: Start) -> Self {
         let manager = Manager::open(config(dir), host(), begin).await.unwrap();
         let (handle, stop) = (manager.handle(), CancellationToken::new());
@@ -108,17 +111,17 @@ impl Running {
 
     async fn stop(self) {
         self.stop.cancel();
-        timeout(PATIENCE, self.run).await.unwrap().unwrap();
+        timeout(TIMEOUT, self.run).await.unwrap().unwrap();
     }
 
-    async fn propose(&self, command: Command) -> Outcome {
+    async fn propose(&self, command: Command) -> CommandOutcome {
         self.handle.replica().propose(command).await.unwrap()
     }
 
     /// Waits until the condition holds for the state.
     async fn until(&self, what: &str, holds: impl Fn(&State) -> bool) {
         let mut changes = self.handle.replica().changes();
-        let seen = timeout(PATIENCE, async {
+        let seen = timeout(TIMEOUT, async {
             while !self.handle.replica().read(&holds) {
                 changes.changed().await.unwrap();
             }
@@ -161,7 +164,7 @@ fn describe(id: NodeId, address: &str) -> Command {
         problems: Vec::new(),
         muster_version: "0.1.0".into(),
         takes_files: true,
-        settings: Settings::NEWEST,
+        settings: SettingsLevel::NEWEST,
         networking: Default::default(),
     };
     Command::DescribeNode {
@@ -208,12 +211,12 @@ fn placed(state: &State) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_is_planned_and_survives_a_restart() {
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), new_cluster()).await;
+    let manager = RunningManager::open(dir.path(), new_cluster()).await;
     manager.propose(describe(NODE, "127.0.0.1:7377")).await;
     let created = async {
         assert!(matches!(
             manager.propose(service(SERVICE, "web", 3)).await,
-            Outcome::Done { .. }
+            CommandOutcome::Done { .. }
         ));
         manager
             .until("three tasks placed", |state| placed(state) == 3)
@@ -245,7 +248,7 @@ async fn a_service_is_planned_and_survives_a_restart() {
     );
     manager.stop().await;
 
-    let manager = Running::open(dir.path(), Start::Again).await;
+    let manager = RunningManager::open(dir.path(), Start::Again).await;
     manager.handle.replica().barrier().await.unwrap();
     let after = manager.handle.replica().read(Clone::clone);
     assert_eq!(
@@ -264,7 +267,7 @@ async fn a_service_is_planned_and_survives_a_restart() {
 async fn a_large_service_is_planned_beside_other_work() {
     const REPLICAS: u32 = 6_000;
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), new_cluster()).await;
+    let manager = RunningManager::open(dir.path(), new_cluster()).await;
     manager.propose(describe(NODE, "127.0.0.1:7377")).await;
     let created = async {
         manager.propose(service(SERVICE, "large", REPLICAS)).await;
@@ -288,7 +291,7 @@ async fn a_large_service_is_planned_beside_other_work() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_waits_for_a_node_and_gets_it_with_its_first_heartbeat() {
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), new_cluster()).await;
+    let manager = RunningManager::open(dir.path(), new_cluster()).await;
     manager.propose(describe(NODE, "127.0.0.1:7377")).await;
     manager.propose(service(SERVICE, "web", 1)).await;
     manager
@@ -312,7 +315,7 @@ async fn a_task_waits_for_a_node_and_gets_it_with_its_first_heartbeat() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tasks_of_a_lost_node_are_replaced_on_another() {
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), new_cluster()).await;
+    let manager = RunningManager::open(dir.path(), new_cluster()).await;
     let join = manager.handle.replica().read(|state| {
         muster_fixtures::admission(state, OTHER, NodeSpec::default(), "127.0.0.1:7378")
     });
@@ -334,7 +337,7 @@ async fn the_tasks_of_a_lost_node_are_replaced_on_another() {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(PATIENCE, ready).await.expect("two ready nodes");
+        timeout(TIMEOUT, ready).await.expect("two ready nodes");
         manager.propose(service(SERVICE, "web", 4)).await;
         manager
             .until("two tasks on each", |state| {
@@ -354,12 +357,12 @@ async fn the_tasks_of_a_lost_node_are_replaced_on_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_proposals_all_get_their_own_answer() {
+async fn concurrent_proposals_all_get_their_own_response() {
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), new_cluster()).await;
+    let manager = RunningManager::open(dir.path(), new_cluster()).await;
     let proposals = (0..200u128).map(|number| {
         let replica = manager.handle.replica().clone();
-        // Each name occurs twice, and one of the two must be refused.
+        // Each name occurs twice, and one of the two must be rejected.
         let command = service(
             ServiceId::from_bits(100 + number),
             &format!("s{}", number / 2),
@@ -368,27 +371,27 @@ async fn concurrent_proposals_all_get_their_own_answer() {
         tokio::spawn(async move { replica.propose(command).await.unwrap() })
     });
     let mut versions = std::collections::BTreeSet::new();
-    let mut refused = 0;
+    let mut rejected = 0;
     for proposal in proposals.collect::<Vec<_>>() {
         match proposal.await.unwrap() {
-            Outcome::Done { version } => {
+            CommandOutcome::Done { version } => {
                 assert!(versions.insert(version), "two changes under one version")
             }
-            Outcome::Rejected(Rejection::NameTaken { .. }) => refused += 1,
+            CommandOutcome::Rejected(Rejection::NameTaken { .. }) => rejected += 1,
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!((versions.len(), refused), (100, 100));
+    assert_eq!((versions.len(), rejected), (100, 100));
     manager.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn init_can_be_repeated_and_keeps_what_is_there() {
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), new_cluster()).await;
+    let manager = RunningManager::open(dir.path(), new_cluster()).await;
     manager.propose(service(SERVICE, "web", 0)).await;
     manager.stop().await;
-    let manager = Running::open(dir.path(), new_cluster()).await;
+    let manager = RunningManager::open(dir.path(), new_cluster()).await;
     assert!(
         manager
             .handle
@@ -403,41 +406,47 @@ async fn init_can_be_repeated_and_keeps_what_is_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_without_a_cluster_or_of_another_one_is_refused() {
+async fn a_directory_without_a_cluster_or_of_another_one_is_rejected() {
     let dir = TempDir::new().unwrap();
     let missing = Manager::open(config(dir.path()), host(), Start::Again)
         .await
         .unwrap_err();
     assert!(missing.to_string().contains("`muster init`"), "{missing}");
 
-    Running::open(dir.path(), new_cluster()).await.stop().await;
+    RunningManager::open(dir.path(), new_cluster())
+        .await
+        .stop()
+        .await;
     let other = Config {
         cluster_id: ClusterId::from_bits(9),
         ..config(dir.path())
     };
-    let refused = Manager::open(other, host(), Start::Again)
+    let rejected = Manager::open(other, host(), Start::Again)
         .await
         .unwrap_err();
     assert!(
-        matches!(refused, OpenError::OtherCluster { found: CLUSTER, .. }),
-        "{refused}"
+        matches!(rejected, OpenError::OtherCluster { found: CLUSTER, .. }),
+        "{rejected}"
     );
-    // The refusal left nothing running on the folder.
-    Running::open(dir.path(), Start::Again).await.stop().await;
+    // The rejection left nothing running on the directory.
+    RunningManager::open(dir.path(), Start::Again)
+        .await
+        .stop()
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopped_manager_refuses_proposals() {
+async fn a_stopped_manager_rejects_proposals() {
     let dir = TempDir::new().unwrap();
-    let manager = Running::open(dir.path(), new_cluster()).await;
+    let manager = RunningManager::open(dir.path(), new_cluster()).await;
     let replica = manager.handle.replica().clone();
     manager.stop().await;
-    let refused = replica
+    let rejected = replica
         .propose(Command::RemoveService { id: SERVICE })
         .await
         .unwrap_err();
     assert_eq!(
-        refused.to_string(),
+        rejected.to_string(),
         "this manager is stopping; repeat the command once it runs again"
     );
 }

@@ -1,7 +1,7 @@
 //! Authorization table: every RPC and the kinds of callers that may make it. A call that is not in
 //! the table is denied.
 //!
-//! [`Authorize`] consults the table for each call, at the port for nodes and at the local socket. A
+//! [`AuthorizationLayer`] consults the table for each call, at the port for nodes and at the local socket. A
 //! caller's role must hold in its certificate and in the replicated state; the lesser of the two
 //! counts. Rules about single objects (a worker reports only on its own tasks, a session belongs to
 //! the node in the certificate) are up to the services, which use [`crate::ca::peer`]. The decision
@@ -12,14 +12,14 @@ mod layer;
 #[cfg(test)]
 mod tests;
 
-pub use caller::{Caller, NodeMembership, Roll};
-pub use layer::Authorize;
+pub use caller::{Caller, MemberList, NodeMembership};
+pub use layer::AuthorizationLayer;
 
-use muster_proto::refusal::Reason;
+use muster_proto::rejection::RejectionReason;
 use muster_types::{id::NodeId, node::Role};
 use tonic::{Code, Status};
 
-use crate::ca::Worthless;
+use crate::ca::InvalidCertificate;
 
 /// Name in the table for a connection that an agent passes on to another agent. Such a connection
 /// is not an RPC.
@@ -36,7 +36,7 @@ enum Audience {
     /// leader's state.
     Nodes,
     /// Managers by their certificate, regardless of their role in this manager's copy of the state.
-    /// The copy may lag behind, and a new leader must not be refused by a manager that has yet to
+    /// The copy may lag behind, and a new leader must not be rejected by a manager that has yet to
     /// learn of it. The transport decides which Raft ids are accepted.
     Managers,
     /// Hosts without a certificate, directly or forwarded by another manager.
@@ -58,6 +58,8 @@ const WHEREABOUTS: &str = "muster.v1.Whereabouts";
 const CONTAINERS: &str = "muster.v1.Containers";
 const EVENTS: &str = "muster.v1.Events";
 const NODE_CONTAINERS: &str = "muster.v1.NodeContainers";
+const STACKS: &str = "muster.v1.Stacks";
+const ROUTES: &str = "muster.v1.Routes";
 const VOLUMES: &str = "muster.v1.Volumes";
 const VOLUME_DATA: &str = "muster.v1.VolumeData";
 const NODE_VOLUME_DATA: &str = "muster.v1.NodeVolumeData";
@@ -90,10 +92,32 @@ const TABLE: &[(&str, &str, Audience)] = &[
     (NODE_VOLUME_DATA, "Upload", Audience::Managers),
     (VOLUME_DATA, "Export", Audience::Users),
     (VOLUME_DATA, "Upload", Audience::Users),
+    (STACKS, "PlanStack", Audience::Users),
+    (STACKS, "DeployStack", Audience::Users),
+    (STACKS, "ListStacks", Audience::Users),
+    (STACKS, "WatchStack", Audience::Users),
+    (STACKS, "ForgetStack", Audience::Users),
+    (ROUTES, "ListRoutes", Audience::Users),
+    (ROUTES, "GetRoutingSettings", Audience::Users),
+    (ROUTES, "UpdateRoutingSettings", Audience::Users),
+    (ROUTES, "ListCertificates", Audience::Users),
+    (ROUTES, "AddCertificate", Audience::Users),
+    (ROUTES, "RemoveCertificate", Audience::Users),
+    (ROUTES, "RenewCertificate", Audience::Users),
+    (ROUTES, "GetLocalRoot", Audience::Users),
     (VOLUMES, "ListVolumes", Audience::Users),
     (VOLUMES, "CreateVolume", Audience::Users),
     (VOLUMES, "DeleteVolume", Audience::Users),
     (VOLUMES, "ReplaceVolume", Audience::Users),
+    (VOLUMES, "MoveVolume", Audience::Users),
+    (VOLUMES, "BackUpVolume", Audience::Users),
+    (VOLUMES, "RestoreVolume", Audience::Users),
+    (VOLUMES, "GetVolumeOperation", Audience::Users),
+    (VOLUMES, "CancelVolumeOperation", Audience::Users),
+    (VOLUMES, "ListBackups", Audience::Users),
+    (VOLUMES, "PutBackupStore", Audience::Users),
+    (VOLUMES, "ListBackupStores", Audience::Users),
+    (VOLUMES, "DeleteBackupStore", Audience::Users),
     (CONTROL, "CreateService", Audience::Users),
     (CONTROL, "UpdateService", Audience::Users),
     (CONTROL, "RollbackService", Audience::Users),
@@ -120,12 +144,15 @@ const TABLE: &[(&str, &str, Audience)] = &[
     (CONTROL, "StoreLogin", Audience::Users),
     (CONTROL, "RemoveLogin", Audience::Users),
     (CONTROL, "ListLogins", Audience::Users),
+    (CONTROL, "ListProblems", Audience::Users),
     (CONTROL, "GetNode", Audience::Users),
     (CONTROL, "UpdateNode", Audience::Users),
     (CONTROL, "ListNodes", Audience::Users),
     (CONTROL, "RemoveNode", Audience::Users),
     (CONTROL, "GetCluster", Audience::Users),
     (CONTROL, "UpdateCluster", Audience::Users),
+    (CONTROL, "PreviewServices", Audience::Users),
+    (CONTROL, "PreviewNode", Audience::Users),
     (CONTROL, "Rebalance", Audience::Users),
     (CONTROL, "GetJoinToken", Audience::Users),
     (CONTROL, "RotateCa", Audience::Users),
@@ -166,9 +193,9 @@ const TABLE: &[(&str, &str, Audience)] = &[
     (HOST_ENGINE, "InspectImage", Audience::Host),
 ];
 
-/// Reason for a refusal, as the caller reads it.
+/// Reason for a rejection, as the caller reads it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Denied {
+pub enum AccessDenied {
     #[error("this muster does not know the call; run the same version on all nodes")]
     Unknown,
     #[error(
@@ -205,7 +232,7 @@ pub enum Denied {
     Worker(NodeId),
     #[error("node {0} is a member already; leave the cluster first with `muster leave`")]
     Member(NodeId),
-    #[error("this is answered on the host itself only; run the command there")]
+    #[error("this is served on the host itself only; run the command there")]
     HostOnly,
     #[error(
         "this is for nodes, through the port for nodes; run one of the commands that `muster --help` lists"
@@ -213,7 +240,7 @@ pub enum Denied {
     NodesOnly,
 }
 
-impl Denied {
+impl AccessDenied {
     #[must_use]
     pub fn status(&self) -> Status {
         let code = match self {
@@ -232,7 +259,7 @@ impl Denied {
         };
         let mut status = Status::new(code, self.to_string());
         if let Self::Removed(node) = self {
-            Reason::NodeRemoved(*node).mark(&mut status);
+            RejectionReason::NodeRemoved(*node).mark(&mut status);
         }
         status
     }
@@ -240,8 +267,8 @@ impl Denied {
 
 /// Checks that the caller may make the call. `rpc` is `<service>/<method>`, with or without a
 /// leading slash, or [`RELAY`].
-pub fn decide(rpc: &str, caller: Caller) -> Result<(), Denied> {
-    admit(audience(rpc).ok_or(Denied::Unknown)?, caller)
+pub fn decide(rpc: &str, caller: Caller) -> Result<(), AccessDenied> {
+    admit(audience(rpc).ok_or(AccessDenied::Unknown)?, caller)
 }
 
 /// Returns every RPC in the table, as `<service>/<method>`.
@@ -263,50 +290,50 @@ fn audience(rpc: &str) -> Option<Audience> {
 }
 
 /// Applies the column of the table for this kind of caller.
-fn admit(audience: Audience, caller: Caller) -> Result<(), Denied> {
+fn admit(audience: Audience, caller: Caller) -> Result<(), AccessDenied> {
     use Audience::{Host, Managers, Newcomers, Nodes, Renewers, Users};
     match caller {
         // A process that may open the socket may do anything on this host.
         Caller::Local => match audience {
             Host | Users => Ok(()),
-            Nodes | Managers | Newcomers | Renewers => Err(Denied::NodesOnly),
+            Nodes | Managers | Newcomers | Renewers => Err(AccessDenied::NodesOnly),
         },
         Caller::Manager(_) => match audience {
             // A manager forwards the users' commands and the hosts' joins that it receives.
             Users | Nodes | Managers | Newcomers | Renewers => Ok(()),
-            Host => Err(Denied::HostOnly),
+            Host => Err(AccessDenied::HostOnly),
         },
         Caller::Worker(node) => match audience {
             Nodes | Renewers => Ok(()),
-            Newcomers => Err(Denied::Member(node)),
-            Users | Managers => Err(Denied::Worker(node)),
-            Host => Err(Denied::HostOnly),
+            Newcomers => Err(AccessDenied::Member(node)),
+            Users | Managers => Err(AccessDenied::Worker(node)),
+            Host => Err(AccessDenied::HostOnly),
         },
         Caller::Demoted(node) => match audience {
             Nodes | Renewers | Managers => Ok(()),
-            Newcomers => Err(Denied::Member(node)),
-            Users => Err(Denied::Worker(node)),
-            Host => Err(Denied::HostOnly),
+            Newcomers => Err(AccessDenied::Member(node)),
+            Users => Err(AccessDenied::Worker(node)),
+            Host => Err(AccessDenied::HostOnly),
         },
         Caller::Unlisted { node, role } => match (audience, role) {
             (Nodes | Renewers, Role::Worker | Role::Manager) | (Managers, Role::Manager) => Ok(()),
-            (Newcomers, Role::Worker | Role::Manager) => Err(Denied::Member(node)),
-            (Users, Role::Manager) => Err(Denied::Unlisted(node)),
-            (Users | Managers, Role::Worker) => Err(Denied::Worker(node)),
-            (Host, Role::Worker | Role::Manager) => Err(Denied::HostOnly),
+            (Newcomers, Role::Worker | Role::Manager) => Err(AccessDenied::Member(node)),
+            (Users, Role::Manager) => Err(AccessDenied::Unlisted(node)),
+            (Users | Managers, Role::Worker) => Err(AccessDenied::Worker(node)),
+            (Host, Role::Worker | Role::Manager) => Err(AccessDenied::HostOnly),
         },
         Caller::Expired(node) => match audience {
             Renewers => Ok(()),
-            Host | Users | Nodes | Managers | Newcomers => Err(Denied::Expired(node)),
+            Host | Users | Nodes | Managers | Newcomers => Err(AccessDenied::Expired(node)),
         },
         Caller::Nobody => match audience {
             // The token in the call authenticates the host.
             Newcomers => Ok(()),
-            Host | Users | Nodes | Managers | Renewers => Err(Denied::NoCertificate),
+            Host | Users | Nodes | Managers | Renewers => Err(AccessDenied::NoCertificate),
         },
-        Caller::Removed(node) => Err(Denied::Removed(node)),
-        Caller::Worthless(Worthless::OtherAuthority) => Err(Denied::OtherAuthority),
-        Caller::Worthless(Worthless::LongExpired) => Err(Denied::LongExpired),
-        Caller::Worthless(Worthless::NotYetValid) => Err(Denied::NotYetValid),
+        Caller::Removed(node) => Err(AccessDenied::Removed(node)),
+        Caller::Invalid(InvalidCertificate::OtherAuthority) => Err(AccessDenied::OtherAuthority),
+        Caller::Invalid(InvalidCertificate::LongExpired) => Err(AccessDenied::LongExpired),
+        Caller::Invalid(InvalidCertificate::NotYetValid) => Err(AccessDenied::NotYetValid),
     }
 }

@@ -1,7 +1,7 @@
 //! Commands in the containers of tasks, the resources that tasks use, the data of volumes, and clean-ups.
 //!
-//! Every manager serves these calls itself and passes them on to the nodes of the tasks, so that a
-//! change of the leader does not end anybody's shell. This module does not look into commands or
+//! Every manager serves these calls itself and passes them on to the nodes of the tasks, so a
+//! change of the leader does not close anybody's shell. This module does not inspect commands or
 //! their output.
 
 mod cleanup;
@@ -22,16 +22,16 @@ use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::{
-    api::names::Names,
-    events::exec,
-    manager::Handle,
+    api::events::exec,
+    handle::Handle,
+    names::NodeNames,
     platform::connect::{self, Connect, LONG_PING_MAX, SHORT_PING_MAX},
     raft::Peer,
 };
 
-/// Maximum time until this manager knows that a task runs, which the leader has already told the user.
+/// Maximum time until this manager knows that a task runs, which the leader has already reported to the user.
 const NEWS_MAX: Duration = Duration::from_secs(2);
-/// Maximum time for a node's answer about its tasks.
+/// Maximum time for a node's response about its tasks.
 const STATS_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
@@ -74,21 +74,21 @@ impl Containers for Relay {
             Status::invalid_argument(format!("{:?} is not a task's id", begin.task_id))
         })?;
         let (node, name) = self.node_of(task).await?;
-        // A broken connection to the caller ends the answers, too. The node then ends the command.
+        // A broken connection to the caller closes the responses, too. The node then stops the command.
         let rest = messages.take_while(|message| ready(message.is_ok()));
         let messages = stream::iter(first).chain(rest.filter_map(|message| ready(message.ok())));
         let channel = connect::channel(&self.connect, &node, LONG_PING_MAX);
-        let answers = NodeContainersClient::new(channel).exec(messages).await;
-        let answers = answers
+        let responses = NodeContainersClient::new(channel).exec(messages).await;
+        let responses = responses
             .map_err(|error| explained(&name, &error))?
             .into_inner();
         exec::note(&self.handle, &self.connect, task, &command);
-        let answers = answers.map(move |answer| {
+        let responses = responses.map(move |response| {
             let _place = &place;
-            answer.map_err(|error| explained(&name, &error))
+            response.map_err(|error| explained(&name, &error))
         });
-        let answers = self.handle.streams.until_stopped(answers);
-        Ok(Response::new(answers.boxed()))
+        let responses = self.handle.streams.until_stopped(responses);
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn stats(
@@ -104,13 +104,15 @@ impl Containers for Relay {
             Status::invalid_argument("one of the ids does not belong to a task")
         })?;
         let nodes = self.handle.replica.read(|state| nodes(state, &wanted));
-        let asked = nodes.into_iter().map(|(node, tasks)| self.ask(node, tasks));
-        let mut answer = v1::StatsResponse::default();
-        for told in futures_util::future::join_all(asked).await {
-            answer.tasks.extend(told.tasks);
-            answer.problems.extend(told.problems);
+        let queries = nodes
+            .into_iter()
+            .map(|(node, tasks)| self.query(node, tasks));
+        let mut response = v1::StatsResponse::default();
+        for node_stats in futures_util::future::join_all(queries).await {
+            response.tasks.extend(node_stats.tasks);
+            response.problems.extend(node_stats.problems);
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn clean_up(
@@ -133,10 +135,10 @@ impl Relay {
     /// Returns the node of a running task, and its name.
     async fn node_of(&self, task: TaskId) -> Result<(Peer, String), Status> {
         let changes = self.handle.replica.watch();
-        let look = || self.handle.replica.read(|state| node_of(state, task));
+        let inspect = || self.handle.replica.read(|state| node_of(state, task));
         let known = async {
             loop {
-                if let Ok(found) = look() {
+                if let Ok(found) = inspect() {
                     return found;
                 }
                 changes.changed().await;
@@ -144,21 +146,21 @@ impl Relay {
         };
         match timeout(NEWS_MAX, known).await {
             Ok(found) => Ok(found),
-            Err(_elapsed) => look(),
+            Err(_elapsed) => inspect(),
         }
     }
 
-    async fn ask(&self, node: Peer, task_ids: Vec<String>) -> v1::StatsResponse {
+    async fn query(&self, node: Peer, task_ids: Vec<String>) -> v1::StatsResponse {
         let channel = connect::channel(&self.connect, &node, SHORT_PING_MAX);
         let mut client = NodeContainersClient::new(channel);
-        let answer = timeout(STATS_MAX, client.stats(v1::StatsRequest { task_ids })).await;
-        let text = match answer {
-            Ok(Ok(answer)) => return answer.into_inner(),
+        let response = timeout(STATS_MAX, client.stats(v1::StatsRequest { task_ids })).await;
+        let text = match response {
+            Ok(Ok(response)) => return response.into_inner(),
             Ok(Err(error)) if error.code() == Code::Unimplemented => {
                 "its muster is too old for this; upgrade it".to_owned()
             }
             Ok(Err(error)) => error.message().to_owned(),
-            Err(_elapsed) => "it does not answer; check the host and its daemon".to_owned(),
+            Err(_elapsed) => "it does not respond; check the host and its daemon".to_owned(),
         };
         v1::StatsResponse {
             tasks: Vec::new(),
@@ -184,7 +186,7 @@ fn node_of(state: &State, task: TaskId) -> Result<(Peer, String), Status> {
                 node_id: node.id,
                 address: node.address.clone(),
             };
-            Ok((peer, Names::new(state).of(node)))
+            Ok((peer, NodeNames::new(state).of(node)))
         }
         None => Err(Status::failed_precondition(format!(
             "task {} does not run; `muster service ps {}` shows why",

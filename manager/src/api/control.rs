@@ -1,10 +1,10 @@
 //! The Control service for users: handlers that convert a request, call the replica and convert the
-//! answer.
+//! respond.
 //!
-//! Served on the daemon's local socket. Reads wait for a read index, so that they see everything
+//! Served on the daemon's local socket. Reads wait for a read index, so they see everything
 //! that was acknowledged before. The read that prepares a change at a given version may skip it,
 //! because `apply` checks the version again. This module makes no decisions.
-//! [`muster_types::validate`] checks a spec, [`admission`] checks it where this host must be asked,
+//! [`muster_types::validate`] checks a spec, [`admission`] checks it where this host must be queried,
 //! and [`muster_core::apply`] has the final word.
 
 mod admission;
@@ -15,17 +15,21 @@ mod draining;
 mod files;
 mod listing;
 mod lock;
-mod logins;
 pub(crate) mod lookup;
 mod networks;
 mod nodes;
 mod older_clients;
 mod practices;
+mod preview;
+mod problems;
 mod rebalance;
+mod registry_credentials;
 mod replica;
 mod request;
+mod routes;
 mod server;
 mod services;
+mod stacks;
 mod steering;
 mod trust;
 pub(crate) mod volumes;
@@ -34,13 +38,11 @@ mod watch;
 use std::pin::Pin;
 
 use futures_util::Stream;
-use muster_core::command::Steer;
+use muster_core::command::RolloutControl;
 use muster_proto::v1::{self, control_server};
 use tonic::{Request, Response, Status};
 
-use crate::{api::logs, manager::Handle};
-
-pub(crate) use lookup::LogScope;
+use crate::{api::logs, handle::Handle};
 
 #[derive(Clone, Debug)]
 pub struct Control {
@@ -56,8 +58,8 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::CreateServiceRequest>,
     ) -> RpcResult<v1::CreateServiceResponse> {
-        let asked = self.asked(&request)?;
-        self.create(asked, request.into_inner())
+        let context = self.context(&request)?;
+        self.create(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -66,8 +68,8 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::UpdateServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
-        let asked = self.asked(&request)?;
-        self.update(asked, request.into_inner())
+        let context = self.context(&request)?;
+        self.update(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -76,18 +78,32 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::RollbackServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
-        let asked = self.asked(&request)?;
-        self.rollback(asked, request.into_inner())
+        let context = self.context(&request)?;
+        self.rollback(context, request.into_inner())
             .await
             .map(Response::new)
+    }
+
+    async fn preview_services(
+        &self,
+        request: Request<v1::PreviewServicesRequest>,
+    ) -> RpcResult<v1::PreviewResponse> {
+        self.simulate_services(request.into_inner().requests).await
+    }
+
+    async fn preview_node(
+        &self,
+        request: Request<v1::UpdateNodeRequest>,
+    ) -> RpcResult<v1::PreviewResponse> {
+        self.simulate_node(request.into_inner()).await
     }
 
     async fn pause_rollout(
         &self,
         request: Request<v1::SteerRolloutRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
-        let asked = self.asked(&request)?;
-        self.steer(asked, request.into_inner(), Steer::Pause)
+        let context = self.context(&request)?;
+        self.steer(context, request.into_inner(), RolloutControl::Pause)
             .await
             .map(Response::new)
     }
@@ -96,8 +112,8 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::SteerRolloutRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
-        let asked = self.asked(&request)?;
-        self.steer(asked, request.into_inner(), Steer::Resume)
+        let context = self.context(&request)?;
+        self.steer(context, request.into_inner(), RolloutControl::Resume)
             .await
             .map(Response::new)
     }
@@ -106,8 +122,8 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::SteerRolloutRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
-        let asked = self.asked(&request)?;
-        self.steer(asked, request.into_inner(), Steer::Promote)
+        let context = self.context(&request)?;
+        self.steer(context, request.into_inner(), RolloutControl::Promote)
             .await
             .map(Response::new)
     }
@@ -116,8 +132,8 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::RemoveServiceRequest>,
     ) -> RpcResult<v1::RemoveServiceResponse> {
-        let asked = self.asked(&request)?;
-        self.remove(asked, &request.into_inner().id)
+        let context = self.context(&request)?;
+        self.remove(context, &request.into_inner().id)
             .await
             .map(Response::new)
     }
@@ -206,7 +222,7 @@ impl control_server::Control for Control {
             .replica
             .read(|state| lookup::log_scope(state, &wanted))?;
         let place = self.handle.streams.admit()?;
-        let relay = logs::Relay::new(&self.handle, scope, &wanted, place);
+        let relay = logs::LogRelay::new(&self.handle, scope, &wanted, place);
         Ok(Response::new(Box::pin(relay.stream())))
     }
 
@@ -214,8 +230,8 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::CreateNetworkRequest>,
     ) -> RpcResult<v1::CreateNetworkResponse> {
-        let asked = self.asked(&request)?;
-        self.make_network(asked, request.into_inner())
+        let context = self.context(&request)?;
+        self.make_network(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -224,8 +240,8 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::RemoveNetworkRequest>,
     ) -> RpcResult<v1::RemoveNetworkResponse> {
-        let asked = self.asked(&request)?;
-        self.delete_network(asked, &request.into_inner().network)
+        let context = self.context(&request)?;
+        self.delete_network(context, &request.into_inner().network)
             .await
             .map(Response::new)
     }
@@ -283,21 +299,28 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::StoreLoginRequest>,
     ) -> RpcResult<v1::StoreLoginResponse> {
-        self.put_login(request).await
+        self.put_credentials(request).await
     }
 
     async fn remove_login(
         &self,
         request: Request<v1::RemoveLoginRequest>,
     ) -> RpcResult<v1::RemoveLoginResponse> {
-        self.delete_login(request).await
+        self.delete_credentials(request).await
     }
 
     async fn list_logins(
         &self,
         _request: Request<v1::ListLoginsRequest>,
     ) -> RpcResult<v1::ListLoginsResponse> {
-        self.all_logins().await
+        self.all_credentials().await
+    }
+
+    async fn list_problems(
+        &self,
+        _request: Request<v1::ListProblemsRequest>,
+    ) -> RpcResult<v1::ListProblemsResponse> {
+        self.all_problems().await
     }
 
     async fn get_node(
@@ -311,8 +334,8 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::UpdateNodeRequest>,
     ) -> RpcResult<v1::UpdateNodeResponse> {
-        let asked = self.asked(&request)?;
-        self.change_node(asked, request.into_inner())
+        let context = self.context(&request)?;
+        self.change_node(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -340,8 +363,8 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> RpcResult<v1::RemoveNodeResponse> {
-        let asked = self.asked(&request)?;
-        self.remove_member(asked, request.into_inner())
+        let context = self.context(&request)?;
+        self.remove_member(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -350,8 +373,8 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::UpdateClusterRequest>,
     ) -> RpcResult<v1::UpdateClusterResponse> {
-        let asked = self.asked(&request)?;
-        self.change_cluster(asked, request.into_inner())
+        let context = self.context(&request)?;
+        self.change_cluster(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -360,8 +383,8 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::RebalanceRequest>,
     ) -> RpcResult<v1::RebalanceResponse> {
-        let asked = self.asked(&request)?;
-        self.even_out(asked, request.into_inner())
+        let context = self.context(&request)?;
+        self.even_out(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -370,8 +393,8 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::GetJoinTokenRequest>,
     ) -> RpcResult<v1::GetJoinTokenResponse> {
-        let asked = self.asked(&request)?;
-        self.join_token(asked, request.into_inner())
+        let context = self.context(&request)?;
+        self.join_token(context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -380,8 +403,8 @@ impl control_server::Control for Control {
         &self,
         request: Request<v1::RotateCaRequest>,
     ) -> RpcResult<v1::RotateCaResponse> {
-        let asked = self.asked(&request)?;
-        self.rotate(asked, request.into_inner())
+        let context = self.context(&request)?;
+        self.rotate(context, request.into_inner())
             .await
             .map(Response::new)
     }

@@ -1,9 +1,9 @@
-//! Forwards calls to the leader and returns its answers, so that any manager serves any command.
+//! Forwards calls to the leader and returns its responses, so any manager serves any command.
 //!
 //! A call is repeated with the same request id if the leader changes, or if the connection to the
-//! leader breaks before any part of the answer has arrived. While there is no leader, the call
-//! waits for one. A forwarded call is not forwarded again: its receiver serves it, or answers that
-//! it does not lead. A stream whose leader is lost ends as unavailable, and its reader opens it
+//! leader breaks before any part of the response has arrived. While there is no leader, the call
+//! waits for one. A forwarded call is not forwarded again: its receiver serves it, or responds that
+//! it does not lead. A stream whose leader is lost fails as unavailable, and its reader opens it
 //! again.
 //!
 //! Forwarding runs behind the authorization table, so the caller is known. This module does not
@@ -14,7 +14,7 @@ mod origin;
 
 use std::{
     convert::Infallible,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     task::{Context, Poll},
     time::Duration,
 };
@@ -24,28 +24,29 @@ use futures_util::future::BoxFuture;
 use http::{HeaderValue, request::Parts};
 use http_body_util::{BodyExt, Full, Limited};
 use muster_proto::metadata::{REPEAT_METADATA, REQUEST_ID_METADATA, UNTOUCHED_METADATA};
-use muster_types::id::RequestId;
+use muster_types::{id::RequestId, lock::MutexExt};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Status, body::Body, server::NamedService, transport::Channel};
 use tower::{Service, ServiceExt};
 
 use self::{
     body::ForwardedBody,
-    origin::{Origin, Word},
+    origin::{Origin, OriginTrust},
 };
 use crate::{
-    api::{authorization::Denied, status},
-    manager::Handle,
+    api::authorization::AccessDenied,
+    handle::Handle,
     platform::connect::{self, Connect, SHORT_PING_MAX},
     raft::{Peer, leadership::Leadership},
+    status,
 };
 
 /// Maximum overhead of gRPC around a request.
 const FRAME_BYTES_MAX: usize = 1 << 10;
 /// Maximum time for retries of a call, from its first failure.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Pause between two attempts at the same leader.
-const PAUSE: Duration = Duration::from_millis(20);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay between two attempts at the same leader.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Header of a call that another manager has forwarded.
 const PASSED_ON: &str = "muster-passed-on";
 
@@ -56,11 +57,15 @@ pub trait PassedOn: NamedService {
 }
 
 impl Handle {
-    /// Returns a service that answers calls here while this manager leads, and otherwise forwards
+    /// Returns a service that serves calls here while this manager leads, and otherwise forwards
     /// them to the leader.
     #[must_use]
-    pub fn forward<S: PassedOn>(&self, connect: Arc<dyn Connect>, service: S) -> Forward<S> {
-        Forward {
+    pub fn forward<S: PassedOn>(
+        &self,
+        connect: Arc<dyn Connect>,
+        service: S,
+    ) -> LeaderForwarder<S> {
+        LeaderForwarder {
             handle: Arc::new(self.clone()),
             leader: Arc::new(Leader {
                 connect,
@@ -72,7 +77,7 @@ impl Handle {
 }
 
 #[derive(Clone, Debug)]
-pub struct Forward<S> {
+pub struct LeaderForwarder<S> {
     /// Cloned several times for each call.
     handle: Arc<Handle>,
     leader: Arc<Leader>,
@@ -88,7 +93,7 @@ struct Leader {
 
 impl Leader {
     fn channel(&self, leader: &Peer) -> Channel {
-        let mut held = self.channel.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.channel.locked();
         match &*held {
             Some((peer, channel)) if peer == leader => channel.clone(),
             Some(_) | None => {
@@ -100,7 +105,7 @@ impl Leader {
     }
 
     fn forget(&self, leader: &Peer) {
-        let mut held = self.channel.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.channel.locked();
         held.take_if(|(peer, _)| peer == leader);
     }
 }
@@ -113,14 +118,14 @@ struct Call {
 
 /// Managers that the attempts at a call have reached so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reached {
+enum ReachedManagers {
     /// No manager that could have acted on the call.
     Nobody,
     Somebody,
 }
 
-impl Reached {
-    /// Includes an attempt whose end was not awaited.
+impl ReachedManagers {
+    /// Includes an attempt whose completion was not awaited.
     fn and(self, leadership: &Leadership) -> Self {
         match leadership {
             Leadership::Nobody => self,
@@ -128,9 +133,9 @@ impl Reached {
         }
     }
 
-    /// Removes the mark for an untouched call if an earlier attempt may have acted. A refusal only
+    /// Removes the mark for an untouched call if an earlier attempt may have acted. A rejection only
     /// speaks for its own attempt.
-    fn told(self, mut response: http::Response<Body>) -> http::Response<Body> {
+    fn mark(self, mut response: http::Response<Body>) -> http::Response<Body> {
         match self {
             Self::Nobody => {}
             Self::Somebody => drop(response.headers_mut().remove(UNTOUCHED_METADATA)),
@@ -140,16 +145,16 @@ impl Reached {
 }
 
 enum Attempt {
-    Answered(http::Response<Body>),
+    Responded(http::Response<Body>),
     /// Either the attempt changed nothing, or its outcome is remembered under the request's id.
     Repeat(Status),
 }
 
-impl<S: NamedService> NamedService for Forward<S> {
+impl<S: NamedService> NamedService for LeaderForwarder<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Service<http::Request<Body>> for Forward<S>
+impl<S> Service<http::Request<Body>> for LeaderForwarder<S>
 where
     S: PassedOn
         + Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>
@@ -173,7 +178,7 @@ where
     }
 }
 
-impl<S> Forward<S>
+impl<S> LeaderForwarder<S>
 where
     S: PassedOn
         + Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>
@@ -197,15 +202,17 @@ where
         };
         if parts.headers.remove(PASSED_ON).is_some() {
             match origin::word(&parts.extensions) {
-                Word::Believed => {
+                OriginTrust::Believed => {
                     let now = self.handle.platform.clock.now();
                     if let Err(denied) = origin::adopt(&mut parts, self.handle.replica(), now) {
                         return denied.into_http();
                     }
                     return self.serve_once(&Call { parts, body }).await;
                 }
-                Word::Unlisted(node) => return Denied::Unlisted(node).status().into_http(),
-                Word::Ignored => {}
+                OriginTrust::Unlisted(node) => {
+                    return AccessDenied::Unlisted(node).status().into_http();
+                }
+                OriginTrust::Ignored => {}
             }
         }
         origin::strip(&mut parts.headers);
@@ -230,7 +237,7 @@ where
 
     async fn serve_until_done(&self, call: &Call) -> http::Response<Body> {
         let mut leadership = self.handle.replica().leadership();
-        let (mut give_up, mut reached) = (None, Reached::Nobody);
+        let (mut give_up, mut reached) = (None, ReachedManagers::Nobody);
         loop {
             let now = leadership.borrow_and_update().clone();
             let attempt = async {
@@ -241,19 +248,21 @@ where
                 }
             };
             let until = match (give_up, &now) {
-                (None, Leadership::Nobody) => Some(*give_up.insert(Instant::now() + PATIENCE)),
+                (None, Leadership::Nobody) => {
+                    Some(*give_up.insert(Instant::now() + LEADER_TIMEOUT))
+                }
                 (Some(until), Leadership::Nobody) => Some(until),
                 (_, Leadership::Me { .. } | Leadership::Other { .. }) => None,
             };
             let given_up = async {
                 elapsed(until).await;
-                self.handle.look_for_managers().await
+                self.handle.probe_managers().await
             };
             let another = leadership.wait_for(|then| then.is_known() && *then != now);
             let failed = tokio::select! {
                 biased;
                 attempt = attempt => match attempt {
-                    Attempt::Answered(response) => return reached.told(response),
+                    Attempt::Responded(response) => return reached.mark(response),
                     Attempt::Repeat(why) => why,
                 },
                 // The new leader knows the outcome of the abandoned attempt.
@@ -262,22 +271,22 @@ where
                         reached = reached.and(&now);
                         continue;
                     }
-                    Err(_closed) => return reached.and(&now).told(status::replaced().into_http()),
+                    Err(_closed) => return reached.and(&now).mark(status::replaced().into_http()),
                 },
-                look = given_up => {
-                    return reached.told(status::untouched(status::leaderless(&look)).into_http());
+                report = given_up => {
+                    return reached.mark(status::untouched(status::leaderless(&report)).into_http());
                 }
             };
-            if *give_up.get_or_insert_with(|| Instant::now() + PATIENCE) <= Instant::now() {
-                return reached.told(failed.into_http());
+            if *give_up.get_or_insert_with(|| Instant::now() + LEADER_TIMEOUT) <= Instant::now() {
+                return reached.mark(failed.into_http());
             }
             if !failed.metadata().contains_key(UNTOUCHED_METADATA) {
-                reached = Reached::Somebody;
+                reached = ReachedManagers::Somebody;
             }
-            match timeout(PAUSE, leadership.changed()).await {
+            match timeout(RETRY_DELAY, leadership.changed()).await {
                 // A change and a timeout are both reasons to try again.
                 Ok(Ok(())) | Err(_) => {}
-                Ok(Err(_closed)) => return reached.told(status::replaced().into_http()),
+                Ok(Err(_closed)) => return reached.mark(status::replaced().into_http()),
             }
         }
     }
@@ -303,7 +312,7 @@ where
         match self.leader.channel(leader).oneshot(request).await {
             Ok(response) if wants_repetition(&response) => attempted(response),
             Ok(response) => match ForwardedBody::of_another(response).await {
-                Ok(response) => Attempt::Answered(response),
+                Ok(response) => Attempt::Responded(response),
                 Err(broken) => Attempt::Repeat(broken),
             },
             Err(why) => {
@@ -325,7 +334,7 @@ impl Call {
 
 async fn elapsed(until: Option<Instant>) {
     match until {
-        // The timeout is the expected end.
+        // The timeout is the expected outcome.
         Some(until) => {
             let _ = timeout_at(until, std::future::pending::<()>()).await;
         }
@@ -343,6 +352,6 @@ fn attempted(mut response: http::Response<Body>) -> Attempt {
             Status::from_header_map(response.headers())
                 .unwrap_or_else(|| Status::unavailable("try again in a moment")),
         ),
-        None => Attempt::Answered(response),
+        None => Attempt::Responded(response),
     }
 }

@@ -1,4 +1,4 @@
-//! The logs of a service, gathered from the nodes that run its tasks.
+//! The logs of a service or a stack, gathered from the nodes that run its tasks.
 //!
 //! Called by `Control.ServiceLogs`. Each task's log is read through its node's session, and
 //! [`merge`] sorts the lines that were written before the call by time. The relay advances as the
@@ -7,9 +7,10 @@
 //! cannot be read. This module deliberately does not know the contents of a log line.
 
 mod merge;
+mod scope;
 mod source;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use futures_util::{Stream, StreamExt, stream};
 use muster_core::state::State;
@@ -23,32 +24,35 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use self::merge::{Merge, MergeMode, Silence};
+use self::merge::{Merge, MergeMode, SilenceNotice};
+pub(crate) use self::scope::LogScope;
 use crate::{
-    api::{control::LogScope, streams::stopping},
-    changes::debounce::Debounce,
+    changes::debounce::Debouncer,
     dispatcher::log_streams::{CREDIT_MAX, Options},
-    manager::Handle,
+    handle::Handle,
+    streams::stopping,
 };
 
 /// Maximum delay until a new task's log is opened.
 const INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum logs read for one caller.
-const TASKS_MAX: usize = 512;
-/// Maximum chunks that all logs of one caller may send ahead. A chunk has 64 KiB, or a little more
-/// if lines are long.
+/// Maximum logs that are open at a time for one caller. It covers a stack of 100 services with a
+/// few replicas each and their recent history.
+const TASKS_MAX: usize = 1024;
+/// Maximum chunks that all logs of one caller may send ahead, unless there are more logs: each may
+/// send one. A chunk has 64 KiB, or a little more if lines are long.
 const CHUNKS_MAX: usize = 512;
 
-pub(crate) struct Relay {
+pub(crate) struct LogRelay {
     scope: LogScope,
     options: Options,
     timestamps: Timestamps,
     handle: Handle,
-    debounce: Debounce,
+    debounce: Debouncer,
     stop: CancellationToken,
-    opened: BTreeSet<TaskId>,
+    /// Existing tasks whose logs were opened, or left out because of [`TASKS_MAX`].
+    handled: BTreeSet<TaskId>,
     lines: Merge,
-    next: Next,
+    next: RelayPhase,
     _place: OwnedSemaphorePermit,
 }
 
@@ -60,18 +64,18 @@ enum Timestamps {
 
 /// Next activity of the relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Next {
-    /// Looks for tasks and reads the open logs.
+enum RelayPhase {
+    /// Discovers tasks and reads the open logs.
     Follow,
     /// Reads the open logs to their end.
     Finish,
-    End,
+    Done,
 }
 
 /// Logs that can be read at present.
 struct LogScan {
-    /// Tasks whose log exists and is not open yet.
-    new: Vec<Subject>,
+    /// Tasks whose log exists and is not handled yet. Running tasks come first, then the newest.
+    new: Vec<LogSubject>,
     /// Number of all tasks in the scope.
     tasks: usize,
     service_exists: bool,
@@ -79,14 +83,14 @@ struct LogScan {
 
 /// Task to which a log belongs.
 #[derive(Clone, Debug)]
-pub(crate) struct Subject {
+pub(crate) struct LogSubject {
     pub(crate) task: TaskId,
     pub(crate) slot: Slot,
     pub(crate) name: String,
     pub(crate) node: muster_types::id::NodeId,
 }
 
-impl Subject {
+impl LogSubject {
     /// Returns an empty line of the task's log.
     fn line(&self) -> v1::LogLine {
         v1::LogLine {
@@ -106,7 +110,7 @@ impl Subject {
     }
 }
 
-impl Relay {
+impl LogRelay {
     pub(crate) fn new(
         handle: &Handle,
         scope: LogScope,
@@ -120,7 +124,7 @@ impl Relay {
             timestamps,
             ..
         } = *wanted;
-        let service = scope.service;
+        let watched = scope.clone();
         Self {
             scope,
             options: Options {
@@ -134,17 +138,17 @@ impl Relay {
                 Timestamps::Hidden
             },
             handle: handle.clone(),
-            debounce: Debounce::new(handle.replica.watch(), INTERVAL, move |touched| {
-                touched.services.contains(&service)
+            debounce: Debouncer::new(handle.replica.watch(), INTERVAL, move |touched| {
+                watched.is_affected_by(touched)
             }),
             stop: handle.streams.stop().clone(),
-            opened: BTreeSet::new(),
+            handled: BTreeSet::new(),
             lines: Merge::new(if follow {
-                Silence::Normal
+                SilenceNotice::Normal
             } else {
-                Silence::Told
+                SilenceNotice::Reported
             }),
-            next: Next::Follow,
+            next: RelayPhase::Follow,
             _place: place,
         }
     }
@@ -157,65 +161,69 @@ impl Relay {
 
     async fn line(&mut self) -> Option<Result<v1::LogLine, Status>> {
         loop {
-            if self.next == Next::End || (self.next == Next::Finish && self.lines.is_empty()) {
+            if self.next == RelayPhase::Done
+                || (self.next == RelayPhase::Finish && self.lines.is_empty())
+            {
                 return None;
             }
             tokio::select! {
                 () = self.stop.cancelled() => {
-                    self.next = Next::End;
+                    self.next = RelayPhase::Done;
                     return Some(Err(stopping()));
                 }
                 line = self.lines.next(), if !self.lines.is_empty() => {
-                    // None means that the last log has ended.
+                    // None means that the last log has closed.
                     let Some(mut line) = line else { continue };
                     if self.timestamps == Timestamps::Hidden {
                         line.timestamp.clear();
                     }
                     return Some(Ok(line));
                 }
-                () = self.debounce.changed(), if self.next == Next::Follow => self.look(),
+                () = self.debounce.changed(), if self.next == RelayPhase::Follow => self.inspect(),
             }
         }
     }
 
-    fn look(&mut self) {
-        let look = self
-            .handle
-            .replica
-            .read(|state| look(state, &self.scope, &self.opened));
-        let room = TASKS_MAX.saturating_sub(self.opened.len());
-        if look.new.len() > room && room > 0 {
+    fn inspect(&mut self) {
+        let scan = self.handle.replica.read(|state| {
+            self.handled.retain(|task| state.task(*task).is_some());
+            inspect(state, &self.scope, &self.handled)
+        });
+        let open = self.lines.open_logs();
+        let room = TASKS_MAX.saturating_sub(open);
+        if scan.new.len() > room {
             self.notice(format!(
-                "more than {TASKS_MAX} tasks have logs; name a task to read one of the others"
+                "more than {TASKS_MAX} tasks have logs, so {} are left out; name a service or a task to read them",
+                scan.new.len() - room
             ));
         }
         // The lines of a task that starts later come after all lines that exist at present.
-        let place = if self.opened.is_empty() {
+        let place = if open == 0 {
             MergeMode::InOrder
         } else {
             MergeMode::Live
         };
-        let new: Vec<Subject> = look.new.into_iter().take(room).collect();
-        let credit = credit(self.opened.len() + new.len());
-        for subject in new {
-            self.opened.insert(subject.task);
+        let credit = credit(open + scan.new.len());
+        self.handled
+            .extend(scan.new.iter().map(|subject| subject.task));
+        for subject in scan.new.into_iter().take(room) {
             let batches = source::open(&self.handle, subject.clone(), self.options, credit).boxed();
             self.lines.add(subject, batches, place);
         }
-        if self.opened.is_empty() && !self.options.follow {
-            self.notice(match look.tasks {
-                0 => "the service has no tasks, so there are no logs".to_owned(),
-                _ => "no task has started yet, so there are no logs; `muster service ps` says why"
-                    .to_owned(),
+        if self.handled.is_empty() && !self.options.follow {
+            let noun = self.scope.noun();
+            self.notice(match scan.tasks {
+                0 => format!("the {noun} has no tasks, so there are no logs"),
+                _ => format!(
+                    "no task has started yet, so there are no logs; `muster {noun} ps` says why"
+                ),
             });
         }
-        let nothing_to_come = (look.tasks == 0 && !look.service_exists)
-            || self
-                .scope
-                .task
-                .is_some_and(|only| self.opened.contains(&only));
+        let only = self.scope.only_task();
+        let nothing_to_come = (scan.tasks == 0 && !scan.service_exists)
+            || only.is_some_and(|only| self.handled.contains(&only));
         if !self.options.follow || nothing_to_come {
-            self.next = Next::Finish;
+            self.next = RelayPhase::Finish;
         }
     }
 
@@ -237,28 +245,27 @@ fn credit(logs: usize) -> u32 {
         .clamp(1, CREDIT_MAX)
 }
 
-fn look(state: &State, scope: &LogScope, opened: &BTreeSet<TaskId>) -> LogScan {
-    let new = scope
-        .tasks(state)
-        .filter(|task| !opened.contains(&task.id))
-        .filter_map(subject)
-        .collect();
+fn inspect(state: &State, scope: &LogScope, handled: &BTreeSet<TaskId>) -> LogScan {
+    let mut new = scope.tasks(state);
+    let tasks = new.len();
+    new.retain(|task| !handled.contains(&task.id));
+    new.sort_by_key(|task| (task.status.state.is_final(), Reverse(task.created_at)));
     LogScan {
-        new,
-        tasks: scope.tasks(state).count(),
-        service_exists: state.service(scope.service).is_some(),
+        new: new.into_iter().filter_map(subject).collect(),
+        tasks,
+        service_exists: scope.has_service(state),
     }
 }
 
 /// Returns None while there is nothing to read: the container does not exist, has not been started,
 /// or is removed.
-fn subject(task: &Task) -> Option<Subject> {
+fn subject(task: &Task) -> Option<LogSubject> {
     let status = &task.status;
     let started = status.running_at.is_some()
         || (status.container_id.is_some() && status.state >= TaskState::Starting);
     let kept = task.desired < DesiredState::Remove || !status.state.is_final();
     match task.node_id {
-        Some(node) if started && kept && !status.removed => Some(Subject {
+        Some(node) if started && kept && !status.removed => Some(LogSubject {
             task: task.id,
             slot: task.slot,
             name: task.name(),
@@ -278,6 +285,6 @@ mod tests {
             [1, 32, 100, TASKS_MAX].map(credit),
             [CREDIT_MAX, CREDIT_MAX, 5, 1]
         );
-        assert!((1..=TASKS_MAX).all(|logs| logs * credit(logs) as usize <= CHUNKS_MAX));
+        assert!((1..=CHUNKS_MAX).all(|logs| logs * credit(logs) as usize <= CHUNKS_MAX));
     }
 }

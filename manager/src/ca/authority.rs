@@ -152,7 +152,7 @@ fn public_key(der: &[u8]) -> Result<SubjectPublicKeyInfo, CaError> {
     Ok(key)
 }
 
-/// Returns the parameters of a root. All roots of a cluster have the same name, so that either
+/// Returns the parameters of a root. All roots of a cluster have the same name, so either
 /// certificate of a root's key can represent that root.
 fn root_params(cluster: ClusterId, now: Timestamp) -> CertificateParams {
     let mut params = CertificateParams::default();
@@ -182,7 +182,7 @@ fn subject(common_name: &str, cluster: ClusterId) -> DistinguishedName {
     name
 }
 
-fn serial() -> Result<SerialNumber, CaError> {
+pub(super) fn serial() -> Result<SerialNumber, CaError> {
     let mut bytes = [0; SERIAL_BYTES];
     SystemRandom::new()
         .fill(&mut bytes)
@@ -191,7 +191,7 @@ fn serial() -> Result<SerialNumber, CaError> {
     Ok(SerialNumber::from_slice(&bytes))
 }
 
-fn valid_for(params: &mut CertificateParams, now: Timestamp, span: Duration) {
+pub(super) fn valid_for(params: &mut CertificateParams, now: Timestamp, span: Duration) {
     let (epoch, now) = (
         rcgen::date_time_ymd(1970, 1, 1),
         now.since(Timestamp::EPOCH),

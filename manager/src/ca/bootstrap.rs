@@ -43,7 +43,7 @@ pub enum BootstrapError {
 
 /// A cluster that is about to be created, and the credentials of its first node.
 #[derive(Clone, Debug)]
-pub struct Begun {
+pub struct NewCluster {
     pub bootstrap: Bootstrap,
     pub root_pem: String,
     pub certificate_pem: String,
@@ -68,7 +68,7 @@ pub fn begin(
     spec: ClusterSpec,
     now: Timestamp,
     random: &dyn Random,
-) -> Result<Begun, BootstrapError> {
+) -> Result<NewCluster, BootstrapError> {
     let authority = Authority::create(cluster, now)?;
     let validity = spec.certificate_validity;
     let certificate_pem = authority.sign(
@@ -102,7 +102,7 @@ pub fn begin(
         spec,
         trust: Box::new(trust),
     };
-    Ok(Begun {
+    Ok(NewCluster {
         bootstrap,
         root_pem: authority.cert_pem().to_owned(),
         certificate_pem,
@@ -177,7 +177,7 @@ pub(crate) fn seal(
     })
 }
 
-/// Creates a new root for a cluster. The present root cross-signs it, so that nodes which trust
+/// Creates a new root for a cluster. The present root cross-signs it so that nodes which trust
 /// only the present root accept the new one too.
 pub(crate) fn succeed(
     present: &CertificateAuthority,

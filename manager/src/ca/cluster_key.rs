@@ -1,7 +1,7 @@
 //! The key that only managers hold. It encrypts the CA's key, secrets and configs inside the
 //! replicated state, and the secrets of join tokens are derived from it.
 //!
-//! Each use has its own derived key, so that one use reveals nothing about another. Deliberately
+//! Each use has its own derived key, so one use reveals nothing about another. Deliberately
 //! does not know where the key is stored.
 
 use std::fmt;
@@ -161,7 +161,7 @@ mod tests {
         assert_ne!(
             key.seal(b"the CA's key", b"ca").unwrap(),
             sealed,
-            "nothing tells that the same was sealed twice"
+            "nothing reveals that the same was sealed twice"
         );
     }
 
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_another_length_is_refused() {
+    fn a_key_of_another_length_is_rejected() {
         assert_eq!(
             ClusterKey::from_bytes(&[0; 31]).unwrap_err(),
             SealError::KeyLength(31)

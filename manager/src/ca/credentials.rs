@@ -72,7 +72,7 @@ impl Credentials {
     }
 
     /// Returns the time at which to request the next certificate: between half and three fifths of
-    /// the certificate's life. Each certificate has its own time, so that nodes that joined
+    /// the certificate's life. Each certificate has its own time so that nodes that joined
     /// together do not renew together.
     pub fn renew_at(&self) -> Result<Timestamp, CaError> {
         let der = self.certificate()?;

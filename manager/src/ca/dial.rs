@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -10,6 +10,7 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use muster_types::{
     id::{ClusterId, NodeId},
+    lock::MutexExt,
     trust::Digest,
 };
 use rustls::{ClientConfig, pki_types::ServerName};
@@ -22,7 +23,7 @@ use super::{
     dial_error::DialError,
     error::CaError,
     handshake::{Alpn, NETWORK_PREFACE},
-    keeper::{self, Keeper},
+    keeper::{self, IdentityKeeper},
     names::{manager_name, node_name},
     pinned::PinnedRoot,
 };
@@ -37,20 +38,20 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keepalive of TCP, for connections without HTTP/2. The loss of the other end is noticed after the
 /// first time and all retries, or when sent data has not been acknowledged for
-/// [`TCP_UNANSWERED_MAX`].
+/// [`TCP_UNACKED_MAX`].
 const TCP_KEEPALIVE_AFTER: Duration = Duration::from_secs(5);
 const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const TCP_KEEPALIVE_RETRIES: u32 = 3;
-const TCP_UNANSWERED_MAX: Duration = Duration::from_secs(8);
+const TCP_UNACKED_MAX: Duration = Duration::from_secs(8);
 
 /// The node that a connection must lead to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expect {
+pub enum ExpectedPeer {
     AnyManager,
     Node(NodeId),
 }
 
-impl Expect {
+impl ExpectedPeer {
     fn server_name(self, cluster: ClusterId) -> Result<ServerName<'static>, CaError> {
         let name = match self {
             Self::AnyManager => manager_name(cluster),
@@ -67,12 +68,12 @@ impl Expect {
     }
 }
 
-impl Keeper {
+impl IdentityKeeper {
     /// Opens a connection under the current identity.
     pub async fn dial(
         &self,
         address: &str,
-        expect: Expect,
+        expect: ExpectedPeer,
         alpn: Alpn,
     ) -> Result<TlsStream<TcpStream>, DialError> {
         let config = self
@@ -91,7 +92,7 @@ impl Keeper {
         node: NodeId,
         secure: impl FnOnce(TcpStream, Arc<ClientConfig>, ServerName<'static>) -> F,
     ) -> Result<T, DialError> {
-        let expect = Expect::Node(node);
+        let expect = ExpectedPeer::Node(node);
         let config = self
             .client_config(Alpn::Network)
             .map_err(DialError::OwnCertificate)?;
@@ -111,7 +112,7 @@ impl Keeper {
     /// Returns a channel that connects at the first call, and again whenever the connection was
     /// lost. Each connection uses the identity that is current at that time. The reason for a
     /// failure is in the source of the error, where [`DialError::behind`] finds it.
-    pub fn channel(&self, address: &str, expect: Expect) -> Result<Channel, DialError> {
+    pub fn channel(&self, address: &str, expect: ExpectedPeer) -> Result<Channel, DialError> {
         let (keeper, to) = (self.clone(), address.to_owned());
         let connector = tower::service_fn(move |_uri: Uri| {
             let (keeper, to) = (keeper.clone(), to.clone());
@@ -141,7 +142,7 @@ pub async fn dial_pinned(address: &str, digest: Digest) -> Result<(Channel, Stri
     )
     .await;
     let first = first.map_err(|error| match error {
-        // A joining host cannot ask for a list of the nodes.
+        // A joining host cannot request a list of the nodes.
         DialError::OtherNode { address, .. } => DialError::NotManager { address },
         other => other,
     })?;
@@ -151,7 +152,7 @@ pub async fn dial_pinned(address: &str, digest: Digest) -> Result<(Channel, Stri
     let root = pem::encode(&pem::Pem::new("CERTIFICATE", root.to_vec()));
     let (first, to) = (Arc::new(Mutex::new(Some(first))), address.to_owned());
     let connector = tower::service_fn(move |_uri: Uri| {
-        let first = first.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let first = first.locked().take();
         let (config, name, to) = (Arc::clone(&config), name.clone(), to.clone());
         async move {
             match first {
@@ -166,7 +167,7 @@ pub async fn dial_pinned(address: &str, digest: Digest) -> Result<(Channel, Stri
 }
 
 fn endpoint(address: &str) -> Result<Endpoint, DialError> {
-    // The scheme only tells tonic not to add its own encryption.
+    // The scheme only keeps tonic from adding its own encryption.
     let endpoint = Endpoint::from_shared(format!("http://{address}"));
     Ok(endpoint
         .map_err(|_| DialError::NotMuster {
@@ -245,5 +246,5 @@ fn watched(stream: &TcpStream) -> io::Result<()> {
         .with_time(TCP_KEEPALIVE_AFTER)
         .with_interval(TCP_KEEPALIVE_INTERVAL);
     socket.set_tcp_keepalive(&keepalive.with_retries(TCP_KEEPALIVE_RETRIES))?;
-    socket.set_tcp_user_timeout(Some(TCP_UNANSWERED_MAX))
+    socket.set_tcp_user_timeout(Some(TCP_UNACKED_MAX))
 }

@@ -16,11 +16,11 @@ pub enum DialError {
         source: io::Error,
     },
     #[error(
-        "{address} did not answer in time; check the address, and that no firewall is in between"
+        "{address} did not respond in time; check the address, and that no firewall is in between"
     )]
     TimedOut { address: String },
     #[error(
-        "the program that listens on {address} is not muster; name the address of a node, whose port is 7377 unless \
+        "the process that listens on {address} is not muster; name the address of a node, whose port is 7377 unless \
          another one was set"
     )]
     NotMuster { address: String },
@@ -53,15 +53,15 @@ pub enum DialError {
     )]
     NotYetValid { address: String },
     #[error(
-        "the node at {address} refused the connection's encryption; run the same version of muster on both"
+        "the node at {address} rejected the connection's encryption; run the same version of muster on both"
     )]
-    Refused {
+    Rejected {
         address: String,
         #[source]
         source: rustls::Error,
     },
     #[error(
-        "the node at {address} ended the connection before it was secured; try again in a moment"
+        "the node at {address} closed the connection before it was secured; try again in a moment"
     )]
     Closed {
         address: String,
@@ -69,7 +69,7 @@ pub enum DialError {
         source: io::Error,
     },
     #[error(
-        "this node's own certificate cannot be used; restore the data folder's `member` folder from a copy"
+        "this node's own certificate cannot be used; restore the data directory's `member` directory from a copy"
     )]
     OwnCertificate(#[source] super::error::CaError),
 }
@@ -112,7 +112,7 @@ impl DialError {
                 | rustls::AlertDescription::UnrecognisedName
                 | rustls::AlertDescription::HandshakeFailure,
             ) => Self::NotMuster { address },
-            source => Self::Refused { address, source },
+            source => Self::Rejected { address, source },
         }
     }
 

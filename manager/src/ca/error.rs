@@ -21,7 +21,7 @@ pub enum CaError {
     #[error("the certificate names no node of a cluster; restore it from a copy")]
     NoNode,
     #[error(
-        "the certificate is that of another node or cluster; give each node its own data folder"
+        "the certificate is that of another node or cluster; give each node its own data directory"
     )]
     AnotherNode,
     #[error(

@@ -1,15 +1,23 @@
 //! Encryption of secrets and configs with the cluster key. The id of the file and the number of the
-//! revision are authenticated, so that no content can take the place of another one.
+//! revision are authenticated, so no content can take the place of another one.
 
-use muster_types::file::{FilePin, Sealed};
+use muster_types::file::{FilePin, SealedContent};
 
 use super::{ClusterKey, SealError};
 
-pub(crate) fn seal(key: &ClusterKey, pin: FilePin, content: &[u8]) -> Result<Sealed, SealError> {
-    key.seal(content, &about(pin)).map(Sealed::new)
+pub(crate) fn seal(
+    key: &ClusterKey,
+    pin: FilePin,
+    content: &[u8],
+) -> Result<SealedContent, SealError> {
+    key.seal(content, &about(pin)).map(SealedContent::new)
 }
 
-pub(crate) fn open(key: &ClusterKey, pin: FilePin, sealed: &Sealed) -> Result<Vec<u8>, SealError> {
+pub(crate) fn open(
+    key: &ClusterKey,
+    pin: FilePin,
+    sealed: &SealedContent,
+) -> Result<Vec<u8>, SealError> {
     key.open(sealed.bytes(), &about(pin))
 }
 

@@ -30,6 +30,8 @@ pub enum Alpn {
     Relay,
     /// Frames between the containers of two nodes.
     Network,
+    /// The files of volumes that move.
+    Volume,
 }
 
 /// First byte of a connection for [`Alpn::Network`], before its handshake. A handshake begins with
@@ -37,7 +39,7 @@ pub enum Alpn {
 pub const NETWORK_PREFACE: u8 = b'N';
 
 impl Alpn {
-    pub(super) const ALL: [Self; 3] = [Self::Grpc, Self::Relay, Self::Network];
+    pub(super) const ALL: [Self; 4] = [Self::Grpc, Self::Relay, Self::Network, Self::Volume];
 
     /// Returns the name of the protocol in the handshake.
     #[must_use]
@@ -46,6 +48,7 @@ impl Alpn {
             Self::Grpc => b"h2",
             Self::Relay => b"muster-relay",
             Self::Network => b"muster-network",
+            Self::Volume => b"muster-volume",
         }
     }
 
@@ -57,15 +60,15 @@ impl Alpn {
 
 /// Presents the same certificate in every handshake.
 #[derive(Debug)]
-pub(super) struct Only(pub(super) Arc<CertifiedKey>);
+pub(super) struct SingleCertResolver(pub(super) Arc<CertifiedKey>);
 
-impl ResolvesServerCert for Only {
+impl ResolvesServerCert for SingleCertResolver {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0))
     }
 }
 
-impl ResolvesClientCert for Only {
+impl ResolvesClientCert for SingleCertResolver {
     fn resolve(
         &self,
         _root_hints: &[&[u8]],
@@ -107,8 +110,8 @@ pub(super) fn verify_signature(
     verify_tls13_signature(message, certificate, signature, &algorithms)
 }
 
-/// Refuses a signature of TLS 1.2, which [`TLS_VERSIONS`] rules out.
-pub(super) fn refuse_tls12() -> Result<HandshakeSignatureValid, Error> {
+/// Rejects a signature of TLS 1.2, which [`TLS_VERSIONS`] rules out.
+pub(super) fn reject_tls12() -> Result<HandshakeSignatureValid, Error> {
     Err(Error::General("TLS 1.2 is not spoken".to_owned()))
 }
 
@@ -119,7 +122,7 @@ pub(super) fn signature_schemes() -> Vec<SignatureScheme> {
 }
 
 /// Accepts callers without a certificate, and any certificate whose key the caller can prove to
-/// hold. Users of this verifier must ask [`super::Keeper::presented`] afterwards for the value of
+/// hold. Users of this verifier must call [`super::IdentityKeeper::presented`] afterwards for the value of
 /// the certificate. So a caller with a worthless certificate gets advice instead of a TLS alert,
 /// and has the same rights as a caller without one.
 pub(super) struct AnyCaller;
@@ -154,7 +157,7 @@ impl ClientCertVerifier for AnyCaller {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        refuse_tls12()
+        reject_tls12()
     }
 
     fn verify_tls13_signature(

@@ -2,24 +2,25 @@
 //! every connection to another node use it.
 //!
 //! Certificates and roots can be replaced at any time without a restart. Each new connection, in
-//! either direction, asks for the configuration and gets the newest one. Sessions are resumed only
+//! either direction, requests the configuration and gets the newest one. Sessions are resumed only
 //! under the identity with which they began, because the session tickets live in that
 //! configuration. TLS 1.3 only.
 //!
 //! A handshake on the server's side proves that the caller holds the key of the certificate that it
-//! presents. [`Keeper::presented`] judges the certificate afterwards, so that a refused caller can
-//! be told the reason. Deliberately does not know what a caller may do, or where credentials are
+//! presents. [`IdentityKeeper::presented`] judges the certificate afterwards so that a rejected caller can
+//! be sent the reason. Deliberately does not know what a caller may do, or where credentials are
 //! stored.
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use muster_proto::digest::digest_of;
 use muster_types::{
     id::{ClusterId, NodeId},
+    lock::MutexExt,
     time::Timestamp,
     trust::Digest,
 };
@@ -36,9 +37,9 @@ use tokio::sync::watch;
 use super::{
     credentials::Credentials,
     error::CaError,
-    handshake::{Alpn, AnyCaller, NoCaller, Only, TLS_VERSIONS, provider},
+    handshake::{Alpn, AnyCaller, NoCaller, SingleCertResolver, TLS_VERSIONS, provider},
     peer::{self, PeerIdentity},
-    verified::Verified,
+    verified::VerificationCache,
 };
 
 /// Maximum number of sessions of other nodes that are kept for resumption. Each takes about a
@@ -53,16 +54,16 @@ const GRACE_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The certificate that the other end of a connection presented, and its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Presented {
+pub enum PresentedCertificate {
     Nothing,
-    Worthless(Worthless),
+    Invalid(InvalidCertificate),
     /// A certificate of this cluster's CA. It may have expired, which the time of its use decides.
     Certificate(PeerIdentity),
 }
 
-/// Reasons for which a certificate is worthless.
+/// Reasons for which a certificate is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Worthless {
+pub enum InvalidCertificate {
     /// From another cluster, or from a root that this cluster has given up.
     OtherAuthority,
     NotYetValid,
@@ -71,23 +72,23 @@ pub enum Worthless {
 
 /// Cheap to clone. All clones share one identity.
 #[derive(Clone)]
-pub struct Keeper(Arc<watch::Sender<Arc<Current>>>);
+pub struct IdentityKeeper(Arc<watch::Sender<Arc<TlsConfigs>>>);
 
 /// Never modified, only replaced as a whole.
-struct Current {
+struct TlsConfigs {
     credentials: Credentials,
     identity: PeerIdentity,
     callers: Arc<dyn ClientCertVerifier>,
     servers: Arc<WebPkiServerVerifier>,
     certified: Arc<CertifiedKey>,
-    /// One configuration for each protocol, so that its connections share their resumption data.
+    /// One configuration for each protocol so that its connections share their resumption data.
     configs: Mutex<Vec<(Alpn, Arc<ClientConfig>)>>,
     roots: Vec<CertificateDer<'static>>,
     server_config: Arc<ServerConfig>,
-    verified: Verified,
+    verified: VerificationCache,
 }
 
-impl fmt::Debug for Keeper {
+impl fmt::Debug for IdentityKeeper {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("Keeper")
             .field("identity", &self.current().identity)
@@ -95,17 +96,17 @@ impl fmt::Debug for Keeper {
     }
 }
 
-impl Keeper {
+impl IdentityKeeper {
     pub fn new(credentials: Credentials) -> Result<Self, CaError> {
-        Ok(Self(Arc::new(watch::Sender::new(Arc::new(Current::new(
-            credentials,
-        )?)))))
+        Ok(Self(Arc::new(watch::Sender::new(Arc::new(
+            TlsConfigs::new(credentials)?,
+        )))))
     }
 
-    /// Makes every new connection use these credentials. Refuses them, and changes nothing, unless
+    /// Makes every new connection use these credentials. Rejects them, and changes nothing, unless
     /// they belong to the same node and match each other.
     pub fn replace(&self, credentials: Credentials) -> Result<(), CaError> {
-        let next = Arc::new(Current::new(credentials)?);
+        let next = Arc::new(TlsConfigs::new(credentials)?);
         let before = self.identity();
         if (next.identity.cluster_id, next.identity.node_id) != (before.cluster_id, before.node_id)
         {
@@ -125,7 +126,7 @@ impl Keeper {
         self.current().credentials.clone()
     }
 
-    /// Returns all trusted roots, in PEM. The results of [`Keeper::presented`] hold as long as the
+    /// Returns all trusted roots, in PEM. The results of [`IdentityKeeper::presented`] hold as long as the
     /// roots stay the same.
     #[must_use]
     pub fn roots(&self) -> String {
@@ -145,7 +146,7 @@ impl Keeper {
         }
     }
 
-    /// Returns the configuration for the next incoming connection. It asks for a client certificate
+    /// Returns the configuration for the next incoming connection. It requests a client certificate
     /// but does not require one.
     #[must_use]
     pub fn server_config(&self) -> Arc<ServerConfig> {
@@ -166,20 +167,20 @@ impl Keeper {
         &self,
         certificates: Option<&[CertificateDer<'_>]>,
         now: Timestamp,
-    ) -> Presented {
+    ) -> PresentedCertificate {
         // The rest may contain the key of a root that is still unknown to this node, cross-signed
         // by the former root.
         let chain = certificates.unwrap_or_default();
         let chain = &chain[..chain.len().min(1 + ROOTS_MAX)];
         let Some((leaf, rest)) = chain.split_first() else {
-            return Presented::Nothing;
+            return PresentedCertificate::Nothing;
         };
         let (current, unix) = (
             self.current(),
             UnixTime::since_unix_epoch(Duration::from_millis(now.millis())),
         );
         if let Some(identity) = current.verified.get(chain, unix) {
-            return Presented::Certificate(identity);
+            return PresentedCertificate::Certificate(identity);
         }
         let verdict = match current.callers.verify_client_cert(leaf, rest, unix) {
             Err(rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext {
@@ -188,7 +189,7 @@ impl Keeper {
             })) => {
                 let grace = peer::life(leaf).unwrap_or_default().max(GRACE_MIN);
                 if unix.as_secs().saturating_sub(not_after.as_secs()) > grace.as_secs() {
-                    return Presented::Worthless(Worthless::LongExpired);
+                    return PresentedCertificate::Invalid(InvalidCertificate::LongExpired);
                 }
                 // All other conditions must still hold.
                 current.callers.verify_client_cert(leaf, rest, not_after)
@@ -203,15 +204,15 @@ impl Keeper {
                         ..identity
                     };
                     current.verified.insert(chain, unix, identity);
-                    Presented::Certificate(identity)
+                    PresentedCertificate::Certificate(identity)
                 }
-                Some(_) | None => Presented::Worthless(Worthless::OtherAuthority),
+                Some(_) | None => PresentedCertificate::Invalid(InvalidCertificate::OtherAuthority),
             },
             Err(rustls::Error::InvalidCertificate(
                 rustls::CertificateError::NotValidYet
                 | rustls::CertificateError::NotValidYetContext { .. },
-            )) => Presented::Worthless(Worthless::NotYetValid),
-            Err(_) => Presented::Worthless(Worthless::OtherAuthority),
+            )) => PresentedCertificate::Invalid(InvalidCertificate::NotYetValid),
+            Err(_) => PresentedCertificate::Invalid(InvalidCertificate::OtherAuthority),
         }
     }
 
@@ -224,12 +225,12 @@ impl Keeper {
         self.identity().node_id
     }
 
-    fn current(&self) -> Arc<Current> {
+    fn current(&self) -> Arc<TlsConfigs> {
         Arc::clone(&self.0.borrow())
     }
 }
 
-impl Current {
+impl TlsConfigs {
     fn new(credentials: Credentials) -> Result<Self, CaError> {
         let provider = provider();
         let (roots, root_ders) = read_roots(&credentials.ca_pem)?;
@@ -249,7 +250,7 @@ impl Current {
             issuer_of(leaf, &root_ders, identity.expires_at, &provider)?.ok_or(CaError::NoRoot)?;
         let key = PrivateKeyDer::from_pem_slice(credentials.key_pem.as_bytes())
             .map_err(|_| CaError::NoKey)?;
-        // The root is sent as well, so that a joining host can recognize it by its digest.
+        // The root is sent as well so that a joining host can recognize it by its digest.
         chain.push(root);
         let certified = CertifiedKey::from_der(chain, key, &provider).map_err(CaError::Mismatch)?;
         let certified = Arc::new(certified);
@@ -264,7 +265,7 @@ impl Current {
             configs,
             roots: root_ders,
             server_config,
-            verified: Verified::default(),
+            verified: VerificationCache::default(),
         })
     }
 
@@ -276,15 +277,15 @@ impl Current {
     }
 
     fn client_config(&self, alpn: Alpn) -> Result<Arc<ClientConfig>, CaError> {
-        let mut configs = self.configs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut configs = self.configs.locked();
         if let Some((_, config)) = configs.iter().find(|(made, _)| *made == alpn) {
             return Ok(Arc::clone(config));
         }
         let provider = match alpn {
             Alpn::Grpc | Alpn::Relay => provider(),
-            // The client's first choice counts. Processors are fastest with it, and all traffic
+            // The client's first choice counts. CPUs are fastest with it, and all traffic
             // between containers is encrypted this way.
-            Alpn::Network => {
+            Alpn::Network | Alpn::Volume => {
                 let mut provider = CryptoProvider::clone(&provider());
                 let is_fast = |suite: &rustls::SupportedCipherSuite| {
                     suite.suite() == rustls::CipherSuite::TLS13_AES_128_GCM_SHA256
@@ -297,11 +298,13 @@ impl Current {
             .with_protocol_versions(TLS_VERSIONS)
             .map_err(CaError::Tls)?
             .with_webpki_verifier(Arc::clone(&self.servers));
-        let mut config =
-            builder.with_client_cert_resolver(Arc::new(Only(Arc::clone(&self.certified))));
+        let mut config = builder
+            .with_client_cert_resolver(Arc::new(SingleCertResolver(Arc::clone(&self.certified))));
         config.alpn_protocols = vec![alpn.name().to_vec()];
-        // The network process seals the frames itself.
-        config.enable_secret_extraction = alpn == Alpn::Network;
+        if alpn == Alpn::Network {
+            // Tunnels are opened rarely, so each one verifies the peer's certificate.
+            config.resumption = rustls::client::Resumption::disabled();
+        }
         let config = Arc::new(config);
         configs.push((alpn, Arc::clone(&config)));
         Ok(config)
@@ -316,10 +319,9 @@ fn server_config(
         .with_protocol_versions(TLS_VERSIONS)
         .map_err(CaError::Tls)?
         .with_client_cert_verifier(Arc::new(AnyCaller))
-        .with_cert_resolver(Arc::new(Only(Arc::clone(certified))));
+        .with_cert_resolver(Arc::new(SingleCertResolver(Arc::clone(certified))));
     config.alpn_protocols = Alpn::ALL.iter().map(|alpn| alpn.name().to_vec()).collect();
     config.session_storage = rustls::server::ServerSessionMemoryCache::new(SESSIONS_MAX);
-    config.enable_secret_extraction = true;
     Ok(config)
 }
 

@@ -1,5 +1,5 @@
 //! Identity of a caller: the information in a verified certificate, and the way in which an RPC
-//! asks for it.
+//! requests it.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use x509_parser::{
 
 use super::validity::CLOCK_SKEW;
 
-/// X.520's serial number, which tells several subjects apart. Not to be confused with the serial
+/// X.520's serial number, which distinguishes several subjects. Not to be confused with the serial
 /// number of the certificate.
 pub(super) const RAFT_ID: &[u64] = &[2, 5, 4, 5];
 

@@ -15,7 +15,7 @@ use rustls::{
 
 use super::{
     dial_error,
-    handshake::{provider, refuse_tls12, signature_schemes, verify_signature},
+    handshake::{provider, reject_tls12, signature_schemes, verify_signature},
     names::manager_name,
     peer,
 };
@@ -72,7 +72,7 @@ impl ServerCertVerifier for PinnedRoot {
             .map_err(|error| Error::General(error.to_string()))?;
         let verified =
             verifier.verify_server_cert(end_entity, &[], &manager, ocsp_response, now)?;
-        // A host asks for one cluster only, so a second answer can only be the same.
+        // A host requests one cluster only, so a second response can only be the same.
         drop(self.found.set(root));
         Ok(verified)
     }
@@ -83,7 +83,7 @@ impl ServerCertVerifier for PinnedRoot {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        refuse_tls12()
+        reject_tls12()
     }
 
     fn verify_tls13_signature(

@@ -1,5 +1,5 @@
 //! Tests real handshakes on loopback: the identities that each side accepts, before and after
-//! certificates and roots are replaced, and the errors of refused connections.
+//! certificates and roots are replaced, and the errors of rejected connections.
 
 use std::{
     net::SocketAddr,
@@ -22,8 +22,9 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    Alpn, Authority, CaError, Credentials, DialError, Expect, Keeper, NODE_VALIDITY, NodeKey,
-    PeerIdentity, Presented, Worthless, dial_pinned, digest,
+    Alpn, Authority, CaError, Credentials, DialError, ExpectedPeer, IdentityKeeper,
+    InvalidCertificate, NODE_VALIDITY, NodeKey, PeerIdentity, PresentedCertificate, dial_pinned,
+    digest,
 };
 use crate::{
     ca::CertifiedRole,
@@ -51,8 +52,8 @@ fn part(role: Role) -> CertifiedRole {
     }
 }
 
-fn keeper(authority: &Authority, node: NodeId, role: Role) -> Keeper {
-    Keeper::new(credentials(authority, node, role)).expect("a keeper")
+fn keeper(authority: &Authority, node: NodeId, role: Role) -> IdentityKeeper {
+    IdentityKeeper::new(credentials(authority, node, role)).expect("a keeper")
 }
 
 fn now() -> Timestamp {
@@ -63,7 +64,7 @@ fn now() -> Timestamp {
 }
 
 /// The certificate and the kind of handshake that a server saw.
-type Seen = (Presented, HandshakeKind);
+type Seen = (PresentedCertificate, HandshakeKind);
 
 /// Accepts connections and records what they present.
 struct Server {
@@ -73,7 +74,7 @@ struct Server {
 }
 
 impl Server {
-    async fn start(keeper: Keeper) -> Self {
+    async fn start(keeper: IdentityKeeper) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("loopback");
         let address = listener.local_addr().expect("bound");
         let seen = Arc::new(Mutex::new(Vec::new()));
@@ -105,21 +106,27 @@ impl Server {
         }
     }
 
-    async fn visit(&self, keeper: &Keeper, expect: Expect) -> Result<Seen, DialError> {
+    async fn visit(
+        &self,
+        keeper: &IdentityKeeper,
+        expect: ExpectedPeer,
+    ) -> Result<Seen, DialError> {
         let visit = async {
             let mut stream = keeper
                 .dial(&self.address.to_string(), expect, Alpn::Relay)
                 .await?;
-            let mut answer = Vec::new();
-            stream.read_to_end(&mut answer).await.expect("an answer");
+            let mut response = Vec::new();
+            stream.read_to_end(&mut response).await.expect("a response");
             Ok(self
                 .seen
                 .lock()
                 .unwrap()
                 .pop()
-                .expect("noted before it answered"))
+                .expect("noted before it responded"))
         };
-        tokio::time::timeout(DEADLINE, visit).await.expect("an end")
+        tokio::time::timeout(DEADLINE, visit)
+            .await
+            .expect("completion")
     }
 }
 
@@ -129,10 +136,10 @@ impl Drop for Server {
     }
 }
 
-fn certificate(presented: Presented) -> PeerIdentity {
+fn certificate(presented: PresentedCertificate) -> PeerIdentity {
     match presented {
-        Presented::Certificate(identity) => identity,
-        Presented::Nothing | Presented::Worthless(_) => panic!("{presented:?}"),
+        PresentedCertificate::Certificate(identity) => identity,
+        PresentedCertificate::Nothing | PresentedCertificate::Invalid(_) => panic!("{presented:?}"),
     }
 }
 
@@ -141,7 +148,7 @@ async fn a_member_is_identified_by_its_certificate() {
     let authority = authority();
     let server = Server::start(keeper(&authority, MANAGER, Role::Manager)).await;
     for (node, role) in [(WORKER, Role::Worker), (MANAGER, Role::Manager)] {
-        for expect in [Expect::AnyManager, Expect::Node(MANAGER)] {
+        for expect in [ExpectedPeer::AnyManager, ExpectedPeer::Node(MANAGER)] {
             let (presented, _) = server
                 .visit(&keeper(&authority, node, role), expect)
                 .await
@@ -149,13 +156,13 @@ async fn a_member_is_identified_by_its_certificate() {
             let PeerIdentity {
                 cluster_id,
                 node_id,
-                role: told,
+                role: certified_role,
                 raft_id,
                 root,
                 expires_at,
             } = certificate(presented);
             assert_eq!(
-                (cluster_id, node_id, told, raft_id),
+                (cluster_id, node_id, certified_role, raft_id),
                 (CLUSTER, node, role, part(role).raft_id())
             );
             assert_eq!(root, Some(digest(authority.cert_pem()).unwrap()));
@@ -165,12 +172,12 @@ async fn a_member_is_identified_by_its_certificate() {
 }
 
 #[tokio::test]
-async fn a_server_other_than_the_expected_node_is_refused() {
+async fn a_server_other_than_the_expected_node_is_rejected() {
     let authority = authority();
     let myself = keeper(&authority, MANAGER, Role::Manager);
     let worker = Server::start(keeper(&authority, WORKER, Role::Worker)).await;
     let error = worker
-        .visit(&myself, Expect::AnyManager)
+        .visit(&myself, ExpectedPeer::AnyManager)
         .await
         .expect_err("a worker is no manager");
     assert!(
@@ -180,7 +187,7 @@ async fn a_server_other_than_the_expected_node_is_refused() {
         "{error}"
     );
     let error = worker
-        .visit(&myself, Expect::Node(MANAGER))
+        .visit(&myself, ExpectedPeer::Node(MANAGER))
         .await
         .expect_err("another node");
     assert!(
@@ -190,13 +197,13 @@ async fn a_server_other_than_the_expected_node_is_refused() {
         "{error}"
     );
     worker
-        .visit(&myself, Expect::Node(WORKER))
+        .visit(&myself, ExpectedPeer::Node(WORKER))
         .await
         .expect("the one that was meant");
 
     let foreign = Server::start(keeper(&self::authority(), MANAGER, Role::Manager)).await;
     let error = foreign
-        .visit(&myself, Expect::AnyManager)
+        .visit(&myself, ExpectedPeer::AnyManager)
         .await
         .expect_err("another CA");
     assert!(matches!(error, DialError::OtherAuthority { .. }), "{error}");
@@ -211,14 +218,20 @@ async fn a_certificate_of_another_ca_is_worth_nothing() {
     let mut forged = credentials(&other, MANAGER, Role::Manager);
     forged.ca_pem.push_str(authority.cert_pem());
     let (presented, _) = server
-        .visit(&Keeper::new(forged).unwrap(), Expect::AnyManager)
+        .visit(
+            &IdentityKeeper::new(forged).unwrap(),
+            ExpectedPeer::AnyManager,
+        )
         .await
         .expect("secured");
-    assert_eq!(presented, Presented::Worthless(Worthless::OtherAuthority));
+    assert_eq!(
+        presented,
+        PresentedCertificate::Invalid(InvalidCertificate::OtherAuthority)
+    );
 }
 
 #[tokio::test]
-async fn an_expired_certificate_counts_until_its_grace_ends() {
+async fn an_expired_certificate_counts_during_its_grace_period() {
     let authority = authority();
     let manager = keeper(&authority, MANAGER, Role::Manager);
     let life = NODE_VALIDITY / 3;
@@ -233,7 +246,10 @@ async fn an_expired_certificate_counts_until_its_grace_ends() {
     let expires_at = short.identity().unwrap().expires_at;
     let server = Server::start(manager.clone()).await;
     let (presented, _) = server
-        .visit(&Keeper::new(short.clone()).unwrap(), Expect::AnyManager)
+        .visit(
+            &IdentityKeeper::new(short.clone()).unwrap(),
+            ExpectedPeer::AnyManager,
+        )
         .await
         .unwrap();
     assert_eq!(certificate(presented).expires_at, expires_at);
@@ -251,14 +267,20 @@ async fn an_expired_certificate_counts_until_its_grace_ends() {
     assert_eq!(certificate(at(expires_at + life)).node_id, WORKER);
     assert_eq!(
         at(expires_at + life + Duration::from_secs(2)),
-        Presented::Worthless(Worthless::LongExpired)
+        PresentedCertificate::Invalid(InvalidCertificate::LongExpired)
     );
     assert_eq!(
         at(Timestamp::EPOCH),
-        Presented::Worthless(Worthless::NotYetValid)
+        PresentedCertificate::Invalid(InvalidCertificate::NotYetValid)
     );
-    assert_eq!(manager.presented(None, now()), Presented::Nothing);
-    assert_eq!(manager.presented(Some(&[]), now()), Presented::Nothing);
+    assert_eq!(
+        manager.presented(None, now()),
+        PresentedCertificate::Nothing
+    );
+    assert_eq!(
+        manager.presented(Some(&[]), now()),
+        PresentedCertificate::Nothing
+    );
 }
 
 #[test]
@@ -271,18 +293,21 @@ fn a_verified_chain_vouches_for_no_other_chain_and_no_other_roots() {
         [CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()]
     });
     let next = credentials(&other, MANAGER, Role::Manager);
-    let (moment, refused) = (now(), Presented::Worthless(Worthless::OtherAuthority));
+    let (moment, rejected) = (
+        now(),
+        PresentedCertificate::Invalid(InvalidCertificate::OtherAuthority),
+    );
 
     let first = manager.presented(Some(&own), moment);
     assert_eq!(certificate(first).node_id, WORKER);
     assert_eq!(manager.presented(Some(&own), moment), first);
-    assert_eq!(manager.presented(Some(&foreign), moment), refused);
+    assert_eq!(manager.presented(Some(&foreign), moment), rejected);
     manager.replace(next).unwrap();
-    assert_eq!(manager.presented(Some(&own), moment), refused);
+    assert_eq!(manager.presented(Some(&own), moment), rejected);
 }
 
 #[tokio::test]
-async fn an_expired_server_is_refused() {
+async fn an_expired_server_is_rejected() {
     let authority = authority();
     let expired = Credentials::issue(
         &authority,
@@ -292,14 +317,14 @@ async fn an_expired_server_is_refused() {
         Duration::ZERO,
     )
     .unwrap();
-    let server = Server::start(Keeper::new(expired).unwrap()).await;
+    let server = Server::start(IdentityKeeper::new(expired).unwrap()).await;
     tokio::time::timeout(DEADLINE, async {
         // A certificate is valid until the end of the second in which it expires.
         loop {
             match server
                 .visit(
                     &keeper(&authority, WORKER, Role::Worker),
-                    Expect::AnyManager,
+                    ExpectedPeer::AnyManager,
                 )
                 .await
             {
@@ -321,7 +346,12 @@ async fn sessions_are_resumed_and_never_under_a_former_identity() {
     let caller = keeper(&authority, WORKER, Role::Worker);
     let mut visits = Vec::new();
     for _ in 0..2 {
-        visits.push(server.visit(&caller, Expect::AnyManager).await.unwrap());
+        visits.push(
+            server
+                .visit(&caller, ExpectedPeer::AnyManager)
+                .await
+                .unwrap(),
+        );
     }
     assert_eq!(
         visits.iter().map(|(_, kind)| *kind).collect::<Vec<_>>(),
@@ -332,7 +362,10 @@ async fn sessions_are_resumed_and_never_under_a_former_identity() {
     caller
         .replace(credentials(&authority, WORKER, Role::Manager))
         .unwrap();
-    let (presented, kind) = server.visit(&caller, Expect::AnyManager).await.unwrap();
+    let (presented, kind) = server
+        .visit(&caller, ExpectedPeer::AnyManager)
+        .await
+        .unwrap();
     assert_eq!(
         (certificate(presented).role, kind),
         (Role::Manager, HandshakeKind::Full)
@@ -341,7 +374,10 @@ async fn sessions_are_resumed_and_never_under_a_former_identity() {
     manager
         .replace(credentials(&authority, MANAGER, Role::Manager))
         .unwrap();
-    let (_, kind) = server.visit(&caller, Expect::AnyManager).await.unwrap();
+    let (_, kind) = server
+        .visit(&caller, ExpectedPeer::AnyManager)
+        .await
+        .unwrap();
     assert_ne!(
         kind,
         HandshakeKind::Resumed,
@@ -350,7 +386,7 @@ async fn sessions_are_resumed_and_never_under_a_former_identity() {
 }
 
 #[tokio::test]
-async fn a_root_is_exchanged_without_a_moment_in_which_anybody_is_refused() {
+async fn a_root_is_exchanged_without_a_moment_in_which_anybody_is_rejected() {
     let (old, new) = (authority(), authority());
     let both = format!("{}{}", new.cert_pem(), old.cert_pem());
     let crossed = old.certify(&new, WallClock.now()).unwrap();
@@ -358,7 +394,7 @@ async fn a_root_is_exchanged_without_a_moment_in_which_anybody_is_refused() {
         keeper(&old, MANAGER, Role::Manager),
         keeper(&old, WORKER, Role::Worker),
     ];
-    // Two nodes that hear of nothing during the whole change.
+    // Two nodes that receive nothing during the whole change.
     let away = [
         keeper(&old, NodeId::from_bits(12), Role::Manager),
         keeper(&old, NodeId::from_bits(13), Role::Worker),
@@ -367,13 +403,13 @@ async fn a_root_is_exchanged_without_a_moment_in_which_anybody_is_refused() {
         Server::start(nodes[0].clone()).await,
         Server::start(away[0].clone()).await,
     );
-    let visit = |from: &Keeper| {
+    let visit = |from: &IdentityKeeper| {
         let from = from.clone();
         let server = &server;
         async move {
             certificate(
                 server
-                    .visit(&from, Expect::AnyManager)
+                    .visit(&from, ExpectedPeer::AnyManager)
                     .await
                     .expect("trusted")
                     .0,
@@ -403,7 +439,7 @@ async fn a_root_is_exchanged_without_a_moment_in_which_anybody_is_refused() {
                 );
             }
             let (presented, _) = server_away
-                .visit(keeper, Expect::AnyManager)
+                .visit(keeper, ExpectedPeer::AnyManager)
                 .await
                 .expect("trusted");
             let PeerIdentity { node_id, root, .. } = certificate(presented);
@@ -415,7 +451,7 @@ async fn a_root_is_exchanged_without_a_moment_in_which_anybody_is_refused() {
         }
     }
     let error = server
-        .visit(&away[1], Expect::AnyManager)
+        .visit(&away[1], ExpectedPeer::AnyManager)
         .await
         .expect_err("the old root is given up");
     assert!(matches!(error, DialError::OtherAuthority { .. }), "{error}");
@@ -439,7 +475,10 @@ fn a_nodes_key_cannot_sign_certificates() {
     assert_eq!(leaf_and_worker.len(), 2);
     let judged =
         keeper(&authority, MANAGER, Role::Manager).presented(Some(&leaf_and_worker), now());
-    assert_eq!(judged, Presented::Worthless(Worthless::OtherAuthority));
+    assert_eq!(
+        judged,
+        PresentedCertificate::Invalid(InvalidCertificate::OtherAuthority)
+    );
 }
 
 #[tokio::test]
@@ -449,7 +488,7 @@ async fn a_host_that_joins_recognises_the_cluster_by_its_digest() {
     let pinned = |address: String, ca| async move {
         tokio::time::timeout(DEADLINE, dial_pinned(&address, ca))
             .await
-            .expect("an end")
+            .expect("completion")
     };
     let (_channel, root) = pinned(
         server.address.to_string(),
@@ -471,7 +510,7 @@ async fn a_host_that_joins_recognises_the_cluster_by_its_digest() {
         .expect("the server notes it");
     assert_eq!(
         server.seen.lock().unwrap().pop().unwrap().0,
-        Presented::Nothing
+        PresentedCertificate::Nothing
     );
 
     let other = digest(self::authority().cert_pem()).unwrap();
@@ -503,19 +542,19 @@ async fn a_server_that_is_not_muster_is_reported_as_that() {
     });
     let keeper = keeper(&authority(), WORKER, Role::Worker);
     let error = keeper
-        .dial(&address, Expect::AnyManager, Alpn::Grpc)
+        .dial(&address, ExpectedPeer::AnyManager, Alpn::Grpc)
         .await
         .expect_err("a web server");
     assert!(matches!(error, DialError::NotMuster { .. }), "{error}");
     web.abort();
     drop(web.await);
     let error = keeper
-        .dial(&address, Expect::AnyManager, Alpn::Grpc)
+        .dial(&address, ExpectedPeer::AnyManager, Alpn::Grpc)
         .await
         .expect_err("nobody is there");
     assert!(matches!(error, DialError::Unreachable { .. }), "{error}");
 
-    let channel = keeper.channel(&address, Expect::AnyManager).unwrap();
+    let channel = keeper.channel(&address, ExpectedPeer::AnyManager).unwrap();
     let mut client = muster_proto::v1::dispatcher_client::DispatcherClient::new(channel);
     let status = client
         .session(futures_util::stream::pending())
@@ -544,11 +583,11 @@ fn a_ca_read_back_signs_for_the_same_cluster() {
     let read = Credentials::from_pem(made.cert_pem().to_owned(), cert_pem, key.key_pem())
         .expect("its own PEM");
     assert_eq!(read.cluster, CLUSTER);
-    Keeper::new(read).expect("they hold together");
+    IdentityKeeper::new(read).expect("they hold together");
 }
 
 #[test]
-fn mismatched_keys_and_certificates_are_refused() {
+fn mismatched_keys_and_certificates_are_rejected() {
     let (authority, other) = (authority(), self::authority());
     assert!(Authority::from_pem("", authority.key_pem()).is_err());
     assert!(Authority::from_pem(authority.cert_pem(), "").is_err());
@@ -561,28 +600,28 @@ fn mismatched_keys_and_certificates_are_refused() {
         credentials(&authority, WORKER, Role::Worker),
         credentials(&other, WORKER, Role::Worker),
     );
-    let refused = |credentials| Keeper::new(credentials).expect_err("refused");
+    let rejected = |credentials| IdentityKeeper::new(credentials).expect_err("rejected");
     let mixed = Credentials {
         key_pem: theirs.key_pem.clone(),
         ..ours.clone()
     };
-    assert!(matches!(refused(mixed), CaError::Mismatch(_)));
+    assert!(matches!(rejected(mixed), CaError::Mismatch(_)));
     assert!(matches!(
-        refused(Credentials {
+        rejected(Credentials {
             ca_pem: theirs.ca_pem,
             ..ours.clone()
         }),
         CaError::NoRoot
     ));
     assert!(matches!(
-        refused(Credentials {
+        rejected(Credentials {
             key_pem: String::new(),
             ..ours.clone()
         }),
         CaError::NoKey
     ));
     assert!(matches!(
-        refused(Credentials {
+        rejected(Credentials {
             cert_pem: ours.ca_pem.clone(),
             ..ours.clone()
         }),
@@ -592,16 +631,16 @@ fn mismatched_keys_and_certificates_are_refused() {
         ca_pem: authority.cert_pem().repeat(5),
         ..ours.clone()
     };
-    assert!(matches!(refused(roots), CaError::RootCount { found: 5 }));
+    assert!(matches!(rejected(roots), CaError::RootCount { found: 5 }));
 
-    let keeper = Keeper::new(ours).unwrap();
+    let keeper = IdentityKeeper::new(ours).unwrap();
     let another = keeper.replace(credentials(&authority, MANAGER, Role::Manager));
     assert!(matches!(another, Err(CaError::AnotherNode)));
     assert_eq!(keeper.node(), WORKER);
 }
 
 #[test]
-fn an_invalid_public_key_is_refused() {
+fn an_invalid_public_key_is_rejected() {
     let authority = authority();
     let other_kind = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     for der in [
@@ -609,13 +648,16 @@ fn an_invalid_public_key_is_refused() {
         b"garbage".to_vec(),
         rcgen::PublicKeyData::subject_public_key_info(&other_kind),
     ] {
-        let refused = authority.sign(
+        let rejected = authority.sign(
             WORKER,
             CertifiedRole::Worker,
             &der,
             WallClock.now(),
             NODE_VALIDITY,
         );
-        assert!(matches!(refused, Err(CaError::PublicKey(_))), "{refused:?}");
+        assert!(
+            matches!(rejected, Err(CaError::PublicKey(_))),
+            "{rejected:?}"
+        );
     }
 }

@@ -1,11 +1,11 @@
 //! The key that unlocks managers, and what it locks.
 //!
-//! The replicated state has the key encrypted with the cluster key, so that every manager knows it. A
+//! The replicated state has the key encrypted with the cluster key so that every manager knows it. A
 //! manager's disk has the cluster key encrypted with the unlock key.
 
 use muster_core::state::State;
 use muster_proto::unlock_key::UnlockKey;
-use muster_types::file::Sealed;
+use muster_types::file::SealedContent;
 
 use super::{ClusterKey, SealError, cluster_key::random};
 
@@ -33,8 +33,10 @@ fn locking(key: &UnlockKey) -> Result<ClusterKey, SealError> {
     ClusterKey::from_bytes(key.bytes())
 }
 
-pub(crate) fn seal(cluster: &ClusterKey, key: &UnlockKey) -> Result<Sealed, SealError> {
-    cluster.seal(key.bytes(), UNLOCK_KEY).map(Sealed::new)
+pub(crate) fn seal(cluster: &ClusterKey, key: &UnlockKey) -> Result<SealedContent, SealError> {
+    cluster
+        .seal(key.bytes(), UNLOCK_KEY)
+        .map(SealedContent::new)
 }
 
 /// Returns the unlock key of a cluster. `None` if its managers start without one.

@@ -11,6 +11,6 @@ pub(super) const CA_VALIDITY: Duration = Duration::from_secs(20 * 365 * DAY.as_s
 /// Validity of a node's certificate. The same as in Swarm.
 pub const NODE_VALIDITY: Duration = Duration::from_secs(90 * DAY.as_secs());
 
-/// Certificates are valid from this long before their issue, so that a node whose clock is behind
+/// Certificates are valid from this long before their issue so that a node whose clock is behind
 /// the issuer's accepts them.
 pub(super) const CLOCK_SKEW: Duration = DAY;

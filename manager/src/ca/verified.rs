@@ -4,8 +4,9 @@
 //! than its resumed handshake. A result depends only on the chain, the roots and the time in seconds. Each
 //! set of roots has its own cache.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use muster_types::lock::MutexExt;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::peer::PeerIdentity;
@@ -14,18 +15,18 @@ use super::peer::PeerIdentity;
 const CHAINS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub(super) struct Verified(Mutex<Vec<Entry>>);
+pub(super) struct VerificationCache(Mutex<Vec<CacheEntry>>);
 
 #[derive(Debug)]
-struct Entry {
+struct CacheEntry {
     at: UnixTime,
     chain: Vec<CertificateDer<'static>>,
     identity: PeerIdentity,
 }
 
-impl Verified {
+impl VerificationCache {
     pub(super) fn get(&self, chain: &[CertificateDer<'_>], at: UnixTime) -> Option<PeerIdentity> {
-        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.0.locked();
         let found = (entries.iter()).find(|entry| entry.at == at && entry.chain == chain);
         found.map(|entry| entry.identity)
     }
@@ -36,11 +37,11 @@ impl Verified {
         at: UnixTime,
         identity: PeerIdentity,
     ) {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.locked();
         entries.retain(|entry| entry.at == at);
         if entries.len() < CHAINS_MAX {
             let chain = chain.iter().map(|one| one.clone().into_owned()).collect();
-            entries.push(Entry {
+            entries.push(CacheEntry {
                 at,
                 chain,
                 identity,

@@ -3,39 +3,39 @@
 
 use std::time::Duration;
 
-use muster_core::apply::Touched;
+use muster_core::apply::TouchedObjects;
 use tokio::time::{Instant, sleep_until};
 
-use crate::changes::{Changed, Watcher};
+use crate::changes::{ChangeScope, Watcher};
 
 /// Selects the changes that wake the reader.
-type Concerns = Box<dyn Fn(&Touched) -> bool + Send + Sync>;
+type Concerns = Box<dyn Fn(&TouchedObjects) -> bool + Send + Sync>;
 
-pub(crate) struct Debounce {
+pub(crate) struct Debouncer {
     watcher: Watcher,
     concerns: Concerns,
     interval: Duration,
     not_before: Instant,
     /// True if a relevant change was received but not reported yet. The flag is kept here because
-    /// the future of [`Debounce::changed`] may be dropped while it waits.
+    /// the future of [`Debouncer::changed`] may be dropped while it waits.
     due: bool,
 }
 
-impl std::fmt::Debug for Debounce {
+impl std::fmt::Debug for Debouncer {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Debounce")
+        out.debug_struct("Debouncer")
             .field("interval", &self.interval)
             .field("due", &self.due)
             .finish_non_exhaustive()
     }
 }
 
-impl Debounce {
-    /// The first look is due at once.
+impl Debouncer {
+    /// The first poll is due at once.
     pub(crate) fn new(
         watcher: Watcher,
         interval: Duration,
-        concerns: impl Fn(&Touched) -> bool + Send + Sync + 'static,
+        concerns: impl Fn(&TouchedObjects) -> bool + Send + Sync + 'static,
     ) -> Self {
         Self {
             watcher,
@@ -56,8 +56,8 @@ impl Debounce {
     pub(crate) async fn changed(&mut self) {
         while !self.due {
             self.due = match self.watcher.changed().await {
-                Changed::Everything => true,
-                Changed::Some(touched) => (self.concerns)(&touched),
+                ChangeScope::Everything => true,
+                ChangeScope::Some(touched) => (self.concerns)(&touched),
             };
         }
         sleep_until(self.not_before).await;
@@ -78,16 +78,16 @@ mod tests {
     const MINE: ServiceId = ServiceId::from_bits(1);
     const OTHER: ServiceId = ServiceId::from_bits(2);
 
-    fn debounce(publisher: &Publisher) -> Debounce {
-        Debounce::new(publisher.watch(), INTERVAL, |touched| {
+    fn debounce(publisher: &Publisher) -> Debouncer {
+        Debouncer::new(publisher.watch(), INTERVAL, |touched| {
             touched.services.contains(&MINE)
         })
     }
 
     fn touch(publisher: &Publisher, service: ServiceId) {
-        publisher.publish(&Changed::Some(Touched {
+        publisher.publish(&ChangeScope::Some(TouchedObjects {
             services: [service].into(),
-            ..Touched::default()
+            ..TouchedObjects::default()
         }));
     }
 
@@ -98,7 +98,7 @@ mod tests {
         assert_eq!(
             debounce.changed().now_or_never(),
             Some(()),
-            "the first look"
+            "the first poll"
         );
         touch(&publisher, MINE);
         let before = Instant::now();

@@ -7,19 +7,19 @@ use muster_proto::v1;
 use muster_types::id::NodeId;
 use tonic::Status;
 
-use crate::{api::status, manager::Handle};
+use crate::{dispatcher::Dispatcher, status};
 
 pub(super) async fn fetch(
-    handle: &Handle,
+    dispatcher: &Dispatcher,
     node: NodeId,
     request: v1::FetchCleanupRequest,
 ) -> Result<v1::FetchCleanupResponse, Status> {
     // A deposed leader would leave out the images of the newest services.
-    let confirmed = handle.replica.barrier().await;
+    let confirmed = dispatcher.replica.barrier().await;
     confirmed.map_err(|error| status::unproposed(&error))?;
-    let now = handle.platform.clock.now();
+    let now = dispatcher.clock.now();
     let retention = Duration::from_millis(request.retention_ms);
-    Ok(handle.replica.read(|state| {
+    Ok(dispatcher.replica.read(|state| {
         let old = cleanup::old_tasks(state, node, now, retention);
         v1::FetchCleanupResponse {
             needed_images: cleanup::needed_images(state).into_iter().collect(),

@@ -1,4 +1,4 @@
-//! Difference between what a node was told and what it should know. Pure.
+//! Difference between what a node was sent and what it should know. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -218,8 +218,8 @@ mod tests {
                 network_services: in_networks
                     .into_iter()
                     .map(|((network, service), names)| {
-                        let told = network_service(network, service, names);
-                        ((told.network_id, told.service_id), told)
+                        let sent = network_service(network, service, names);
+                        ((sent.network_id, sent.service_id), sent)
                     })
                     .collect(),
                 assignments: tasks
@@ -237,7 +237,7 @@ mod tests {
     }
 
     /// Processes a message as an agent does.
-    fn hear(known: &mut View, delta: Delta) {
+    fn receive(known: &mut View, delta: Delta) {
         if delta.complete {
             *known = View::default();
         }
@@ -259,7 +259,7 @@ mod tests {
             .networks
             .retain(|id, _| !delta.networks_gone.contains(id));
         let services = delta.network_services.into_iter();
-        let services = services.map(|told| ((told.network_id, told.service_id), told));
+        let services = services.map(|sent| ((sent.network_id, sent.service_id), sent));
         known.network_services.extend(services);
         known
             .network_services
@@ -268,16 +268,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_agent_that_hears_everything_knows_what_it_should(before in view(), views in proptest::collection::vec(view(), 1..6)) {
+        fn an_agent_that_receives_everything_knows_what_it_should(before in view(), views in proptest::collection::vec(view(), 1..6)) {
             let mut known = before;
-            let mut told = views[0].clone();
-            hear(&mut known, told.whole());
+            let mut sent = views[0].clone();
+            receive(&mut known, sent.whole());
             for next in views {
-                if let Some(delta) = told.delta_to(&next) {
-                    hear(&mut known, delta);
+                if let Some(delta) = sent.delta_to(&next) {
+                    receive(&mut known, delta);
                 }
-                told = next;
-                prop_assert_eq!(&known, &told);
+                sent = next;
+                prop_assert_eq!(&known, &sent);
             }
         }
 

@@ -3,16 +3,16 @@
 use muster_core::state::State;
 use muster_proto::v1;
 use muster_types::{
-    file::{FilePin, Sealed},
+    file::{FilePin, SealedContent},
     id::{NodeId, TaskId},
 };
 use tonic::Status;
 
 use super::filled::TaskValues;
-use crate::{api::status, ca::files, manager::Handle};
+use crate::{ca::files, dispatcher::Dispatcher, status};
 
 pub(super) fn fetch(
-    handle: &Handle,
+    dispatcher: &Dispatcher,
     node: NodeId,
     request: v1::FetchFileRequest,
 ) -> Result<v1::FetchFileResponse, Status> {
@@ -20,11 +20,11 @@ pub(super) fn fetch(
     let task: TaskId = request.task_id.parse().map_err(|_| wrong())?;
     let pin = request.pin.ok_or_else(wrong)?;
     let pin = FilePin::try_from(pin).map_err(|error| status::malformed(&error))?;
-    let (sealed, values) = handle
+    let (sealed, values) = dispatcher
         .replica
         .read(|state| needed(state, node, task, pin))
         .ok_or_else(|| Status::not_found("no task of this node uses the file any more"))?;
-    let key = &handle.config.cluster_key;
+    let key = &dispatcher.cluster_key;
     let mut bytes =
         files::open(key, pin, &sealed).map_err(|error| Status::internal(error.to_string()))?;
     if let Some(values) = values {
@@ -42,7 +42,7 @@ fn needed(
     node: NodeId,
     task: TaskId,
     pin: FilePin,
-) -> Option<(Sealed, Option<TaskValues>)> {
+) -> Option<(SealedContent, Option<TaskValues>)> {
     let task = state.task(task)?;
     let mut files = task.template.spec.container.files.iter();
     let is_used = files.any(|file| file.pin == Some(pin));

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use muster_core::state::State;
 use muster_types::{
-    file::{FileKind, FileMount, FilePin, Sealed},
+    file::{FileKind, FileMount, FilePin, SealedContent},
     id::NodeId,
     node::NodeDescription,
     placeholder::{
-        Values,
-        content::{self, ContentError, Lookup},
+        PlaceholderValues,
+        content::{self, ContentError, ContentLookup},
     },
     task::Task,
 };
@@ -26,11 +26,11 @@ pub(super) struct TaskValues {
     node_id: NodeId,
     node: Option<NodeDescription>,
     /// Secrets and configs of the task.
-    files: Vec<(FileMount, Sealed)>,
+    files: Vec<(FileMount, SealedContent)>,
 }
 
-/// Looks values up for one task.
-struct Known<'a> {
+/// Resolves values for one task.
+struct TaskResolver<'a> {
     key: &'a ClusterKey,
     task: &'a TaskValues,
     env: Vec<String>,
@@ -58,7 +58,7 @@ impl TaskValues {
         let described = |field: fn(&NodeDescription) -> &String| {
             self.node.as_ref().map_or("", |node| field(node).as_str())
         };
-        let values = Values {
+        let values = PlaceholderValues {
             service_id: self.task.service_id,
             service_name: &self.task.service_name,
             service_labels: &self.service_labels,
@@ -71,7 +71,7 @@ impl TaskValues {
         };
         let container = &self.task.template.spec.container;
         let filled = values.fill_container(container);
-        let known = Known {
+        let known = TaskResolver {
             key,
             task: self,
             env: filled.map_or_else(|| container.env.clone(), |filled| filled.env),
@@ -80,7 +80,7 @@ impl TaskValues {
     }
 }
 
-impl Known<'_> {
+impl TaskResolver<'_> {
     fn file(&self, kind: FileKind, target: &str) -> Result<String, ContentError> {
         let mut files = self.task.files.iter();
         let wrong = |happened: &str, to_do: &str| {
@@ -97,11 +97,11 @@ impl Known<'_> {
             .pin
             .and_then(|pin| files::open(self.key, pin, sealed).ok());
         let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
-        text.ok_or_else(|| wrong("is not a text in UTF-8", "mount it as a file of its own"))
+        text.ok_or_else(|| wrong("is not valid UTF-8", "mount it as a file of its own"))
     }
 }
 
-impl Lookup for Known<'_> {
+impl ContentLookup for TaskResolver<'_> {
     fn env(&self, name: &str) -> String {
         let pairs = self.env.iter().filter_map(|entry| entry.split_once('='));
         let mut values = pairs.filter(|(key, _)| *key == name);

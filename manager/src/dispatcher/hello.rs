@@ -8,7 +8,7 @@ use muster_types::{
 };
 use tonic::Status;
 
-use crate::{api::status, ca::PeerIdentity, membership};
+use crate::{ca::PeerIdentity, membership, status};
 
 /// Returns the node that may have a session: a member of this cluster that the certificate names.
 pub(super) fn check(hello: &Hello, peer: &PeerIdentity, state: &State) -> Result<NodeId, Status> {
@@ -42,7 +42,7 @@ pub(super) fn check(hello: &Hello, peer: &PeerIdentity, state: &State) -> Result
         let said: String = hello.node_id.chars().take(ID_TEXT_LEN).collect();
         return Err(Status::permission_denied(format!(
             "the agent says that it is node {said:?}, and its certificate is that of node {}; give each node its own data \
-             folder",
+             directory",
             peer.node_id,
         )));
     }

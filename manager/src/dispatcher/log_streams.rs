@@ -29,7 +29,7 @@ pub(crate) fn parts_max(credit: u32) -> usize {
 /// Request of a log reader to a node's session.
 #[derive(Debug)]
 pub(crate) enum Request {
-    Open(Open),
+    Open(OpenRequest),
     /// The reader has taken this many chunks.
     Credit {
         stream: u64,
@@ -38,7 +38,7 @@ pub(crate) enum Request {
 }
 
 #[derive(Debug)]
-pub(crate) struct Open {
+pub(crate) struct OpenRequest {
     pub(crate) stream: u64,
     pub(crate) task: TaskId,
     pub(crate) options: Options,
@@ -58,7 +58,7 @@ pub(crate) struct Options {
     pub(crate) since: Option<u64>,
 }
 
-/// One chunk for a reader. If the channel ends without a part that has an `end`, the stream broke
+/// One chunk for a reader. If the channel closes without a part that has an `end`, the stream broke
 /// off.
 #[derive(Debug, PartialEq)]
 pub(crate) struct LogBatch {
@@ -76,9 +76,9 @@ pub(super) struct LogStreams {
 
 impl LogStreams {
     /// Handles a reader's request, and returns the message for the agent.
-    pub(super) fn asked(&mut self, request: Request) -> Option<Message> {
+    pub(super) fn handle_request(&mut self, request: Request) -> Option<Message> {
         match request {
-            Request::Open(Open {
+            Request::Open(OpenRequest {
                 stream,
                 task,
                 options,
@@ -112,7 +112,7 @@ impl LogStreams {
     }
 
     /// Passes a chunk on to its reader. Returns a message for the agent if it should stop.
-    pub(super) fn heard(&mut self, chunk: LogChunk) -> Option<Message> {
+    pub(super) fn handle_chunk(&mut self, chunk: LogChunk) -> Option<Message> {
         let LogChunk {
             stream,
             lines,
@@ -138,7 +138,7 @@ impl LogStreams {
     /// Returns the message for the agent once a stream has lost its reader. Cancel-safe.
     pub(super) async fn abandoned(&mut self) -> Message {
         while let Some(stream) = self.abandoned.next().await {
-            // The stream may have ended before its reader left.
+            // The stream may have closed before its reader left.
             if self.sinks.remove(&stream).is_some() {
                 return Message::CloseLog(CloseLog { stream });
             }
@@ -163,7 +163,7 @@ mod tests {
             since: None,
         };
         let (task, credit) = (TaskId::from_bits(1), CREDIT);
-        let open = Open {
+        let open = OpenRequest {
             stream: STREAM,
             task,
             options,
@@ -171,10 +171,10 @@ mod tests {
             sink,
             abandoned: abandoned.clone(),
         };
-        let Some(Message::OpenLog(told)) = streams.asked(Request::Open(open)) else {
-            panic!("the agent is told")
+        let Some(Message::OpenLog(sent)) = streams.handle_request(Request::Open(open)) else {
+            panic!("the agent is notified")
         };
-        assert_eq!(told.credit, CREDIT);
+        assert_eq!(sent.credit, CREDIT);
         (parts, abandoned)
     }
 
@@ -188,17 +188,17 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_oversteps_its_credit_is_told_to_stop_and_the_reader_sees_it() {
+    fn a_stream_that_exceeds_its_credit_is_closed_and_the_reader_sees_it() {
         let mut streams = LogStreams::default();
         let (mut parts, _abandoned) = open(&mut streams);
         for _ in 0..parts_max(CREDIT) {
-            assert_eq!(streams.heard(chunk(false)), None);
+            assert_eq!(streams.handle_chunk(chunk(false)), None);
         }
         assert_eq!(
-            streams.heard(chunk(false)),
+            streams.handle_chunk(chunk(false)),
             Some(Message::CloseLog(CloseLog { stream: STREAM }))
         );
-        assert_eq!(streams.heard(chunk(false)), None, "told once");
+        assert_eq!(streams.handle_chunk(chunk(false)), None, "notified once");
         for _ in 0..parts_max(CREDIT) {
             assert_eq!(
                 parts.try_recv().expect("what came before is kept").end,
@@ -223,13 +223,13 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_ended_hears_nothing_more() {
+    fn a_closed_stream_receives_nothing_more() {
         let mut streams = LogStreams::default();
         let (mut parts, _abandoned) = open(&mut streams);
-        assert_eq!(streams.heard(chunk(true)), None);
+        assert_eq!(streams.handle_chunk(chunk(true)), None);
         assert_eq!(parts.try_recv().expect("the last chunk").end, Some(Ok(())));
         assert_eq!(
-            streams.asked(Request::Credit {
+            streams.handle_request(Request::Credit {
                 stream: STREAM,
                 chunks: 1
             }),

@@ -7,7 +7,7 @@ use muster_proto::v1::{
     self, NodeOrders,
     manager_message::{Assignments, HeartbeatAck, Message, ReportsAck, Welcome},
 };
-use muster_types::node;
+use muster_types::{node, route::table::RouteTableDelta};
 
 use super::diff::Delta;
 
@@ -24,6 +24,7 @@ pub(super) struct Outbox {
     /// Only the latest orders matter.
     orders: Option<NodeOrders>,
     delta: Option<Delta>,
+    routes: Option<v1::FileContent>,
     log: VecDeque<Message>,
 }
 
@@ -56,14 +57,21 @@ impl Outbox {
     }
 
     pub(super) fn put_delta(&mut self, delta: Delta) {
-        debug_assert!(self.may_take_delta(), "the one before is not sent");
+        debug_assert!(self.delta.is_none(), "the one before is not sent");
         self.delta = Some(delta);
     }
 
     /// The next difference is made once the previous one has been sent. It then covers everything
     /// that happened meanwhile.
     pub(super) fn may_take_delta(&self) -> bool {
-        self.delta.is_none()
+        self.delta.is_none() && self.routes.is_none()
+    }
+
+    /// It is sent before the assignments, so a node knows that a task is a canary when it gets it as a backend.
+    pub(super) fn put_routes(&mut self, delta: &RouteTableDelta) {
+        self.routes = serde_json::to_vec(delta)
+            .ok()
+            .map(|bytes| v1::FileContent { bytes });
     }
 
     /// Above the limit, only replies to the agent's own messages are added, and the agent can stop
@@ -81,7 +89,7 @@ impl Outbox {
             && self.heartbeat_ack.is_none()
             && self.reports_acks.is_empty()
             && self.orders.is_none()
-            && self.delta.is_none()
+            && self.may_take_delta()
             && self.log.is_empty()
     }
 
@@ -96,6 +104,7 @@ impl Outbox {
                     .map(|sequence| Message::ReportsAck(ReportsAck { sequence }))
             })
             .or_else(|| self.orders.take().map(Message::Orders))
+            .or_else(|| self.routes.take().map(Message::Routes))
             .or_else(|| {
                 self.delta
                     .take()

@@ -1,8 +1,8 @@
-//! Fills in Swarm's placeholders in assignments that are about to be sent, so that nodes of every
+//! Fills in Swarm's placeholders in assignments that are about to be sent so that nodes of every
 //! version can run them. Pure.
 //!
 //! This is deliberately not part of [`muster_core::assign`]. After each change of the state, a
-//! session compares what the node was told with what it should know, and most assignments are never
+//! session compares what the node was sent with what it should know, and most assignments are never
 //! sent again. Only those that are sent need the values.
 
 use std::sync::Arc;

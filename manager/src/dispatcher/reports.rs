@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     raft::proposer,
+    raft_types,
     replica::{ProposeError, Replica},
 };
 
@@ -18,23 +19,23 @@ const QUEUED_MAX: usize = 1_024;
 /// Number of reports at which a command is full.
 const REPORTS_MAX: usize = 500;
 /// Maximum size of one submission, and of the reports in a command before its last submission. It
-/// is half of what a command may hold, so that both together fit.
+/// is half of what a command may hold, so both together fit.
 const BYTES_MAX: usize = (proposer::COMMAND_BYTES_MAX - COMMAND_OVERHEAD_BYTES) / 2;
 /// Maximum size of a command apart from its submissions: an id and an envelope for each report, and
 /// the command's own.
 const COMMAND_OVERHEAD_BYTES: usize = 64 << 10;
-/// Maximum reports in one submission. A report with evidence takes up to 8 KiB, so that two full
+/// Maximum reports in one submission. A report with evidence takes up to 8 KiB, so two full
 /// submissions fit in a command.
 const SUBMISSION_REPORTS_MAX: usize = 50;
 
-type Told = oneshot::Sender<Result<(), ProposeError>>;
+type CommitSender = oneshot::Sender<Result<(), ProposeError>>;
 
 #[derive(Debug)]
 struct Submission {
     node: NodeId,
     reports: Vec<TaskReport>,
     bytes: usize,
-    committed: Told,
+    committed: CommitSender,
 }
 
 /// Accepts reports from the dispatcher.
@@ -52,7 +53,7 @@ pub(crate) fn new(replica: Replica) -> (ReportBatcher, Service) {
 }
 
 impl ReportBatcher {
-    /// Returns once all reports are committed. A report that the state refuses (superseded, or of a
+    /// Returns once all reports are committed. A report that the state rejects (superseded, or of a
     /// task that is gone) is committed all the same. It is settled and need not be sent again.
     pub async fn submit(&self, node: NodeId, reports: Vec<TaskReport>) -> Result<(), ProposeError> {
         let parts = reports
@@ -61,21 +62,21 @@ impl ReportBatcher {
         try_join_all(parts).await.map(|_| ())
     }
 
-    /// Refuses a submission that is too large by itself. Otherwise its whole batch would be
-    /// refused, with the reports of other nodes.
+    /// Rejects a submission that is too large by itself. Otherwise its whole batch would be
+    /// rejected, with the reports of other nodes.
     async fn submit_part(
         &self,
         node: NodeId,
         reports: Vec<TaskReport>,
     ) -> Result<(), ProposeError> {
-        let bytes = proposer::encoded_len(&reports);
+        let bytes = raft_types::encoded_len(&reports);
         if bytes > BYTES_MAX {
             return Err(ProposeError::TooLarge {
                 bytes,
                 max: BYTES_MAX,
             });
         }
-        let (committed, told) = oneshot::channel();
+        let (committed, waiter) = oneshot::channel();
         let submission = Submission {
             node,
             reports,
@@ -86,7 +87,7 @@ impl ReportBatcher {
             .send(submission)
             .await
             .map_err(|_closed| ProposeError::Stopping)?;
-        told.await.unwrap_or(Err(ProposeError::Stopping))
+        waiter.await.unwrap_or(Err(ProposeError::Stopping))
     }
 }
 
@@ -98,17 +99,17 @@ impl Service {
                 first = self.queue.recv() => first,
             };
             let Some(first) = first else { return };
-            let (reports, told) = self.gather(first);
+            let (reports, waiter) = self.gather(first);
             let outcome = self.replica.propose(Command::ReportTasks { reports }).await;
-            for caller in told {
-                // A session that ended no longer waits.
+            for caller in waiter {
+                // A session that closed no longer waits.
                 let _ = caller.send(outcome.as_ref().map(|_| ()).map_err(Clone::clone));
             }
         }
     }
 
-    fn gather(&mut self, first: Submission) -> (Vec<(NodeId, TaskReport)>, Vec<Told>) {
-        let (mut reports, mut told, mut bytes) = (Vec::new(), Vec::new(), 0);
+    fn gather(&mut self, first: Submission) -> (Vec<(NodeId, TaskReport)>, Vec<CommitSender>) {
+        let (mut reports, mut waiter, mut bytes) = (Vec::new(), Vec::new(), 0);
         let mut next = Some(first);
         while let Some(submission) = next {
             bytes += submission.bytes;
@@ -118,7 +119,7 @@ impl Service {
                     .into_iter()
                     .map(|report| (submission.node, report)),
             );
-            told.push(submission.committed);
+            waiter.push(submission.committed);
             let full = reports.len() >= REPORTS_MAX || bytes >= BYTES_MAX;
             next = if full {
                 None
@@ -126,6 +127,6 @@ impl Service {
                 self.queue.try_recv().ok()
             };
         }
-        (reports, told)
+        (reports, waiter)
     }
 }

@@ -1,5 +1,5 @@
 //! One session: a loop over all events that can happen to it. The arms of the loop only take input.
-//! Output goes to the [`Outbox`] and leaves when the connection has room, so that a slow connection
+//! Output goes to the [`Outbox`] and leaves when the connection has room, so a slow connection
 //! never delays a heartbeat.
 
 mod description;
@@ -8,8 +8,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use muster_core::{
-    assign, command::Outcome, lease_timing::LeaseTiming, plan::shutdown, rejection::Rejection,
-    state::State,
+    assign, command::CommandOutcome, lease_timing::LeaseTiming, plan::shutdown,
+    rejection::Rejection, state::State,
 };
 use muster_proto::{
     convert::ConvertError,
@@ -20,6 +20,7 @@ use muster_types::{
     endpoint::ClosedPort,
     id::NodeId,
     node::{NodeDescription, NodeOrders},
+    route::{report::RouteReport, table::RouteTable},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -34,32 +35,30 @@ use super::{
     log_streams::{LogStreams, Request},
     outbox::Outbox,
     placeholders,
-    sessions::Seated,
+    route_table::RouteTables,
+    sessions::SessionGuard,
 };
 use crate::{
-    api::{
-        status,
-        streams::{Streams, stopping},
-    },
-    changes::debounce::Debounce,
-    dispatcher::reports::ReportBatcher,
-    leader::leases::Leases,
-    manager::Handle,
+    changes::debounce::Debouncer,
+    dispatcher::{Dispatcher, reports::ReportBatcher},
+    leases::Leases,
     raft::leadership::{Leadership, QuorumContact},
     replica::{ProposeError, Replica},
+    status,
+    streams::{Streams, stopping},
 };
 
 /// Debounce interval. Changes that follow one another faster reach a node together.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum messages of one agent on their way to the log, plus acknowledgements on their way back.
-/// At the limit the session stops reading, so that an agent that reports faster than the log
+/// At the limit the session stops reading so that an agent that reports faster than the log
 /// accepts is slowed down by its own connection.
 const UNSETTLED_MAX: usize = 64;
-/// Maximum heartbeats that wait for a majority of the managers. The majority answers several times
+/// Maximum heartbeats that wait for a majority of the managers. The majority responds several times
 /// in the shortest interval between two heartbeats.
 const BEATS_MAX: usize = 64;
-/// Maximum silence of an agent. After this time the agent is gone, although the end of its
-/// connection was not noticed. Its lease expired long before, and the end of the session frees its
+/// Maximum silence of an agent. After this time the agent is gone, although the loss of its
+/// connection was not noticed. Its lease expired long before, and closing the session frees its
 /// resources.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
@@ -70,31 +69,34 @@ pub(super) struct Session {
     leases: Leases,
     batcher: ReportBatcher,
     streams: Streams,
-    seated: Seated,
+    seated: SessionGuard,
     /// Address at which others reach the node, as the node advertises it.
     address: String,
     /// The node's description at that address, including one that is proposed but not applied yet.
     described: Option<NodeDescription>,
     /// The latest description, as long as nobody uses networks, or secrets and configs.
     held_back: Option<NodeDescription>,
-    told: Option<View>,
+    sent: Option<View>,
+    route_tables: Arc<RouteTables>,
+    /// `None` while the node keeps the table of its last session.
+    sent_routes: Option<Arc<RouteTable>>,
     orders: NodeOrders,
-    /// Lease timing that the agent was told. The agent relies on it while this session lasts.
+    /// Lease timing that the agent was sent. The agent relies on it while this session lasts.
     timing: LeaseTiming,
     outbox: Outbox,
     /// In order of arrival.
-    unsettled: FuturesOrdered<BoxFuture<'static, Result<Settled, ProposeError>>>,
+    unsettled: FuturesOrdered<BoxFuture<'static, Result<CommittedMessage, ProposeError>>>,
     /// Sequence numbers of heartbeats whose lease is not granted yet.
     beats: FuturesOrdered<BoxFuture<'static, u64>>,
     logs: LogStreams,
-    debounce: Debounce,
+    debounce: Debouncer,
     down: watch::Receiver<Arc<BTreeSet<NodeId>>>,
     shutting_down: watch::Receiver<Arc<BTreeSet<NodeId>>>,
 }
 
 /// An agent's message that is committed to the log.
-enum Settled {
-    Description(Outcome),
+enum CommittedMessage {
+    Description(CommandOutcome),
     Reports { sequence: u64 },
 }
 
@@ -103,11 +105,11 @@ enum Event {
     Stopping,
     Replaced,
     LeadershipLost(Leadership),
-    Heard(Option<Result<Box<v1::AgentMessage>, Status>>),
-    Settled(Result<Settled, ProposeError>),
+    Received(Option<Result<Box<v1::AgentMessage>, Status>>),
+    Settled(Result<CommittedMessage, ProposeError>),
     /// A majority has confirmed that this manager led when the heartbeat with this number arrived.
     Backed(u64),
-    Look,
+    Check,
     /// The set of nodes that are down or shutting down has changed.
     Down,
     LogRequest(Request),
@@ -120,36 +122,42 @@ enum Event {
 
 impl Session {
     pub(super) fn begin(
-        handle: &Handle,
+        dispatcher: &Dispatcher,
         node: NodeId,
         address: String,
         hello: agent_message::Hello,
     ) -> Result<Self, Status> {
-        let replica = handle.replica.clone();
-        let (welcome, orders, timing) = replica.read(|state| welcome(state, node))?;
+        let replica = dispatcher.replica.clone();
+        let has_routes = !replica
+            .read(|state| dispatcher.route_tables.of(state))
+            .services
+            .is_empty();
+        let (welcome, orders, timing) = replica.read(|state| welcome(state, node, has_routes))?;
         let mut session = Self {
             node,
-            quorum_contact: handle.quorum_contact.clone(),
-            leases: handle.leases.clone(),
-            batcher: handle.reports.clone(),
-            streams: handle.streams.clone(),
-            seated: handle.sessions.take_seat(node, hello.reports_volumes),
+            quorum_contact: dispatcher.quorum_contact.clone(),
+            leases: dispatcher.leases.clone(),
+            batcher: dispatcher.reports.clone(),
+            streams: dispatcher.streams.clone(),
+            seated: dispatcher.sessions.take_seat(node, hello.reports_volumes),
             described: replica.read(|state| {
                 let known = state.node(node).filter(|node| node.address == address);
                 known.and_then(|node| node.description.clone())
             }),
             address,
             held_back: None,
-            told: None,
+            sent: None,
+            route_tables: dispatcher.route_tables.clone(),
+            sent_routes: (!has_routes).then(Arc::default),
             orders,
             timing,
             outbox: Outbox::new(welcome),
             unsettled: FuturesOrdered::new(),
             beats: FuturesOrdered::new(),
             logs: LogStreams::default(),
-            down: handle.leases.down(),
-            shutting_down: handle.leases.shutting_down(),
-            debounce: Debounce::new(replica.watch(), LOOK_INTERVAL, move |touched| {
+            down: dispatcher.leases.down(),
+            shutting_down: dispatcher.leases.shutting_down(),
+            debounce: Debouncer::new(replica.watch(), CHECK_INTERVAL, move |touched| {
                 touched.ingress
                     || touched.networks
                     || touched.orders
@@ -157,6 +165,9 @@ impl Session {
             }),
             replica,
         };
+        if hello.serves_routes {
+            session.seated.set_route_report(RouteReport::default());
+        }
         session.describe(hello.description)?;
         session.note_closed_ports(hello.closed_ports)?;
         (session.leases).set_shutting_down(node, hello.is_shutting_down);
@@ -164,7 +175,7 @@ impl Session {
         Ok(session)
     }
 
-    /// Runs until either side ends the session. The agent sends unsettled messages again in its
+    /// Runs until either side closes the session. The agent sends unsettled messages again in its
     /// next session.
     pub(super) async fn run(
         mut self,
@@ -173,11 +184,11 @@ impl Session {
     ) {
         info!(node = %self.node, "session begins");
         match self.serve(inbound, &out).await {
-            Ok(()) => info!(node = %self.node, "session ended by the agent"),
+            Ok(()) => info!(node = %self.node, "session closed by the agent"),
             Err(why) => {
-                info!(node = %self.node, reason = why.message(), "session ends");
+                info!(node = %self.node, reason = why.message(), "closing the session");
                 if out.try_send(Err(why)).is_err() {
-                    debug!(node = %self.node, "the agent was not told why: its connection is gone or full");
+                    debug!(node = %self.node, "the agent was not sent the reason: its connection is gone or full");
                 }
             }
         }
@@ -195,14 +206,14 @@ impl Session {
                 () = self.streams.stop().cancelled() => Event::Stopping,
                 () = self.seated.replaced.cancelled() => Event::Replaced,
                 now = lost(&mut leadership) => Event::LeadershipLost(now),
-                heard = timeout_at(silent_at, inbound.next()), if self.may_listen() => {
-                    heard.map_or(Event::Silent, |heard| Event::Heard(heard.map(|heard| heard.map(Box::new))))
+                received = timeout_at(silent_at, inbound.next()), if self.may_listen() => {
+                    received.map_or(Event::Silent, |received| Event::Received(received.map(|received| received.map(Box::new))))
                 }
                 Some(settled) = self.unsettled.next() => Event::Settled(settled),
                 Some(sequence) = self.beats.next() => Event::Backed(sequence),
                 Ok(()) = self.down.changed() => Event::Down,
                 Ok(()) = self.shutting_down.changed() => Event::Down,
-                () = self.debounce.changed(), if self.outbox.may_take_delta() => Event::Look,
+                () = self.debounce.changed(), if self.outbox.may_take_delta() => Event::Check,
                 Some(request) = self.seated.log_requests.recv(), if self.outbox.may_take_log() => {
                     Event::LogRequest(request)
                 }
@@ -224,10 +235,10 @@ impl Session {
                 Event::Stopping => return Err(stopping()),
                 Event::Replaced => return Err(Status::aborted("the node has a newer session")),
                 Event::LeadershipLost(now) => return Err(status::not_leading(&now)),
-                Event::Heard(None) | Event::ConnectionLost => return Ok(()),
-                Event::Heard(Some(message)) => {
+                Event::Received(None) | Event::ConnectionLost => return Ok(()),
+                Event::Received(Some(message)) => {
                     silent_at = Instant::now() + SILENCE_MAX;
-                    self.hear(*message?)?;
+                    self.receive(*message?)?;
                 }
                 Event::Silent => {
                     return Err(Status::deadline_exceeded(
@@ -238,11 +249,11 @@ impl Session {
                 Event::Backed(sequence) => {
                     self.outbox.ack_heartbeat(sequence, self.may_shut_down())
                 }
-                Event::Look => self.look()?,
+                Event::Check => self.check()?,
                 Event::Down => self.debounce.wake(),
                 Event::LogRequest(request) => {
                     self.logs
-                        .asked(request)
+                        .handle_request(request)
                         .into_iter()
                         .for_each(|message| self.outbox.put_log(message));
                 }
@@ -266,7 +277,7 @@ impl Session {
             && self.beats.len() < BEATS_MAX
     }
 
-    fn hear(&mut self, message: v1::AgentMessage) -> Result<(), Status> {
+    fn receive(&mut self, message: v1::AgentMessage) -> Result<(), Status> {
         match message.message {
             Some(agent_message::Message::Hello(_)) => {
                 Err(Status::invalid_argument("a session has one Hello"))
@@ -282,13 +293,19 @@ impl Session {
                     .map_or(Ok(()), |closed| self.note_closed_ports(closed.ports))
             }
             Some(agent_message::Message::Reports(reports)) => self.report(reports),
+            Some(agent_message::Message::Routes(report)) => {
+                self.seated.set_route_report(
+                    serde_json::from_slice(&report).map_err(|error| status::malformed(&error))?,
+                );
+                Ok(())
+            }
             Some(agent_message::Message::Volumes(response)) => {
                 self.seated.volume_requests.responded(response);
                 Ok(())
             }
             Some(agent_message::Message::Log(chunk)) => {
                 self.logs
-                    .heard(chunk)
+                    .handle_chunk(chunk)
                     .into_iter()
                     .for_each(|message| self.outbox.put_log(message));
                 Ok(())
@@ -331,34 +348,35 @@ impl Session {
                 batcher
                     .submit(node, reports)
                     .await
-                    .map(|()| Settled::Reports { sequence })
+                    .map(|()| CommittedMessage::Reports { sequence })
             }
             .boxed(),
         );
         Ok(())
     }
 
-    /// Ends the session if a message could not be committed. The agent sends the message again in
+    /// Closes the session if a message could not be committed. The agent sends the message again in
     /// the next session.
-    fn settle(&mut self, settled: Result<Settled, ProposeError>) -> Result<(), Status> {
+    fn settle(&mut self, settled: Result<CommittedMessage, ProposeError>) -> Result<(), Status> {
         match settled.map_err(|error| status::unproposed(&error))? {
-            Settled::Description(outcome) => status::accepted(outcome).map(|_version| ()),
-            Settled::Reports { sequence } => {
+            CommittedMessage::Description(outcome) => status::accepted(outcome).map(|_version| ()),
+            CommittedMessage::Reports { sequence } => {
                 self.outbox.ack_reports(sequence);
                 Ok(())
             }
         }
     }
 
-    fn look(&mut self) -> Result<(), Status> {
+    fn check(&mut self) -> Result<(), Status> {
         let (node, down) = (self.node, self.down.borrow_and_update().clone());
         let shutting_down = self.shutting_down.borrow_and_update().clone();
-        let (next, orders, timing) = self
+        let (next, orders, timing, routes) = self
             .replica
             .read(|state| {
                 let orders = assign::orders(state, node)?;
                 let view = View::of(state, node, &down, &shutting_down);
-                Some((view, orders, LeaseTiming::of(state)))
+                let routes = self.route_tables.of(state);
+                Some((view, orders, LeaseTiming::of(state), routes))
             })
             .ok_or_else(|| hello::not_a_member(node))?;
         if timing != self.timing {
@@ -370,11 +388,19 @@ impl Session {
             self.outbox.put_orders(&orders);
             self.orders = orders;
         }
-        let mut delta = match &self.told {
+        if !routes.services.is_empty() {
+            self.route_tables.in_use.notify_one();
+        }
+        let before = self.sent_routes.replace(routes.clone());
+        if before.as_ref() != Some(&routes) {
+            self.outbox
+                .put_routes(&before.unwrap_or_default().delta_to(&routes));
+        }
+        let mut delta = match &self.sent {
             None => Some(next.whole()),
-            Some(told) => told.delta_to(&next),
+            Some(sent) => sent.delta_to(&next),
         };
-        self.told = Some(next);
+        self.sent = Some(next);
         if let Some(delta) = &mut delta {
             self.replica
                 .read(|state| placeholders::fill_in(state, &mut delta.assign));
@@ -394,7 +420,11 @@ async fn lost(leadership: &mut watch::Receiver<Leadership>) -> Leadership {
     }
 }
 
-fn welcome(state: &State, node: NodeId) -> Result<(Welcome, NodeOrders, LeaseTiming), Status> {
+fn welcome(
+    state: &State,
+    node: NodeId,
+    has_routes: bool,
+) -> Result<(Welcome, NodeOrders, LeaseTiming), Status> {
     let cluster = state
         .cluster()
         .ok_or_else(|| status::rejected(&Rejection::NoCluster))?;
@@ -406,6 +436,7 @@ fn welcome(state: &State, node: NodeId) -> Result<(Welcome, NodeOrders, LeaseTim
         orders: Some((&orders).into()),
         incarnation: cluster.incarnation,
         handles_shutdown: true,
+        has_routes,
     };
     Ok((welcome, orders, timing))
 }

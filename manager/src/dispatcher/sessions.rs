@@ -4,10 +4,13 @@
 use super::volume_requests::{self, Inbox, NodeVolumes};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
-use muster_types::{endpoint::ClosedPort, id::NodeId, network::Networking};
+use muster_types::{
+    endpoint::ClosedPort, id::NodeId, lock::MutexExt, network::Networking,
+    route::report::RouteReport,
+};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -16,25 +19,25 @@ use super::log_streams::Request;
 /// Maximum log requests that wait for a session. Further readers are held back.
 const LOG_REQUESTS_MAX: usize = 64;
 
-/// Maximum closed ports of one node. Further ports tell a user nothing new.
+/// Maximum closed ports of one node. Further ports give a user no new information.
 const CLOSED_PORTS_MAX: usize = 1_000;
 
 /// Closed ports by node. Nodes without closed ports are left out.
 pub(crate) type ClosedPorts = Arc<BTreeMap<NodeId, Vec<ClosedPort>>>;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sessions(Arc<Mutex<Table>>);
+pub(crate) struct Sessions(Arc<Mutex<SessionTable>>);
 
 #[derive(Debug, Default)]
-struct Table {
-    seats: BTreeMap<NodeId, Seat>,
+struct SessionTable {
+    seats: BTreeMap<NodeId, SessionEntry>,
     closed_ports: watch::Sender<ClosedPorts>,
     /// Last number given to a seat or a log stream.
     numbers_given: u64,
 }
 
 #[derive(Debug)]
-struct Seat {
+struct SessionEntry {
     number: u64,
     replaced: CancellationToken,
     log_requests: mpsc::Sender<Request>,
@@ -42,11 +45,13 @@ struct Seat {
     networking: Option<Networking>,
     /// `None` for an agent of an earlier version.
     volumes: Option<Arc<NodeVolumes>>,
+    /// The same.
+    routes: Option<Arc<RouteReport>>,
 }
 
 /// A session's place in the table, which is given back when this value is dropped.
 #[derive(Debug)]
-pub(super) struct Seated {
+pub(super) struct SessionGuard {
     sessions: Sessions,
     node: NodeId,
     number: u64,
@@ -58,24 +63,25 @@ pub(super) struct Seated {
 
 impl Sessions {
     /// Registers the newest session of a node, and cancels an older one. The older one is a
-    /// connection whose end was not noticed.
-    pub(super) fn take_seat(&self, node: NodeId, reports_volumes: bool) -> Seated {
+    /// connection whose loss was not noticed.
+    pub(super) fn take_seat(&self, node: NodeId, reports_volumes: bool) -> SessionGuard {
         let (volumes, volume_requests) = volume_requests::channel(node);
         let (sender, log_requests) = mpsc::channel(LOG_REQUESTS_MAX);
         let replaced = CancellationToken::new();
         let mut table = self.table();
         let number = table.number();
-        let seat = Seat {
+        let seat = SessionEntry {
             number,
             replaced: replaced.clone(),
             log_requests: sender,
             networking: None,
+            routes: None,
             volumes: reports_volumes.then_some(volumes),
         };
         if let Some(older) = table.seats.insert(node, seat) {
             older.replaced.cancel();
         }
-        Seated {
+        SessionGuard {
             sessions: self.clone(),
             node,
             number,
@@ -103,6 +109,15 @@ impl Sessions {
             .collect()
     }
 
+    /// Returns the latest report of each node with a session. Agents of earlier versions serve no routes.
+    pub(crate) fn route_reports(&self) -> BTreeMap<NodeId, Option<Arc<RouteReport>>> {
+        self.table()
+            .seats
+            .iter()
+            .map(|(node, seat)| (*node, seat.routes.clone()))
+            .collect()
+    }
+
     /// Returns the latest descriptions of the hosts' networks. The state lacks them until the first
     /// network is created.
     pub(crate) fn networking(&self) -> BTreeMap<NodeId, Networking> {
@@ -123,12 +138,12 @@ impl Sessions {
         self.table().number()
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> MutexGuard<'_, SessionTable> {
+        self.0.locked()
     }
 }
 
-impl Table {
+impl SessionTable {
     fn number(&mut self) -> u64 {
         self.numbers_given += 1;
         self.numbers_given
@@ -150,13 +165,21 @@ impl Table {
     }
 }
 
-impl Seated {
-    /// Ignored once the node has a newer session.
+impl SessionGuard {
     pub(super) fn set_networking(&self, networking: Networking) {
+        self.edit(|seat| seat.networking = Some(networking));
+    }
+
+    pub(super) fn set_route_report(&self, report: RouteReport) {
+        self.edit(|seat| seat.routes = Some(Arc::new(report)));
+    }
+
+    /// Ignored once the node has a newer session.
+    fn edit(&self, change: impl FnOnce(&mut SessionEntry)) {
         let mut table = self.sessions.table();
         let seat = table.seats.get_mut(&self.node);
         if let Some(seat) = seat.filter(|seat| seat.number == self.number) {
-            seat.networking = Some(networking);
+            change(seat);
         }
     }
 
@@ -175,7 +198,7 @@ impl Seated {
     }
 }
 
-impl Drop for Seated {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
         let mut table = self.sessions.table();
         if table
@@ -200,7 +223,7 @@ mod tests {
     #[test]
     fn closed_ports_are_those_of_the_newest_session_and_go_with_it() {
         let sessions = Sessions::default();
-        let told = sessions.closed_ports();
+        let reported = sessions.closed_ports();
         let closed = |port| {
             vec![ClosedPort {
                 protocol: Protocol::Tcp,
@@ -214,13 +237,13 @@ mod tests {
         newer.set_closed_ports(closed(81));
         older.set_closed_ports(closed(82));
         drop(older);
-        assert_eq!(**told.borrow(), BTreeMap::from([(NODE, closed(81))]));
+        assert_eq!(**reported.borrow(), BTreeMap::from([(NODE, closed(81))]));
         drop(newer);
-        assert!(told.borrow().is_empty());
+        assert!(reported.borrow().is_empty());
     }
 
     #[test]
-    fn the_newest_session_has_the_seat_and_the_older_ones_end_does_not_take_it() {
+    fn closing_an_older_session_keeps_the_newest_registered() {
         let sessions = Sessions::default();
         let older = sessions.take_seat(NODE, true);
         let newer = sessions.take_seat(NODE, true);

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use muster_proto::v1::{
 };
 use muster_types::{
     id::NodeId,
+    lock::MutexExt,
     validate,
     volume::{Claim, Marker, Volume, VolumeCopy},
 };
@@ -41,7 +42,7 @@ const CHANGES_MAX: usize = 1_000;
 
 type Pending = (Request, oneshot::Sender<v1::VolumeResponse>);
 
-/// The session's end.
+/// The session's side of the channels.
 #[derive(Debug)]
 pub(super) struct Inbox {
     requests: mpsc::Receiver<Pending>,
@@ -49,26 +50,28 @@ pub(super) struct Inbox {
     sequence: u64,
 }
 
-/// The callers' end. It lasts as long as one session.
+/// The callers' side. It lasts as long as one session.
 #[derive(Debug)]
 pub(crate) struct NodeVolumes {
     pub(crate) node: NodeId,
     requests: mpsc::Sender<Pending>,
     /// Held during a survey, which keeps its results in order in the log.
     surveying: tokio::sync::Mutex<()>,
-    latest: Mutex<Latest>,
+    latest: Mutex<LatestSurvey>,
 }
 
 /// What the surveys of this session have found beyond the replicated state.
 #[derive(Debug, Default)]
-pub(crate) struct Latest {
-    /// End of the last complete survey that has reached the log.
+pub(crate) struct LatestSurvey {
+    /// Completion time of the last complete survey that has reached the log.
     pub(crate) surveyed_at: Option<Instant>,
-    /// The markers that the node was asked to write.
+    /// The markers that the node was requested to write.
     pub(crate) claimed: BTreeMap<String, Marker>,
-    /// Log index at which the leader last looked for further markers.
+    /// Log index at which the leader last checked for further markers.
     pub(crate) examined: u64,
     pub(crate) details: BTreeMap<String, v1::NodeVolume>,
+    /// The latest finished operation of the node that it knows to be finished.
+    pub(crate) settled: Option<muster_types::id::OperationId>,
 }
 
 pub(super) fn channel(node: NodeId) -> (Arc<NodeVolumes>, Inbox) {
@@ -110,19 +113,28 @@ impl Inbox {
 }
 
 impl NodeVolumes {
-    pub(crate) fn latest(&self) -> MutexGuard<'_, Latest> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn latest(&self) -> MutexGuard<'_, LatestSurvey> {
+        self.latest.locked()
     }
 
     pub(crate) async fn call(&self, request: Request) -> Result<Vec<v1::NodeVolume>, String> {
-        const ENDED: &str = "its session has ended; check the host and its daemon, then try again";
+        let response = self.exchange(request).await?;
+        response.error.map_or(Ok(response.volumes), Err)
+    }
+
+    /// Fails only if the session closes.
+    pub(crate) async fn exchange(
+        &self,
+        request: Request,
+    ) -> Result<v1::VolumeResponse, &'static str> {
+        const SESSION_CLOSED: &str =
+            "its session has closed; check the host and its daemon, then try again";
         let (caller, response) = oneshot::channel();
         self.requests
             .send((request, caller))
             .await
-            .map_err(|_closed| ENDED)?;
-        let response = response.await.map_err(|_closed| ENDED)?;
-        response.error.map_or(Ok(response.volumes), Err)
+            .map_err(|_closed| SESSION_CLOSED)?;
+        response.await.map_err(|_closed| SESSION_CLOSED)
     }
 
     /// Has the node write the markers that are due, and stores what it has under these names. No names stand for all.
@@ -208,12 +220,12 @@ fn changes(
         .iter()
         .map(|volume| (volume.name.as_str(), VolumeCopy::try_from(volume).ok()));
     let present: BTreeSet<&str> = found.iter().map(|volume| volume.name.as_str()).collect();
-    let asked: Vec<&str> = if names.is_empty() {
+    let requested: Vec<&str> = if names.is_empty() {
         known.names_on(node).collect()
     } else {
         names.iter().map(String::as_str).collect()
     };
-    let gone = asked
+    let gone = requested
         .into_iter()
         .filter(|name| !present.contains(name))
         .map(|name| (name, None));

@@ -2,9 +2,12 @@
 //!
 //! Sled keeps most of a database in memory. The limits below keep the whole history at about 6 MB there.
 //! Sled can lose or damage its files when the power fails. That costs old events only.
+//!
+//! New events wait in memory until they are saved. In a long burst, most of them are dropped for newer ones
+//! before that, and never reach sled.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     io, panic,
     panic::AssertUnwindSafe,
     path::Path,
@@ -22,15 +25,15 @@ use super::{Page, Position};
 const EVENTS_MAX: usize = 10_000;
 /// Maximum size of all events. One takes 150 to 300 bytes, and up to 3 KiB with long labels and errors.
 const BYTES_MAX: usize = 2 << 20;
-/// Maximum number of events in one answer.
+/// Maximum number of events in one response.
 const PAGE_MAX: usize = 256;
 const CACHE_BYTES: u64 = 100_000;
 const SEGMENT_BYTES: usize = 64 << 10;
 /// Maximum time until an earlier process or manager has released the database.
 const LOCKED_MAX: Duration = Duration::from_secs(5);
-const LOCKED_PAUSE: Duration = Duration::from_millis(20);
+const LOCKED_DELAY: Duration = Duration::from_millis(20);
 
-/// Format of the database. Another one is refused.
+/// Format of the database. Another one is rejected.
 const FORMAT: &[u8] = b"1";
 /// Keys after those of all events.
 const FORMAT_KEY: &[u8] = &[0xff, 0];
@@ -58,6 +61,9 @@ enum Table {
 
 pub(super) struct Store {
     table: Table,
+    /// Encoded events that follow those of the table.
+    unsaved: VecDeque<(Position, Timestamp, Vec<u8>)>,
+    /// Number of events, with the unsaved ones.
     events: usize,
     bytes: usize,
     newest: Position,
@@ -94,6 +100,7 @@ impl Store {
     pub(super) fn in_memory() -> Self {
         Self {
             table: Table::Memory(BTreeMap::new()),
+            unsaved: VecDeque::new(),
             events: 0,
             bytes: 0,
             newest: Position::default(),
@@ -103,9 +110,9 @@ impl Store {
     }
 
     /// Opens or creates the database, and reads all of it.
-    pub(super) fn open(folder: &Path) -> Result<Self, StoreError> {
+    pub(super) fn open(dir: &Path) -> Result<Self, StoreError> {
         let mut store = Self {
-            table: Table::Disk(unlocked(folder)?),
+            table: Table::Disk(unlocked(dir)?),
             ..Self::in_memory()
         };
         match store.get(FORMAT_KEY)? {
@@ -120,6 +127,9 @@ impl Store {
             let parts = floor.split_at_checked(12);
             let (at, time) = parts.ok_or(StoreError::Damaged("it has an invalid beginning"))?;
             store.floor = (position(at)?, Timestamp::from_millis(number(time)?));
+            // The table is empty if the process was killed in a burst. The log does not refill it
+            // with events that were dropped.
+            store.newest = store.floor.0;
         }
         for (key, value) in store.range(Position::default(), usize::MAX)? {
             read(&value)?;
@@ -138,9 +148,8 @@ impl Store {
     }
 
     /// Adds the events of commands that the store does not have yet, and drops the oldest ones for them.
-    pub(super) fn add(&mut self, events: Vec<v1::Event>) -> Result<(), StoreError> {
+    pub(super) fn add(&mut self, events: &[v1::Event]) -> Result<(), StoreError> {
         let before = self.newest.command;
-        let mut writes = Vec::new();
         for event in events {
             let position = event.position.map(Position::from).unwrap_or_default();
             // After a restart, the log brings the last events again.
@@ -149,13 +158,32 @@ impl Store {
             }
             let value = event.encode_to_vec();
             self.count(position, value.len());
-            writes.push((key(position), Some(value)));
+            let at = Timestamp::from_millis(event.at);
+            self.unsaved.push_back((position, at, value));
         }
-        if writes.is_empty() {
+        self.trim_table()?;
+        self.trim_unsaved();
+        Ok(())
+    }
+
+    pub(super) fn has_unsaved(&self) -> bool {
+        !self.unsaved.is_empty()
+    }
+
+    /// Moves the new events into the table.
+    pub(super) fn save(&mut self) -> Result<(), StoreError> {
+        if !self.has_unsaved() {
             return Ok(());
         }
-        self.write(writes)?;
-        self.trim()
+        let unsaved = std::mem::take(&mut self.unsaved).into_iter();
+        let rows = unsaved.map(|(position, _, value)| (key(position), Some(value)));
+        self.write(rows.chain([self.floor_row()]).collect())
+    }
+
+    fn floor_row(&self) -> (Vec<u8>, Option<Vec<u8>>) {
+        let (at, time) = self.floor;
+        let floor = [key(at), time.millis().to_be_bytes().to_vec()].concat();
+        (FLOOR_KEY.to_owned(), Some(floor))
     }
 
     fn count(&mut self, position: Position, bytes: usize) {
@@ -168,8 +196,23 @@ impl Store {
         self.events > EVENTS_MAX || self.bytes > BYTES_MAX
     }
 
-    fn trim(&mut self) -> Result<(), StoreError> {
-        while self.is_too_large() {
+    /// Accounts for the removal of the oldest event.
+    fn raise_floor(&mut self, position: Position, at: Timestamp, bytes: usize) {
+        self.events = self.events.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(bytes);
+        self.floor = (position, at);
+    }
+
+    fn trim_unsaved(&mut self) {
+        while self.is_too_large()
+            && let Some((position, at, value)) = self.unsaved.pop_front()
+        {
+            self.raise_floor(position, at, value.len());
+        }
+    }
+
+    fn trim_table(&mut self) -> Result<(), StoreError> {
+        while self.is_too_large() && self.events > self.unsaved.len() {
             // Each write is expensive, so one write drops as many events as are probably needed.
             let average = (self.bytes / self.events.max(1)).max(1);
             let by_size = self.bytes.saturating_sub(BYTES_MAX).div_ceil(average);
@@ -179,24 +222,21 @@ impl Store {
                 if !self.is_too_large() {
                     break;
                 }
-                self.events = self.events.saturating_sub(1);
-                self.bytes = self.bytes.saturating_sub(value.len());
                 let at = Timestamp::from_millis(read(&value)?.at);
-                self.floor = (position(&key)?, at);
+                self.raise_floor(position(&key)?, at, value.len());
                 writes.push((key, None));
             }
             if writes.is_empty() {
                 return Err(StoreError::Damaged("events are missing"));
             }
-            let (at, time) = self.floor;
-            let floor = [key(at), time.millis().to_be_bytes().to_vec()].concat();
-            writes.push((FLOOR_KEY.to_owned(), Some(floor)));
+            writes.push(self.floor_row());
             self.write(writes)?;
         }
         Ok(())
     }
 
-    pub(super) fn page(&self, after: Position) -> Result<Page, StoreError> {
+    pub(super) fn page(&mut self, after: Position) -> Result<Page, StoreError> {
+        self.save()?;
         let next = match after.number.checked_add(1) {
             Some(number) => Position { number, ..after },
             None => Position {
@@ -214,6 +254,7 @@ impl Store {
 
     /// Notes that nothing is missing up to this command, and writes everything to the disk.
     pub(super) fn keep(&mut self, command: u64) -> Result<(), StoreError> {
+        self.save()?;
         if command > self.kept {
             self.kept = command;
             let value = command.to_be_bytes().to_vec();
@@ -285,9 +326,9 @@ fn read(value: &[u8]) -> Result<v1::Event, StoreError> {
 }
 
 /// Opens the database. A manager that has just stopped may hold it for a moment.
-fn unlocked(folder: &Path) -> Result<sled::Db, StoreError> {
+fn unlocked(dir: &Path) -> Result<sled::Db, StoreError> {
     let config = sled::Config::new()
-        .path(folder)
+        .path(dir)
         .mode(sled::Mode::LowSpace)
         .cache_capacity(CACHE_BYTES)
         .segment_size(SEGMENT_BYTES)
@@ -296,7 +337,7 @@ fn unlocked(folder: &Path) -> Result<sled::Db, StoreError> {
     loop {
         match config.open() {
             Err(sled::Error::Io(why)) if is_locked(&why) && Instant::now() < give_up => {
-                thread::sleep(LOCKED_PAUSE);
+                thread::sleep(LOCKED_DELAY);
             }
             opened => return Ok(opened?),
         }

@@ -3,20 +3,20 @@
 use std::fs;
 
 use muster_types::{
-    event::{Action, Subject},
+    event::{Action, EventSubject},
     id::ServiceId,
 };
 
 use super::*;
 
-fn told(command: u64, bytes: usize) -> Told {
+fn positioned(command: u64, bytes: usize) -> PositionedEvent {
     let mut event = Event::new(
-        Subject::Service(ServiceId::from_bits(command.into())),
+        EventSubject::Service(ServiceId::from_bits(command.into())),
         Action::Create,
         "web",
     );
     event.details = "x".repeat(bytes);
-    Told {
+    PositionedEvent {
         position: Position { command, number: 0 },
         at: Timestamp::from_millis(command),
         from_snapshot: false,
@@ -24,8 +24,8 @@ fn told(command: u64, bytes: usize) -> Told {
     }
 }
 
-fn open(folder: &tempfile::TempDir) -> History {
-    History::open(Some(folder.path().join("events"))).expect("a thread")
+fn open(dir: &tempfile::TempDir) -> History {
+    History::open(Some(dir.path().join("events"))).expect("a thread")
 }
 
 /// Returns the commands of all events, and the floor.
@@ -44,13 +44,13 @@ async fn all(history: &History) -> (Vec<u64>, (Position, Timestamp)) {
 
 #[tokio::test]
 async fn events_survive_a_restart_and_come_only_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let history = open(&folder);
-    history.add(vec![told(1, 0), told(2, 0)]);
+    let dir = tempfile::tempdir().unwrap();
+    let history = open(&dir);
+    history.add(vec![positioned(1, 0), positioned(2, 0)]);
     history.close().await;
-    let history = open(&folder);
+    let history = open(&dir);
     // The log is applied again from the last snapshot on.
-    history.add(vec![told(2, 0), told(3, 0)]);
+    history.add(vec![positioned(2, 0), positioned(3, 0)]);
     assert_eq!(all(&history).await.0, [1, 2, 3]);
     assert_eq!(
         history.newest().await,
@@ -63,12 +63,12 @@ async fn events_survive_a_restart_and_come_only_once() {
 
 #[tokio::test]
 async fn the_oldest_events_are_dropped() {
-    let folder = tempfile::tempdir().unwrap();
-    let history = open(&folder);
+    let dir = tempfile::tempdir().unwrap();
+    let history = open(&dir);
     for first in (1..=12_000).step_by(1_000) {
         history.add(
             (first..first + 1_000)
-                .map(|command| told(command, 0))
+                .map(|command| positioned(command, 0))
                 .collect(),
         );
     }
@@ -78,23 +78,23 @@ async fn the_oldest_events_are_dropped() {
     // Large events leave room for fewer others.
     history.add(
         (12_001..13_001)
-            .map(|command| told(command, 3_000))
+            .map(|command| positioned(command, 3_000))
             .collect(),
     );
     let (commands, _) = all(&history).await;
     assert!((500..800).contains(&commands.len()), "{}", commands.len());
     history.close().await;
-    let (again, _) = all(&open(&folder)).await;
+    let (again, _) = all(&open(&dir)).await;
     assert_eq!(again, commands);
 }
 
 #[tokio::test]
 async fn a_damaged_history_is_emptied_and_says_so() {
-    let folder = tempfile::tempdir().unwrap();
-    let history = open(&folder);
-    history.add((1..=1_000).map(|command| told(command, 0)).collect());
+    let dir = tempfile::tempdir().unwrap();
+    let history = open(&dir);
+    history.add((1..=1_000).map(|command| positioned(command, 0)).collect());
     history.close().await;
-    let files = fs::read_dir(folder.path().join("events")).unwrap();
+    let files = fs::read_dir(dir.path().join("events")).unwrap();
     for path in files
         .map(|entry| entry.unwrap().path())
         .filter(|path| path.is_file())
@@ -102,14 +102,14 @@ async fn a_damaged_history_is_emptied_and_says_so() {
         let length = fs::metadata(&path).unwrap().len();
         fs::write(path, vec![0xa5; usize::try_from(length).unwrap()]).unwrap();
     }
-    let history = open(&folder);
+    let history = open(&dir);
     let state = State::default();
     history.begin(&state);
-    history.note(Order::Begin {
+    history.note(WriterRequest::Begin {
         command: 1_000,
         at: Timestamp::from_millis(7),
     });
-    history.add(vec![told(1_001, 0)]);
+    history.add(vec![positioned(1_001, 0)]);
     let page = history.read(Position::default()).await.unwrap();
     let actions: Vec<&str> = page
         .events
@@ -120,25 +120,25 @@ async fn a_damaged_history_is_emptied_and_says_so() {
 }
 
 #[tokio::test]
-async fn a_folder_that_cannot_be_used_is_replaced_by_memory() {
-    let folder = tempfile::tempdir().unwrap();
-    // A file is in the place of the parent folder.
-    fs::write(folder.path().join("events"), "").unwrap();
-    let history = History::open(Some(folder.path().join("events/history"))).unwrap();
-    history.add(vec![told(1, 0)]);
+async fn a_directory_that_cannot_be_used_is_replaced_by_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    // A file is in the place of the parent directory.
+    fs::write(dir.path().join("events"), "").unwrap();
+    let history = History::open(Some(dir.path().join("events/history"))).unwrap();
+    history.add(vec![positioned(1, 0)]);
     assert_eq!(all(&history).await.0, [1]);
 }
 
 #[tokio::test]
 async fn nothing_is_missed_without_a_note() {
-    let folder = tempfile::tempdir().unwrap();
-    let history = open(&folder);
-    let begin = |command| Order::Begin {
+    let dir = tempfile::tempdir().unwrap();
+    let history = open(&dir);
+    let begin = |command| WriterRequest::Begin {
         command,
         at: Timestamp::EPOCH,
     };
-    history.add(vec![told(1, 0)]);
-    history.note(Order::Keep { command: 5 });
+    history.add(vec![positioned(1, 0)]);
+    history.note(WriterRequest::Keep { command: 5 });
     history.note(begin(5));
     assert_eq!(
         all(&history).await.0,
@@ -151,12 +151,42 @@ async fn nothing_is_missed_without_a_note() {
 
 #[tokio::test]
 async fn events_that_are_written_together_come_once_and_keep_the_size_limit() {
-    let folder = tempfile::tempdir().unwrap();
-    let history = open(&folder);
+    let dir = tempfile::tempdir().unwrap();
+    let history = open(&dir);
     for command in (1..=1_000).chain(990..=1_010) {
-        history.add(vec![told(command, 3_000)]);
+        history.add(vec![positioned(command, 3_000)]);
     }
     let (commands, (floor, _)) = all(&history).await;
     assert!((500..800).contains(&commands.len()), "{}", commands.len());
     assert!(commands.into_iter().eq(floor.command + 1..=1_010));
+}
+
+#[test]
+fn a_burst_that_was_never_saved_returns_from_the_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let events = |commands: std::ops::RangeInclusive<u64>| -> Vec<v1::Event> {
+        let event = |command| writer::gap(Position { command, number: 0 }, Timestamp::EPOCH);
+        commands.map(event).collect()
+    };
+    let first = |store: &mut store::Store| {
+        let page = store.page(Position::default()).unwrap();
+        (
+            page.floor.0.command,
+            page.events[0].position.unwrap().command,
+        )
+    };
+    let mut store = store::Store::open(dir.path()).unwrap();
+    store.add(&events(1..=10)).unwrap();
+    store.keep(10).unwrap();
+    store.add(&events(11..=12_000)).unwrap();
+    drop(store);
+    let mut store = store::Store::open(dir.path()).unwrap();
+    assert_eq!(store.known(), 10);
+    store.add(&events(5..=20)).unwrap();
+    assert_eq!(first(&mut store), (10, 11));
+    store.add(&events(21..=12_000)).unwrap();
+    assert_eq!(first(&mut store), (2_000, 2_001));
+    drop(store);
+    let mut store = store::Store::open(dir.path()).unwrap();
+    assert_eq!(first(&mut store), (2_000, 2_001));
 }

@@ -13,19 +13,19 @@ use muster_types::{event::Action, time::Timestamp};
 use tokio::sync::{mpsc, watch};
 
 use super::{
-    Order, Position, Told,
+    Position, PositionedEvent, WriterRequest,
     store::{Store, StoreError, survived},
 };
-use crate::storage::files::remove_folder;
+use crate::storage::files::remove_dir;
 
-/// Minimum time between two writes of events, unless somebody reads them. A write costs far more than
-/// an event in it, and takes that time from the log.
+/// Minimum time between two additions to the store, unless somebody reads them, and the time without events
+/// after which the store is saved. A write costs far more than an event in it, and takes that time from the log.
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of events from which a write does not wait for further ones.
 pub(super) const GATHERED_MAX: usize = 1_000;
 
 pub(super) struct Writer {
-    folder: PathBuf,
+    dir: PathBuf,
     store: Store,
     newest: watch::Sender<Position>,
     /// Time of the newest event.
@@ -33,32 +33,36 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn open(folder: PathBuf, newest: watch::Sender<Position>) -> Self {
-        let store = survived(|| Store::open(&folder)).unwrap_or_else(|why| renewed(&folder, &why));
+    pub(super) fn open(dir: PathBuf, newest: watch::Sender<Position>) -> Self {
+        let store = survived(|| Store::open(&dir)).unwrap_or_else(|why| renewed(&dir, &why));
         Self {
-            folder,
+            dir,
             store,
             newest,
             last: Timestamp::EPOCH,
         }
     }
 
-    pub(super) fn run(mut self, mut orders: mpsc::Receiver<Order>, waiting: &AtomicUsize) {
-        self.tell();
+    pub(super) fn run(mut self, mut orders: mpsc::Receiver<WriterRequest>, waiting: &AtomicUsize) {
+        self.publish();
         let (mut next, mut due) = (None, Instant::now());
-        while let Some(order) = next.take().or_else(|| orders.blocking_recv()) {
+        while let Some(order) = next.take().or_else(|| self.next_order(&mut orders, due)) {
             match order {
-                Order::Add { mut told, is_late } => {
-                    next = gather(&mut told, &mut orders);
-                    while next.is_none() && told.len() < GATHERED_MAX && Instant::now() < due {
+                WriterRequest::Add {
+                    mut positioned,
+                    is_late,
+                } => {
+                    next = gather(&mut positioned, &mut orders);
+                    while next.is_none() && positioned.len() < GATHERED_MAX && Instant::now() < due
+                    {
                         thread::park_timeout(due.saturating_duration_since(Instant::now()));
-                        next = gather(&mut told, &mut orders);
+                        next = gather(&mut positioned, &mut orders);
                     }
-                    waiting.fetch_sub(told.len(), Ordering::Relaxed);
-                    self.add(told, is_late);
+                    waiting.fetch_sub(positioned.len(), Ordering::Relaxed);
+                    self.add(positioned, is_late);
                     due = Instant::now() + WRITE_INTERVAL;
                 }
-                Order::Begin { command, at } => {
+                WriterRequest::Begin { command, at } => {
                     self.last = self.last.max(at);
                     if self.store.known() < command {
                         tracing::info!(
@@ -68,23 +72,42 @@ impl Writer {
                     }
                     self.attempt(|store| store.keep(command));
                 }
-                Order::Keep { command } => self.attempt(|store| store.keep(command)),
-                Order::Read { after, tell } => {
+                WriterRequest::Keep { command } => self.attempt(|store| store.keep(command)),
+                WriterRequest::Read { after, tx } => {
                     due = Instant::now();
                     // An error means that the reader has gone.
-                    let _ = tell.send(self.attempt(|store| store.page(after)));
+                    let _ = tx.send(self.attempt(|store| store.page(after)));
                 }
-                Order::Close { tell } => {
+                WriterRequest::Close { tx } => {
+                    self.attempt(Store::save);
                     drop(self.store);
-                    let _ = tell.send(());
+                    let _ = tx.send(());
                     return;
                 }
             }
         }
     }
 
-    fn add(&mut self, told: Vec<Told>, is_late: bool) {
-        let Some((first, last)) = told.first().zip(told.last()) else {
+    /// Waits for an order. Saves the new events if none has come by `due`, because their burst is over.
+    fn next_order(
+        &mut self,
+        orders: &mut mpsc::Receiver<WriterRequest>,
+        due: Instant,
+    ) -> Option<WriterRequest> {
+        while self.store.has_unsaved() {
+            if let Ok(order) = orders.try_recv() {
+                return Some(order);
+            }
+            match due.checked_duration_since(Instant::now()) {
+                Some(left) => thread::park_timeout(left),
+                None => self.attempt(Store::save),
+            }
+        }
+        orders.blocking_recv()
+    }
+
+    fn add(&mut self, positioned: Vec<PositionedEvent>, is_late: bool) {
+        let Some((first, last)) = positioned.first().zip(positioned.last()) else {
             return;
         };
         self.last = last.at;
@@ -92,18 +115,18 @@ impl Writer {
             let before = Position::after(first.position.command - 1);
             self.note_gap(before, first.at);
         }
-        let events: Vec<v1::Event> = told.iter().map(message).collect();
-        self.attempt(|store| store.add(events.clone()));
-        self.tell();
+        let events: Vec<v1::Event> = positioned.iter().map(message).collect();
+        self.attempt(|store| store.add(&events));
+        self.publish();
     }
 
     /// Notes that events before this position are missing.
     fn note_gap(&mut self, position: Position, at: Timestamp) {
-        self.attempt(|store| store.add(vec![gap(position, at)]));
-        self.tell();
+        self.attempt(|store| store.add(&[gap(position, at)]));
+        self.publish();
     }
 
-    fn tell(&self) {
+    fn publish(&self) {
         self.newest.send_replace(self.store.newest());
     }
 
@@ -117,10 +140,10 @@ impl Writer {
         };
         // The database has to be closed before its files are removed.
         self.store = Store::in_memory();
-        self.store = renewed(&self.folder, &why);
+        self.store = renewed(&self.dir, &why);
         let lost = gap(Position::after(newest.command), self.last);
         let again = survived(|| {
-            self.store.add(vec![lost])?;
+            self.store.add(&[lost])?;
             work(&mut self.store)
         });
         again.unwrap_or_else(|why| {
@@ -131,14 +154,19 @@ impl Writer {
 }
 
 /// Appends the waiting events that follow without a gap. Returns the first other order.
-fn gather(told: &mut Vec<Told>, orders: &mut mpsc::Receiver<Order>) -> Option<Order> {
-    let command = |told: Option<&Told>| told.map(|told| told.position.command);
-    while told.len() < GATHERED_MAX {
+fn gather(
+    positioned: &mut Vec<PositionedEvent>,
+    orders: &mut mpsc::Receiver<WriterRequest>,
+) -> Option<WriterRequest> {
+    let command = |positioned: Option<&PositionedEvent>| {
+        positioned.map(|positioned| positioned.position.command)
+    };
+    while positioned.len() < GATHERED_MAX {
         match orders.try_recv().ok()? {
-            Order::Add {
-                told: more,
+            WriterRequest::Add {
+                positioned: more,
                 is_late: false,
-            } if command(more.first()) > command(told.last()) => told.extend(more),
+            } if command(more.first()) > command(positioned.last()) => positioned.extend(more),
             other => return Some(other),
         }
     }
@@ -146,14 +174,14 @@ fn gather(told: &mut Vec<Told>, orders: &mut mpsc::Receiver<Order>) -> Option<Or
 }
 
 /// Returns an empty store in place of one that cannot be used.
-fn renewed(folder: &Path, why: &StoreError) -> Store {
+fn renewed(dir: &Path, why: &StoreError) -> Store {
     tracing::warn!(
         "the history of events in {} cannot be used and begins anew: {why}",
-        folder.display()
+        dir.display()
     );
     let emptied = survived(|| {
-        remove_folder(folder)?;
-        Store::open(folder)
+        remove_dir(dir)?;
+        Store::open(dir)
     });
     emptied.unwrap_or_else(|why| {
         tracing::warn!("events are kept in memory until the daemon starts again: {why}");
@@ -161,17 +189,17 @@ fn renewed(folder: &Path, why: &StoreError) -> Store {
     })
 }
 
-fn message(told: &Told) -> v1::Event {
+fn message(positioned: &PositionedEvent) -> v1::Event {
     v1::Event {
-        position: Some(told.position.into()),
-        at: told.at.millis(),
-        from_snapshot: told.from_snapshot,
-        ..v1::Event::from(&told.event)
+        position: Some(positioned.position.into()),
+        at: positioned.at.millis(),
+        from_snapshot: positioned.from_snapshot,
+        ..v1::Event::from(&positioned.event)
     }
 }
 
 /// Returns an event that says that others are missing before it.
-pub(super) fn gap(position: Position, at: Timestamp) -> v1::Event {
+pub(crate) fn gap(position: Position, at: Timestamp) -> v1::Event {
     v1::Event {
         position: Some(position.into()),
         at: at.millis(),

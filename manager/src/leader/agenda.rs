@@ -1,4 +1,4 @@
-//! Services and slots to look at next, and the time of the next look. Pure: the loop feeds and
+//! Services and slots to check next, and the time of the next pass. Pure: the loop feeds and
 //! queries it.
 
 use std::{
@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use muster_core::plan::Dirty;
+use muster_core::plan::DirtySet;
 use muster_types::{
     id::{NodeId, ServiceId},
     node::Node,
@@ -14,38 +14,38 @@ use muster_types::{
     version::Version,
 };
 
-/// Minimum interval between two looks at a service without changes. Without it, a plan that asks
-/// for a time in the past would make the loop spin.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// Minimum interval between two passes over a service without changes. Without it, a plan that requests
+/// a time in the past would make the loop spin.
+const INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub(super) struct Agenda {
-    dirty: Dirty,
+    dirty: DirtySet,
     wakes: BTreeMap<ServiceId, Timestamp>,
-    /// Version of each node at the last look.
+    /// Version of each node at the last pass.
     nodes: BTreeMap<NodeId, Version>,
 }
 
 impl Agenda {
-    pub(super) fn add(&mut self, dirty: Dirty) {
+    pub(super) fn add(&mut self, dirty: DirtySet) {
         self.dirty.add(dirty);
     }
 
     /// Returns the places to plan for, or None if there are none.
-    pub(super) fn take(&mut self) -> Option<Dirty> {
+    pub(super) fn take(&mut self) -> Option<DirtySet> {
         Some(std::mem::take(&mut self.dirty)).filter(|dirty| !dirty.is_nothing())
     }
 
-    /// Records that a plan has looked at these places. The wake-up times of the plan replace those
+    /// Records that a plan has checked these places. The wake-up times of the plan replace those
     /// of whole services. For single slots, the earliest time counts.
     pub(super) fn planned(
         &mut self,
         now: Timestamp,
-        dirty: &Dirty,
+        dirty: &DirtySet,
         wake: BTreeMap<ServiceId, Timestamp>,
     ) {
         self.wakes.retain(|service, _| !dirty.has_whole(*service));
-        let soonest = now + PAUSE_MIN;
+        let soonest = now + INTERVAL_MIN;
         for (service, at) in wake {
             let at = at.max(soonest);
             let wake = self.wakes.entry(service).or_insert(at);
@@ -110,9 +110,9 @@ mod tests {
         let mut agenda = Agenda::default();
         assert_eq!(agenda.take(), None);
         agenda.add([A].into_iter().collect());
-        agenda.add(Dirty::Everything);
+        agenda.add(DirtySet::Everything);
         agenda.add([B].into_iter().collect());
-        assert_eq!(agenda.take(), Some(Dirty::Everything));
+        assert_eq!(agenda.take(), Some(DirtySet::Everything));
         assert_eq!(agenda.take(), None);
     }
 
@@ -121,7 +121,7 @@ mod tests {
         let mut agenda = Agenda::default();
         agenda.planned(
             at(0),
-            &Dirty::Everything,
+            &DirtySet::Everything,
             [(A, at(1_000)), (B, at(2_000))].into(),
         );
         assert_eq!(agenda.sleep(at(400), MAX), Some(Duration::from_millis(600)));
@@ -133,30 +133,30 @@ mod tests {
     }
 
     #[test]
-    fn a_new_plan_replaces_the_times_of_what_it_looked_at() {
+    fn a_new_plan_replaces_the_times_of_what_it_checked() {
         let mut agenda = Agenda::default();
         agenda.planned(
             at(0),
-            &Dirty::Everything,
+            &DirtySet::Everything,
             [(A, at(1_000)), (B, at(2_000))].into(),
         );
         agenda.planned(at(0), &[A].into_iter().collect(), BTreeMap::new());
         assert_eq!(agenda.sleep(at(0), MAX), Some(Duration::from_secs(2)));
-        agenda.planned(at(0), &Dirty::Everything, BTreeMap::new());
+        agenda.planned(at(0), &DirtySet::Everything, BTreeMap::new());
         assert_eq!(agenda.sleep(at(0), MAX), None);
     }
 
     #[test]
     fn a_time_gone_by_does_not_make_the_loop_spin() {
         let mut agenda = Agenda::default();
-        agenda.planned(at(5_000), &Dirty::Everything, [(A, at(1_000))].into());
-        assert_eq!(agenda.sleep(at(5_000), MAX), Some(PAUSE_MIN));
+        agenda.planned(at(5_000), &DirtySet::Everything, [(A, at(1_000))].into());
+        assert_eq!(agenda.sleep(at(5_000), MAX), Some(INTERVAL_MIN));
     }
 
     #[test]
     fn a_far_wake_up_time_is_slept_to_in_steps() {
         let mut agenda = Agenda::default();
-        agenda.planned(at(0), &Dirty::Everything, [(A, at(3_600_000))].into());
+        agenda.planned(at(0), &DirtySet::Everything, [(A, at(3_600_000))].into());
         assert_eq!(agenda.sleep(at(0), MAX), Some(MAX));
     }
 }

@@ -1,4 +1,4 @@
-//! Pause after a plan that could not be carried out. The pause grows with each failure in a row.
+//! Delay after a plan that could not be carried out. The delay grows with each failure in a row.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(super) struct Backoff {
 
 impl Backoff {
     pub(super) fn failed(&mut self) {
-        self.until = Some(Instant::now() + pause(self.failures));
+        self.until = Some(Instant::now() + delay(self.failures));
         self.failures = self.failures.saturating_add(1);
     }
 
@@ -23,12 +23,12 @@ impl Backoff {
         *self = Self::default();
     }
 
-    /// Ends the pause. The failures still count.
+    /// Cancels the delay. The failures still count.
     pub(super) fn rested(&mut self) {
         self.until = None;
     }
 
-    /// Ends with the pause, or never if there is none.
+    /// Completes after the delay, or never if there is none.
     pub(super) async fn rest(&self) {
         match self.until {
             Some(until) => sleep_until(until).await,
@@ -41,7 +41,7 @@ impl Backoff {
     }
 }
 
-fn pause(failures: u32) -> Duration {
+fn delay(failures: u32) -> Duration {
     FIRST.saturating_mul(1 << failures.min(16)).min(MAX)
 }
 
@@ -50,9 +50,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_a_limit() {
-        let pauses: Vec<_> = (0..9).map(|failures| pause(failures).as_millis()).collect();
-        assert_eq!(pauses, [50, 100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000]);
-        assert_eq!(pause(u32::MAX), MAX);
+    fn delays_double_up_to_a_limit() {
+        let delays: Vec<_> = (0..9).map(|failures| delay(failures).as_millis()).collect();
+        assert_eq!(delays, [50, 100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000]);
+        assert_eq!(delay(u32::MAX), MAX);
     }
 }

@@ -1,9 +1,9 @@
 //! Contacts nodes that have no session with the leader, at their last known addresses.
 //!
-//! Each of these nodes is told the present addresses of the managers. A node whose cluster was
+//! Each of these nodes is sent the present addresses of the managers. A node whose cluster was
 //! restored on another host, or whose managers have all moved, could not find them otherwise. In a
 //! cluster that was recovered or restored, nodes that are not managers also get a message of the
-//! present incarnation. A manager of an earlier incarnation refuses this message and stops
+//! present incarnation. A manager of an earlier incarnation rejects this message and stops
 //! ([`crate::raft::peer_authorization`]). Without the message, returning managers would elect a
 //! leader of their own, and two clusters with one id would run.
 //!
@@ -20,15 +20,15 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    leader::leases::Leases,
+    leases::Leases,
     raft::{Peer, members::Members},
     replica::Replica,
 };
 
-/// Interval between two rounds. A manager of an earlier incarnation that comes back is told within
+/// Interval between two rounds. A manager of an earlier incarnation that comes back is notified within
 /// one lease, and so before managers like it could replace any task.
 const ROUND: Duration = Duration::from_secs(1);
-/// Maximum wait for an answer. The message may have arrived even without one.
+/// Maximum wait for a response. The message may have arrived even without one.
 const WORD_MAX: Duration = Duration::from_secs(1);
 /// Maximum nodes contacted at once.
 const AT_ONCE: usize = 64;
@@ -39,7 +39,7 @@ pub(crate) struct Discovery {
     pub(crate) leases: Leases,
 }
 
-struct Absent {
+struct AbsentNode {
     peer: Peer,
     /// The node may consider itself a manager of an earlier incarnation.
     may_lead: bool,
@@ -67,8 +67,8 @@ impl Discovery {
         }
     }
 
-    async fn call(&self, absent: Absent, word: &v1::TellRequest) {
-        let Absent { peer, may_lead } = absent;
+    async fn call(&self, absent: AbsentNode, word: &v1::TellRequest) {
+        let AbsentNode { peer, may_lead } = absent;
         let is_none_of_now = async {
             if may_lead {
                 self.members.tell(peer.clone()).await;
@@ -76,15 +76,15 @@ impl Discovery {
         };
         tokio::join!(
             is_none_of_now,
-            self.members.tell_manager_addresses(&peer, word.clone())
+            self.members.send_manager_addresses(&peer, word.clone())
         );
     }
 
-    fn absent(&self) -> (Vec<Absent>, v1::TellRequest) {
+    fn absent(&self) -> (Vec<AbsentNode>, v1::TellRequest) {
         let is_absent = |node: &&Node| self.leases.state(node.id) != NodeState::Ready;
         self.replica.read(|state| {
             let incarnation = state.cluster().map_or(0, |cluster| cluster.incarnation);
-            let absent = |node: &Node| Absent {
+            let absent = |node: &Node| AbsentNode {
                 peer: Peer {
                     node_id: node.id,
                     address: node.address.clone(),
@@ -104,8 +104,8 @@ impl Discovery {
 }
 
 async fn tell<T, F: Future<Output = ()>>(absent: Vec<T>, word: impl Fn(T) -> F) {
-    let told = absent.into_iter().map(|one| timeout(WORD_MAX, word(one)));
-    stream::iter(told)
+    let sending = absent.into_iter().map(|one| timeout(WORD_MAX, word(one)));
+    stream::iter(sending)
         .buffer_unordered(AT_ONCE)
         .for_each(async |_| {})
         .await;
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_returning_node_is_told_within_a_lease_while_many_others_are_down() {
+    async fn a_returning_node_is_notified_within_a_lease_while_many_others_are_down() {
         let peer = |id| Peer {
             node_id: NodeId::from_bits(id),
             address: String::new(),

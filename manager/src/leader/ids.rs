@@ -8,7 +8,7 @@ use muster_types::id::TaskId;
 use crate::platform::Random;
 
 #[derive(Clone, Debug)]
-pub(super) struct RandomIds(pub(super) Arc<dyn Random>);
+pub(crate) struct RandomIds(pub(crate) Arc<dyn Random>);
 
 impl IdSource for RandomIds {
     fn task_id(&mut self) -> TaskId {

@@ -1,17 +1,17 @@
 //! Stores the last heartbeat time of nodes that are down in the replicated state. Only the leader
-//! receives heartbeats. Without the stored time, a later leader could not tell a node that has been
+//! receives heartbeats. Without the stored time, a later leader could not distinguish a node that has been
 //! gone for a minute from one that has been gone for a month. Pure.
 
 use muster_core::{command::LAST_SEEN, state::State};
 use muster_types::{id::NodeId, node::NodeState, time::Timestamp};
 
-use crate::leader::leases::Leases;
+use crate::leases::Leases;
 
 /// Maximum nodes in one command, to keep it small. The others follow with the next command.
 pub(super) const NOTES_MAX: usize = 1_000;
 
 /// Returns the nodes whose rows differ from what this leader knows. A row is written when its node
-/// goes down, and again when the node is back, so that heartbeats cost no log entries. Returns
+/// goes down, and again when the node is back, so heartbeats cost no log entries. Returns
 /// nothing as long as the first release can read the log: an upgrade can be undone until somebody
 /// uses a new feature.
 pub(super) fn notes(state: &State, leases: &Leases) -> Vec<(NodeId, Option<Timestamp>)> {

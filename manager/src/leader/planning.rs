@@ -1,7 +1,7 @@
 //! Makes plans and proposes them, entry by entry.
 //!
 //! A short plan is made at once, under the state's read lock. A long one, such as a new leader's
-//! first, is made from a copy of the state and on a thread of its own, so that entries are applied
+//! first, is made from a copy of the state and on a thread of its own so that entries are applied
 //! in the meantime.
 //!
 //! The state may change before and between the entries of a plan. Steps whose slot, service or node
@@ -13,9 +13,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use muster_core::{
     action::Action,
-    command::{Command, Outcome},
+    command::{Command, CommandOutcome},
     liveness::Liveness,
-    plan::{Dirty, Input, Plan, Step, plan},
+    plan::{DirtySet, Plan, PlanInput, Step, plan},
     rejection::Rejection,
     state::State,
 };
@@ -27,8 +27,10 @@ use muster_types::{
 };
 
 use crate::{
-    leader::{ids::RandomIds, leases::Leases},
+    leader::ids::RandomIds,
+    leases::Leases,
     raft::proposer,
+    raft_types,
     replica::{ProposeError, Replica},
 };
 
@@ -36,33 +38,33 @@ use crate::{
 /// milliseconds.
 const LOCKED_SLOTS_MAX: usize = 5_000;
 
-/// Input of one plan, except for the state.
+/// PlanInput of one plan, except for the state.
 #[derive(Debug)]
-pub(super) struct Look {
+pub(super) struct PlanJob {
     pub(super) term: Term,
     pub(super) now: Timestamp,
     pub(super) liveness: Liveness,
-    pub(super) dirty: Dirty,
+    pub(super) dirty: DirtySet,
     pub(super) ids: RandomIds,
-    pub(super) basis: Basis,
+    pub(super) basis: PlanBasis,
 }
 
 /// The state that a plan was made from.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Basis {
+pub(super) struct PlanBasis {
     /// Last command in the state.
     pub(super) version: Version,
     pub(super) down: Arc<BTreeSet<NodeId>>,
 }
 
-impl Look {
+impl PlanJob {
     pub(super) fn is_short(&self, state: &State) -> bool {
         self.dirty.slot_count(state) <= LOCKED_SLOTS_MAX
     }
 
     pub(super) fn plan(&mut self, state: &State) -> Plan {
         self.basis.version = Version(state.applied().index);
-        let input = Input {
+        let input = PlanInput {
             state,
             liveness: &self.liveness,
             now: self.now,
@@ -90,26 +92,26 @@ impl Look {
 
 /// Result of proposing the entries of a plan.
 #[derive(Debug, Default)]
-pub(super) struct Executed {
+pub(super) struct ExecutionResult {
     pub(super) actions: usize,
     pub(super) stale: usize,
     /// Steps that were left out or stale, and have to be planned again.
-    pub(super) void: Dirty,
+    pub(super) void: DirtySet,
     /// Entries were left out, or some actions of an entry that was too large.
     pub(super) is_cut: bool,
     pub(super) rejection: Option<Rejection>,
 }
 
-/// Proposes the entries one after the other. Ends with the first one that fails or is rejected, and
-/// when a node goes down, so that its tasks do not wait for the rest of a long plan.
+/// Proposes the entries one after the other. Stops at the first one that fails or is rejected, and
+/// when a node goes down so that its tasks do not wait for the rest of a long plan.
 pub(super) async fn execute(
     replica: &Replica,
     leases: &Leases,
     term: Term,
-    basis: &Basis,
+    basis: &PlanBasis,
     entries: Vec<Vec<(Step, Action)>>,
-) -> Result<Executed, ProposeError> {
-    let mut executed = Executed::default();
+) -> Result<ExecutionResult, ProposeError> {
+    let mut executed = ExecutionResult::default();
     // Versions of this plan's own entries. Their changes were planned.
     let mut own = BTreeSet::new();
     for entry in entries {
@@ -130,8 +132,8 @@ pub(super) async fn execute(
         executed.actions += actions.len();
         executed.is_cut |= is_cut;
         match replica.propose(Command::Execute { term, actions }).await? {
-            Outcome::Done { version } => _ = own.insert(version),
-            Outcome::Partly { version, stale } => {
+            CommandOutcome::Done { version } => _ = own.insert(version),
+            CommandOutcome::Partly { version, stale } => {
                 own.insert(version);
                 executed.stale += stale.len();
                 for (at, _) in stale {
@@ -139,7 +141,7 @@ pub(super) async fn execute(
                     step.into_iter().for_each(|step| note(&mut executed, *step));
                 }
             }
-            Outcome::Rejected(why) => {
+            CommandOutcome::Rejected(why) => {
                 executed.rejection = Some(why);
                 break;
             }
@@ -148,7 +150,8 @@ pub(super) async fn execute(
     Ok(executed)
 }
 
-fn note(executed: &mut Executed, (service, slot): Step) {
+fn note(executed: &mut ExecutionResult, step: Step) {
+    let (service, slot) = step;
     match slot {
         Some(slot) => executed.void.add_slot(service, slot),
         None => executed.void.add_service(service),
@@ -159,7 +162,7 @@ fn note(executed: &mut Executed, (service, slot): Step) {
 fn changed(
     state: &State,
     leases: &Leases,
-    basis: &Basis,
+    basis: &PlanBasis,
     own: &BTreeSet<Version>,
     entry: &[(Step, Action)],
 ) -> BTreeSet<Step> {
@@ -203,7 +206,7 @@ fn bounded(mut actions: Vec<Action>) -> (Vec<Action>, bool) {
     let mut bytes = 0;
     // A single action is far smaller than the limit of a command.
     let fitting = actions.iter().take_while(|action| {
-        bytes += proposer::encoded_len(action);
+        bytes += raft_types::encoded_len(action);
         bytes < proposer::COMMAND_BYTES_MAX - COMMAND_OVERHEAD_BYTES
     });
     let fitting = fitting.count();

@@ -1,13 +1,13 @@
-//! Ends the rotation of the root certificate. Once every node has shown a certificate of the new
+//! Completes the rotation of the root certificate. Once every node has shown a certificate of the new
 //! root, the leader drops the old root.
 //!
-//! Level-triggered: after any change, the state tells whether the rotation is complete. `apply`
-//! refuses a repetition.
+//! Level-triggered: after any change, the state shows whether the rotation is complete. `apply`
+//! rejects a repetition.
 
 use std::time::Duration;
 
 use muster_core::{
-    command::{Command, Outcome},
+    command::{Command, CommandOutcome},
     state::State,
 };
 use tokio::time::sleep;
@@ -15,9 +15,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::replica::Replica;
 
-/// Pause between checks, and after a failed proposal. Nodes take minutes to renew, so a further
+/// Interval between checks, and after a failed proposal. Nodes take minutes to renew, so a further
 /// moment does not matter.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 fn is_complete(state: &State) -> bool {
     state.authority().is_some_and(|authority| {
@@ -32,10 +32,10 @@ pub(crate) async fn run(replica: Replica, stop: CancellationToken) {
     loop {
         if replica.leading().is_some() && replica.read(is_complete) {
             match replica.propose(Command::FinishRootRotation).await {
-                Ok(Outcome::Done { .. } | Outcome::Partly { .. }) => {
+                Ok(CommandOutcome::Done { .. } | CommandOutcome::Partly { .. }) => {
                     tracing::info!("the rotation of the cluster's root certificate is complete");
                 }
-                Ok(Outcome::Rejected(why)) => {
+                Ok(CommandOutcome::Rejected(why)) => {
                     tracing::debug!(%why, "the rotation of the root certificate goes on")
                 }
                 Err(why) => {
@@ -46,7 +46,7 @@ pub(crate) async fn run(replica: Replica, stop: CancellationToken) {
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = sleep(PAUSE) => {}
+            () = sleep(POLL_INTERVAL) => {}
         }
         tokio::select! {
             () = stop.cancelled() => return,

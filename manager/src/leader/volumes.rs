@@ -23,13 +23,13 @@ use crate::{
     replica::Replica,
 };
 
-/// Pause between two looks at the state.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Interval between two checks of the state.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Interval between two surveys of a node. They find volumes that were created or removed by hand.
 const INTERVAL: Duration = Duration::from_secs(15);
 
-/// Pause after a survey that failed.
+/// Delay after a survey that failed.
 const RETRY: Duration = Duration::from_secs(2);
 
 /// Maximum wait for nodes that do not report after an upgrade or a restore. It covers their search for the managers.
@@ -52,8 +52,8 @@ pub(crate) async fn run(replica: Replica, sessions: Sessions, stop: Cancellation
                 unconfirmed_since: None,
             };
             while replica.leading().is_some() {
-                sleep(PAUSE).await;
-                surveyor.look().await;
+                sleep(POLL_INTERVAL).await;
+                surveyor.check().await;
             }
         }
     };
@@ -71,10 +71,11 @@ struct Surveyor {
 }
 
 impl Surveyor {
-    async fn look(&mut self) {
-        let command = match self.replica.read(State::uses_volumes) {
-            true => self.survey(),
-            false => self.needs_volumes().then_some(VolumeCommand::Begin),
+    async fn check(&mut self) {
+        let command = if self.replica.read(State::uses_volumes) {
+            self.survey()
+        } else {
+            self.needs_volumes().then_some(VolumeCommand::Begin)
         };
         if let Some(command) = command
             && let Err(error) = self.replica.propose(Command::Volumes(command)).await

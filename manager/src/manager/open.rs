@@ -1,9 +1,9 @@
-//! Opens a manager on its folder, or creates a cluster of one manager.
+//! Opens a manager on its directory, or creates a cluster of one manager.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use muster_core::{
-    command::{Command, Outcome},
+    command::{Command, CommandOutcome},
     rejection::Rejection,
 };
 use muster_types::{
@@ -17,20 +17,20 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Config, Handle, Manager, Start};
+use super::{Manager, Start};
 use crate::{
-    api::{leaderless::LastLook, streams::Streams},
     ca::bootstrap::Bootstrap,
-    dispatcher::{reports, sessions::Sessions},
+    dispatcher::{reports, route_table::RouteTables, sessions::Sessions},
     events::History,
     failure::Failure,
-    leader::{self, leases::Leases, root_rotation},
-    membership::attempts::Attempts,
-    platform::{Platform, clock::Clock, disk::Missing},
+    handle::{Config, Handle},
+    leader::{self, root_rotation},
+    leases::Leases,
+    membership::{attempts::Attempts, leaderless::LastCheck},
+    platform::{Platform, clock::Clock, disk::IfMissing},
     raft::{
-        self, Peer, Raft, disk_watch, election,
-        group::{self, Succession},
-        inbox::{Inbox, Installing, Invited},
+        self, Peer, Raft, election,
+        inbox::{Inbox, Invited, SnapshotInstalls},
         last_contact::LastContact,
         leadership,
         members::Members,
@@ -38,13 +38,15 @@ use crate::{
         peer_authorization::PeerAuthorization,
         proposer::{self, Proposer},
         read_index::{self, ReadIndex},
-        recent::Recent,
-        shared::Shared,
+        recent::CachedLog,
+        shared::SharedState,
         state_clock::StateClock,
-        state_machine::Machine,
+        state_machine::StateMachine,
     },
+    raft_group::{self, Succession, disk_watch},
     replica::{ProposeError, Replica},
-    storage::{self, Opened, compaction, log::Appended, snapshots::Snapshots},
+    storage::{self, OpenedStorage, compaction, log::AppendedBytes, snapshots::Snapshots},
+    streams::Streams,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +54,7 @@ pub enum OpenError {
     #[error(transparent)]
     Storage(#[from] storage::OpenError),
     #[error(
-        "the folder belongs to cluster {found}, this node to {expected}; choose another folder with --data-dir, or leave that cluster first"
+        "the directory belongs to cluster {found}, this node to {expected}; choose another directory with --data-dir, or leave that cluster first"
     )]
     OtherCluster {
         expected: ClusterId,
@@ -70,7 +72,7 @@ pub enum OpenError {
 const FIRST_RAFT_ID: u64 = 1;
 
 impl Manager {
-    /// Starts this manager on its folder, which is created or read as `begin` requires.
+    /// Starts this manager on its directory, which is created or read as `begin` requires.
     pub async fn open(config: Config, platform: Platform, begin: Start) -> Result<Self, OpenError> {
         platform
             .clone()
@@ -83,15 +85,15 @@ impl Manager {
         platform: Platform,
         begin: Start,
     ) -> Result<Self, OpenError> {
-        let folder = storage::folder(&config.data_dir);
+        let dir = storage::dir(&config.data_dir);
         let missing = match &begin {
-            Start::Again => Missing::Refuse,
-            Start::Cluster(_) | Start::Member => Missing::Create,
+            Start::Again => IfMissing::Fail,
+            Start::Cluster(_) | Start::Member => IfMissing::Create,
         };
         let disk = platform.disk.clone();
         let opened = platform
             .disk
-            .run(move || Ok(storage::open(&disk, &folder, missing)))
+            .run(move || Ok(storage::open(&disk, &dir, missing)))
             .await;
         let opened = opened.map_err(|why| OpenError::Failed(why.to_string().into()))??;
         let settings = raft::config(
@@ -183,11 +185,11 @@ impl Manager {
         };
         match self.handle.replica.propose(command).await {
             Ok(
-                Outcome::Done { .. }
-                | Outcome::Partly { .. }
-                | Outcome::Rejected(Rejection::ClusterExists),
+                CommandOutcome::Done { .. }
+                | CommandOutcome::Partly { .. }
+                | CommandOutcome::Rejected(Rejection::ClusterExists),
             ) => Ok(()),
-            Ok(Outcome::Rejected(why)) => Err(OpenError::Failed(why.to_string().into())),
+            Ok(CommandOutcome::Rejected(why)) => Err(OpenError::Failed(why.to_string().into())),
             Err(why) => Err(OpenError::Bootstrap(why)),
         }
     }
@@ -197,28 +199,28 @@ impl Manager {
 struct Replication {
     raft: Raft,
     network: Network,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     snapshots: Arc<Snapshots>,
     history: History,
     peers: PeerAuthorization,
     contact: LastContact,
     invited: Invited,
     failure: Failure,
-    appended: Appended,
+    appended: AppendedBytes,
 }
 
 async fn replicate(
     config: &Config,
     platform: &Platform,
     settings: Arc<openraft::Config>,
-    opened: Opened,
+    opened: OpenedStorage,
 ) -> Result<Replication, OpenError> {
     let failure = opened.log.failure().clone();
     let appended = opened.log.appended();
     let (snapshots, transport) = (opened.snapshots, platform.transport.clone());
-    let folder = platform.disk.history(&storage::folder(&config.data_dir));
-    let history = History::open(folder).map_err(|why| OpenError::Failed(why.to_string().into()))?;
-    let machine = Machine::new(snapshots.clone(), history.clone(), failure.clone());
+    let dir = platform.disk.history(&storage::dir(&config.data_dir));
+    let history = History::open(dir).map_err(|why| OpenError::Failed(why.to_string().into()))?;
+    let machine = StateMachine::new(snapshots.clone(), history.clone(), failure.clone());
     let shared = machine.shared();
     let peers = PeerAuthorization::new(config.cluster_id, config.raft_id, shared.clone());
     let (contact, invited) = (LastContact::new(), Invited::default());
@@ -233,7 +235,7 @@ async fn replicate(
         config.raft_id,
         settings,
         network.clone(),
-        Recent::new(opened.log),
+        CachedLog::new(opened.log),
         machine,
     )
     .await
@@ -262,7 +264,7 @@ pub(super) async fn start(
     config: Config,
     platform: Platform,
     settings: Arc<openraft::Config>,
-    opened: Opened,
+    opened: OpenedStorage,
 ) -> Result<Manager, OpenError> {
     let Replication {
         raft,
@@ -278,7 +280,8 @@ pub(super) async fn start(
     } = replicate(&config, &platform, settings, opened).await?;
     let clock: Arc<dyn Clock> = Arc::new(StateClock::new(platform.clock.clone(), shared.clone()));
     let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
-    let (disk_space, looking) = disk_watch::new(platform.disk.clone(), config.data_dir.clone());
+    let (disk_space, disk_watcher) =
+        disk_watch::new(platform.disk.clone(), config.data_dir.clone());
     let (leading, leadership, quorum_contact) = leadership::new(raft.clone(), contact.clone());
     let (proposals, queue) = mpsc::channel(proposer::QUEUED_MAX);
     let (read_index, readers) = mpsc::channel(read_index::WAITING_MAX);
@@ -312,7 +315,7 @@ pub(super) async fn start(
         failure: failure.clone(),
         in_flight,
     };
-    let following = group::Service {
+    let following = raft_group::Service {
         members: members.clone(),
         replica: replica.clone(),
         succession: succession.clone(),
@@ -353,10 +356,39 @@ pub(super) async fn start(
         sessions.clone(),
         stop.clone(),
     )));
+    let deployer = leader::stacks::Deployer {
+        replica: replica.clone(),
+        leases: leases.clone(),
+        platform: platform.clone(),
+        wake: Arc::default(),
+    };
+    let deployments = Arc::clone(&deployer.wake);
+    tasks.spawn(platform.run(deployer.run(stop.clone())));
+    let runner = leader::operations::OperationRunner {
+        replica: replica.clone(),
+        leases: leases.clone(),
+        sessions: sessions.clone(),
+        platform: platform.clone(),
+        host: Arc::clone(&config.preflight),
+        cluster_key: config.cluster_key.clone(),
+        wake: Arc::default(),
+    };
+    let operations = Arc::clone(&runner.wake);
+    tasks.spawn(platform.run(runner.run(stop.clone())));
     tasks.spawn(platform.run(leader.run(stop.clone())));
     tasks.spawn(platform.run(following.run(stop.clone())));
     tasks.spawn(platform.run(discovery.run(stop.clone())));
-    tasks.spawn(platform.run(looking.run(succession.clone(), stop.clone())));
+    tasks.spawn(platform.run(disk_watcher.run(succession.clone(), stop.clone())));
+    let route_tables = Arc::new(RouteTables::new(config.cluster_key.clone()));
+    let routes = leader::routes::RouteKeeper {
+        replica: replica.clone(),
+        leases: leases.clone(),
+        sessions: sessions.clone(),
+        platform: platform.clone(),
+        tables: route_tables.clone(),
+        account_turn: tokio::sync::Mutex::default(),
+    };
+    tasks.spawn(platform.run(routes.run(stop.clone())));
     let dismissed = peers.dismissed();
     let inbox = Inbox {
         peers,
@@ -365,7 +397,7 @@ pub(super) async fn start(
         contact,
         invited,
         disk_space,
-        installing: Installing::default(),
+        installing: SnapshotInstalls::default(),
         quorum_contact: quorum_contact.clone(),
     };
     let handle = Handle {
@@ -379,9 +411,12 @@ pub(super) async fn start(
         leases,
         reports,
         sessions,
+        route_tables,
         attempts: Attempts::default(),
-        last_look: LastLook::default(),
+        last_check: LastCheck::default(),
         history,
+        deployments,
+        operations,
         latest: Arc::default(),
         manager_changes: Arc::new(Semaphore::new(1)),
         streams: Streams::default(),

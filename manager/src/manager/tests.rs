@@ -11,14 +11,14 @@ use std::{
 };
 
 use async_trait::async_trait;
-use muster_core::command::{Command, Entry, LOG_FORMAT, Outcome};
+use muster_core::command::{Command, CommandEntry, CommandOutcome, LOG_FORMAT};
 use muster_types::{
     assignment::TaskReport,
     cluster::ClusterSpec,
     endpoint::Protocol,
-    id::{ServiceId, TaskId},
-    pin::{Resolution, Unresolved},
-    registry::{Login, Unconfirmed},
+    id::{ClusterId, NodeId, ServiceId, TaskId},
+    pin::{Resolution, ResolveError},
+    registry::{CredentialsError, RegistryCredentials},
     task::TaskStatus,
     task_state::TaskState,
     time::Timestamp,
@@ -31,18 +31,20 @@ use tokio::time::timeout;
 use super::*;
 use crate::{
     ca::ClusterKey,
+    handle::Config,
     manager::open::start,
     platform::{
-        SnapshotEvery,
-        disk::Missing,
+        Platform, SnapshotEvery,
+        disk::IfMissing,
+        preflight::Preflight,
         store::{Pair, Store, Write},
     },
-    raft::{self, Batch, alone::Alone},
+    raft::{self, Batch, alone::SingleNodeTransport},
     replica::ProposeError,
-    storage::{self, Opened, journal::Journal, log::Log, snapshots::Snapshots},
+    storage::{self, OpenedStorage, journal::Journal, log::Log, snapshots::Snapshots},
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 struct NoHost;
@@ -52,12 +54,15 @@ impl Preflight for NoHost {
     async fn resolve_image(
         &self,
         image: &str,
-        _login: Option<&Login>,
-    ) -> Result<Resolution, Unresolved> {
-        Err(Unresolved::Unknown(format!("nobody here knows {image}")))
+        _credentials: Option<&RegistryCredentials>,
+    ) -> Result<Resolution, ResolveError> {
+        Err(ResolveError::Unknown(format!("nobody here knows {image}")))
     }
 
-    async fn check_login(&self, _login: &Login) -> Result<Option<String>, Unconfirmed> {
+    async fn check_login(
+        &self,
+        _credentials: &RegistryCredentials,
+    ) -> Result<Option<String>, CredentialsError> {
         Ok(None)
     }
 
@@ -68,12 +73,12 @@ impl Preflight for NoHost {
 
 /// A journal on a disk whose syncs can be made to fail.
 #[derive(Debug)]
-struct Failing {
+struct FailingJournal {
     journal: Journal,
     fails: AtomicBool,
 }
 
-impl Store for Failing {
+impl Store for FailingJournal {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.journal.get(key)
     }
@@ -87,9 +92,10 @@ impl Store for Failing {
         self.journal.write(batch)
     }
     fn make_durable(&self) -> io::Result<()> {
-        match self.fails.load(Ordering::SeqCst) {
-            true => Err(io::Error::other("input/output error")),
-            false => self.journal.make_durable(),
+        if self.fails.load(Ordering::SeqCst) {
+            Err(io::Error::other("input/output error"))
+        } else {
+            self.journal.make_durable()
         }
     }
 }
@@ -114,11 +120,11 @@ fn new_cluster() -> Start {
 }
 
 fn host() -> Platform {
-    Platform::of_host(Arc::new(Alone))
+    Platform::of_host(Arc::new(SingleNodeTransport))
 }
 
-fn open_store(dir: &Path, missing: Missing) -> Opened {
-    storage::open(&host().disk, &storage::folder(dir), missing).unwrap()
+fn open_store(dir: &Path, missing: IfMissing) -> OpenedStorage {
+    storage::open(&host().disk, &storage::dir(dir), missing).unwrap()
 }
 
 /// A command that changes nothing, but takes a place in the log.
@@ -128,8 +134,8 @@ fn command() -> Command {
     }
 }
 
-async fn ended(manager: Manager) -> String {
-    let run = timeout(PATIENCE, manager.run(CancellationToken::new()));
+async fn exit_reason(manager: Manager) -> String {
+    let run = timeout(TIMEOUT, manager.run(CancellationToken::new()));
     run.await
         .expect("it stops by itself")
         .unwrap_err()
@@ -139,25 +145,25 @@ async fn ended(manager: Manager) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_sync_stops_the_manager_and_acknowledges_nothing_more() {
     let dir = TempDir::new().unwrap();
-    let folder = storage::folder(dir.path());
-    drop(open_store(dir.path(), Missing::Create));
-    let store = Arc::new(Failing {
-        journal: Journal::open(&folder).unwrap(),
+    let path = storage::dir(dir.path());
+    drop(open_store(dir.path(), IfMissing::Create));
+    let store = Arc::new(FailingJournal {
+        journal: Journal::open(&path).unwrap(),
         fails: AtomicBool::new(false),
     });
     let log = Log::open(
         store.clone(),
         host().disk.commits(store.clone()).unwrap(),
-        &folder,
+        &path,
         None,
     )
     .unwrap();
-    let snapshots = Arc::new(Snapshots::open(host().disk, folder.join("snapshots"), None).unwrap());
+    let snapshots = Arc::new(Snapshots::open(host().disk, path.join("snapshots"), None).unwrap());
     let manager = start(
         config(dir.path()),
         host(),
         raft::config("c".into(), SnapshotEvery::default()),
-        Opened { log, snapshots },
+        OpenedStorage { log, snapshots },
     )
     .await
     .unwrap();
@@ -166,18 +172,18 @@ async fn a_failed_sync_stops_the_manager_and_acknowledges_nothing_more() {
     replica.propose(command()).await.unwrap();
 
     store.fails.store(true, Ordering::SeqCst);
-    let refused = replica.propose(command()).await.unwrap_err();
-    assert!(matches!(refused, ProposeError::Failed(_)), "{refused}");
+    let rejected = replica.propose(command()).await.unwrap_err();
+    assert!(matches!(rejected, ProposeError::Failed(_)), "{rejected}");
     store.fails.store(false, Ordering::SeqCst);
     replica.propose(command()).await.unwrap_err();
     assert_eq!(
-        ended(manager).await,
+        exit_reason(manager).await,
         "this manager has stopped: the log could not be written (input/output error); check the disk, then restart \
          the daemon"
     );
 }
 
-/// Runs on one thread, so that the submissions wait together.
+/// Runs on one thread so that the submissions wait together.
 #[tokio::test]
 async fn an_agent_that_sends_too_much_does_not_hold_up_the_reports_of_others() {
     let dir = TempDir::new().unwrap();
@@ -210,13 +216,13 @@ async fn an_agent_that_sends_too_much_does_not_hold_up_the_reports_of_others() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_init_cut_short_is_completed_by_the_next_one() {
     let dir = TempDir::new().unwrap();
-    drop(open_store(dir.path(), Missing::Create));
-    let refused = Manager::open(config(dir.path()), host(), Start::Again)
+    drop(open_store(dir.path(), IfMissing::Create));
+    let rejected = Manager::open(config(dir.path()), host(), Start::Again)
         .await
         .unwrap_err();
-    assert!(matches!(refused, OpenError::Unfinished), "{refused}");
+    assert!(matches!(rejected, OpenError::Unfinished), "{rejected}");
 
-    let opened = open_store(dir.path(), Missing::Create);
+    let opened = open_store(dir.path(), IfMissing::Create);
     let manager = start(
         config(dir.path()),
         host(),
@@ -254,7 +260,7 @@ async fn an_entry_of_a_newer_format_stops_the_manager() {
     let manager = Manager::open(config(dir.path()), host(), new_cluster())
         .await
         .unwrap();
-    let newer = Entry {
+    let newer = CommandEntry {
         format: LOG_FORMAT + 1,
         at: Timestamp::EPOCH,
         request: None,
@@ -265,19 +271,19 @@ async fn an_entry_of_a_newer_format_stops_the_manager() {
         .client_write(Batch::new(vec![newer]))
         .await
         .unwrap_err();
-    let said = ended(manager).await;
+    let said = exit_reason(manager).await;
     assert!(
         said.contains(&format!("an entry of format {}", LOG_FORMAT + 1))
             && said.contains("run a newer muster"),
         "{said}"
     );
-    let refused = Manager::open(config(dir.path()), host(), Start::Again)
+    let rejected = Manager::open(config(dir.path()), host(), Start::Again)
         .await
         .unwrap_err()
         .to_string();
     assert!(
-        refused.contains(&format!("an entry of format {}", LOG_FORMAT + 1)),
-        "{refused}"
+        rejected.contains(&format!("an entry of format {}", LOG_FORMAT + 1)),
+        "{rejected}"
     );
 }
 
@@ -286,7 +292,7 @@ async fn a_log_cut_behind_a_snapshot_brings_back_the_same_state() {
     let dir = TempDir::new().unwrap();
     let mut settings = (*raft::config("c".into(), SnapshotEvery::default())).clone();
     settings.snapshot_policy = openraft::SnapshotPolicy::LogsSinceLast(10);
-    let opened = open_store(dir.path(), Missing::Create);
+    let opened = open_store(dir.path(), IfMissing::Create);
     let manager = start(config(dir.path()), host(), Arc::new(settings), opened)
         .await
         .unwrap();
@@ -301,16 +307,16 @@ async fn a_log_cut_behind_a_snapshot_brings_back_the_same_state() {
         {
             assert!(matches!(
                 replica.propose(command()).await.unwrap(),
-                Outcome::Rejected(_)
+                CommandOutcome::Rejected(_)
             ));
         }
     };
-    timeout(PATIENCE, cut).await.expect("a purge");
+    timeout(TIMEOUT, cut).await.expect("a purge");
     let before = replica.read(Clone::clone);
     drop(metrics);
     manager.close().await;
 
-    let mut opened = open_store(dir.path(), Missing::Refuse);
+    let mut opened = open_store(dir.path(), IfMissing::Fail);
     assert!(
         opened
             .log

@@ -6,10 +6,11 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv6Addr},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use muster_types::lock::MutexExt;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -20,10 +21,10 @@ const WINDOW: Duration = Duration::from_secs(60);
 const ADDRESSES_MAX: usize = 1_024;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Attempts(Arc<Mutex<Table>>);
+pub(crate) struct Attempts(Arc<Mutex<AttemptTable>>);
 
 #[derive(Debug, Default)]
-struct Table(BTreeMap<IpAddr, Failures>);
+struct AttemptTable(BTreeMap<IpAddr, Failures>);
 
 #[derive(Clone, Copy, Debug)]
 struct Failures {
@@ -32,8 +33,8 @@ struct Failures {
 }
 
 impl Attempts {
-    /// Refuses an address that has failed too often.
-    pub(super) fn check(&self, from: Option<IpAddr>) -> Result<(), Status> {
+    /// Rejects an address that has failed too often.
+    pub(crate) fn check(&self, from: Option<IpAddr>) -> Result<(), Status> {
         let Some(from) = from.map(network) else {
             return Ok(());
         };
@@ -47,14 +48,14 @@ impl Attempts {
         }
     }
 
-    pub(super) fn failed(&self, from: Option<IpAddr>) {
+    pub(crate) fn failed(&self, from: Option<IpAddr>) {
         if let Some(from) = from.map(network) {
             self.with(|table| table.failed(from, Instant::now()));
         }
     }
 
-    fn with<T>(&self, look: impl FnOnce(&mut Table) -> T) -> T {
-        look(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, inspect: impl FnOnce(&mut AttemptTable) -> T) -> T {
+        inspect(&mut self.0.locked())
     }
 }
 
@@ -66,7 +67,7 @@ fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-impl Table {
+impl AttemptTable {
     fn wait(&self, from: IpAddr, now: Instant) -> Option<Duration> {
         let failures = self
             .0
@@ -104,7 +105,7 @@ mod tests {
 
     #[test]
     fn an_address_that_failed_too_often_waits_and_others_do_not() {
-        let (mut table, now) = (Table::default(), Instant::now());
+        let (mut table, now) = (AttemptTable::default(), Instant::now());
         for _ in 1..FAILED_MAX {
             table.failed(address(1), now);
         }
@@ -126,7 +127,7 @@ mod tests {
 
     #[test]
     fn the_table_is_bounded_and_one_host_is_one_address() {
-        let (mut table, now) = (Table::default(), Instant::now());
+        let (mut table, now) = (AttemptTable::default(), Instant::now());
         for number in 0..u32::try_from(ADDRESSES_MAX * 2).expect("small") {
             table.failed(address(number), now + Duration::from_micros(number.into()));
         }

@@ -1,8 +1,8 @@
 //! Checks that the managers keep a quorum without one of them, and advises the user who takes it
 //! out. Pure.
 //!
-//! The RPCs that demote or remove a manager ask this module before they propose. A manager counts
-//! as up if it has answered since the command arrived. If it fails a moment later, the quorum
+//! The RPCs that demote or remove a manager call this module before they propose. A manager counts
+//! as up if it has responded since the command arrived. If it fails a moment later, the quorum
 //! tolerates this failure like any other.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Checks that a host is reachable at the address that it advertises. The host answers there with a
+//! Checks that a host is reachable at the address that it advertises. The host responds there with a
 //! word that only it knows.
 //!
 //! The leader checks a host before it admits it, and a host checks itself before it begins a
@@ -15,28 +15,34 @@ use crate::platform::Network;
 const REACH_MAX: Duration = Duration::from_secs(4);
 
 #[derive(Debug, thiserror::Error)]
-pub enum Unreachable {
-    #[error("no answer in {} s", REACH_MAX.as_secs())]
+pub enum ReachabilityError {
+    #[error("no response in {} s", REACH_MAX.as_secs())]
     Silent,
     #[error("{0}")]
     Refused(io::Error),
-    #[error("another host answers there")]
+    #[error("another host responds there")]
     Another,
 }
 
-/// Connects to `address`, reads the answer, and compares it with `word`.
-pub async fn check(network: &dyn Network, address: &str, word: &str) -> Result<(), Unreachable> {
-    let heard = async {
+/// Connects to `address`, reads the response, and compares it with `word`.
+pub async fn check(
+    network: &dyn Network,
+    address: &str,
+    word: &str,
+) -> Result<(), ReachabilityError> {
+    let received = async {
         let mut stream = network.connect(address).await?;
-        let mut heard = vec![0; word.len()];
-        stream.read_exact(&mut heard).await.map(|_| heard)
+        let mut received = vec![0; word.len()];
+        stream.read_exact(&mut received).await.map(|_| received)
     };
-    match timeout(REACH_MAX, heard).await {
-        Err(_elapsed) => Err(Unreachable::Silent),
-        Ok(Ok(heard)) if heard == word.as_bytes() => Ok(()),
-        Ok(Ok(_)) => Err(Unreachable::Another),
-        Ok(Err(why)) if why.kind() == io::ErrorKind::UnexpectedEof => Err(Unreachable::Another),
-        Ok(Err(why)) => Err(Unreachable::Refused(why)),
+    match timeout(REACH_MAX, received).await {
+        Err(_elapsed) => Err(ReachabilityError::Silent),
+        Ok(Ok(received)) if received == word.as_bytes() => Ok(()),
+        Ok(Ok(_)) => Err(ReachabilityError::Another),
+        Ok(Err(why)) if why.kind() == io::ErrorKind::UnexpectedEof => {
+            Err(ReachabilityError::Another)
+        }
+        Ok(Err(why)) => Err(ReachabilityError::Refused(why)),
     }
 }
 
@@ -47,7 +53,7 @@ mod tests {
     use super::*;
     use crate::platform::network::HostNetwork;
 
-    async fn said(word: &'static [u8]) -> Result<(), Unreachable> {
+    async fn said(word: &'static [u8]) -> Result<(), ReachabilityError> {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let host = async {
@@ -64,10 +70,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_host_that_answers_with_the_probe_is_accepted() {
+    async fn only_a_host_that_responds_with_the_probe_is_accepted() {
         assert!(said(b"a word").await.is_ok());
-        assert!(matches!(said(b"another").await, Err(Unreachable::Another)));
-        assert!(matches!(said(b"").await, Err(Unreachable::Another)));
+        assert!(matches!(
+            said(b"another").await,
+            Err(ReachabilityError::Another)
+        ));
+        assert!(matches!(said(b"").await, Err(ReachabilityError::Another)));
     }
 
     #[tokio::test]
@@ -80,7 +89,7 @@ mod tests {
             .to_string();
         assert!(matches!(
             check(&HostNetwork, &free, "a word").await,
-            Err(Unreachable::Refused(_))
+            Err(ReachabilityError::Refused(_))
         ));
     }
 }

@@ -1,5 +1,5 @@
 //! Creates a cluster of one manager from a single copy: the store of a survivor, or a backup.
-//! Called by the daemon while no manager runs on this folder.
+//! Called by the daemon while no manager runs on this directory.
 //!
 //! Everything in a survivor's store is used, even entries that the store does not know to be
 //! committed, because an acknowledged one may be among them. The new store is created beside the
@@ -27,8 +27,7 @@ use openraft::{
 };
 
 use crate::{
-    events,
-    platform::{Disk, disk::Missing},
+    platform::{Disk, disk::IfMissing},
     raft::{
         LogId, Peer, SnapshotMeta, StorageError, StoredMembership, Vote, raft_term,
         state_machine::apply_batch, term_of,
@@ -59,7 +58,7 @@ pub enum RecoveryError {
 
 /// The cluster after its recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveredCluster {
     pub raft_id: RaftId,
     pub incarnation: u64,
     /// Addresses of the former managers.
@@ -68,8 +67,8 @@ pub struct Recovered {
     pub nodes: usize,
 }
 
-/// Contents of a manager's folder, up to the end of its log.
-struct Copy {
+/// Contents of a manager's directory, up to the end of its log.
+struct LocalCopy {
     state: State,
     term: u64,
     index: u64,
@@ -80,7 +79,7 @@ pub async fn prepare(
     data_dir: &Path,
     survivor: &Survivor,
     now: Timestamp,
-) -> Result<Recovered, RecoveryError> {
+) -> Result<RecoveredCluster, RecoveryError> {
     let copy = read(data_dir).await?;
     make(data_dir.join(NEW), copy, survivor, now).await
 }
@@ -91,13 +90,13 @@ pub async fn found(
     state: State,
     survivor: &Survivor,
     now: Timestamp,
-) -> Result<Recovered, RecoveryError> {
-    let copy = Copy {
+) -> Result<RecoveredCluster, RecoveryError> {
+    let copy = LocalCopy {
         term: raft_term(state.applied().term),
         index: state.applied().index,
         state,
     };
-    make(storage::folder(data_dir), copy, survivor, now).await
+    make(storage::dir(data_dir), copy, survivor, now).await
 }
 
 /// Replaces the current store with the new one. After a crash, a repeated call continues where the
@@ -105,7 +104,7 @@ pub async fn found(
 pub fn put_in_place(data_dir: &Path) -> Result<(), RecoveryError> {
     let (new, present, former) = (
         data_dir.join(NEW),
-        storage::folder(data_dir),
+        storage::dir(data_dir),
         data_dir.join(FORMER),
     );
     if !new.exists() {
@@ -113,12 +112,12 @@ pub fn put_in_place(data_dir: &Path) -> Result<(), RecoveryError> {
     }
     let steps = || {
         if present.exists() {
-            files::remove_folder(&former)?;
+            files::remove_dir(&former)?;
             fs::rename(&present, &former)?;
         }
         fs::rename(&new, &present)?;
         // Events from before the loss are of interest now. The manager can do without them.
-        let [from, to] = [&former, &present].map(|store| store.join(events::FOLDER));
+        let [from, to] = [&former, &present].map(|store| store.join(storage::EVENTS_DIR));
         if let Err(why) = fs::rename(from, to) {
             tracing::debug!("the history of events is not taken over: {why}");
         }
@@ -129,13 +128,13 @@ pub fn put_in_place(data_dir: &Path) -> Result<(), RecoveryError> {
 
 /// Removes a prepared store that is not wanted.
 pub fn discard(data_dir: &Path) -> Result<(), RecoveryError> {
-    files::remove_folder(&data_dir.join(NEW)).map_err(RecoveryError::Unwritten)
+    files::remove_dir(&data_dir.join(NEW)).map_err(RecoveryError::Unwritten)
 }
 
 /// Removes the prepared store and the one that was replaced, because the host leaves its cluster.
 pub fn erase(data_dir: &Path) -> Result<(), RecoveryError> {
     discard(data_dir)?;
-    files::remove_folder(&data_dir.join(FORMER)).map_err(RecoveryError::Unwritten)
+    files::remove_dir(&data_dir.join(FORMER)).map_err(RecoveryError::Unwritten)
 }
 
 fn disk() -> Arc<dyn Disk> {
@@ -150,16 +149,15 @@ async fn blocking<T: Send + 'static>(
         .unwrap_or(Err(RecoveryError::BrokenOff))
 }
 
-async fn read(data_dir: &Path) -> Result<Copy, RecoveryError> {
-    let folder = storage::folder(data_dir);
-    let mut opened =
-        blocking(move || Ok(storage::open(&disk(), &folder, Missing::Refuse)?)).await?;
+async fn read(data_dir: &Path) -> Result<LocalCopy, RecoveryError> {
+    let dir = storage::dir(data_dir);
+    let mut opened = blocking(move || Ok(storage::open(&disk(), &dir, IfMissing::Fail)?)).await?;
     let snapshot = opened
         .snapshots
         .newest()
         .and_then(|saved| saved.meta.last_log_id);
     let mut state = opened.snapshots.take_opened().unwrap_or_default();
-    let ends = opened
+    let bounds = opened
         .log
         .get_log_state()
         .await
@@ -172,7 +170,7 @@ async fn read(data_dir: &Path) -> Result<Copy, RecoveryError> {
     let mut last = snapshot;
     // A log that ends in an earlier term than the snapshot was overtaken by it, including the
     // entries after the snapshot.
-    let end = ends
+    let end = bounds
         .last_log_id
         .filter(|last| Some(*last) > snapshot)
         .map_or(0, |last| last.index + 1);
@@ -190,7 +188,7 @@ async fn read(data_dir: &Path) -> Result<Copy, RecoveryError> {
             next = entry.log_id.index + 1;
             last = Some(entry.log_id);
             match &entry.payload {
-                // A newer format was refused when the store was opened.
+                // A newer format was rejected when the store was opened.
                 EntryPayload::Normal(batch) => {
                     drop(apply_batch(
                         &mut state,
@@ -205,14 +203,14 @@ async fn read(data_dir: &Path) -> Result<Copy, RecoveryError> {
     }
     let voted = vote.map_or(0, |vote| vote.leader_id().term);
     let term = last.map_or(0, |last| last.leader_id.term).max(voted);
-    // Closing the log waits for its thread, and must end before another log may be opened on the
-    // folder.
+    // Closing the log waits for its thread, and must finish before another log may be opened on the
+    // directory.
     blocking(move || {
         drop(opened);
         Ok(())
     })
     .await?;
-    Ok(Copy {
+    Ok(LocalCopy {
         state,
         term,
         index: last.map_or(0, |last| last.index),
@@ -221,11 +219,11 @@ async fn read(data_dir: &Path) -> Result<Copy, RecoveryError> {
 
 /// Creates a store with an empty log after one snapshot, in which the survivor is the only voter.
 async fn make(
-    folder: PathBuf,
-    copy: Copy,
+    dir: PathBuf,
+    copy: LocalCopy,
     survivor: &Survivor,
     now: Timestamp,
-) -> Result<Recovered, RecoveryError> {
+) -> Result<RecoveredCluster, RecoveryError> {
     let former = copy
         .state
         .managers()
@@ -239,7 +237,7 @@ async fn make(
         now,
         term_of(CommittedLeaderId::new(term, 0)),
     )?;
-    let recovered = Recovered {
+    let recovered = RecoveredCluster {
         raft_id,
         incarnation: state.cluster().map_or(0, |cluster| cluster.incarnation),
         former_managers: former,
@@ -259,8 +257,8 @@ async fn make(
         snapshot_id: last.to_string(),
     };
     let mut opened = blocking(move || {
-        files::remove_folder(&folder).map_err(RecoveryError::Unwritten)?;
-        let opened = storage::open(&disk(), &folder, Missing::Create)?;
+        files::remove_dir(&dir).map_err(RecoveryError::Unwritten)?;
+        let opened = storage::open(&disk(), &dir, IfMissing::Create)?;
         opened
             .snapshots
             .save(meta, &state)

@@ -15,7 +15,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::raft::Peer;
+use crate::platform::Peer;
 
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -28,7 +28,7 @@ pub trait Connect: fmt::Debug + Send + Sync + 'static {
     fn connect(&self, peer: &Peer) -> BoxFuture<'static, io::Result<Stream>>;
 }
 
-/// Connection timeout. It is below the election timeout, so that a lost first packet leaves time
+/// Connection timeout. It is below the election timeout so that a lost first packet leaves time
 /// for a second attempt.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
 /// Interval between pings. A connection without any reply is closed. Calls have deadlines of their

@@ -11,7 +11,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
-use crate::{platform::store::Store, storage::error::OpenError};
+use crate::platform::{open_error::OpenError, store::Store};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
@@ -20,11 +20,11 @@ pub struct Space {
 }
 
 pub trait Disk: Debug + Send + Sync + 'static {
-    /// Takes a first look at the store in the folder. Uses a copy if opening the store could change
+    /// Inspects the store in the directory. Uses a copy if opening the store could change
     /// it. Creates an empty store if there is none and `missing` allows it.
-    fn look(&self, dir: &Path, missing: Missing) -> Result<Arc<dyn Store>, OpenError>;
+    fn inspect(&self, dir: &Path, missing: IfMissing) -> Result<Arc<dyn Store>, OpenError>;
 
-    /// Opens the store itself, after the contents seen through [`Disk::look`] have proved whole.
+    /// Opens the store itself, after the contents seen through [`Disk::inspect`] have proved whole.
     fn open(&self, dir: &Path) -> Result<Arc<dyn Store>, OpenError>;
 
     /// Returns the service that makes the writes to that store durable.
@@ -45,7 +45,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Runs blocking work where it delays no other task.
     fn block(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()>;
 
-    /// Returns the space of the disk that holds a folder. By default, a disk is never full.
+    /// Returns the space of the disk that holds a directory. By default, a disk is never full.
     fn space(&self, _dir: &Path) -> io::Result<Space> {
         Ok(Space {
             free_bytes: u64::MAX,
@@ -65,10 +65,10 @@ pub struct SnapshotEvery {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Missing {
+pub enum IfMissing {
     /// Creates a store if there is none.
     Create,
-    Refuse,
+    Fail,
 }
 
 /// Called once the writes that it waits for are durable, or can never become durable.
@@ -89,10 +89,10 @@ impl dyn Disk {
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (tell, told) = oneshot::channel();
+        let (tx, rx) = oneshot::channel();
         // Sending fails only if the caller no longer waits.
-        self.block(Box::new(move || drop(tell.send(work())))).await;
-        told.await
+        self.block(Box::new(move || drop(tx.send(work())))).await;
+        rx.await
             .unwrap_or_else(|_| Err(io::Error::other("the work on the disk was cut short")))
     }
 }
@@ -108,7 +108,7 @@ pub trait Commits: Debug + Send + Sync + 'static {
 pub trait Files: Debug + Send + Sync + 'static {
     fn make_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Returns the paths of a folder's files. Empty if the folder does not exist.
+    /// Returns the paths of a directory's files. Empty if the directory does not exist.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn FileOut>>;
@@ -120,7 +120,7 @@ pub trait Files: Debug + Send + Sync + 'static {
     /// Blocks until what was written to the file survives power loss.
     fn make_durable(&self, path: &Path) -> io::Result<()>;
 
-    /// Blocks until the names in the folder survive power loss.
+    /// Blocks until the names in the directory survive power loss.
     fn make_names_durable(&self, dir: &Path) -> io::Result<()>;
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;

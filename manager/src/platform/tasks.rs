@@ -38,7 +38,7 @@ pub(crate) fn run_as<F: Future>(
     work: F,
 ) -> impl Future<Output = F::Output> + use<F> {
     let gate = part.gate.clone();
-    Gated {
+    GatedFuture {
         gate,
         work: Box::pin(PART.scope(part, work)),
     }
@@ -48,7 +48,7 @@ pub(crate) fn run_as<F: Future>(
 pub fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> + use<F> {
     let part = current();
     let gate = part.as_ref().and_then(|part| part.gate.clone());
-    Gated {
+    GatedFuture {
         gate,
         work: Box::pin(async move {
             match part {
@@ -59,12 +59,12 @@ pub fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> + use<F> {
     }
 }
 
-struct Gated<F> {
+struct GatedFuture<F> {
     gate: Option<Arc<dyn TaskGate>>,
     work: Pin<Box<F>>,
 }
 
-impl<F: Future> Future for Gated<F> {
+impl<F: Future> Future for GatedFuture<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<F::Output> {

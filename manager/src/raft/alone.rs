@@ -2,12 +2,12 @@
 
 use futures_util::future::{BoxFuture, ready};
 
-use crate::raft::transport::{Call, Chunks, Target, Transport, TransportError};
+use crate::platform::transport::{Call, Chunks, Target, Transport, TransportError};
 
 type CallResult = Result<Vec<u8>, TransportError>;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Alone;
+pub struct SingleNodeTransport;
 
 fn nobody<'a>(target: &Target) -> BoxFuture<'a, CallResult> {
     Box::pin(ready(Err(TransportError::Unreachable(format!(
@@ -15,7 +15,7 @@ fn nobody<'a>(target: &Target) -> BoxFuture<'a, CallResult> {
     )))))
 }
 
-impl Transport for Alone {
+impl Transport for SingleNodeTransport {
     fn call<'a>(
         &'a self,
         target: &'a Target,

@@ -1,4 +1,4 @@
-//! Election timer: a voter stands for election when it has not heard from a leader for a while. The
+//! Election timer: a voter stands for election when it has had no contact with a leader for a while. The
 //! timeout is drawn anew each time.
 //!
 //! It replaces openraft's own timer, which has two weaknesses. Openraft draws its timeout once per
@@ -19,12 +19,12 @@ use crate::{
     storage::disk_space::DiskSpace,
 };
 
-/// Election timeout. Longer than openraft's leader lease, during which voters refuse every
+/// Election timeout. Longer than openraft's leader lease, during which voters reject every
 /// candidate.
-const PATIENCE: Range<Duration> = Duration::from_millis(500)..MISSED_AFTER;
+const ELECTION_TIMEOUT: Range<Duration> = Duration::from_millis(500)..MISSED_AFTER;
 /// Timeout after an election without a winner. Long enough to write votes to a slow disk.
 const AGAIN: Range<Duration> = Duration::from_millis(200)..Duration::from_millis(700);
-const _: () = assert!(LEASE.as_millis() < PATIENCE.start.as_millis());
+const _: () = assert!(LEASE.as_millis() < ELECTION_TIMEOUT.start.as_millis());
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ElectionRole {
@@ -63,15 +63,15 @@ impl Service {
         self.raft.runtime_config().elect(false);
         tokio::select! {
             () = stop.cancelled() => {}
-            // The code that runs the manager notices the end of the Raft task.
-            _ended = self.watch() => {}
+            // The code that runs the manager notices the exit of the Raft task.
+            _stopped = self.watch() => {}
         }
     }
 
     async fn watch(&self) -> Option<()> {
         let mut metrics = self.raft.metrics();
         let mut since = Instant::now();
-        let mut range = PATIENCE;
+        let mut range = ELECTION_TIMEOUT;
         loop {
             let now = part(&metrics.borrow_and_update());
             match now {
@@ -80,7 +80,7 @@ impl Service {
                         .wait_for(|now| part(now) != ElectionRole::None)
                         .await
                         .ok()?;
-                    (since, range) = (Instant::now(), PATIENCE);
+                    (since, range) = (Instant::now(), ELECTION_TIMEOUT);
                 }
                 ElectionRole::Alone => {
                     self.raft.trigger().elect().await.ok()?;
@@ -90,9 +90,9 @@ impl Service {
                         .ok()?;
                 }
                 ElectionRole::Voter => {
-                    let heard = self.contact.leader();
-                    if heard > since {
-                        (since, range) = (heard, PATIENCE);
+                    let last_seen = self.contact.leader();
+                    if last_seen > since {
+                        (since, range) = (last_seen, ELECTION_TIMEOUT);
                     }
                     let until = since + self.random.duration(range.clone());
                     sleep_until(until).await;
@@ -118,7 +118,7 @@ impl Service {
     /// Stands for election, unless the others have a leader: see [`Members::would_elect`].
     async fn stand(&self, since: Instant) -> Option<()> {
         if self.members.would_elect().await && self.is_silent(since) {
-            tracing::info!("no leader was heard of; standing for election");
+            tracing::info!("no contact with a leader; standing for election");
             self.raft.trigger().elect().await.ok()?;
         }
         Some(())

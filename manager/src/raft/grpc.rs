@@ -1,4 +1,4 @@
-//! Raft messages over gRPC: the [`Transport`] of the daemon. [`super::service`] receives them.
+//! Raft messages over gRPC: the [`Transport`] of the daemon. [`crate::api::raft`] receives them.
 //!
 //! Each node that is called has one connection for short messages and one for long messages. Both
 //! stay open. Each snapshot has a connection of its own. So heartbeats never queue behind anything
@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error as _,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -18,7 +18,7 @@ use futures_util::{Stream, future::BoxFuture, stream};
 use muster_proto::v1::{
     self, raft_client::RaftClient, snapshot_piece::Piece, whereabouts_client::WhereaboutsClient,
 };
-use muster_types::id::NodeId;
+use muster_types::{id::NodeId, lock::MutexExt};
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until, timeout},
@@ -26,40 +26,40 @@ use tokio::{
 use tonic::{Code, Status, transport::Channel};
 
 use crate::{
-    platform::connect::{self, Connect, LONG_PING_MAX, SHORT_PING_MAX},
-    raft::{
-        Peer,
+    platform::{
+        connect::{self, Connect, LONG_PING_MAX, SHORT_PING_MAX},
         transport::{
             Call, Chunks, MESSAGE_BYTES_MAX, SHORT_BYTES_MAX, Target, Transport, TransportError,
         },
     },
+    raft::Peer,
 };
 
 /// Maximum overhead that gRPC adds to a message.
-pub(super) const OVERHEAD_BYTES: usize = 1 << 10;
-/// A connection is replaced when all its calls have gone unanswered for this long. After a network
+pub(crate) const OVERHEAD_BYTES: usize = 1 << 10;
+/// A connection is replaced when all its calls have had no response for this long. After a network
 /// cut, TCP would wait for seconds before it tries again.
 const SILENCE_MAX: Duration = Duration::from_millis(600);
 /// Maximum time between two pieces of a snapshot.
 const PIECE_MAX: Duration = Duration::from_secs(10);
-/// Maximum time from the last piece to the answer. The receiver checks, reads and writes the whole
+/// Maximum time from the last piece to the response. The receiver checks, reads and writes the whole
 /// snapshot in this time.
 const INSTALL_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
 pub struct Grpc {
     connect: Arc<dyn Connect>,
-    links: Mutex<BTreeMap<(NodeId, Width), Link>>,
+    links: Mutex<BTreeMap<(NodeId, SizeClass), Link>>,
 }
 
 /// Length class of the messages on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Width {
+enum SizeClass {
     Short,
     Long,
 }
 
-impl Width {
+impl SizeClass {
     fn of(message: &[u8]) -> Self {
         if message.len() > SHORT_BYTES_MAX {
             Self::Long
@@ -74,38 +74,34 @@ struct Link {
     address: String,
     channel: Channel,
     /// Time at which the connection was created or last returned something.
-    heard: Arc<Mutex<Instant>>,
+    last_seen: Arc<Mutex<Instant>>,
 }
 
 impl Link {
-    fn heard(&self) {
-        *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    fn touch(&self) {
+        *self.last_seen.locked() = Instant::now();
     }
 
     fn silent_for(&self) -> Duration {
-        self.heard
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .elapsed()
+        self.last_seen.locked().elapsed()
     }
 }
 
-/// A call in progress. If it is dropped before its answer, its connection may be dead.
-struct Unanswered<'a> {
+/// A call in progress. If it is dropped before its response, its connection may be dead.
+struct PendingCall<'a> {
     grpc: &'a Grpc,
     target: &'a Target,
-    width: Width,
+    width: SizeClass,
     link: Link,
-    answered: AtomicBool,
+    responded: AtomicBool,
 }
 
-impl Drop for Unanswered<'_> {
+impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
-        if self.answered.load(Ordering::Relaxed) {
-            self.link.heard();
+        if self.responded.load(Ordering::Relaxed) {
+            self.link.touch();
         } else if self.link.silent_for() > SILENCE_MAX {
-            self.grpc
-                .replace((&self.target.peer, self.width), &self.link);
+            self.grpc.replace(&self.target.peer, self.width, &self.link);
         }
     }
 }
@@ -119,8 +115,8 @@ impl Grpc {
         }
     }
 
-    fn link(&self, peer: &Peer, width: Width) -> Link {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+    fn link(&self, peer: &Peer, width: SizeClass) -> Link {
+        let mut links = self.links.locked();
         match links.get(&(peer.node_id, width)) {
             Some(link) if link.address == peer.address => link.clone(),
             Some(_) | None => {
@@ -131,25 +127,25 @@ impl Grpc {
         }
     }
 
-    fn new_link(&self, peer: &Peer, width: Width) -> Link {
+    fn new_link(&self, peer: &Peer, width: SizeClass) -> Link {
         let ping_max = match width {
-            Width::Short => SHORT_PING_MAX,
-            Width::Long => LONG_PING_MAX,
+            SizeClass::Short => SHORT_PING_MAX,
+            SizeClass::Long => LONG_PING_MAX,
         };
         let channel = connect::channel(&self.connect, peer, ping_max);
         Link {
             address: peer.address.clone(),
             channel,
-            heard: Arc::new(Mutex::new(Instant::now())),
+            last_seen: Arc::new(Mutex::new(Instant::now())),
         }
     }
 
     /// Replaces a dead connection, unless another call has already replaced it.
-    fn replace(&self, (peer, width): (&Peer, Width), dead: &Link) {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+    fn replace(&self, peer: &Peer, width: SizeClass, dead: &Link) {
+        let mut links = self.links.locked();
         if links
             .get(&(peer.node_id, width))
-            .is_some_and(|link| Arc::ptr_eq(&link.heard, &dead.heard))
+            .is_some_and(|link| Arc::ptr_eq(&link.last_seen, &dead.last_seen))
         {
             links.insert((peer.node_id, width), self.new_link(peer, width));
         }
@@ -161,31 +157,31 @@ impl Grpc {
         call: Call,
         message: Vec<u8>,
     ) -> Result<Vec<u8>, TransportError> {
-        let width = Width::of(&message);
+        let width = SizeClass::of(&message);
         let link = self.link(&target.peer, width);
         let mut client = client(link.channel.clone());
-        let under_way = Unanswered {
+        let under_way = PendingCall {
             grpc: self,
             target,
             width,
             link,
-            answered: AtomicBool::new(false),
+            responded: AtomicBool::new(false),
         };
         let request = v1::RaftRequest { body: message };
-        let answer = match call {
+        let response = match call {
             Call::Append => client.append(request).await,
             Call::Vote => client.vote(request).await,
             Call::Elect => client.elect(request).await,
         };
-        let answer = answer
-            .map(|answer| answer.into_inner().body)
-            .map_err(|status| refused(&status));
-        let came_back = match &answer {
-            Ok(_) | Err(TransportError::Refused(_) | TransportError::DiskFull) => true,
+        let response = response
+            .map(|response| response.into_inner().body)
+            .map_err(|status| rejected(&status));
+        let came_back = match &response {
+            Ok(_) | Err(TransportError::Rejected(_) | TransportError::DiskFull) => true,
             Err(TransportError::Unreachable(_) | TransportError::Broken(_)) => false,
         };
-        under_way.answered.store(came_back, Ordering::Relaxed);
-        answer
+        under_way.responded.store(came_back, Ordering::Relaxed);
+        response
     }
 
     async fn send_snapshot(
@@ -198,7 +194,7 @@ impl Grpc {
         let (moved, mut progress) = watch::channel(Progress::Moving(Instant::now()));
         let sent = client.install_snapshot(pieces(offer, chunks, moved));
         tokio::select! {
-            answer = sent => answer.map(|answer| answer.into_inner().body).map_err(|status| refused(&status)),
+            response = sent => response.map(|response| response.into_inner().body).map_err(|status| rejected(&status)),
             why = stalled(&mut progress) => Err(TransportError::Broken(why)),
         }
     }
@@ -234,31 +230,33 @@ impl Transport for Grpc {
         peer: &'a Peer,
         word: v1::TellRequest,
     ) -> BoxFuture<'a, Result<(), TransportError>> {
-        let mut client = WhereaboutsClient::new(self.link(peer, Width::Short).channel);
+        let mut client = WhereaboutsClient::new(self.link(peer, SizeClass::Short).channel);
         Box::pin(async move {
-            let told = client.tell(word).await;
-            told.map(|_told| ()).map_err(|status| refused(&status))
+            let result = client.tell(word).await;
+            result
+                .map(|_response| ())
+                .map_err(|status| rejected(&status))
         })
     }
 
     fn keep(&self, nodes: &BTreeSet<NodeId>) {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.locked();
         links.retain(|(node, _), _| nodes.contains(node));
     }
 }
 
 /// Converts a status into an error of the transport. A status that was created locally, for lack of
 /// a connection, has a source. A status from the other end has none.
-fn refused(status: &Status) -> TransportError {
+fn rejected(status: &Status) -> TransportError {
     let cause = status.source().map(deepest);
     match (status.code(), cause) {
         (Code::Unavailable, Some(cause)) => TransportError::Unreachable(cause),
         (_, Some(cause)) => TransportError::Broken(cause),
-        // The host answers but does not run a manager, or no longer runs one.
+        // The host responds but does not run a manager, or no longer runs one.
         (Code::Unavailable | Code::Unimplemented, None) => {
             TransportError::Unreachable(status.message().to_owned())
         }
-        (_, None) => TransportError::Refused(status.message().to_owned()),
+        (_, None) => TransportError::Rejected(status.message().to_owned()),
     }
 }
 
@@ -279,7 +277,7 @@ enum Progress {
 }
 
 /// Streams a snapshot. The next piece is read when the connection has room for it. A read error
-/// does not end the stream, because the receiver would take the end for that of a complete
+/// does not close the stream, because the receiver would take that for the end of a complete
 /// snapshot.
 fn pieces(
     offer: Vec<u8>,
@@ -342,9 +340,9 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    struct Nobody;
+    struct NoConnector;
 
-    impl Connect for Nobody {
+    impl Connect for NoConnector {
         fn connect(&self, _peer: &Peer) -> BoxFuture<'static, io::Result<connect::Stream>> {
             Box::pin(std::future::pending())
         }
@@ -363,9 +361,9 @@ mod tests {
 
     #[tokio::test]
     async fn each_node_has_a_connection_of_its_own_for_as_long_as_it_is_called() {
-        let grpc = Grpc::new(Arc::new(Nobody));
-        let link = |number| grpc.link(&node(number).peer, Width::Short);
-        let is_same = |one: &Link, other: &Link| Arc::ptr_eq(&one.heard, &other.heard);
+        let grpc = Grpc::new(Arc::new(NoConnector));
+        let link = |number| grpc.link(&node(number).peer, SizeClass::Short);
+        let is_same = |one: &Link, other: &Link| Arc::ptr_eq(&one.last_seen, &other.last_seen);
         let (first, second) = (link(1), link(2));
         assert!(
             is_same(&first, &link(1)) && is_same(&second, &link(2)),
@@ -376,6 +374,6 @@ mod tests {
         assert!(is_same(&first, &link(1)) && !is_same(&second, &link(2)));
         let mut moved = node(1);
         moved.peer.address = "10.0.0.9:7377".to_owned();
-        assert!(!is_same(&first, &grpc.link(&moved.peer, Width::Short)));
+        assert!(!is_same(&first, &grpc.link(&moved.peer, SizeClass::Short)));
     }
 }

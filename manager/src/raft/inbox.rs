@@ -1,5 +1,5 @@
 //! Receives the Raft messages of other managers from any transport: decodes and checks them, passes
-//! them to openraft, and returns the answers. Called by the gRPC service and by the simulation.
+//! them to openraft, and returns the responses. Called by the gRPC service and by the simulation.
 //!
 //! Deliberately absent: who may send at all. The certificate of the connection decides that before
 //! a message gets here.
@@ -19,25 +19,24 @@ use tokio_util::task::TaskTracker;
 
 use crate::{
     ca::PeerIdentity,
-    platform::tasks,
+    platform::{tasks, transport::Call},
     raft::{
         LEASE, Raft, SnapshotMeta,
         last_contact::LastContact,
         leadership::QuorumContact,
         peer_authorization::PeerAuthorization,
-        transport::Call,
         wire::{
             self, Append, Appended, Ballot, Candidacy, Envelope, HandOver, MessageError, Offer,
-            PreVoteAnswer, Reply, VoteGiven, WireError,
+            PreVoteResponse, Reply, VoteGiven, WireError,
         },
     },
     storage::{
         disk_space::DiskSpace,
-        snapshots::{Incoming, Snapshots},
+        snapshots::{IncomingSnapshot, Snapshots},
     },
 };
 
-/// The term whose leader has asked this manager to take over. Zero if none has.
+/// The term whose leader has requested that this manager take over. Zero if none has.
 pub(crate) type Invited = Arc<AtomicU64>;
 
 #[derive(Clone)]
@@ -49,7 +48,7 @@ pub struct Inbox {
     pub(crate) quorum_contact: QuorumContact,
     pub(crate) invited: Invited,
     pub(crate) disk_space: DiskSpace,
-    pub(crate) installing: Installing,
+    pub(crate) installing: SnapshotInstalls,
 }
 
 impl std::fmt::Debug for Inbox {
@@ -60,14 +59,14 @@ impl std::fmt::Debug for Inbox {
     }
 }
 
-/// Reasons for not answering a message.
+/// Reasons for not responding to a message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InboxError {
     #[error(transparent)]
     Unreadable(#[from] WireError),
     #[error(transparent)]
-    Refused(#[from] MessageError),
-    #[error("the manager that asks this one to take over is not its leader")]
+    Rejected(#[from] MessageError),
+    #[error("the manager that requests this one to take over is not its leader")]
     NotLeader,
     #[error("this manager has stopped")]
     Stopped,
@@ -80,7 +79,7 @@ pub enum InboxError {
 }
 
 impl Inbox {
-    /// Answers one message. `sender` is the sender's identity if the connection has proved it.
+    /// Handles one message. `sender` is the sender's identity if the connection has proved it.
     pub async fn take(
         &self,
         call: Call,
@@ -90,7 +89,7 @@ impl Inbox {
         match call {
             Call::Append => match self.judge(wire::decode_append(message)?, sender) {
                 Ok(Envelope { body, .. }) => self.append(body).await,
-                Err(refusal) => refused(refusal),
+                Err(rejection) => rejected(rejection),
             },
             Call::Vote => match self.open::<Ballot>(message, sender)? {
                 Ok(Envelope {
@@ -102,27 +101,27 @@ impl Inbox {
                     ..
                 }) => given(self.pre_vote()),
                 Ok(Envelope { body, .. }) => given(self.vote(body).await?),
-                Err(refusal) => refused(refusal),
+                Err(rejection) => rejected(rejection),
             },
             Call::Elect => match self.open::<HandOver>(message, sender)? {
                 Ok(Envelope { from, body, .. }) => given(self.take_over(from, body).await?),
-                Err(refusal) => refused(refusal),
+                Err(rejection) => rejected(rejection),
             },
         }
     }
 
-    /// Accepts an offered snapshot. Its chunks go into the returned [`Receiving`].
+    /// Accepts an offered snapshot. Its chunks go into the returned [`SnapshotReceiver`].
     pub fn receive_snapshot(
         &self,
         offer: &[u8],
         sender: Option<PeerIdentity>,
-    ) -> Result<Receiving, InboxError> {
+    ) -> Result<SnapshotReceiver, InboxError> {
         let Envelope { body, .. } = self.open::<Offer>(offer, sender)??;
         self.contact.led(*body.vote.leader_id());
         if self.disk_space.is_full() || self.snapshots.require_space(body.bytes).is_err() {
             return Err(InboxError::DiskFull);
         }
-        Ok(Receiving {
+        Ok(SnapshotReceiver {
             inbox: self.clone(),
             offer: body,
             file: self.snapshots.receive(),
@@ -148,40 +147,40 @@ impl Inbox {
     }
 
     /// Appends entries. Without disk space, this manager still follows the leader but writes
-    /// nothing, and answers [`Reply::DiskFull`]. Openraft's own answer would be a success, because it
-    /// cannot tell an append whose entries were removed from one that had none.
+    /// nothing, and returns [`Reply::DiskFull`]. Openraft's own response would be a success, because it
+    /// cannot distinguish an append whose entries were removed from one that had none.
     async fn append(&self, mut append: Append) -> Result<Vec<u8>, InboxError> {
         // Recorded here and not by openraft, which may be waiting for the disk.
         self.contact.led(*append.vote.leader_id());
         let term = self.raft.metrics().borrow().current_term;
         if append.vote.leader_id().term >= term {
-            self.contact.heard_leader();
+            self.contact.record_leader();
         }
         let drops_entries = !append.entries.is_empty() && self.disk_space.is_full();
         if drops_entries {
             append.entries.clear();
         }
-        match answer(self.raft.append_entries(append).await)? {
+        match from_raft(self.raft.append_entries(append).await)? {
             Appended::Success | Appended::PartialSuccess(_) if drops_entries => {
                 Ok(wire::encode(&Reply::<()>::DiskFull)?)
             }
-            answer => given(answer),
+            response => given(response),
         }
     }
 
-    /// Answers a pre-vote. A leader that others follow does not miss a leader, and neither does a
-    /// member that has heard from one within [`LEASE`].
-    fn pre_vote(&self) -> PreVoteAnswer {
+    /// Handles a pre-vote. A leader that others follow does not miss a leader, and neither does a
+    /// member that has had contact with one within [`LEASE`].
+    fn pre_vote(&self) -> PreVoteResponse {
         let misses_leader =
             !self.quorum_contact.is_fresh(LEASE) && self.contact.leader().elapsed() > LEASE;
-        PreVoteAnswer { misses_leader }
+        PreVoteResponse { misses_leader }
     }
 
-    /// Answers a vote request. Openraft refuses every candidate during the leader lease. If the
+    /// Handles a vote request. Openraft rejects every candidate during the leader lease. If the
     /// leader itself has handed over, openraft first learns the candidate's term from an empty
     /// snapshot, as it would from an earlier message of the candidate.
     async fn vote(&self, ballot: Ballot) -> Result<VoteGiven, InboxError> {
-        let Ballot { asked, why } = ballot;
+        let Ballot { vote_request, why } = ballot;
         let (term, stands) = {
             let metrics = self.raft.metrics();
             let now = metrics.borrow();
@@ -189,32 +188,35 @@ impl Inbox {
         };
         match why {
             Candidacy::HandedOver { term: handed }
-                if stands && handed == term && asked.vote.leader_id().term > term =>
+                if stands && handed == term && vote_request.vote.leader_id().term > term =>
             {
                 let nothing = Snapshot {
                     meta: SnapshotMeta::default(),
                     snapshot: Box::new(self.snapshots.begin_receiving()),
                 };
-                let told = self.raft.install_full_snapshot(asked.vote, nothing).await;
-                told.map_err(|_fatal| InboxError::Stopped)?;
+                let result = self
+                    .raft
+                    .install_full_snapshot(vote_request.vote, nothing)
+                    .await;
+                result.map_err(|_fatal| InboxError::Stopped)?;
             }
             Candidacy::HandedOver { .. } | Candidacy::Silence | Candidacy::PreVote => {}
         }
-        let given = answer(self.raft.vote(asked).await)?;
+        let given = from_raft(self.raft.vote(vote_request).await)?;
         if given.vote_granted {
             // Gives the candidate time to begin its leadership.
-            self.contact.heard_leader();
+            self.contact.record_leader();
         }
         Ok(given)
     }
 
     /// Stands for election at the leader's request. Only the leader of this manager's own term may
-    /// ask, because an election briefly interrupts every manager.
-    async fn take_over(&self, from: u64, asked: HandOver) -> Result<(), InboxError> {
+    /// request it, because an election briefly interrupts every manager.
+    async fn take_over(&self, from: u64, request: HandOver) -> Result<(), InboxError> {
         let led = {
             let metrics = self.raft.metrics();
             let now = metrics.borrow();
-            now.current_term == asked.term
+            now.current_term == request.term
                 && now.current_leader == Some(from)
                 && now.state == ServerState::Follower
         };
@@ -224,8 +226,8 @@ impl Inbox {
         if self.disk_space.is_full() {
             return Err(InboxError::DiskFull);
         }
-        self.invited.store(asked.term, Ordering::Relaxed);
-        self.contact.heard_leader();
+        self.invited.store(request.term, Ordering::Relaxed);
+        self.contact.record_leader();
         self.raft
             .trigger()
             .elect()
@@ -234,16 +236,16 @@ impl Inbox {
     }
 }
 
-fn given<A: Serialize>(answer: A) -> Result<Vec<u8>, InboxError> {
-    Ok(wire::encode(&Reply::Given(answer))?)
+fn given<A: Serialize>(response: A) -> Result<Vec<u8>, InboxError> {
+    Ok(wire::encode(&Reply::Given(response))?)
 }
 
-fn refused(refusal: MessageError) -> Result<Vec<u8>, InboxError> {
-    tracing::debug!(%refusal, "a message from another manager was refused");
-    Ok(wire::encode(&Reply::<()>::Refused(refusal))?)
+fn rejected(rejection: MessageError) -> Result<Vec<u8>, InboxError> {
+    tracing::debug!(%rejection, "a message from another manager was rejected");
+    Ok(wire::encode(&Reply::<()>::Rejected(rejection))?)
 }
 
-fn answer<A>(given: Result<A, RaftError<u64>>) -> Result<A, InboxError> {
+fn from_raft<A>(given: Result<A, RaftError<u64>>) -> Result<A, InboxError> {
     match given {
         Ok(given) => Ok(given),
         Err(RaftError::Fatal(_)) => Err(InboxError::Stopped),
@@ -251,15 +253,15 @@ fn answer<A>(given: Result<A, RaftError<u64>>) -> Result<A, InboxError> {
     }
 }
 
-/// An incoming snapshot. Leaves nothing behind if it is dropped before [`Receiving::finish`].
+/// An incoming snapshot. Leaves nothing behind if it is dropped before [`SnapshotReceiver::finish`].
 #[derive(Debug)]
-pub struct Receiving {
+pub struct SnapshotReceiver {
     inbox: Inbox,
     offer: Offer,
-    file: Incoming,
+    file: IncomingSnapshot,
 }
 
-impl Receiving {
+impl SnapshotReceiver {
     pub async fn write(&mut self, chunk: Vec<u8>) -> Result<(), InboxError> {
         self.file
             .write(chunk)
@@ -268,8 +270,8 @@ impl Receiving {
     }
 
     /// Installs the snapshot if it is newer than what this manager has. Must be called after all
-    /// chunks are written. An installation that has begun runs to its end even if no caller waits
-    /// for the answer any longer, because a sender gives up whenever the leader changes.
+    /// chunks are written. An installation that has begun runs to completion even if no caller waits
+    /// for the response any longer, because a sender gives up whenever the leader changes.
     pub async fn finish(self) -> Result<Vec<u8>, InboxError> {
         let installing = self.inbox.installing.tasks.clone();
         let installed = installing.spawn(tasks::inherit(self.install()));
@@ -318,13 +320,13 @@ impl Receiving {
 
 /// Installations in progress, one at a time.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Installing {
+pub(crate) struct SnapshotInstalls {
     one: Arc<Mutex<()>>,
     tasks: TaskTracker,
 }
 
-impl Installing {
-    /// Waits for the installations that have begun. Must be called after Raft has ended.
+impl SnapshotInstalls {
+    /// Waits for the installations that have begun. Must be called after Raft has stopped.
     pub(crate) async fn close(&self) {
         self.tasks.close();
         self.tasks.wait().await;

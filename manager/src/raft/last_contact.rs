@@ -1,14 +1,15 @@
-//! Records when members were last heard from: followers record their leader, the leader records
+//! Records when members were last seen: followers record their leader, the leader records
 //! everyone else. The times are taken where messages pass. So a slow local disk is not mistaken for
 //! the silence of another manager, and a leader whose own disk hangs still notices the silence of
 //! others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
+use muster_types::lock::MutexExt;
 use tokio::{sync::Notify, time::Instant};
 
 /// An openraft term and the leader in it.
@@ -19,35 +20,37 @@ pub(crate) struct LastContact(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    times: Mutex<Times>,
+    times: Mutex<ContactTimes>,
     noted: Notify,
 }
 
 #[derive(Debug)]
-struct Times {
+struct ContactTimes {
     leader: Instant,
-    answers: BTreeMap<u64, Instant>,
-    followed: BTreeMap<u64, Followed>,
+    responses: BTreeMap<u64, Instant>,
+    followed: BTreeMap<u64, FollowerAck>,
     latest: Option<LeaderId>,
+    full_disks: BTreeSet<u64>,
 }
 
-/// A member's last answer as a follower.
+/// A member's last response as a follower.
 #[derive(Clone, Copy, Debug)]
-struct Followed {
+struct FollowerAck {
     leader_id: LeaderId,
-    /// Send time of the answered message. The arrival time of the answer says less, because the
-    /// answer may have been in transit for a long time.
+    /// Send time of the acknowledged message. The arrival time of the response says less, because the
+    /// response may have been in transit for a long time.
     sent: Instant,
 }
 
 impl LastContact {
     pub(crate) fn new() -> Self {
-        let (answers, followed) = (BTreeMap::new(), BTreeMap::new());
-        let times = Mutex::new(Times {
+        let (responses, followed) = (BTreeMap::new(), BTreeMap::new());
+        let times = Mutex::new(ContactTimes {
             leader: Instant::now(),
-            answers,
+            responses,
             followed,
             latest: None,
+            full_disks: BTreeSet::new(),
         });
         Self(Arc::new(Inner {
             times,
@@ -55,11 +58,11 @@ impl LastContact {
         }))
     }
 
-    fn times(&self) -> MutexGuard<'_, Times> {
-        self.0.times.lock().unwrap_or_else(PoisonError::into_inner)
+    fn times(&self) -> MutexGuard<'_, ContactTimes> {
+        self.0.times.locked()
     }
 
-    pub(crate) fn heard_leader(&self) {
+    pub(crate) fn record_leader(&self) {
         self.times().leader = Instant::now();
     }
 
@@ -67,31 +70,31 @@ impl LastContact {
         self.times().leader
     }
 
-    /// Records an answer of a member.
-    pub(crate) fn answered(&self, raft_id: u64) {
-        self.times().answers.insert(raft_id, Instant::now());
+    /// Records a response of a member.
+    pub(crate) fn responded(&self, raft_id: u64) {
+        self.times().responses.insert(raft_id, Instant::now());
     }
 
-    /// Returns the time since the last answer of each member that has ever answered.
-    pub(crate) fn answers(&self) -> BTreeMap<u64, Duration> {
+    /// Returns the time since the last response of each member that has ever responded.
+    pub(crate) fn responses(&self) -> BTreeMap<u64, Duration> {
         self.times()
-            .answers
+            .responses
             .iter()
             .map(|(id, at)| (*id, at.elapsed()))
             .collect()
     }
 
-    /// Records that a member follows this leader, according to its answer to a message sent at
+    /// Records that a member follows this leader, according to its response to a message sent at
     /// `sent`.
     pub(crate) fn follows(&self, raft_id: u64, leader_id: LeaderId, sent: Instant) {
         let mut times = self.times();
         let held = times
             .followed
             .entry(raft_id)
-            .or_insert(Followed { leader_id, sent });
+            .or_insert(FollowerAck { leader_id, sent });
         let first = held.leader_id != leader_id || held.sent == sent;
         if leader_id > held.leader_id {
-            *held = Followed { leader_id, sent };
+            *held = FollowerAck { leader_id, sent };
         } else if leader_id == held.leader_id {
             held.sent = held.sent.max(sent);
         }
@@ -99,6 +102,20 @@ impl LastContact {
         if first {
             self.0.noted.notify_one();
         }
+    }
+
+    /// Records whether a member lacked the disk space for the entries that it was sent.
+    pub(crate) fn set_disk_full(&self, raft_id: u64, is_full: bool) {
+        let full_disks = &mut self.times().full_disks;
+        if is_full {
+            full_disks.insert(raft_id);
+        } else {
+            full_disks.remove(&raft_id);
+        }
+    }
+
+    pub(crate) fn full_disks(&self) -> BTreeSet<u64> {
+        self.times().full_disks.clone()
     }
 
     /// Records a leader that leads or has led.
@@ -118,9 +135,9 @@ impl LastContact {
     }
 
     /// Returns the latest time since which a majority backs this leader: in each of the sets, a
-    /// majority has answered a message sent then or later as followers of this leader. No later
+    /// majority has acknowledged a message sent then or later as followers of this leader. No later
     /// leader can have been elected before that time, because one of its voters would belong to
-    /// this majority. Returns None if such a majority has not answered yet.
+    /// this majority. Returns None if such a majority has not responded yet.
     pub(crate) fn quorum_contact(
         &self,
         me: u64,
@@ -142,8 +159,8 @@ impl LastContact {
         sets.iter().map(of_set).min().flatten()
     }
 
-    /// Waits until a member follows a leader for the first time, or until a later leader is heard
-    /// of. Cancel-safe. Supports a single waiter.
+    /// Waits until a member follows a leader for the first time, or until a later leader becomes
+    /// known. Cancel-safe. Supports a single waiter.
     pub(crate) async fn noted(&self) {
         self.0.noted.notified().await;
     }
@@ -163,7 +180,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_is_backed_since_a_majority_was_asked_and_not_since_it_answered() {
+    async fn a_leader_is_backed_from_the_request_time_not_the_response_time() {
         let contact = LastContact::new();
         let sets = [set([1, 2, 3])];
         assert_eq!(
@@ -182,7 +199,7 @@ mod tests {
         assert_eq!(
             contact.quorum_contact(1, LEADER, &sets),
             Some(later),
-            "an answer that was overtaken takes nothing back"
+            "a response that was overtaken takes nothing back"
         );
     }
 

@@ -20,16 +20,16 @@ use crate::raft::{
 };
 
 /// Maximum delay until [`Service`] has published a change that openraft already knows.
-const TOLD_AFTER: Duration = Duration::from_millis(5);
+const REPORT_AFTER: Duration = Duration::from_millis(5);
 
-/// A leader without answers from a majority for this long has been replaced, or cannot change
+/// A leader without responses from a majority for this long has been replaced, or cannot change
 /// anything.
 const ALONE_MAX: Duration = Duration::from_secs(2);
 /// A leader that was silent for this long is considered lost. By then, every manager that can stand
 /// for election does so.
 pub(crate) const MISSED_AFTER: Duration = Duration::from_millis(900);
 /// Interval between checks while no event arrives.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Leadership {
@@ -101,11 +101,11 @@ fn quorum_contact(metrics: &Metrics, contact: &LastContact) -> Option<Instant> {
 pub(crate) struct QuorumContact {
     metrics: watch::Receiver<Metrics>,
     contact: LastContact,
-    told: watch::Receiver<Option<Instant>>,
+    reported: watch::Receiver<Option<Instant>>,
 }
 
 impl QuorumContact {
-    /// Returns true if a majority has answered a message that was sent no longer than `within` ago.
+    /// Returns true if a majority has acknowledged a message that was sent no longer than `within` ago.
     pub(crate) fn is_fresh(&self, within: Duration) -> bool {
         latest_contact(&self.metrics.borrow(), &self.contact)
             .is_some_and(|at| at.elapsed() <= within)
@@ -130,7 +130,12 @@ impl QuorumContact {
         if behind(latest_contact(&self.metrics.borrow(), &self.contact)) {
             return;
         }
-        if self.told.wait_for(|told| behind(*told)).await.is_err() {
+        if self
+            .reported
+            .wait_for(|reported| behind(*reported))
+            .await
+            .is_err()
+        {
             // The manager is stopping.
             std::future::pending().await
         }
@@ -143,7 +148,7 @@ fn latest_contact(metrics: &Metrics, contact: &LastContact) -> Option<Instant> {
         .flatten()
 }
 
-/// Handles openraft's answer that this manager does not lead. Returns when openraft may be asked
+/// Handles openraft's response that this manager does not lead. Returns when openraft may be called
 /// again.
 pub(crate) async fn elsewhere(
     leadership: &mut watch::Receiver<Leadership>,
@@ -151,7 +156,7 @@ pub(crate) async fn elsewhere(
     deadline: Instant,
 ) -> Result<(), ProposeError> {
     match leader {
-        // Openraft names the last leader for as long as it hears of no other.
+        // Openraft names the last leader for as long as it knows of no other.
         Some(leader) if leadership.borrow().is_known() => Err(ProposeError::NotLeader {
             leader: leader.address,
         }),
@@ -159,13 +164,13 @@ pub(crate) async fn elsewhere(
     }
 }
 
-/// Waits for a leader after openraft has answered that there is none. A leader that was published
-/// before that answer does not count.
+/// Waits for a leader after openraft has reported that there is none. A leader that was published
+/// before that response does not count.
 async fn await_leader(
     leadership: &mut watch::Receiver<Leadership>,
     deadline: Instant,
 ) -> Result<(), ProposeError> {
-    sleep_until(deadline.min(Instant::now() + TOLD_AFTER)).await;
+    sleep_until(deadline.min(Instant::now() + REPORT_AFTER)).await;
     let known = timeout_at(deadline, leadership.wait_for(Leadership::is_known))
         .await
         .map(|known| known.map(drop));
@@ -178,7 +183,7 @@ async fn await_leader(
     }
 }
 
-/// Publishes the leadership until told to stop, or until Raft ends.
+/// Publishes the leadership until shutdown, or until Raft stops.
 pub(crate) struct Service {
     raft: Raft,
     contact: LastContact,
@@ -190,12 +195,12 @@ pub(crate) fn new(
     raft: Raft,
     contact: LastContact,
 ) -> (Service, watch::Receiver<Leadership>, QuorumContact) {
-    let ((leadership, led), (quorum_contact, told)) =
+    let ((leadership, led), (quorum_contact, reported)) =
         (watch::channel(Leadership::default()), watch::channel(None));
     let confirmed = QuorumContact {
         metrics: raft.metrics(),
         contact: contact.clone(),
-        told,
+        reported,
     };
     (
         Service {
@@ -212,20 +217,20 @@ pub(crate) fn new(
 impl Service {
     pub(crate) async fn run(self, stop: CancellationToken) {
         let mut metrics = self.raft.metrics();
-        let mut looks = interval(LOOK);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = interval(POLL_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            self.tell(&metrics.borrow_and_update());
+            self.publish(&metrics.borrow_and_update());
             tokio::select! {
                 () = stop.cancelled() => return,
                 changed = metrics.changed() => if changed.is_err() { return },
                 () = self.contact.noted() => {}
-                _ = looks.tick() => {}
+                _ = ticks.tick() => {}
             }
         }
     }
 
-    fn tell(&self, metrics: &Metrics) {
+    fn publish(&self, metrics: &Metrics) {
         let (now, confirmed) = (
             Leadership::of(metrics, &self.contact),
             latest_contact(metrics, &self.contact),
@@ -262,18 +267,18 @@ mod tests {
             membership_config: StoredMembership::new(None, group).into(),
             ..Metrics::new_initial(1)
         };
-        let (told, now) = watch::channel(metrics);
+        let (reported, now) = watch::channel(metrics);
         let quorum_contact = QuorumContact {
             metrics: now,
             contact: contact.clone(),
-            told: watch::channel(None).1,
+            reported: watch::channel(None).1,
         };
         contact.follows(2, *vote.leader_id(), Instant::now());
         assert!(
             quorum_contact.is_fresh(LEASE) && !quorum_contact.has_caught_up(LEASE),
             "what it applied last is of another leader"
         );
-        told.send_modify(|now| now.last_applied = Some(log_id(4, 1, 9)));
+        reported.send_modify(|now| now.last_applied = Some(log_id(4, 1, 9)));
         assert!(quorum_contact.has_caught_up(LEASE));
         tokio::time::advance(LEASE + Duration::from_millis(1)).await;
         assert!(

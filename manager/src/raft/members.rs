@@ -19,22 +19,24 @@ use openraft::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::raft::{
-    Metrics, Peer, Raft, VOTE_MAX,
-    network::Network,
-    transport::{Call, Target, TransportError},
-    wire::{Ballot, Candidacy, HandOver, PreVoteAnswer, VoteAsked},
+use crate::{
+    platform::transport::{Call, Target, TransportError},
+    raft::{
+        Metrics, Peer, Raft, VOTE_MAX,
+        network::Network,
+        wire::{Ballot, Candidacy, HandOver, PreVoteResponse, RaftVoteRequest},
+    },
 };
 
-/// A member that has answered within this time is reachable. Equals several heartbeats.
+/// A member that has responded within this time is reachable. Equals several heartbeats.
 pub const REACHABLE: Duration = Duration::from_millis(1_500);
 
-/// A manager that has not answered within this time is away. A connection attempt takes at most
+/// A manager that has not responded within this time is away. A connection attempt takes at most
 /// half of it.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
 
-/// Interval between checks for new answers. A fraction of a heartbeat.
-const ANSWER_POLL: Duration = Duration::from_millis(20);
+/// Interval between checks for new responses. A fraction of a heartbeat.
+const RESPONSE_POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone)]
 pub struct Members {
@@ -65,7 +67,7 @@ pub struct Group {
     /// Index up to which each member's log is known to match the leader's. Empty on a manager that
     /// does not lead.
     pub matched: BTreeMap<u64, u64>,
-    /// Time since the last answer of each member. Meaningful only on the leader.
+    /// Time since the last response of each member. Meaningful only on the leader.
     pub silence: BTreeMap<u64, Duration>,
     /// Index of the last entry in this manager's own log.
     pub last: u64,
@@ -73,7 +75,7 @@ pub struct Group {
 
 impl Group {
     #[must_use]
-    pub fn is_heard(&self, raft_id: u64, leader: u64) -> bool {
+    pub fn is_reachable(&self, raft_id: u64, leader: u64) -> bool {
         raft_id == leader
             || self
                 .silence
@@ -84,7 +86,7 @@ impl Group {
     /// Returns whether a member is reachable and lacks at most `lag_max` entries.
     #[must_use]
     pub fn is_current(&self, raft_id: u64, leader: u64, lag_max: u64) -> bool {
-        self.is_heard(raft_id, leader)
+        self.is_reachable(raft_id, leader)
             && self
                 .matched
                 .get(&raft_id)
@@ -102,8 +104,8 @@ pub enum MembersError {
     Stopped,
     #[error("the chosen successor did not take over: {0}")]
     NotTaken(TransportError),
-    #[error("the change of the managers was refused: {0}")]
-    Refused(String),
+    #[error("the change of the managers was rejected: {0}")]
+    Rejected(String),
 }
 
 impl Members {
@@ -127,24 +129,30 @@ impl Members {
         self.group(&self.raft.metrics().borrow())
     }
 
+    /// Returns the members that rejected this leader's last entries for lack of disk space.
+    #[must_use]
+    pub fn full_disks(&self) -> BTreeSet<u64> {
+        self.network.contact.full_disks()
+    }
+
     /// Returns once `holds` accepts the group. Waits for ever if it never does.
     pub async fn until(&self, holds: impl Fn(&Group) -> bool) {
         let mut metrics = self.raft.metrics();
         while !holds(&self.group(&metrics.borrow_and_update())) {
             if metrics.changed().await.is_err() {
-                // Raft has ended, and the group with it.
+                // Raft has stopped, and the group with it.
                 return std::future::pending().await;
             }
         }
     }
 
-    /// Returns the group, in which only members that have answered since the call count as
+    /// Returns the group, in which only members that have responded since the call count as
     /// reachable. Heartbeats are sent all the time, so the call takes at most as long as it takes
     /// to miss a member ([`REACHABLE`]).
-    pub async fn who_answers(&self) -> Group {
-        let asked = Instant::now();
+    pub async fn probe_group(&self) -> Group {
+        let started = Instant::now();
         loop {
-            let (mut group, waited) = (self.now(), asked.elapsed());
+            let (mut group, waited) = (self.now(), started.elapsed());
             let missed = |id: &u64| {
                 group
                     .silence
@@ -154,18 +162,18 @@ impl Members {
             let due = group
                 .voters
                 .iter()
-                .any(|id| group.is_heard(*id, self.me()) && *id != self.me() && missed(id));
+                .any(|id| group.is_reachable(*id, self.me()) && *id != self.me() && missed(id));
             if !due || waited >= REACHABLE {
                 group.silence.retain(|_, silence| *silence <= waited);
                 return group;
             }
-            sleep(ANSWER_POLL).await;
+            sleep(RESPONSE_POLL).await;
         }
     }
 
     pub(crate) async fn led_by_another(&self) {
         let mut metrics = self.raft.metrics();
-        // The end of Raft ends this leader, too.
+        // When Raft stops, this leader stops, too.
         let _ = metrics
             .wait_for(|now| now.current_leader.is_some_and(|leader| leader != now.id))
             .await;
@@ -186,7 +194,7 @@ impl Members {
             changing: sets.len() > 1 || !committed,
             uncommitted: !committed,
             joint: sets.last().filter(|_| sets.len() > 1).cloned(),
-            silence: self.network.contact.answers(),
+            silence: self.network.contact.responses(),
             matched: replication
                 .map(|all| {
                     all.iter()
@@ -221,7 +229,7 @@ impl Members {
             .await
     }
 
-    /// Asks a voter to stand for election immediately. The voter accepts if it knows of no newer
+    /// Requests that a voter stand for election immediately. The voter accepts if it knows of no newer
     /// leader, as is the case for a voter that is up to date. Returns when the voter has accepted,
     /// not when it leads.
     pub async fn hand_over(&self, raft_id: u64) -> Result<(), MembersError> {
@@ -237,7 +245,7 @@ impl Members {
                 return Err(MembersError::NotLeader);
             }
             let Some(peer) = peer else {
-                return Err(MembersError::Refused(format!(
+                return Err(MembersError::Rejected(format!(
                     "there is no manager {raft_id}"
                 )));
             };
@@ -249,10 +257,10 @@ impl Members {
         word.await.map_err(MembersError::NotTaken)
     }
 
-    /// Pre-vote: returns whether enough other voters to elect this manager have not heard from a
+    /// Pre-vote: returns whether enough other voters to elect this manager have lost contact with a
     /// leader lately either. Without this question, a manager that was cut off alone would come
-    /// back with a higher term and end the term of a leader that all others follow. A voter that
-    /// refuses the question would also refuse its vote, for example because this manager's
+    /// back with a higher term and cut short the term of a leader that all others follow. A voter that
+    /// rejects the question would also reject its vote, for example because this manager's
     /// certificate has expired.
     pub(crate) async fn would_elect(&self) -> bool {
         let sets = self
@@ -263,7 +271,7 @@ impl Members {
             .membership()
             .get_joint_config()
             .clone();
-        let mut answers = self.pre_vote();
+        let mut responses = self.pre_vote();
         let mut willing = BTreeSet::from([self.me()]);
         let is_enough = |willing: &BTreeSet<u64>| {
             sets.iter()
@@ -271,16 +279,16 @@ impl Members {
         };
         let counted = async {
             while !is_enough(&willing) {
-                match answers.next().await {
+                match responses.next().await {
                     Some((
                         target,
-                        Ok(PreVoteAnswer {
+                        Ok(PreVoteResponse {
                             misses_leader: true,
                         }),
                     )) => _ = willing.insert(target.raft_id),
                     Some((
                         _,
-                        Ok(PreVoteAnswer {
+                        Ok(PreVoteResponse {
                             misses_leader: false,
                         })
                         | Err(_),
@@ -293,39 +301,39 @@ impl Members {
         timeout(VOTE_MAX, counted).await.unwrap_or(false)
     }
 
-    /// Returns the number of voters, and the other voters that do not answer this manager.
+    /// Returns the number of voters, and the other voters that do not respond to this manager.
     pub(crate) async fn silent(&self) -> (usize, Vec<Peer>) {
         let group = self.now();
         let others = group.voters.iter().filter(|id| **id != self.me());
         let mut silent: BTreeMap<u64, Peer> = others
             .filter_map(|id| Some((*id, group.peers.get(id)?.clone())))
             .collect();
-        let mut answers = self.pre_vote();
-        let heard = async {
-            while let Some((target, answer)) = answers.next().await {
-                match answer {
-                    Ok(PreVoteAnswer { .. })
-                    | Err(TransportError::Refused(_) | TransportError::DiskFull) => {
+        let mut responses = self.pre_vote();
+        let collecting = async {
+            while let Some((target, response)) = responses.next().await {
+                match response {
+                    Ok(PreVoteResponse { .. })
+                    | Err(TransportError::Rejected(_) | TransportError::DiskFull) => {
                         silent.remove(&target.raft_id);
                     }
                     Err(TransportError::Unreachable(_) | TransportError::Broken(_)) => {}
                 }
             }
         };
-        // Managers that have not answered in time stay in the list.
-        let _ = timeout(SILENT_AFTER, heard).await;
+        // Managers that have not responded in time stay in the list.
+        let _ = timeout(SILENT_AFTER, collecting).await;
         (group.voters.len(), silent.into_values().collect())
     }
 
     /// Sends a pre-vote to each other voter: does it miss the leader, too?
     fn pre_vote(
         &self,
-    ) -> FuturesUnordered<impl Future<Output = (Target, Result<PreVoteAnswer, TransportError>)>>
+    ) -> FuturesUnordered<impl Future<Output = (Target, Result<PreVoteResponse, TransportError>)>>
     {
         let metrics = self.raft.metrics();
         let now = metrics.borrow();
         let membership = now.membership_config.membership();
-        let asked = VoteAsked {
+        let vote_request = RaftVoteRequest {
             vote: now.vote,
             last_log_id: None,
         };
@@ -340,13 +348,13 @@ impl Members {
             let (network, ballot) = (
                 self.network.clone(),
                 Ballot {
-                    asked: asked.clone(),
+                    vote_request: vote_request.clone(),
                     why: Candidacy::PreVote,
                 },
             );
             async move {
-                let answer = network.call(&target, Call::Vote, ballot).await;
-                (target, answer)
+                let response = network.call(&target, Call::Vote, ballot).await;
+                (target, response)
             }
         });
         calls.collect()
@@ -371,10 +379,10 @@ impl Members {
         self.network.tell(peer).await;
     }
 
-    /// Tells a node the addresses of the managers.
-    pub(crate) async fn tell_manager_addresses(&self, peer: &Peer, word: v1::TellRequest) {
+    /// Sends a node the addresses of the managers.
+    pub(crate) async fn send_manager_addresses(&self, peer: &Peer, word: v1::TellRequest) {
         if let Err(why) = self.network.transport.tell(peer, word).await {
-            tracing::trace!(%peer, %why, "could not tell a node where the managers are");
+            tracing::trace!(%peer, %why, "could not send the managers' addresses to a node");
         }
     }
 
@@ -388,7 +396,7 @@ impl Members {
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(why))) => {
                 Err(match why {
                     openraft::error::ChangeMembershipError::InProgress(_) => MembersError::Changing,
-                    why => MembersError::Refused(why.to_string()),
+                    why => MembersError::Rejected(why.to_string()),
                 })
             }
         }

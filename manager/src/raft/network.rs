@@ -21,16 +21,18 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    platform::tasks,
+    platform::{
+        tasks,
+        transport::{Call, Target, Transport, TransportError},
+    },
     raft::{
         HEARTBEAT, LogId, Peer, TypeConfig, Vote,
         inbox::Invited,
         last_contact::LastContact,
         peer_authorization::PeerAuthorization,
-        transport::{Call, Target, Transport, TransportError},
         wire::{
-            self, Append, Appended, Ballot, Candidacy, Offer, Reply, SnapshotTaken, VoteAsked,
-            VoteGiven, WireError,
+            self, Append, Appended, Ballot, Candidacy, Offer, RaftVoteRequest, Reply,
+            SnapshotTaken, VoteGiven, WireError,
         },
     },
     storage::snapshots::Snapshots,
@@ -41,19 +43,19 @@ pub(crate) const NOBODY: u64 = 0;
 
 type RpcError = RPCError<u64, Peer, RaftError<u64>>;
 
-/// Pause between two attempts to reach an unreachable member. As long as a heartbeat interval, so
-/// that a member that is back hears from its leader before it calls an election.
-const PAUSE: Duration = Duration::from_millis(100);
-/// Maximum time to wait for the answer to a heartbeat that is sent alongside a longer message. The
+/// Delay between two attempts to reach an unreachable member. As long as a heartbeat interval so
+/// that a member that is back is reached by its leader before it calls an election.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Maximum time to wait for the response to a heartbeat that is sent alongside a longer message. The
 /// next heartbeat may get through sooner.
 const BEAT_MAX: Duration = Duration::from_millis(500);
-/// A member that answers heartbeats again after a silence of this length was cut off. Longer than
+/// A member that acknowledges heartbeats again after a silence of this length was cut off. Longer than
 /// the loss of two heartbeats in a row.
 const CUT_AFTER: Duration = Duration::from_millis(1_200);
 
-/// Reasons for the end of the heartbeats alongside a longer message.
+/// Reasons for stopping the heartbeats alongside a longer message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Beaten {
+enum HeartbeatOutcome {
     /// The member follows another leader.
     Outvoted(Vote),
     /// The member was cut off for a while and is back.
@@ -73,30 +75,30 @@ pub(crate) struct Network {
 pub(crate) struct Link {
     network: Network,
     target: Target,
-    load: Option<Load>,
+    load: Option<InFlightAppend>,
     /// Start of the last load that failed. The next load from there may take as long as it needs.
     failed_at: Option<(Vote, Option<LogId>)>,
 }
 
-/// Entries in transit. Openraft waits one heartbeat interval for an answer, gives up, and sends the
+/// Entries in transit. Openraft waits one heartbeat interval for a response, gives up, and sends the
 /// same entries again. With a slow connection or a slow disk at the other end, that would go on for
-/// ever. So a load continues once it has begun, and its answer serves a later attempt of openraft.
+/// ever. So a load continues once it has begun, and its response serves a later attempt of openraft.
 #[derive(Debug)]
-struct Load {
+struct InFlightAppend {
     vote: Vote,
     prev: Option<LogId>,
     last: LogId,
-    way: Way,
+    state: AppendState,
 }
 
 #[derive(Debug)]
-enum Way {
-    Out(AbortOnDropHandle<Result<Appended, TransportError>>),
+enum AppendState {
+    InFlight(AbortOnDropHandle<Result<Appended, TransportError>>),
     /// The member has the entries, but openraft does not know yet.
-    There,
+    Delivered,
 }
 
-impl Load {
+impl InFlightAppend {
     /// Returns whether this load carries the entries of the request, or the first of them.
     fn begins(&self, request: &Append) -> bool {
         let last = request.entries.last().map(|entry| entry.log_id);
@@ -110,25 +112,26 @@ impl Link {
             (request.vote, request.prev_log_id, request.leader_commit);
         self.load.take_if(|load| !load.begins(&request));
         let is_of_before = self.load.is_some();
-        let is_patient = self.failed_at == Some((vote, prev));
+        let outlasts_cut = self.failed_at == Some((vote, prev));
         let (network, target) = (self.network.clone(), self.target.clone());
         let load = self.load.get_or_insert_with(|| {
-            let sending = async move { network.append_beating(&target, request, is_patient).await };
+            let sending =
+                async move { network.append_beating(&target, request, outlasts_cut).await };
             let sending = tokio::spawn(tasks::inherit(sending));
-            Load {
+            InFlightAppend {
                 vote,
                 prev,
                 last,
-                way: Way::Out(AbortOnDropHandle::new(sending)),
+                state: AppendState::InFlight(AbortOnDropHandle::new(sending)),
             }
         });
         let carried = load.last;
-        if let Way::Out(sending) = &mut load.way {
+        if let AppendState::InFlight(sending) = &mut load.state {
             match sending
                 .await
                 .unwrap_or_else(|why| Err(TransportError::Broken(why.to_string())))
             {
-                Ok(Appended::Success) => load.way = Way::There,
+                Ok(Appended::Success) => load.state = AppendState::Delivered,
                 other => {
                     self.load = None;
                     self.failed_at = other.is_err().then_some((vote, prev));
@@ -137,7 +140,7 @@ impl Link {
             }
         }
         if is_of_before {
-            // Openraft takes the answer for one to its latest message and counts time from there.
+            // Openraft takes the response for one to its latest message and counts time from there.
             // So the member has to confirm again that it follows.
             let again = Append {
                 vote,
@@ -145,10 +148,10 @@ impl Link {
                 entries: Vec::new(),
                 leader_commit,
             };
-            let answer = self.network.append(&self.target, again).await?;
-            if answer != Appended::Success {
+            let response = self.network.append(&self.target, again).await?;
+            if response != Appended::Success {
                 self.load = None;
-                return Ok(answer);
+                return Ok(response);
             }
         }
         self.load = None;
@@ -156,7 +159,7 @@ impl Link {
     }
 }
 
-/// Answers a request with entries up to `last`, of which the member has those up to `carried`.
+/// Responds to a request with entries up to `last`, of which the member has those up to `carried`.
 fn so_far(carried: LogId, last: LogId) -> Appended {
     if carried == last {
         Appended::Success
@@ -182,54 +185,60 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 }
 
 impl Network {
-    /// Sends an append, and records the member as a follower if its answer shows that it follows.
+    /// Sends an append, and records the member as a follower if its response shows that it follows.
     async fn append(&self, target: &Target, request: Append) -> Result<Appended, TransportError> {
         let (leader_id, sent) = (*request.vote.leader_id(), Instant::now());
+        let has_entries = !request.entries.is_empty();
         let message = wire::encode(&self.peers.seal(target.raft_id, request))?;
-        let answer = self.deliver(target, Call::Append, message).await;
-        match &answer {
+        let response = self.deliver(target, Call::Append, message).await;
+        match &response {
             Ok(Appended::Success | Appended::PartialSuccess(_) | Appended::Conflict)
             | Err(TransportError::DiskFull) => {
                 self.contact.follows(target.raft_id, leader_id, sent);
+                // A member with a full disk still accepts heartbeats.
+                if has_entries {
+                    self.contact
+                        .set_disk_full(target.raft_id, response.is_err());
+                }
             }
             Ok(Appended::HigherVote(_))
             | Err(
                 TransportError::Unreachable(_)
                 | TransportError::Broken(_)
-                | TransportError::Refused(_),
+                | TransportError::Rejected(_),
             ) => {}
         }
-        answer
+        response
     }
 
     /// Like [`Network::append`], with heartbeats alongside. On a connection that the entries fill,
-    /// the heartbeats may be so late that the connection looks cut. With `is_patient`, the append
+    /// the heartbeats may be so late that the connection looks cut. With `outlasts_cut`, the append
     /// continues nevertheless.
     async fn append_beating(
         &self,
         target: &Target,
         request: Append,
-        is_patient: bool,
+        outlasts_cut: bool,
     ) -> Result<Appended, TransportError> {
         let vote = request.vote;
         tokio::select! {
             biased;
-            answer = self.append(target, request) => answer,
-            higher = self.until_outvoted(target, vote), if is_patient => Ok(Appended::HigherVote(higher)),
-            beaten = self.beat(target, vote), if !is_patient => match beaten {
-                Beaten::Outvoted(higher) => Ok(Appended::HigherVote(higher)),
+            response = self.append(target, request) => response,
+            higher = self.until_outvoted(target, vote), if outlasts_cut => Ok(Appended::HigherVote(higher)),
+            beaten = self.beat(target, vote), if !outlasts_cut => match beaten {
+                HeartbeatOutcome::Outvoted(higher) => Ok(Appended::HigherVote(higher)),
                 // TCP would wait for seconds before it continues.
-                Beaten::Back => Err(TransportError::Broken("the connection was cut meanwhile".to_owned())),
+                HeartbeatOutcome::Back => Err(TransportError::Broken("the connection was cut meanwhile".to_owned())),
             },
         }
     }
 
-    /// Sends heartbeats until the member follows another leader. A cut does not end them.
+    /// Sends heartbeats until the member follows another leader. A cut does not stop them.
     async fn until_outvoted(&self, target: &Target, vote: Vote) -> Vote {
         loop {
             match self.beat(target, vote).await {
-                Beaten::Outvoted(higher) => return higher,
-                Beaten::Back => {}
+                HeartbeatOutcome::Outvoted(higher) => return higher,
+                HeartbeatOutcome::Back => {}
             }
         }
     }
@@ -238,9 +247,9 @@ impl Network {
     /// while these are in transit, not even heartbeats. The member would then miss its leader and
     /// stand for election. The more it lags behind, the longer the transfer and the sooner this
     /// would happen.
-    async fn beat(&self, target: &Target, vote: Vote) -> Beaten {
-        let mut answered = Instant::now();
-        let mut beats = interval_at(answered + HEARTBEAT, HEARTBEAT);
+    async fn beat(&self, target: &Target, vote: Vote) -> HeartbeatOutcome {
+        let mut responded = Instant::now();
+        let mut beats = interval_at(responded + HEARTBEAT, HEARTBEAT);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             beats.tick().await;
@@ -251,12 +260,12 @@ impl Network {
                 leader_commit: None,
             };
             match timeout(BEAT_MAX, self.append(target, beat)).await {
-                Ok(Ok(Appended::HigherVote(higher))) => return Beaten::Outvoted(higher),
+                Ok(Ok(Appended::HigherVote(higher))) => return HeartbeatOutcome::Outvoted(higher),
                 Ok(Ok(Appended::Success | Appended::PartialSuccess(_) | Appended::Conflict)) => {
-                    if answered.elapsed() > CUT_AFTER {
-                        return Beaten::Back;
+                    if responded.elapsed() > CUT_AFTER {
+                        return HeartbeatOutcome::Back;
                     }
-                    answered = Instant::now();
+                    responded = Instant::now();
                 }
                 // The message in transit will show whether the member is reachable.
                 Ok(Err(_)) | Err(_) => {}
@@ -274,28 +283,28 @@ impl Network {
         self.deliver(target, call, message).await
     }
 
-    /// Tells a node that is not a member which incarnation of the cluster this is. A manager of an
-    /// earlier incarnation stops. Any other node does not know this call. The answer is ignored,
+    /// Sends the cluster's incarnation to a node that is not a member. A manager of an
+    /// earlier incarnation stops. Any other node does not know this call. The response is ignored,
     /// because it may come from a worker, and a worker cannot dismiss a manager.
     pub(crate) async fn tell(&self, peer: Peer) {
-        let asked = VoteAsked {
+        let vote_request = RaftVoteRequest {
             vote: Vote::default(),
             last_log_id: None,
         };
         let ballot = Ballot {
-            asked,
+            vote_request,
             why: Candidacy::PreVote,
         };
         let target = Target {
             raft_id: NOBODY,
             peer,
         };
-        let told = async {
+        let sending = async {
             let message = wire::encode(&self.peers.seal(NOBODY, ballot))?;
             self.transport.call(&target, Call::Vote, message).await
         };
-        if let Err(why) = told.await {
-            tracing::trace!(%target, %why, "could not tell a node about this incarnation");
+        if let Err(why) = sending.await {
+            tracing::trace!(%target, %why, "could not notify a node of this incarnation");
         }
     }
 
@@ -305,35 +314,35 @@ impl Network {
         call: Call,
         message: Vec<u8>,
     ) -> Result<A, TransportError> {
-        let answer = self.transport.call(target, call, message).await?;
-        self.open(target, &answer)
+        let response = self.transport.call(target, call, message).await?;
+        self.open(target, &response)
     }
 
     fn open<A: DeserializeOwned>(
         &self,
         target: &Target,
-        answer: &[u8],
+        response: &[u8],
     ) -> Result<A, TransportError> {
-        match wire::decode(answer)? {
-            Reply::Given(answer) => {
-                self.contact.answered(target.raft_id);
-                Ok(answer)
+        match wire::decode(response)? {
+            Reply::Given(response) => {
+                self.contact.responded(target.raft_id);
+                Ok(response)
             }
             Reply::DiskFull => {
-                self.contact.answered(target.raft_id);
+                self.contact.responded(target.raft_id);
                 Err(TransportError::DiskFull)
             }
-            Reply::Refused(why) => {
-                self.peers.refused(why);
-                Err(TransportError::Refused(why.to_string()))
+            Reply::Rejected(why) => {
+                self.peers.rejected(why);
+                Err(TransportError::Rejected(why.to_string()))
             }
         }
     }
 
     /// Returns the reason for which this manager stands for election in the term of the request.
-    fn candidacy(&self, asked: &VoteAsked) -> Candidacy {
+    fn candidacy(&self, vote_request: &RaftVoteRequest) -> Candidacy {
         let handed = self.invited.load(Ordering::Relaxed);
-        if handed != 0 && asked.vote.leader_id().term == handed + 1 {
+        if handed != 0 && vote_request.vote.leader_id().term == handed + 1 {
             Candidacy::HandedOver { term: handed }
         } else {
             Candidacy::Silence
@@ -343,11 +352,11 @@ impl Network {
 
 impl From<WireError> for TransportError {
     fn from(why: WireError) -> Self {
-        TransportError::Refused(why.to_string())
+        TransportError::Rejected(why.to_string())
     }
 }
 
-/// Converts an error into openraft's `Unreachable`, which makes openraft pause before it tries
+/// Converts an error into openraft's `Unreachable`, which makes openraft back off before it tries
 /// again. Other errors do not.
 fn unreachable(why: &TransportError) -> Unreachable {
     Unreachable::new(why)
@@ -355,7 +364,7 @@ fn unreachable(why: &TransportError) -> Unreachable {
 
 fn rpc_error(why: &TransportError) -> RpcError {
     match why {
-        TransportError::Unreachable(_) | TransportError::Refused(_) | TransportError::DiskFull => {
+        TransportError::Unreachable(_) | TransportError::Rejected(_) | TransportError::DiskFull => {
             unreachable(why).into()
         }
         TransportError::Broken(_) => NetworkError::new(why).into(),
@@ -373,21 +382,21 @@ impl RaftNetwork<TypeConfig> for Link {
             return Err(PayloadTooLarge::new_entries_hint(fitting as u64).into());
         }
         let last = request.entries.last().map(|entry| entry.log_id);
-        let answer = match last {
+        let response = match last {
             Some(last) => self.carry(request, last).await,
             None => self.network.append(&self.target, request).await,
         };
-        answer.map_err(|why| rpc_error(&why))
+        response.map_err(|why| rpc_error(&why))
     }
 
     async fn vote(
         &mut self,
-        request: VoteAsked,
+        request: RaftVoteRequest,
         _option: RPCOption,
     ) -> Result<VoteGiven, RpcError> {
         let ballot = Ballot {
             why: self.network.candidacy(&request),
-            asked: request,
+            vote_request: request,
         };
         self.network
             .call(&self.target, Call::Vote, ballot)
@@ -416,24 +425,24 @@ impl RaftNetwork<TypeConfig> for Link {
             };
             let offer = wire::encode(&self.network.peers.seal(self.target.raft_id, offer))?;
             let chunks = self.network.snapshots.chunks(&snapshot.snapshot);
-            let answer = self
+            let response = self
                 .network
                 .transport
                 .snapshot(&self.target, offer, chunks)
                 .await?;
-            self.network.open(&self.target, &answer)
+            self.network.open(&self.target, &response)
         };
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            // The answer to a snapshot would contain this vote, too.
+            // The response to a snapshot would contain this vote, too.
             higher = self.network.until_outvoted(&self.target, vote) => Ok(SnapshotTaken { vote: higher }),
             sent = send => sent.map_err(|why| StreamingError::Unreachable(unreachable(&why))),
         }
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(iter::repeat(PAUSE))
+        Backoff::new(iter::repeat(RETRY_DELAY))
     }
 }
 

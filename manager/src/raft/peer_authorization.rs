@@ -1,14 +1,14 @@
 //! Decides who may speak in the managers' Raft group, and what happens to a manager that may not.
 //!
 //! A Raft id is assigned only once. It is retired when its manager is demoted, removed, or loses
-//! its store. Managers that know of this refuse a retired id as soon as the group has removed it.
-//! Until then, its vote may be needed for the removal. Managers also refuse a manager of an earlier
-//! incarnation of the cluster, which was recovered without it. A manager that is refused for one of
+//! its store. Managers that know of this reject a retired id as soon as the group has removed it.
+//! Until then, its vote may be needed for the removal. Managers also reject a manager of an earlier
+//! incarnation of the cluster, which was recovered without it. A manager that is rejected for one of
 //! these reasons has nothing left to do and stops.
 
 use std::{fmt, sync::Arc};
 
-use muster_proto::refusal::Reason;
+use muster_proto::rejection::RejectionReason;
 use muster_types::{id::ClusterId, version::RaftId};
 use tokio::sync::watch;
 
@@ -16,7 +16,7 @@ use crate::{
     ca::PeerIdentity,
     raft::{
         Metrics,
-        shared::Shared,
+        shared::SharedState,
         wire::{Envelope, MessageError},
     },
 };
@@ -36,11 +36,11 @@ pub enum Dismissal {
 }
 
 impl Dismissal {
-    /// Returns the reason as programs read it in a refusal.
+    /// Returns the reason as clients read it in a rejection.
     #[must_use]
-    pub fn reason(self) -> Option<Reason> {
+    pub fn reason(self) -> Option<RejectionReason> {
         match self {
-            Dismissal::Retired => Some(Reason::ManagerRetired),
+            Dismissal::Retired => Some(RejectionReason::ManagerRetired),
             Dismissal::Superseded { .. } => None,
         }
     }
@@ -50,7 +50,7 @@ impl Dismissal {
 pub(crate) struct PeerAuthorization {
     pub(crate) cluster: ClusterId,
     pub(crate) raft_id: u64,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     dismissed: Arc<watch::Sender<Option<Dismissal>>>,
 }
 
@@ -63,7 +63,7 @@ impl fmt::Debug for PeerAuthorization {
 }
 
 impl PeerAuthorization {
-    pub(crate) fn new(cluster: ClusterId, raft_id: u64, shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(cluster: ClusterId, raft_id: u64, shared: Arc<SharedState>) -> Self {
         Self {
             cluster,
             raft_id,
@@ -141,7 +141,7 @@ impl PeerAuthorization {
             return Err(MessageError::NotItself { said: from });
         }
         // Checked after the incarnation: a recovered manager has another id than the one that
-        // former managers know, and has to tell them about the recovery.
+        // former managers know, and has to notify them of the recovery.
         if to != self.raft_id {
             return Err(MessageError::NotMe {
                 meant: to,
@@ -154,14 +154,14 @@ impl PeerAuthorization {
         Ok(())
     }
 
-    /// Handles the refusal of a message that this manager has sent.
-    pub(crate) fn refused(&self, why: MessageError) {
+    /// Handles the rejection of a message that this manager has sent.
+    pub(crate) fn rejected(&self, why: MessageError) {
         match why {
             MessageError::Retired(_) => self.dismiss(Dismissal::Retired),
             MessageError::Superseded { now, .. } if now > self.incarnation() => {
                 self.dismiss(Dismissal::Superseded { now })
             }
-            // Another process answers at that address, or the other manager is the one that has to
+            // Another process responds at that address, or the other manager is the one that has to
             // stop.
             MessageError::Superseded { .. }
             | MessageError::OtherCluster { .. }

@@ -1,4 +1,4 @@
-//! Promises that managers make in their answers to each other: which leaders they will never follow
+//! Promises that managers make in their responses to each other: which leaders they will never follow
 //! again. The simulation reads them from the bytes of the messages, to check from outside that the
 //! managers keep them.
 
@@ -8,10 +8,9 @@ use muster_types::version::Term;
 use serde::Deserialize;
 
 use crate::{
-    platform::Store,
+    platform::{Store, transport::Call},
     raft::{
         Vote, term_of,
-        transport::Call,
         wire::{self, Appended, Envelope, Reply, VoteGiven},
     },
     storage,
@@ -25,7 +24,7 @@ pub enum Promise {
     Vote(Term),
     /// Made to a leader: the manager follows it.
     Follow(Term),
-    /// Made to a sender that was refused: the manager follows another, or has voted for another.
+    /// Made to a sender that was rejected: the manager follows another, or has voted for another.
     Another(Term),
 }
 
@@ -40,16 +39,16 @@ impl Promise {
 
 /// The part of a message that a promise needs. Decoding skips the entries.
 #[derive(Deserialize)]
-struct Asked {
+struct VoteHeader {
     vote: Vote,
 }
 
-/// Returns the promise that a manager makes by this answer to this message. None if it makes none,
-/// or if the answer is not from a manager.
+/// Returns the promise that a manager makes by this response to this message. None if it makes none,
+/// or if the response is not from a manager.
 #[must_use]
-pub fn given(call: Call, message: &[u8], answer: &[u8]) -> Option<Promise> {
+pub fn given(call: Call, message: &[u8], response: &[u8]) -> Option<Promise> {
     match call {
-        Call::Vote => match wire::decode(answer).ok()? {
+        Call::Vote => match wire::decode(response).ok()? {
             Reply::Given(VoteGiven {
                 vote,
                 vote_granted: true,
@@ -60,16 +59,16 @@ pub fn given(call: Call, message: &[u8], answer: &[u8]) -> Option<Promise> {
                 vote_granted: false,
                 ..
             }) => Some(Promise::Another(term(&vote))),
-            Reply::Refused(_) | Reply::DiskFull => None,
+            Reply::Rejected(_) | Reply::DiskFull => None,
         },
-        Call::Append => match wire::decode(answer).ok()? {
+        Call::Append => match wire::decode(response).ok()? {
             Reply::Given(Appended::Success | Appended::PartialSuccess(_) | Appended::Conflict)
             | Reply::DiskFull => {
-                let asked: Envelope<Asked> = wire::decode(message).ok()?;
-                Some(Promise::Follow(term(&asked.body.vote)))
+                let request: Envelope<VoteHeader> = wire::decode(message).ok()?;
+                Some(Promise::Follow(term(&request.body.vote)))
             }
             Reply::Given(Appended::HigherVote(vote)) => Some(Promise::Another(term(&vote))),
-            Reply::Refused(_) => None,
+            Reply::Rejected(_) => None,
         },
         Call::Elect => None,
     }

@@ -2,12 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-/// Maximum time for a proposal or a read index from the call to the answer, elections included.
+/// Maximum time for a proposal or a read index from the call to the response, elections included.
 pub const DEADLINE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ProposeError {
-    #[error("another manager leads ({leader}); ask it instead")]
+    #[error("another manager leads ({leader}); send the request there")]
     NotLeader { leader: String },
     #[error(
         "the managers have no leader, so nothing can be read or changed; make sure that a majority of them runs, then \

@@ -6,12 +6,11 @@
 //! The task also sets the timestamps. All commands of a batch have the same one, and a later batch
 //! never has an earlier one.
 
-use std::{collections::VecDeque, io, sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use muster_core::command::{Command, Entry, Outcome};
+use muster_core::command::{Command, CommandEntry, CommandOutcome};
 use muster_types::id::RequestId;
 use openraft::error::{ClientWriteError, Fatal, RaftError};
-use serde::Serialize;
 use tokio::{
     sync::{Semaphore, mpsc, oneshot, watch},
     task::JoinSet,
@@ -27,6 +26,7 @@ use crate::{
         leadership::{Leadership, elsewhere},
         propose_error::ProposeError,
     },
+    raft_types::encoded_len,
 };
 
 /// Maximum proposals that wait. Further callers are held back.
@@ -40,7 +40,7 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 1 << 20;
 pub(crate) const IN_FLIGHT_MAX: usize = 2;
 
 /// Maximum wait for entries in flight when this manager stops. Without a majority they may never be
-/// answered.
+/// completed.
 const STOP_GRACE: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
@@ -50,10 +50,10 @@ pub(crate) struct Proposal {
     /// Encoded size of the command.
     pub(crate) bytes: usize,
     pub(crate) deadline: Instant,
-    pub(crate) answer: oneshot::Sender<Result<Outcome, ProposeError>>,
+    pub(crate) response: oneshot::Sender<Result<CommandOutcome, ProposeError>>,
 }
 
-type Answers = Vec<oneshot::Sender<Result<Outcome, ProposeError>>>;
+type ResponseSenders = Vec<oneshot::Sender<Result<CommandOutcome, ProposeError>>>;
 
 pub(crate) struct Proposer {
     pub(crate) raft: Raft,
@@ -65,32 +65,13 @@ pub(crate) struct Proposer {
     pub(crate) in_flight: Arc<Semaphore>,
 }
 
-/// Returns the encoded size of a command, or refuses a command that is too large.
+/// Returns the encoded size of a command, or rejects a command that is too large.
 pub(crate) fn checked_len(command: &Command) -> Result<usize, ProposeError> {
     let (bytes, max) = (encoded_len(command), COMMAND_BYTES_MAX);
     if bytes > max {
         return Err(ProposeError::TooLarge { bytes, max });
     }
     Ok(bytes)
-}
-
-pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
-    struct Counter(usize);
-    impl io::Write for Counter {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0 += bytes.len();
-            Ok(bytes.len())
-        }
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-    let mut counter = Counter(0);
-    match rmp_serde::encode::write_named(&mut counter, value) {
-        Ok(()) => counter.0,
-        // A value that cannot be encoded is treated as too large.
-        Err(_) => usize::MAX,
-    }
 }
 
 pub(crate) fn stopped(fatal: &Fatal<u64>, failure: &Failure) -> ProposeError {
@@ -104,8 +85,8 @@ pub(crate) fn stopped(fatal: &Fatal<u64>, failure: &Failure) -> ProposeError {
 }
 
 impl Proposer {
-    /// Runs until told to stop, or until the last [`crate::replica::Replica`] is gone. Entries in
-    /// flight are answered first. After [`STOP_GRACE`] the rest is answered as unconfirmed.
+    /// Runs until shutdown, or until the last [`crate::replica::Replica`] is gone. Entries in
+    /// flight are completed first. After [`STOP_GRACE`] the rest is reported as unconfirmed.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut waiting = VecDeque::new();
         // Each task returns the number of its commands.
@@ -128,7 +109,7 @@ impl Proposer {
                 }
                 Some(done) = under_way.join_next(), if !under_way.is_empty() => match done {
                     Ok(commands) => commands_under_way = commands_under_way.saturating_sub(commands),
-                    // The task panicked. Its callers learn this from the end of their channels.
+                    // The task panicked. Its callers learn this when their channels close.
                     Err(_panic) => commands_under_way = 0,
                 },
                 received = self.queue.recv(), if waiting.len() < BATCH_MAX => match received {
@@ -142,7 +123,7 @@ impl Proposer {
                 },
             }
         }
-        // Dropping the waiting proposals tells their callers that the manager stops.
+        // Dropping the waiting proposals notifies their callers that the manager stops.
         drop(waiting);
         while under_way.join_next().await.is_some() {}
     }
@@ -158,17 +139,17 @@ impl Proposer {
             .max()
             .unwrap_or_else(Instant::now);
         let at = self.clock.now();
-        let (mut entries, mut answers) = (Vec::new(), Answers::new());
+        let (mut entries, mut responses) = (Vec::new(), ResponseSenders::new());
         for Proposal {
             request,
             command,
-            answer,
+            response,
             bytes: _,
             deadline: _,
         } in proposals
         {
-            entries.push(Entry::new(at, request, command));
-            answers.push(answer);
+            entries.push(CommandEntry::new(at, request, command));
+            responses.push(response);
         }
         let batch = Batch::new(entries);
         debug_assert!(batch.survives_encoding(), "{batch:?} does not come back");
@@ -184,7 +165,7 @@ impl Proposer {
                 () = sleep_until(deadline) => Err(ProposeError::Unconfirmed),
                 () = async { stop.cancelled().await; sleep(STOP_GRACE).await } => Err(ProposeError::Unconfirmed),
             };
-            answer(answers, written);
+            respond(responses, written);
         }
     }
 }
@@ -207,8 +188,8 @@ fn take_batch(waiting: &mut VecDeque<Proposal>) -> Vec<Proposal> {
     waiting.drain(..fitting).collect()
 }
 
-/// Writes a batch, and repeats it if openraft refuses it. Openraft nearly always refuses before it
-/// touches the log. However, an entry that was overwritten by a new leader's entry is refused in
+/// Writes a batch, and repeats it if openraft rejects it. Openraft nearly always rejects before it
+/// touches the log. However, an entry that was overwritten by a new leader's entry is rejected in
 /// the same way, and may survive on another manager and be committed later. Each command must
 /// therefore tolerate being committed twice: a user's command carries its request id, a plan its
 /// term, and a report its fence.
@@ -218,13 +199,13 @@ async fn write(
     failure: Failure,
     deadline: Instant,
     batch: Batch,
-) -> Result<Vec<Outcome>, ProposeError> {
+) -> Result<Vec<CommandOutcome>, ProposeError> {
     loop {
-        let refused = match raft.client_write(batch.clone()).await {
+        let rejected = match raft.client_write(batch.clone()).await {
             Ok(written) => return Ok(written.data.0),
-            Err(refused) => refused,
+            Err(rejected) => rejected,
         };
-        match refused {
+        match rejected {
             RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
                 elsewhere(&mut leadership, forward.leader_node, deadline).await?;
             }
@@ -236,21 +217,21 @@ async fn write(
     }
 }
 
-fn answer(answers: Answers, written: Result<Vec<Outcome>, ProposeError>) {
+fn respond(responses: ResponseSenders, written: Result<Vec<CommandOutcome>, ProposeError>) {
     match written {
         Ok(outcomes) => {
             debug_assert_eq!(
-                answers.len(),
+                responses.len(),
                 outcomes.len(),
                 "one outcome for each command"
             );
-            for (caller, outcome) in answers.into_iter().zip(outcomes) {
+            for (caller, outcome) in responses.into_iter().zip(outcomes) {
                 // A caller that gave up has dropped its receiver.
                 let _ = caller.send(Ok(outcome));
             }
         }
         Err(why) => {
-            for caller in answers {
+            for caller in responses {
                 let _ = caller.send(Err(why.clone()));
             }
         }

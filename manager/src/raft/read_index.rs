@@ -2,7 +2,7 @@
 //! and that it has applied everything acknowledged so far.
 //!
 //! One question to the majority serves all readers that wait when it is sent. A reader that arrives
-//! while a question is under way waits for the next one, because the answer may be older than the
+//! while a query is under way waits for the next one, because the response may be older than the
 //! changes that the reader must see. Sixty-four clients therefore cost as much as one, instead of
 //! sixty-four rounds.
 //!
@@ -39,8 +39,8 @@ pub(crate) struct ReadIndex {
 }
 
 impl ReadIndex {
-    /// Runs until told to stop, or until the last [`crate::replica::Replica`] is gone. The end of
-    /// their channels then tells waiting readers that the manager stops.
+    /// Runs until shutdown, or until the last [`crate::replica::Replica`] is gone. Closing
+    /// their channels then notifies waiting readers that the manager stops.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
@@ -51,7 +51,7 @@ impl ReadIndex {
     async fn serve(&mut self) {
         let mut waiting = Vec::new();
         while self.queue.recv_many(&mut waiting, WAITING_MAX).await > 0 {
-            let found = self.ask(Instant::now() + DEADLINE).await;
+            let found = self.query(Instant::now() + DEADLINE).await;
             for reader in waiting.drain(..) {
                 // A reader that gave up has dropped its receiver.
                 let _ = reader.send(found.clone());
@@ -59,14 +59,14 @@ impl ReadIndex {
         }
     }
 
-    async fn ask(&self, deadline: Instant) -> Result<(), ProposeError> {
+    async fn query(&self, deadline: Instant) -> Result<(), ProposeError> {
         loop {
-            let refused = match timeout_at(deadline, self.raft.ensure_linearizable()).await {
+            let rejected = match timeout_at(deadline, self.raft.ensure_linearizable()).await {
                 Ok(Ok(_applied)) => return Ok(()),
-                Ok(Err(refused)) => refused,
+                Ok(Err(rejected)) => rejected,
                 Err(_elapsed) => return Err(ProposeError::NoLeader),
             };
-            match refused {
+            match rejected {
                 RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward)) => {
                     elsewhere(&mut self.leadership.clone(), forward.leader_node, deadline).await?;
                 }

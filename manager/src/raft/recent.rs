@@ -8,16 +8,18 @@ use std::{
     collections::VecDeque,
     fmt::Debug,
     ops::RangeBounds,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
+use muster_types::lock::MutexExt;
 use openraft::{
     LogState, OptionalSend, RaftLogReader,
     storage::{LogFlushed, RaftLogStorage},
 };
 
 use crate::{
-    raft::{LogId, StorageError, TypeConfig, Vote, ends_of, entry},
+    raft::{LogId, StorageError, TypeConfig, Vote, bounds_of},
+    raft_types::entry,
     storage::log::Log,
 };
 
@@ -29,7 +31,7 @@ type Entry = openraft::Entry<TypeConfig>;
 const BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Recent {
+pub(crate) struct CachedLog {
     log: Log,
     tail: Arc<Mutex<Tail>>,
 }
@@ -110,7 +112,7 @@ impl Tail {
     }
 }
 
-impl Recent {
+impl CachedLog {
     pub(crate) fn new(log: Log) -> Self {
         Self {
             log,
@@ -119,16 +121,16 @@ impl Recent {
     }
 
     fn tail(&self) -> MutexGuard<'_, Tail> {
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tail.locked()
     }
 }
 
-impl RaftLogReader<TypeConfig> for Recent {
+impl RaftLogReader<TypeConfig> for CachedLog {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, StorageError> {
-        let (from, to) = ends_of(&range);
+        let (from, to) = bounds_of(&range);
         let held = self.tail().read(from, to);
         match held {
             Some(entries) => Ok(entries),
@@ -149,7 +151,7 @@ impl RaftLogReader<TypeConfig> for Recent {
     }
 }
 
-impl RaftLogStorage<TypeConfig> for Recent {
+impl RaftLogStorage<TypeConfig> for CachedLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
@@ -176,7 +178,7 @@ impl RaftLogStorage<TypeConfig> for Recent {
         self.log.read_committed().await
     }
 
-    /// Caches the entries only after the log has them, so that the cache holds nothing that the log
+    /// Caches the entries only after the log has them so that the cache holds nothing that the log
     /// does not.
     async fn append<I>(
         &mut self,
@@ -225,34 +227,34 @@ mod tests {
 
     use super::*;
     use crate::{
-        platform::disk::Missing,
-        raft::{Batch, state_machine::Machine},
+        platform::disk::IfMissing,
+        raft::{Batch, state_machine::StateMachine},
         storage::{disk::HostDisk, open},
     };
 
     struct Builder;
 
-    impl StoreBuilder<TypeConfig, Recent, Machine, TempDir> for Builder {
-        async fn build(&self) -> Result<(TempDir, Recent, Machine), StorageError> {
-            let (folder, opened) = fresh();
-            let machine = Machine::new(
+    impl StoreBuilder<TypeConfig, CachedLog, StateMachine, TempDir> for Builder {
+        async fn build(&self) -> Result<(TempDir, CachedLog, StateMachine), StorageError> {
+            let (dir, opened) = fresh();
+            let machine = StateMachine::new(
                 opened.snapshots,
                 Default::default(),
                 opened.log.failure().clone(),
             );
-            Ok((folder, Recent::new(opened.log), machine))
+            Ok((dir, CachedLog::new(opened.log), machine))
         }
     }
 
-    fn fresh() -> (TempDir, crate::storage::Opened) {
-        let folder = TempDir::new().unwrap();
+    fn fresh() -> (TempDir, crate::storage::OpenedStorage) {
+        let dir = TempDir::new().unwrap();
         let opened = open(
             &(Arc::new(HostDisk) as _),
-            &folder.path().join("manager"),
-            Missing::Create,
+            &dir.path().join("manager"),
+            IfMissing::Create,
         )
         .unwrap();
-        (folder, opened)
+        (dir, opened)
     }
 
     #[test]
@@ -264,7 +266,7 @@ mod tests {
         let command = Command::RemoveService {
             id: ServiceId::from_bits(7),
         };
-        let one = command::Entry::new(Timestamp::from_millis(term), None, command);
+        let one = command::CommandEntry::new(Timestamp::from_millis(term), None, command);
         let payload = EntryPayload::Normal(Batch::new(vec![one; commands]));
         Entry {
             log_id: log_id(term, 1, index),
@@ -275,8 +277,8 @@ mod tests {
     /// The cache returns the same as the log, whichever end of the log was cut.
     #[tokio::test]
     async fn the_cache_returns_the_same_entries_as_the_log() {
-        let (_folder, opened) = fresh();
-        let (mut log, mut recent) = (opened.log.clone(), Recent::new(opened.log));
+        let (_dir, opened) = fresh();
+        let (mut log, mut recent) = (opened.log.clone(), CachedLog::new(opened.log));
         let large = BYTES_MAX / 70;
         let append = |term, indexes: std::ops::Range<u64>, commands| {
             indexes.map(move |at| entry(term, at, commands))
@@ -306,7 +308,7 @@ mod tests {
         same(&mut log, &mut recent, 33).await;
     }
 
-    async fn same(log: &mut Log, recent: &mut Recent, end: u64) {
+    async fn same(log: &mut Log, recent: &mut CachedLog, end: u64) {
         for from in 0..end {
             let of_log = log.try_get_log_entries(from..end).await.unwrap();
             assert_eq!(

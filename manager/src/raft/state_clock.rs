@@ -1,11 +1,14 @@
 //! The clock that provides the timestamps of log entries.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use muster_types::time::Timestamp;
+use muster_types::{
+    lock::{MutexExt, RwLockExt},
+    time::Timestamp,
+};
 use tokio::time::Instant;
 
-use crate::{platform::clock::Clock, raft::shared::Shared};
+use crate::{platform::clock::Clock, raft::shared::SharedState};
 
 /// Clock for the timestamps of entries and for planning. It is never behind the newest timestamp in
 /// the state, which may come from a leader whose clock was ahead, and it never goes backwards.
@@ -14,12 +17,12 @@ use crate::{platform::clock::Clock, raft::shared::Shared};
 #[derive(Debug)]
 pub(crate) struct StateClock {
     wall: Arc<dyn Clock>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     last: Mutex<(Timestamp, Instant)>,
 }
 
 impl StateClock {
-    pub(crate) fn new(wall: Arc<dyn Clock>, shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(wall: Arc<dyn Clock>, shared: Arc<SharedState>) -> Self {
         Self {
             wall,
             shared,
@@ -31,13 +34,8 @@ impl StateClock {
 impl Clock for StateClock {
     /// Must not be called while the state's lock is held, because it takes that lock.
     fn now(&self) -> Timestamp {
-        let stamped = self
-            .shared
-            .state
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .stamped();
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let stamped = self.shared.state.read_locked().stamped();
+        let mut last = self.last.locked();
         let now = self.wall.now().max(stamped).max(last.0 + last.1.elapsed());
         *last = (now, Instant::now());
         now
@@ -55,9 +53,9 @@ mod tests {
     use crate::changes::Publisher;
 
     #[derive(Debug)]
-    struct Wall(Mutex<Timestamp>);
+    struct ManualClock(Mutex<Timestamp>);
 
-    impl Clock for Wall {
+    impl Clock for ManualClock {
         fn now(&self) -> Timestamp {
             *self.0.lock().unwrap()
         }
@@ -65,8 +63,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn time_does_not_go_back_with_the_wall_clock() {
-        let wall = Arc::new(Wall(Mutex::new(Timestamp::from_millis(5_000))));
-        let shared = Shared {
+        let wall = Arc::new(ManualClock(Mutex::new(Timestamp::from_millis(5_000))));
+        let shared = SharedState {
             state: RwLock::new(State::default()),
             applied: watch::Sender::new(0),
             changes: Publisher::default(),

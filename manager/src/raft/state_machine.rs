@@ -6,15 +6,16 @@
 
 use std::{
     io,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, RwLock},
     time::Duration,
 };
 
 use muster_core::{
-    apply::{Touched, apply_telling},
-    command::{LOG_FORMAT, LogPosition, Outcome},
+    apply::{TouchedObjects, apply_with_events},
+    command::{CommandOutcome, LOG_FORMAT, LogPosition},
     state::State,
 };
+use muster_types::lock::RwLockExt;
 use openraft::{
     AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageIOError,
     storage::RaftStateMachine,
@@ -22,22 +23,22 @@ use openraft::{
 use tokio::sync::watch;
 
 use crate::{
-    changes::{Changed, Publisher, merge_touched},
-    events::{self, History, Told},
+    changes::{ChangeScope, Publisher, merge_touched},
+    events::{self, History, PositionedEvent},
     failure::Failure,
     raft::{
         Batch, LogId, Outcomes, SnapshotFile, SnapshotMeta, StorageError, StoredMembership,
-        TypeConfig, shared::Shared, term_of,
+        TypeConfig, shared::SharedState, term_of,
     },
-    storage::snapshots::{Saved, Snapshots},
+    storage::snapshots::{SavedSnapshot, Snapshots},
 };
 
-/// Pause before a snapshot for which there was no room is tried again.
-const DISK_FULL_PAUSE: Duration = Duration::from_secs(5);
+/// Delay before a snapshot for which there was no room is tried again.
+const DISK_FULL_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub(crate) struct Machine {
-    shared: Arc<Shared>,
+pub(crate) struct StateMachine {
+    shared: Arc<SharedState>,
     snapshots: Arc<Snapshots>,
     history: History,
     failure: Failure,
@@ -55,14 +56,14 @@ pub(crate) struct Builder {
     state: State,
 }
 
-impl Machine {
+impl StateMachine {
     /// Starts with the newest snapshot. Openraft applies the entries that were committed since.
     pub(crate) fn new(snapshots: Arc<Snapshots>, history: History, failure: Failure) -> Self {
         let meta = snapshots
             .newest()
             .map(|saved| saved.meta)
             .unwrap_or_default();
-        let shared = Shared {
+        let shared = SharedState {
             state: RwLock::new(snapshots.take_opened().unwrap_or_default()),
             applied: watch::Sender::new(meta.last_log_id.map_or(0, |last| last.index)),
             changes: Publisher::default(),
@@ -78,7 +79,7 @@ impl Machine {
         }
     }
 
-    pub(crate) fn shared(&self) -> Arc<Shared> {
+    pub(crate) fn shared(&self) -> Arc<SharedState> {
         self.shared.clone()
     }
 
@@ -86,7 +87,7 @@ impl Machine {
         &self,
         at: LogId,
         batch: &Batch,
-    ) -> Result<(Vec<Outcome>, Touched), StorageError> {
+    ) -> Result<(Vec<CommandOutcome>, TouchedObjects), StorageError> {
         if let Some(newer) = batch
             .entries()
             .iter()
@@ -99,12 +100,11 @@ impl Machine {
             self.failure.note(why.clone());
             return Err(StorageIOError::apply(at, AnyError::error(why)).into());
         }
-        let mut told = Vec::new();
-        let state = self.shared.state.write();
-        let mut state = state.unwrap_or_else(PoisonError::into_inner);
-        let applied = apply_batch(&mut state, at, batch, &mut told);
-        // The lock is still held, so that a reader who sees a change also finds its events.
-        self.history.add(told);
+        let mut positioned = Vec::new();
+        let mut state = self.shared.state.write_locked();
+        let applied = apply_batch(&mut state, at, batch, &mut positioned);
+        // The lock is still held so that a reader who sees a change also finds its events.
+        self.history.add(positioned);
         Ok(applied)
     }
 
@@ -113,14 +113,14 @@ impl Machine {
     }
 }
 
-/// Applies a batch whose formats are known, and adds the events for users to `told`.
+/// Applies a batch whose formats are known, and adds the events for users to `positioned`.
 pub(crate) fn apply_batch(
     state: &mut State,
     at: LogId,
     batch: &Batch,
-    told: &mut Vec<Told>,
-) -> (Vec<Outcome>, Touched) {
-    let mut touched = Touched::default();
+    positioned: &mut Vec<PositionedEvent>,
+) -> (Vec<CommandOutcome>, TouchedObjects) {
+    let mut touched = TouchedObjects::default();
     let outcomes = batch.entries().iter().map(|entry| {
         // Each command has an index of its own, because versions and fences must differ between two
         // commands of one batch.
@@ -129,8 +129,8 @@ pub(crate) fn apply_batch(
             index: state.applied().index + 1,
         };
         let mut happened = Vec::new();
-        let (outcome, more) = apply_telling(state, position, entry, &mut happened);
-        told.extend(events::of_command(state, happened));
+        let (outcome, more) = apply_with_events(state, position, entry, &mut happened);
+        positioned.extend(events::of_command(state, happened));
         merge_touched(&mut touched, &more, true);
         outcome
     });
@@ -144,14 +144,14 @@ fn snapshot_failed(failure: &Failure, why: &std::io::Error) -> StorageError {
     StorageIOError::write_snapshot(None, AnyError::new(why)).into()
 }
 
-fn as_snapshot(saved: Saved) -> Snapshot<TypeConfig> {
+fn as_snapshot(saved: SavedSnapshot) -> Snapshot<TypeConfig> {
     Snapshot {
         meta: saved.meta,
         snapshot: Box::new(SnapshotFile { path: saved.path }),
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
@@ -163,7 +163,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         I: IntoIterator<Item = openraft::Entry<TypeConfig>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for entry in entries {
             let outcomes = match entry.payload {
                 EntryPayload::Blank => Vec::new(),
@@ -173,26 +173,21 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 }
                 EntryPayload::Normal(batch) => {
                     let (outcomes, touched) = self.apply_batch(entry.log_id, &batch)?;
-                    if touched != Touched::default() {
-                        self.shared.changes.publish(&Changed::Some(touched));
+                    if touched != TouchedObjects::default() {
+                        self.shared.changes.publish(&ChangeScope::Some(touched));
                     }
                     outcomes
                 }
             };
             self.applied = Some(entry.log_id);
             self.shared.applied.send_replace(entry.log_id.index);
-            answers.push(Outcomes(outcomes));
+            responses.push(Outcomes(outcomes));
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        let state = self
-            .shared
-            .state
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let state = self.shared.state.read_locked().clone();
         self.history.keep(&state);
         let last = self
             .applied
@@ -225,7 +220,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             .await;
         let (meta, state) = installed.map_err(|why| self.snapshot_failed(&why))?;
         let (history, shared) = (self.history.clone(), Arc::clone(&self.shared));
-        // Comparing large states takes a while. The events come first, so that a reader who sees
+        // Comparing large states takes a while. The events come first so that a reader who sees
         // the new state also finds them.
         let replaced = self.snapshots.run(move |_| {
             history.bridge(&shared.read(State::clone), &state);
@@ -234,7 +229,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let former = replaced.await.map_err(|why| self.snapshot_failed(&why))?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership;
-        self.shared.changes.publish(&Changed::Everything);
+        self.shared.changes.publish(&ChangeScope::Everything);
         self.shared
             .applied
             .send_replace(self.applied.map_or(0, |last| last.index));
@@ -266,7 +261,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                 // room either; see [`crate::storage::disk_space`].
                 Err(why) if why.kind() == io::ErrorKind::StorageFull => {
                     tracing::warn!("there is no room for a snapshot on the disk; trying again");
-                    tokio::time::sleep(DISK_FULL_PAUSE).await;
+                    tokio::time::sleep(DISK_FULL_DELAY).await;
                 }
                 Err(why) => return Err(snapshot_failed(&self.failure, &why)),
             }

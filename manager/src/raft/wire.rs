@@ -5,18 +5,22 @@
 //! ```
 //!
 //! A version that does not know a field skips it. A change that an older version could misread
-//! raises the format, and the older version refuses such a message. The entries inside have formats
+//! raises the format, and the older version rejects such a message. The entries inside have formats
 //! of their own.
 
 use muster_types::id::ClusterId;
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::raft::{SnapshotMeta, TypeConfig, Vote, entry, transport::MESSAGE_BYTES_MAX};
+use crate::{
+    platform::transport::MESSAGE_BYTES_MAX,
+    raft::{SnapshotMeta, TypeConfig, Vote},
+    raft_types::entry,
+};
 
 pub(crate) type Append = openraft::raft::AppendEntriesRequest<TypeConfig>;
 pub(crate) type Appended = openraft::raft::AppendEntriesResponse<u64>;
-pub(crate) type VoteAsked = openraft::raft::VoteRequest<u64>;
+pub(crate) type RaftVoteRequest = openraft::raft::VoteRequest<u64>;
 pub(crate) type VoteGiven = openraft::raft::VoteResponse<u64>;
 pub(crate) type SnapshotTaken = openraft::raft::SnapshotResponse<u64>;
 
@@ -37,13 +41,14 @@ pub(crate) struct Envelope<T> {
     pub(crate) body: T,
 }
 
-/// The answer to a message.
+/// The response to a message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Reply<T> {
     Given(T),
     /// The receiver does not accept messages from the sender.
-    Refused(MessageError),
-    /// Answer to an append: the receiver follows, but has no room for the entries.
+    #[serde(rename = "Refused")]
+    Rejected(MessageError),
+    /// Response to an append: the receiver follows, but has no room for the entries.
     #[serde(rename = "NoRoom")]
     DiskFull,
 }
@@ -51,29 +56,31 @@ pub(crate) enum Reply<T> {
 /// A vote request or a pre-vote.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Ballot {
-    pub(crate) asked: VoteAsked,
+    #[serde(rename = "asked")]
+    pub(crate) vote_request: RaftVoteRequest,
     pub(crate) why: Candidacy,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Candidacy {
-    /// Pre-vote: the sender is not a candidate yet and asks whether this member would want another
-    /// leader. The answer is [`PreVoteAnswer`] and binds no one.
+    /// Pre-vote: the sender is not a candidate yet and queries whether this member would want another
+    /// leader. The response is [`PreVoteResponse`] and binds no one.
     #[serde(rename = "Sounding")]
     PreVote,
-    /// The candidate has not heard from a leader.
+    /// The candidate has no contact with a leader.
     Silence,
-    /// The leader of this term hands over. So its lease is no reason to refuse.
+    /// The leader of this term hands over. So its lease is no reason to reject.
     HandedOver { term: u64 },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PreVoteAnswer {
-    /// This member has not heard from its leader for a while either.
+#[serde(rename = "PreVoteAnswer")]
+pub(crate) struct PreVoteResponse {
+    /// This member has had no contact with its leader for a while either.
     pub(crate) misses_leader: bool,
 }
 
-/// The leader asks a member to take over from it.
+/// The leader requests that a member take over from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HandOver {
     /// The term in which the sender leads. In any other term, the request has come too late.
@@ -101,7 +108,7 @@ pub enum WireError {
     TooLarge(usize),
 }
 
-/// Reasons for refusing a message.
+/// Reasons for rejecting a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MessageError {
     #[error("the message comes from cluster {found}, but this manager belongs to {expected}")]
@@ -186,7 +193,7 @@ pub(crate) fn fitting(append: &Append) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use muster_core::command::{Command, Entry, LOG_FORMAT};
+    use muster_core::command::{Command, CommandEntry, LOG_FORMAT};
     use muster_types::{id::ServiceId, service::ServiceSpec, time::Timestamp};
     use openraft::{CommittedLeaderId, LogId};
     use rmpv::Value;
@@ -199,7 +206,7 @@ mod tests {
             id: ServiceId::from_bits(2),
             spec: Box::new(ServiceSpec::new("a".repeat(name_bytes), "app:1")),
         };
-        let entry = Entry {
+        let entry = CommandEntry {
             format: LOG_FORMAT,
             at: Timestamp::EPOCH,
             request: None,
@@ -282,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn another_format_and_nonsense_are_told_apart() {
+    fn another_format_is_distinguished_from_garbage() {
         let mut bytes = encode(&envelope(HandOver { term: 4 })).unwrap();
         assert_eq!(
             decode::<Envelope<HandOver>>(&bytes[..bytes.len() - 1]),

@@ -35,7 +35,7 @@ impl Write for Hasher {
 }
 
 impl Replica {
-    /// Computes the digest of everything that this manager has applied, without asking other
+    /// Computes the digest of everything that this manager has applied, without querying other
     /// managers. This takes as long as a snapshot, so keep it off a runtime's threads.
     pub fn state_digest(&self) -> io::Result<StateDigest> {
         of(&self.read(State::clone))

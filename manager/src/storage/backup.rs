@@ -76,7 +76,7 @@ pub fn write(
     cluster_key: &ClusterKey,
     made_at: Timestamp,
 ) -> io::Result<()> {
-    let mut out = Summed {
+    let mut out = HashingWriter {
         out,
         sum: Context::new(&SHA256),
     };
@@ -90,7 +90,7 @@ pub fn write(
     };
     // Snapshots, backups and digests share one encoder.
     rmp_serde::encode::write_named(&mut out as &mut dyn Write, &body).map_err(io::Error::other)?;
-    let Summed { mut out, sum } = out;
+    let HashingWriter { mut out, sum } = out;
     out.write_all(sum.finish().as_ref())?;
     out.flush()
 }
@@ -98,7 +98,7 @@ pub fn write(
 pub fn read(bytes: &[u8]) -> Result<Backup, BackupError> {
     let rest = bytes.strip_prefix(&MAGIC).ok_or(BackupError::NoBackup)?;
     let format = u32::from_be_bytes(*rest.first_chunk().ok_or(BackupError::Damaged)?);
-    // Every format begins with this header, so that an unknown format is recognised.
+    // Every format begins with this header so that an unknown format is recognised.
     if format != FORMAT {
         return Err(BackupError::Format(format));
     }
@@ -121,12 +121,12 @@ pub fn read(bytes: &[u8]) -> Result<Backup, BackupError> {
 }
 
 /// Hashes the bytes that are written through it.
-struct Summed<W> {
+struct HashingWriter<W> {
     out: W,
     sum: Context,
 }
 
-impl<W: Write> Write for Summed<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes)?;
         self.sum.update(&bytes[..written]);
@@ -140,12 +140,12 @@ impl<W: Write> Write for Summed<W> {
 
 /// Splits written bytes into chunks for a stream. Writing blocks while the reader is slow, and
 /// fails once the reader is gone.
-pub(crate) struct Pieces {
+pub(crate) struct ChunkWriter {
     out: mpsc::Sender<io::Result<Vec<u8>>>,
     piece: Vec<u8>,
 }
 
-impl Pieces {
+impl ChunkWriter {
     pub(crate) fn new(out: mpsc::Sender<io::Result<Vec<u8>>>) -> Self {
         Self {
             out,
@@ -154,7 +154,7 @@ impl Pieces {
     }
 }
 
-impl Write for Pieces {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(CHUNK_BYTES_MAX - self.piece.len());
         self.piece.extend_from_slice(&bytes[..taken]);
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn chunks_have_a_maximum_size_and_lose_no_bytes() {
         let (sender, mut receiver) = mpsc::channel(16);
-        let mut pieces = Pieces::new(sender);
+        let mut pieces = ChunkWriter::new(sender);
         let whole: Vec<u8> = (0..CHUNK_BYTES_MAX * 2 + 5)
             .map(|at| (at % 251) as u8)
             .collect();
@@ -232,15 +232,15 @@ mod tests {
         pieces.write_all(&whole[3..]).unwrap();
         pieces.flush().unwrap();
         drop(pieces);
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         while let Some(piece) = receiver.blocking_recv() {
             let piece = piece.unwrap();
             assert!(piece.len() <= CHUNK_BYTES_MAX);
-            heard.extend(piece);
+            received.extend(piece);
         }
-        assert!(heard == whole);
+        assert!(received == whole);
         let (sender, receiver) = mpsc::channel(1);
         drop(receiver);
-        assert!(Pieces::new(sender).write_all(&whole).is_err());
+        assert!(ChunkWriter::new(sender).write_all(&whole).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Makes writes durable on a thread of its own, so that a slow disk never blocks the runtime. One
+//! Makes writes durable on a thread of its own so that a slow disk never blocks the runtime. One
 //! sync serves everything that was written before it began.
 //!
 //! After a failed sync, the contents of the disk are unknown. A failed sync is never repeated: it
@@ -15,7 +15,7 @@ use crate::platform::{
     store::Store,
 };
 
-/// Owned by the log. The thread ends with it, after handling everything that was handed in before.
+/// Owned by the log. The thread exits with it, after handling everything that was handed in before.
 #[derive(Debug)]
 pub(crate) struct Committer {
     queue: Option<mpsc::Sender<Durable>>,
@@ -37,12 +37,12 @@ impl Committer {
 
 impl Commits for Committer {
     fn commit(&self, durable: Durable) {
-        let refused = match &self.queue {
+        let rejected = match &self.queue {
             Some(queue) => queue.send(durable).err().map(|unsent| unsent.0),
             None => Some(durable),
         };
-        if let Some(durable) = refused {
-            durable(Err(io::Error::other("the log's thread has ended")));
+        if let Some(durable) = rejected {
+            durable(Err(io::Error::other("the log's thread has exited")));
         }
     }
 }
@@ -95,7 +95,7 @@ mod tests {
     /// A store whose syncs wait until the test releases them, and fail from sync number
     /// `fails_from` on.
     #[derive(Debug)]
-    struct Slow {
+    struct SlowStore {
         gate: Mutex<mpsc::Receiver<()>>,
         begun: Mutex<mpsc::Sender<()>>,
         syncs: AtomicUsize,
@@ -104,7 +104,7 @@ mod tests {
         tidies: bool,
     }
 
-    impl Store for Slow {
+    impl Store for SlowStore {
         fn get(&self, _key: &[u8]) -> io::Result<Option<Vec<u8>>> {
             Ok(None)
         }
@@ -136,10 +136,10 @@ mod tests {
         }
     }
 
-    fn slow(fails_from: usize) -> (Arc<Slow>, mpsc::Sender<()>, mpsc::Receiver<()>) {
+    fn slow(fails_from: usize) -> (Arc<SlowStore>, mpsc::Sender<()>, mpsc::Receiver<()>) {
         let (open, gate) = mpsc::channel();
         let (begun, seen) = mpsc::channel();
-        let store = Slow {
+        let store = SlowStore {
             gate: Mutex::new(gate),
             begun: Mutex::new(begun),
             syncs: AtomicUsize::new(0),
@@ -153,11 +153,11 @@ mod tests {
     fn writes_that_wait_during_a_sync_share_the_next_one() {
         let (store, open, seen) = slow(usize::MAX);
         let committer = Committer::start(store.clone()).unwrap();
-        let (told, done) = mpsc::channel();
+        let (tx, done) = mpsc::channel();
         let commit = |number: usize| {
-            let told = told.clone();
+            let tx = tx.clone();
             committer.commit(Box::new(move |result| {
-                told.send((number, result.is_ok())).unwrap()
+                tx.send((number, result.is_ok())).unwrap()
             }));
         };
         commit(0);
@@ -179,25 +179,25 @@ mod tests {
     fn a_failed_sync_is_never_repeated() {
         let (store, open, _seen) = slow(0);
         let committer = Committer::start(store.clone()).unwrap();
-        let (told, done) = mpsc::channel();
+        let (tx, done) = mpsc::channel();
         for _ in 0..2 {
-            let told = told.clone();
+            let tx = tx.clone();
             open.send(()).unwrap();
-            committer.commit(Box::new(move |result| told.send(result.is_err()).unwrap()));
+            committer.commit(Box::new(move |result| tx.send(result.is_err()).unwrap()));
             assert!(done.recv().unwrap());
         }
         assert_eq!(store.syncs.load(Ordering::SeqCst), 1);
     }
 
     #[test]
-    fn callers_are_answered_before_the_store_tidies_up_and_a_failure_of_that_is_final() {
+    fn callers_are_notified_before_cleanup_and_a_cleanup_failure_is_final() {
         let (mut store, open, _seen) = slow(usize::MAX);
         Arc::get_mut(&mut store).unwrap().tidies = true;
         let committer = Committer::start(store.clone()).unwrap();
-        let (told, done) = mpsc::channel();
+        let (tx, done) = mpsc::channel();
         let commit = || {
-            let told = told.clone();
-            committer.commit(Box::new(move |result| told.send(result.is_ok()).unwrap()));
+            let tx = tx.clone();
+            committer.commit(Box::new(move |result| tx.send(result.is_ok()).unwrap()));
         };
         commit();
         open.send(()).unwrap();

@@ -5,7 +5,7 @@
 //! take about as many writes as the log, however large the state is. A disk that has no room for so
 //! much log gets its snapshots earlier, after [`SnapshotEvery`].
 //!
-//! The log is kept back to the second-newest snapshot, so that a damaged newest snapshot costs
+//! The log is kept back to the second-newest snapshot so that a damaged newest snapshot costs
 //! nothing. Openraft purges nothing by itself, because two purgers could interfere with each other,
 //! and it never purges an entry that no saved snapshot holds.
 
@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     platform::disk::SnapshotEvery,
-    raft::Raft,
-    storage::{log::Appended, snapshots::Snapshots},
+    raft_types::Raft,
+    storage::{log::AppendedBytes, snapshots::Snapshots},
 };
 
 /// A snapshot is due after this many times [`SnapshotEvery::entries`], however large it is. The
@@ -48,7 +48,7 @@ struct Compaction {
 }
 
 impl Compaction {
-    /// `worth` returns the bytes of log that are worth another snapshot. It is asked only once the
+    /// `worth` returns the bytes of log that are worth another snapshot. It is called only once the
     /// log has reached a limit of [`SnapshotEvery`].
     fn next(
         &mut self,
@@ -87,24 +87,24 @@ fn worth(snapshots: &Snapshots) -> u64 {
 
 pub(crate) async fn run(
     raft: Raft,
-    appended: Appended,
+    appended: AppendedBytes,
     snapshots: Arc<Snapshots>,
     stop: CancellationToken,
 ) {
     tokio::select! {
         () = stop.cancelled() => {}
-        // The caller that runs the manager notices the end of the Raft task.
-        _ended = compact(&raft, &appended, &snapshots) => {}
+        // The caller that runs the manager notices the exit of the Raft task.
+        _stopped = compact(&raft, &appended, &snapshots) => {}
     }
 }
 
 async fn compact(
     raft: &Raft,
-    appended: &Appended,
+    appended: &AppendedBytes,
     snapshots: &Snapshots,
 ) -> Result<(), Fatal<u64>> {
     let mut metrics = raft.data_metrics();
-    // Entries already in the log count, so that a manager that restarts often reaches a snapshot
+    // Entries already in the log count so that a manager that restarts often reaches a snapshot
     // too.
     let snapshot = newest(&metrics.borrow_and_update());
     let mut compaction = Compaction {
@@ -185,7 +185,7 @@ mod tests {
         let mut next = |newest, now| compaction.next(newest, now, || 0);
         assert_eq!(next(None, at(99, 999)), None);
         assert_eq!(next(None, at(99, 1_000)), Some(CompactionStep::Snapshot));
-        assert_eq!(next(None, at(100, 1_001)), None, "asked for once");
+        assert_eq!(next(None, at(100, 1_001)), None, "requested once");
         assert_eq!(next(Some(99), at(100, 1_002)), None);
         assert_eq!(
             next(Some(99), at(200, 1_003)),

@@ -9,9 +9,8 @@ use std::{
 use futures_util::future::BoxFuture;
 
 use crate::{
-    events,
     platform::{
-        disk::{Commits, Disk, FileIn, FileOut, Files, Missing, Space},
+        disk::{Commits, Disk, FileIn, FileOut, Files, IfMissing, Space},
         store::Store,
     },
     storage::{
@@ -35,10 +34,10 @@ fn remove_unfinished_snapshots(dir: &Path) -> Result<(), OpenError> {
 }
 
 impl Disk for HostDisk {
-    fn look(&self, dir: &Path, missing: Missing) -> Result<Arc<dyn Store>, OpenError> {
+    fn inspect(&self, dir: &Path, missing: IfMissing) -> Result<Arc<dyn Store>, OpenError> {
         storage::require(dir, missing)?;
         remove_unfinished_snapshots(dir)?;
-        Ok(Arc::new(Journal::look(dir)?))
+        Ok(Arc::new(Journal::inspect(dir)?))
     }
 
     fn open(&self, dir: &Path) -> Result<Arc<dyn Store>, OpenError> {
@@ -54,7 +53,7 @@ impl Disk for HostDisk {
     }
 
     fn history(&self, dir: &Path) -> Option<PathBuf> {
-        Some(dir.join(events::FOLDER))
+        Some(dir.join(storage::EVENTS_DIR))
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {

@@ -1,5 +1,5 @@
 //! Decides when this manager's disk is nearly full. A manager whose disk is nearly full stops
-//! accepting entries early, so that acknowledged entries are kept and votes and the like still fit.
+//! accepting entries early so that acknowledged entries are kept and votes and the like still fit.
 //! A leader hands over to another manager. Once there is room again, the manager continues by
 //! itself.
 
@@ -19,7 +19,7 @@ pub(crate) enum DiskState {
     Full,
 }
 
-/// A full disk needs twice the reserve to count as free again, so that the verdict does not flap.
+/// A full disk needs twice the reserve to count as free again so that the verdict does not flap.
 pub(crate) fn judge(before: DiskState, space: Space) -> DiskState {
     let reserve = RESERVE_BYTES.min(space.total_bytes / RESERVE_SHARE);
     let needed = match before {

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::storage::error::OpenError;
+use crate::platform::open_error::OpenError;
 
 pub(crate) const UNFINISHED: &str = "tmp";
 
@@ -35,17 +35,17 @@ pub(crate) fn make_durable(file: &File) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Makes the list of files in a folder durable.
+/// Makes the list of files in a directory durable.
 pub(crate) fn make_names_durable(dir: &Path) -> io::Result<()> {
     #[cfg(test)]
-    watched::before(&watched::Sync::Folder(dir))?;
+    watched::before(&watched::Sync::Dir(dir))?;
     File::open(dir)?.sync_all()
 }
 
 /// Size of the test file. More than a store writes first.
 const PROBE_BYTES: usize = 64 << 10;
 
-/// Checks that the folder is writable and has room. Reading the folder proves neither, and the
+/// Checks that the directory is writable and has room. Reading the directory proves neither, and the
 /// store would find out too late.
 pub(crate) fn check_writable(dir: &Path) -> io::Result<()> {
     let probe = dir.join("writable.tmp");
@@ -71,8 +71,8 @@ pub(super) fn present(dir: &Path, name: &str, what: &str) -> Result<File, OpenEr
         })
 }
 
-/// Removes a folder with everything in it, if it exists.
-pub(crate) fn remove_folder(dir: &Path) -> io::Result<()> {
+/// Removes a directory with everything in it, if it exists.
+pub(crate) fn remove_dir(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(why) if why.kind() != io::ErrorKind::NotFound => Err(why),
         Ok(()) | Err(_) => Ok(()),
@@ -87,7 +87,7 @@ pub(crate) mod watched {
     #[derive(Debug)]
     pub(crate) enum Sync<'a> {
         File(&'a File),
-        Folder(&'a Path),
+        Dir(&'a Path),
     }
 
     type Watch = Box<dyn FnMut(&Sync<'_>) -> io::Result<()>>;

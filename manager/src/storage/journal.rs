@@ -22,15 +22,20 @@ use std::{
     ops::Bound::{Excluded, Included},
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     thread,
     time::{Duration, Instant},
 };
 
+use muster_types::lock::MutexExt;
+
 use self::segment::Segment;
 use crate::{
-    platform::store::{Pair, Store, Write},
-    storage::{error::OpenError, files, watermark::Watermark},
+    platform::{
+        open_error::OpenError,
+        store::{Pair, Store, Write},
+    },
+    storage::{files, watermark::Watermark},
 };
 
 pub(super) const LOG: &str = "log";
@@ -50,7 +55,7 @@ const RETRY_SHARE: u64 = 8;
 /// writing to it.
 const BEGIN_ATTEMPTS: usize = 3;
 /// Maximum time to wait for the lock on a store. Replication releases a store only after its last
-/// call has ended. A forked child of this process releases it only after its `exec`.
+/// call has returned. A forked child of this process releases it only after its `exec`.
 const LET_GO_MAX: Duration = Duration::from_secs(2);
 const LET_GO_POLL: Duration = Duration::from_millis(10);
 
@@ -58,7 +63,7 @@ const LET_GO_POLL: Duration = Duration::from_millis(10);
 pub(crate) struct Journal {
     log: PathBuf,
     /// Kept open for its lock.
-    _folder: File,
+    _dir: File,
     segment_bytes: u64,
     /// Locked before `contents`.
     syncs: Mutex<Syncs>,
@@ -118,13 +123,13 @@ impl Journal {
     }
 
     /// Reads everything and changes nothing, not even the torn end of the newest segment.
-    pub(crate) fn look(dir: &Path) -> Result<Self, OpenError> {
-        Self::look_at(dir, SEGMENT_BYTES)
+    pub(crate) fn inspect(dir: &Path) -> Result<Self, OpenError> {
+        Self::inspect_segments(dir, SEGMENT_BYTES)
     }
 
-    fn look_at(dir: &Path, segment_bytes: u64) -> Result<Self, OpenError> {
+    fn inspect_segments(dir: &Path, segment_bytes: u64) -> Result<Self, OpenError> {
         let log = dir.join(LOG);
-        let folder = lock(dir, &log)?;
+        let locked = lock(dir, &log)?;
         let watermark = Watermark::open(dir)?;
         let contents = read_all(dir)?;
         let (number, reached) = (contents.number, watermark.reached());
@@ -143,7 +148,7 @@ impl Journal {
         });
         Ok(Self {
             log,
-            _folder: folder,
+            _dir: locked,
             segment_bytes,
             syncs,
             contents: Mutex::new(contents),
@@ -156,7 +161,7 @@ impl Journal {
     }
 
     pub(super) fn open_with(dir: &Path, segment_bytes: u64) -> Result<Self, OpenError> {
-        let journal = Self::look_at(dir, segment_bytes)?;
+        let journal = Self::inspect_segments(dir, segment_bytes)?;
         journal.mend().map_err(|source| OpenError::Unusable {
             path: dir.to_owned(),
             source,
@@ -164,7 +169,7 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Cuts off a torn end, so that no part of it appears after the next writes. From here on, the
+    /// Cuts off a torn end so that no part of it appears after the next writes. From here on, the
     /// remaining data and the name of its file count as durable. Only then can the segments that it
     /// replaced be deleted.
     fn mend(&self) -> io::Result<()> {
@@ -174,11 +179,11 @@ impl Journal {
     }
 
     fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contents.locked()
     }
 
     fn syncs(&self) -> MutexGuard<'_, Syncs> {
-        self.syncs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.syncs.locked()
     }
 
     /// Syncs the newest segment and returns the number of the last batch that this covers. Other
@@ -281,12 +286,12 @@ impl Contents {
         &mut self.segments[place]
     }
 
-    fn found(&self, place: ValueLocation) -> Found {
+    fn found(&self, place: ValueLocation) -> LocatedValue {
         let found = self
             .segments
             .binary_search_by_key(&place.segment, Segment::first);
         let file = self.segments[found.expect("a segment with values is kept")].file();
-        Found {
+        LocatedValue {
             file,
             offset: place.offset,
             bytes: place.bytes,
@@ -332,13 +337,13 @@ impl Contents {
 
 /// A located value. It stays readable even if the name of its segment is deleted meanwhile.
 #[derive(Debug)]
-struct Found {
+struct LocatedValue {
     file: Arc<File>,
     offset: u64,
     bytes: u32,
 }
 
-impl Found {
+impl LocatedValue {
     fn read(&self) -> io::Result<Vec<u8>> {
         let mut value = vec![0; self.bytes as usize];
         self.file.read_exact_at(&mut value, self.offset)?;
@@ -422,9 +427,9 @@ fn newest(segments: &VecDeque<Segment>) -> &Segment {
     segments.back().expect("there is always one")
 }
 
-/// Locks the log's folder, which no other process may use.
+/// Locks the log's directory, which no other process may use.
 fn lock(dir: &Path, log: &Path) -> Result<File, OpenError> {
-    let folder = File::open(log).map_err(|why| match why.kind() {
+    let file = File::open(log).map_err(|why| match why.kind() {
         io::ErrorKind::NotFound => OpenError::damaged(dir, "its log is gone"),
         _ => OpenError::Unusable {
             path: dir.to_owned(),
@@ -433,8 +438,8 @@ fn lock(dir: &Path, log: &Path) -> Result<File, OpenError> {
     })?;
     let began = Instant::now();
     loop {
-        match folder.try_lock() {
-            Ok(()) => return Ok(folder),
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
             Err(fs::TryLockError::WouldBlock) if began.elapsed() < LET_GO_MAX => {
                 thread::sleep(LET_GO_POLL)
             }
@@ -491,9 +496,10 @@ fn read_all(dir: &Path) -> Result<Contents, OpenError> {
             ));
         }
     }
-    match contents.segments.is_empty() {
-        true => Err(OpenError::damaged(dir, "its log is gone")),
-        false => Ok(contents),
+    if contents.segments.is_empty() {
+        Err(OpenError::damaged(dir, "its log is gone"))
+    } else {
+        Ok(contents)
     }
 }
 

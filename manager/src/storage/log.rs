@@ -13,12 +13,13 @@ use std::{
     ops::{ControlFlow, RangeBounds},
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use muster_core::command::LOG_FORMAT;
+use muster_types::lock::MutexExt;
 use openraft::{
     AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError,
     storage::{LogFlushed, RaftLogStorage},
@@ -30,13 +31,11 @@ use crate::{
     failure::Failure,
     platform::{
         disk::Commits,
+        open_error::OpenError,
         store::{Store, Write},
     },
-    raft::{LogId, StorageError, TypeConfig, Vote, ends_of},
-    storage::{
-        error::OpenError,
-        log::codec::{Assembler, COMMITTED, Entry, PURGED, Unreadable, VOTE},
-    },
+    raft_types::{LogId, StorageError, TypeConfig, Vote, bounds_of},
+    storage::log::codec::{Assembler, COMMITTED, DecodeError, Entry, PURGED, VOTE},
 };
 
 /// Maximum number of bytes that one read takes from the store.
@@ -49,16 +48,16 @@ pub(crate) struct Log(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    // Declared before the store, so that its thread ends before the store is closed.
+    // Declared before the store so that its thread exits before the store is closed.
     commits: Box<dyn Commits>,
     store: Arc<dyn Store>,
-    ends: Mutex<Ends>,
-    appended: Appended,
+    bounds: Mutex<LogBounds>,
+    appended: AppendedBytes,
     failure: Failure,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Ends {
+struct LogBounds {
     purged: Option<LogId>,
     last: Option<LogId>,
 }
@@ -66,9 +65,9 @@ struct Ends {
 /// Bytes of the entries that no snapshot held when the log was opened, plus all that were appended
 /// since.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Appended(Arc<AtomicU64>);
+pub(crate) struct AppendedBytes(Arc<AtomicU64>);
 
-impl Appended {
+impl AppendedBytes {
     pub(crate) fn bytes(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -83,24 +82,24 @@ enum ReadError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Unreadable(#[from] Unreadable),
+    Unreadable(#[from] DecodeError),
 }
 
-/// Refuses a log that is not whole. Returns the last purged entry otherwise.
+/// Rejects a log that is not whole. Returns the last purged entry otherwise.
 pub(super) fn check_all(store: &dyn Store, dir: &Path) -> Result<Option<LogId>, OpenError> {
     check(store, None)
-        .map(|(ends, _bytes)| ends.purged)
-        .map_err(|why| refused(why, dir))
+        .map(|(bounds, _bytes)| bounds.purged)
+        .map_err(|why| rejected(why, dir))
 }
 
-fn refused(why: ReadError, dir: &Path) -> OpenError {
+fn rejected(why: ReadError, dir: &Path) -> OpenError {
     match why {
         ReadError::Io(source) => OpenError::Unusable {
             path: dir.to_owned(),
             source,
         },
-        ReadError::Unreadable(Unreadable::Damaged(what)) => OpenError::damaged(dir, what),
-        ReadError::Unreadable(Unreadable::Format(found)) => OpenError::LogFormat {
+        ReadError::Unreadable(DecodeError::Damaged(what)) => OpenError::damaged(dir, what),
+        ReadError::Unreadable(DecodeError::Format(found)) => OpenError::LogFormat {
             path: dir.to_owned(),
             found,
             known: LOG_FORMAT,
@@ -116,20 +115,20 @@ impl Log {
         dir: &Path,
         covered: Option<u64>,
     ) -> Result<Self, OpenError> {
-        let (ends, bytes) = check(&*store, covered).map_err(|why| refused(why, dir))?;
-        let appended = Appended::default();
+        let (bounds, bytes) = check(&*store, covered).map_err(|why| rejected(why, dir))?;
+        let appended = AppendedBytes::default();
         appended.add(bytes);
-        let (ends, failure) = (Mutex::new(ends), Failure::default());
+        let (bounds, failure) = (Mutex::new(bounds), Failure::default());
         Ok(Self(Arc::new(Inner {
             commits,
             store,
-            ends,
+            bounds,
             appended,
             failure,
         })))
     }
 
-    pub(crate) fn appended(&self) -> Appended {
+    pub(crate) fn appended(&self) -> AppendedBytes {
         self.0.appended.clone()
     }
 
@@ -138,14 +137,15 @@ impl Log {
         &self.0.failure
     }
 
-    fn ends(&self) -> MutexGuard<'_, Ends> {
-        self.0.ends.lock().unwrap_or_else(PoisonError::into_inner)
+    fn bounds(&self) -> MutexGuard<'_, LogBounds> {
+        self.0.bounds.locked()
     }
 
     /// Reads entries. If `first` is given, the entries must begin with that index.
     fn read(
         &self,
-        (from, to): (u64, u64),
+        from: u64,
+        to: u64,
         first: Option<u64>,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, ReadError> {
@@ -153,7 +153,8 @@ impl Log {
         let mut bytes = 0;
         each_entry(
             &*self.0.store,
-            (from, to),
+            from,
+            to,
             Assembler::new(first),
             |entry, size| {
                 entries.push(entry);
@@ -169,13 +170,13 @@ impl Log {
     }
 
     async fn durable(&self) -> io::Result<()> {
-        let (tell, told) = oneshot::channel();
+        let (tx, rx) = oneshot::channel();
         self.0.commits.commit(Box::new(move |result| {
             // Fails only if the caller no longer waits.
-            let _ = tell.send(result);
+            let _ = tx.send(result);
         }));
-        told.await
-            .unwrap_or_else(|_| Err(io::Error::other("the log's thread has ended")))
+        rx.await
+            .unwrap_or_else(|_| Err(io::Error::other("the log's thread has exited")))
     }
 
     fn write_failed(&self, why: impl std::error::Error + 'static) -> StorageError {
@@ -241,7 +242,8 @@ pub(crate) fn vote_of(store: &dyn Store) -> io::Result<Option<Vote>> {
 /// with their sizes.
 fn each_entry(
     store: &dyn Store,
-    (from, to): (u64, u64),
+    from: u64,
+    to: u64,
     mut assembler: Assembler,
     mut take: impl FnMut(Entry, usize) -> Result<ControlFlow<()>, ReadError>,
 ) -> Result<(), ReadError> {
@@ -269,11 +271,11 @@ fn each_entry(
 
 /// Reads everything and checks that no entry is damaged or missing and that terms never decrease.
 /// Also returns the size in bytes of the entries after `covered`.
-fn check(store: &dyn Store, covered: Option<u64>) -> Result<(Ends, usize), ReadError> {
+fn check(store: &dyn Store, covered: Option<u64>) -> Result<(LogBounds, usize), ReadError> {
     get::<Vote>(store, "the vote", VOTE)?;
     let committed: Option<Option<LogId>> = get(store, "the commit mark", COMMITTED)?;
     let purged: Option<LogId> = get(store, "the purge mark", PURGED)?;
-    let mut ends = Ends {
+    let mut bounds = LogBounds {
         purged,
         last: purged,
     };
@@ -281,13 +283,14 @@ fn check(store: &dyn Store, covered: Option<u64>) -> Result<(Ends, usize), ReadE
     let mut bytes = 0;
     each_entry(
         store,
-        (0, u64::MAX),
+        0,
+        u64::MAX,
         Assembler::new(Some(first)),
         |entry, size| {
             if Some(entry.log_id.index) > covered {
                 bytes += size;
             }
-            if ends
+            if bounds
                 .last
                 .is_some_and(|last| last.leader_id > entry.log_id.leader_id)
             {
@@ -295,22 +298,22 @@ fn check(store: &dyn Store, covered: Option<u64>) -> Result<(Ends, usize), ReadE
                     "entry {} is of an earlier term than the one before",
                     entry.log_id.index
                 );
-                return Err(Unreadable::Damaged(what).into());
+                return Err(DecodeError::Damaged(what).into());
             }
-            ends.last = Some(entry.log_id);
+            bounds.last = Some(entry.log_id);
             Ok(ControlFlow::Continue(()))
         },
     )?;
     if let Some(committed) = committed.flatten()
-        && ends.last.is_none_or(|last| last.index < committed.index)
+        && bounds.last.is_none_or(|last| last.index < committed.index)
     {
-        return Err(Unreadable::Damaged(format!(
+        return Err(DecodeError::Damaged(format!(
             "it ends before entry {}, which was committed",
             committed.index
         ))
         .into());
     }
-    Ok((ends, bytes))
+    Ok((bounds, bytes))
 }
 
 impl RaftLogReader<TypeConfig> for Log {
@@ -318,7 +321,8 @@ impl RaftLogReader<TypeConfig> for Log {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, StorageError> {
-        self.read(ends_of(&range), None, usize::MAX)
+        let (from, to) = bounds_of(&range);
+        self.read(from, to, None, usize::MAX)
             .map_err(|why| self.read_failed(&why))
     }
 
@@ -329,7 +333,7 @@ impl RaftLogReader<TypeConfig> for Log {
     ) -> Result<Vec<Entry>, StorageError> {
         // These entries go to a follower. A start later than requested would leave a hole in its
         // log.
-        self.read((start, end), Some(start), LIMITED_BYTES_MAX)
+        self.read(start, end, Some(start), LIMITED_BYTES_MAX)
             .map_err(|why| self.read_failed(&why))
     }
 }
@@ -338,10 +342,10 @@ impl RaftLogStorage<TypeConfig> for Log {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
-        let ends = *self.ends();
+        let bounds = *self.bounds();
         Ok(LogState {
-            last_purged_log_id: ends.purged,
-            last_log_id: ends.last,
+            last_purged_log_id: bounds.purged,
+            last_log_id: bounds.last,
         })
     }
 
@@ -355,7 +359,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     /// Returns the vote as a promise only, not as a leadership. Otherwise openraft would let a
-    /// manager that led before a restart continue in the same term, and answer reads before it has
+    /// manager that led before a restart continue in the same term, and serve reads before it has
     /// reapplied what it had acknowledged. So the manager has to be elected again.
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
         let vote: Option<Vote> = self.get("the vote", VOTE)?;
@@ -394,9 +398,9 @@ impl RaftLogStorage<TypeConfig> for Log {
         let bytes = writes.iter().map(Write::bytes).sum();
         self.put(Ok(writes))?;
         self.0.appended.add(bytes);
-        let mut ends = self.ends();
-        ends.last = last.or(ends.last);
-        drop(ends);
+        let mut bounds = self.bounds();
+        bounds.last = last.or(bounds.last);
+        drop(bounds);
         let failure = self.0.failure.clone();
         self.0.commits.commit(Box::new(move |result| {
             if let Err(why) = &result {
@@ -416,12 +420,12 @@ impl RaftLogStorage<TypeConfig> for Log {
         self.put(Ok(deletions))?;
         let before = match since.index.checked_sub(1) {
             Some(before) => self
-                .read((before, since.index), None, usize::MAX)
+                .read(before, since.index, None, usize::MAX)
                 .map_err(|why| self.read_failed(&why))?,
             None => Vec::new(),
         };
-        let mut ends = self.ends();
-        ends.last = before.last().map(|entry| entry.log_id).or(ends.purged);
+        let mut bounds = self.bounds();
+        bounds.last = before.last().map(|entry| entry.log_id).or(bounds.purged);
         Ok(())
     }
 
@@ -430,13 +434,13 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError> {
         // A log that ends in an earlier term than entry `upto` has no entry of that entry's leader.
         // Its entries after the cut differ from those of the other managers.
-        let overtaken = self.ends().last < Some(upto);
+        let overtaken = self.bounds().last < Some(upto);
         let mut writes = self.deletions(0, if overtaken { u64::MAX - 1 } else { upto.index })?;
         writes.push(codec::encode_single(PURGED, &upto).map_err(|why| self.write_failed(why))?);
         self.put(Ok(writes))?;
-        let mut ends = self.ends();
-        ends.purged = Some(upto);
-        ends.last = ends.last.max(Some(upto));
+        let mut bounds = self.bounds();
+        bounds.purged = Some(upto);
+        bounds.last = bounds.last.max(Some(upto));
         Ok(())
     }
 }

@@ -1,11 +1,11 @@
-//! One record of the log's store. Its checksum covers the bytes and also the key, so that a record
+//! One record of the log's store. Its checksum covers the bytes and also the key, so a record
 //! in the place of another is noticed as well.
 //!
 //! ```text
 //! crc32 (4) | format (2) | parts (2) | payload
 //! ```
 //!
-//! `format` is the format of the newest command inside. It is read before the payload, so that a
+//! `format` is the format of the newest command inside. It is read before the payload, so a
 //! muster that is too old for it can say so instead of failing to decode.
 
 /// Maximum payload of one record. Longer payloads continue in further records, which limits the

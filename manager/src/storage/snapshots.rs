@@ -12,25 +12,30 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use muster_core::state::State;
+use muster_types::lock::MutexExt;
 
-pub(crate) use self::transfer::{Chunks, Incoming};
+pub(crate) use self::transfer::IncomingSnapshot;
 use crate::{
-    platform::disk::{Disk, Files, SnapshotEvery},
-    raft::{LogId, SnapshotFile, SnapshotMeta},
-    storage::{disk_space, error::OpenError, files, snapshots::format::ReadError},
+    platform::{
+        disk::{Disk, Files, SnapshotEvery},
+        open_error::OpenError,
+        transport::Chunks,
+    },
+    raft_types::{LogId, SnapshotFile, SnapshotMeta},
+    storage::{disk_space, files, snapshots::format::ReadError},
 };
 
 const KEPT: usize = 2;
 const SUFFIX: &str = "snapshot";
 
 #[derive(Clone, Debug)]
-pub(crate) struct Saved {
+pub(crate) struct SavedSnapshot {
     pub(crate) meta: SnapshotMeta,
     pub(crate) path: PathBuf,
 }
@@ -40,23 +45,23 @@ pub(crate) struct Snapshots {
     disk: Arc<dyn Disk>,
     files: Arc<dyn Files>,
     dir: PathBuf,
-    newest: Mutex<Option<Saved>>,
+    newest: Mutex<Option<SavedSnapshot>>,
     /// State of the newest snapshot at open, until the state machine takes it.
     opened: Mutex<Option<State>>,
     /// A received snapshot that is on the disk, until the state machine takes it.
-    kept: Mutex<Option<Kept>>,
+    kept: Mutex<Option<SnapshotList>>,
     received: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct SnapshotList {
     file: SnapshotFile,
     meta: SnapshotMeta,
     state: State,
 }
 
 impl Snapshots {
-    /// Opens the folder. Entries up to `purged` are no longer in the log, so a snapshot must
+    /// Opens the directory. Entries up to `purged` are no longer in the log, so a snapshot must
     /// contain them.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
@@ -73,7 +78,7 @@ impl Snapshots {
         for path in newest_first(&*files, &dir).map_err(unusable)? {
             match format::read(&*files, &path) {
                 Ok((meta, state)) => {
-                    opened = Some((Saved { meta, path }, state));
+                    opened = Some((SavedSnapshot { meta, path }, state));
                     break;
                 }
                 Err(ReadError::Io(source)) => return Err(unusable(source)),
@@ -98,7 +103,7 @@ impl Snapshots {
                 .unwrap_or_else(|| "the snapshot that its log goes on from is gone".to_owned());
             return Err(OpenError::damaged(dir.parent().unwrap_or(&dir), what));
         }
-        // Before this line, only half-written files may be removed, because a refused store stays
+        // Before this line, only half-written files may be removed, because a rejected store stays
         // as it was.
         files
             .make_dir(&dir)
@@ -117,24 +122,18 @@ impl Snapshots {
         })
     }
 
-    pub(crate) fn newest(&self) -> Option<Saved> {
-        self.newest
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+    pub(crate) fn newest(&self) -> Option<SavedSnapshot> {
+        self.newest.locked().clone()
     }
 
     /// Returns the state that was read at open. Works only once.
     pub(crate) fn take_opened(&self) -> Option<State> {
-        self.opened
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take()
+        self.opened.locked().take()
     }
 
     /// Saves a snapshot and blocks until it is on the disk. Without enough room, no part of it
     /// remains, because the rest of the disk belongs to the log.
-    pub(crate) fn save(&self, meta: SnapshotMeta, state: &State) -> io::Result<Saved> {
+    pub(crate) fn save(&self, meta: SnapshotMeta, state: &State) -> io::Result<SavedSnapshot> {
         self.require_space(self.newest_bytes())?;
         let path = self.path_of(&meta);
         let temporary = files::unfinished(&path);
@@ -147,7 +146,7 @@ impl Snapshots {
             }
             return Err(why);
         }
-        self.adopt(Saved { meta, path })
+        self.adopt(SavedSnapshot { meta, path })
     }
 
     /// Returns the least log between two snapshots.
@@ -177,8 +176,8 @@ impl Snapshots {
     }
 
     /// Returns the destination for a snapshot that is about to be received.
-    pub(crate) fn receive(self: &Arc<Self>) -> Incoming {
-        Incoming::new(self.disk.clone(), self.begin_receiving())
+    pub(crate) fn receive(self: &Arc<Self>) -> IncomingSnapshot {
+        IncomingSnapshot::new(self.disk.clone(), self.begin_receiving())
     }
 
     pub(crate) fn begin_receiving(&self) -> SnapshotFile {
@@ -225,7 +224,7 @@ impl Snapshots {
             path: self.path_of(&meta),
         };
         self.files.finish(&received.path, &file.path)?;
-        *self.kept() = Some(Kept {
+        *self.kept() = Some(SnapshotList {
             file: file.clone(),
             meta,
             state,
@@ -233,8 +232,8 @@ impl Snapshots {
         Ok(file)
     }
 
-    fn kept(&self) -> MutexGuard<'_, Option<Kept>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn kept(&self) -> MutexGuard<'_, Option<SnapshotList>> {
+        self.kept.locked()
     }
 
     /// Drops the last kept snapshot if the state machine did not take it. Its file stays on the
@@ -247,12 +246,12 @@ impl Snapshots {
     pub(crate) fn install(&self, file: &SnapshotFile) -> io::Result<(SnapshotMeta, State)> {
         let kept = self.kept().take_if(|kept| kept.file == *file);
         let (meta, state) = match kept {
-            Some(Kept { meta, state, .. }) => (meta, state),
+            Some(SnapshotList { meta, state, .. }) => (meta, state),
             None => format::read(&*self.files, &file.path).map_err(ReadError::into_io)?,
         };
         let path = self.path_of(&meta);
         if file.path != path {
-            // The snapshot is from another folder.
+            // The snapshot is from another directory.
             let temporary = files::unfinished(&path);
             io::copy(
                 &mut self.files.open(&file.path)?,
@@ -260,15 +259,15 @@ impl Snapshots {
             )?;
             self.files.finish(&temporary, &path)?;
         }
-        self.adopt(Saved {
+        self.adopt(SavedSnapshot {
             meta: meta.clone(),
             path,
         })?;
         Ok((meta, state))
     }
 
-    fn adopt(&self, saved: Saved) -> io::Result<Saved> {
-        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+    fn adopt(&self, saved: SavedSnapshot) -> io::Result<SavedSnapshot> {
+        let mut newest = self.newest.locked();
         if newest
             .as_ref()
             .is_none_or(|newest| newest.meta.last_log_id <= saved.meta.last_log_id)
@@ -288,7 +287,7 @@ impl Snapshots {
         let (index, term) = meta
             .last_log_id
             .map_or((0, 0), |last| (last.index, last.leader_id.term));
-        // Padded, so that the names sort like the snapshots.
+        // Padded so that the names sort like the snapshots.
         self.dir.join(format!("{index:020}-{term:010}.{SUFFIX}"))
     }
 }

@@ -1,4 +1,4 @@
-//! Tests the storage as openraft uses it, and the errors for a folder that is not as it was left.
+//! Tests the storage as openraft uses it, and the errors for a directory that is not as it was left.
 
 mod power;
 mod segments;
@@ -23,7 +23,8 @@ use tempfile::TempDir;
 use super::*;
 use crate::{
     platform::store::{Store, Write},
-    raft::{Batch, SnapshotMeta, TypeConfig, Vote, state_machine::Machine},
+    raft::state_machine::StateMachine,
+    raft_types::{Batch, SnapshotMeta, TypeConfig, Vote},
     storage::{
         disk::HostDisk,
         files::watched::{Sync, watch},
@@ -38,18 +39,18 @@ const SEGMENT: &str = "log/00000000000000000001.log";
 
 /// Advice to the user about a lost store.
 const GO_ON: &str = "if the cluster has other managers, run `muster node rm --force` for this node on one of them, \
-    move the data folder DATA away and join again with a token; if this was the only one, move the folder away and \
+    move the data directory DATA away and join again with a token; if this was the only one, move the directory away and \
     restore a backup with `muster restore`, or create a new cluster with `muster init`";
 
 fn disk() -> Arc<dyn Disk> {
     Arc::new(HostDisk)
 }
 
-struct Folder {
+struct TestDir {
     parent: TempDir,
 }
 
-impl Folder {
+impl TestDir {
     fn new() -> Self {
         Self {
             parent: TempDir::new().unwrap(),
@@ -60,23 +61,23 @@ impl Folder {
         self.parent.path().join("manager")
     }
 
-    fn open(&self) -> Opened {
-        open(&disk(), &self.path(), Missing::Create).unwrap()
+    fn open(&self) -> OpenedStorage {
+        open(&disk(), &self.path(), IfMissing::Create).unwrap()
     }
 
-    fn refused(&self) -> String {
-        let refused = open(&disk(), &self.path(), Missing::Refuse)
+    fn rejected(&self) -> String {
+        let rejected = open(&disk(), &self.path(), IfMissing::Fail)
             .unwrap_err()
             .to_string();
-        let refused = refused.replace(&self.path().display().to_string(), "DIR");
-        refused.replace(&self.parent.path().display().to_string(), "DATA")
+        let rejected = rejected.replace(&self.path().display().to_string(), "DIR");
+        rejected.replace(&self.parent.path().display().to_string(), "DATA")
     }
 
-    /// Returns a folder with entries 0 to 10 of term 1, a vote, a commit mark, a snapshot and a
+    /// Returns a directory with entries 0 to 10 of term 1, a vote, a commit mark, a snapshot and a
     /// purge up to 2.
     async fn filled() -> Self {
-        let folder = Self::new();
-        let mut opened = folder.open();
+        let dir = Self::new();
+        let mut opened = dir.open();
         opened
             .log
             .save_vote(&Vote::new_committed(1, 1))
@@ -92,7 +93,7 @@ impl Folder {
             .save_committed(Some(log_id(1, 1, 8)))
             .await
             .unwrap();
-        let mut machine = Machine::new(
+        let mut machine = StateMachine::new(
             opened.snapshots,
             Default::default(),
             opened.log.failure().clone(),
@@ -111,18 +112,19 @@ impl Folder {
             .blocking_append([blank_ent::<TypeConfig>(1, 1, 10)])
             .await
             .unwrap();
-        folder
+        dir
     }
 
-    /// Returns every file in the folder.
+    /// Returns every file in the directory.
     fn contents(&self) -> BTreeMap<PathBuf, Vec<u8>> {
-        let (mut files, mut folders) = (BTreeMap::new(), vec![self.path()]);
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(folder).unwrap() {
+        let (mut files, mut dirs) = (BTreeMap::new(), vec![self.path()]);
+        while let Some(dir) = dirs.pop() {
+            for entry in fs::read_dir(dir).unwrap() {
                 let path = entry.unwrap().path();
-                match path.is_dir() {
-                    true => folders.push(path),
-                    false => drop(files.insert(path.clone(), fs::read(path).unwrap())),
+                if path.is_dir() {
+                    dirs.push(path);
+                } else {
+                    files.insert(path.clone(), fs::read(path).unwrap());
                 }
             }
         }
@@ -138,16 +140,16 @@ impl Folder {
 
 struct Builder;
 
-impl StoreBuilder<TypeConfig, Log, Machine, Folder> for Builder {
-    async fn build(&self) -> Result<(Folder, Log, Machine), crate::raft::StorageError> {
-        let folder = Folder::new();
-        let opened = folder.open();
-        let machine = Machine::new(
+impl StoreBuilder<TypeConfig, Log, StateMachine, TestDir> for Builder {
+    async fn build(&self) -> Result<(TestDir, Log, StateMachine), crate::raft_types::StorageError> {
+        let dir = TestDir::new();
+        let opened = dir.open();
+        let machine = StateMachine::new(
             opened.snapshots,
             Default::default(),
             opened.log.failure().clone(),
         );
-        Ok((folder, opened.log, machine))
+        Ok((dir, opened.log, machine))
     }
 }
 
@@ -158,8 +160,8 @@ fn openraft_s_own_suite_passes() {
 
 #[tokio::test]
 async fn a_restart_loses_nothing() {
-    let folder = Folder::filled().await;
-    let mut opened = folder.open();
+    let dir = TestDir::filled().await;
+    let mut opened = dir.open();
     // The promise without the leadership. A former leader has applied less than it acknowledged,
     // and must be elected again.
     assert_eq!(opened.log.read_vote().await.unwrap(), Some(Vote::new(1, 1)));
@@ -167,9 +169,9 @@ async fn a_restart_loses_nothing() {
         opened.log.read_committed().await.unwrap(),
         Some(log_id(1, 1, 8))
     );
-    let ends = opened.log.get_log_state().await.unwrap();
+    let bounds = opened.log.get_log_state().await.unwrap();
     assert_eq!(
-        (ends.last_purged_log_id, ends.last_log_id),
+        (bounds.last_purged_log_id, bounds.last_log_id),
         (Some(log_id(1, 1, 2)), Some(log_id(1, 1, 10)))
     );
     let kept = opened.log.try_get_log_entries(..).await.unwrap();
@@ -187,8 +189,8 @@ async fn a_restart_loses_nothing() {
 
 #[tokio::test]
 async fn truncated_entries_stay_away() {
-    let folder = Folder::filled().await;
-    let mut opened = folder.open();
+    let dir = TestDir::filled().await;
+    let mut opened = dir.open();
     opened.log.truncate(log_id(1, 1, 9)).await.unwrap();
     opened
         .log
@@ -196,21 +198,21 @@ async fn truncated_entries_stay_away() {
         .await
         .unwrap();
     drop(opened);
-    let mut opened = folder.open();
+    let mut opened = dir.open();
     let kept = opened.log.try_get_log_entries(8..).await.unwrap();
     assert_eq!(kept, [blank_ent::<TypeConfig>(1, 1, 8), blank_ent(2, 1, 9)]);
 }
 
 #[tokio::test]
 async fn a_log_that_a_snapshot_has_overtaken_keeps_nothing_of_its_own() {
-    let folder = Folder::filled().await;
-    let mut opened = folder.open();
+    let dir = TestDir::filled().await;
+    let mut opened = dir.open();
     // Entry 8 of a later term lies within this log. No other manager has this log's entries 6 to
     // 10.
     opened.log.purge(log_id(2, 1, 8)).await.unwrap();
     opened.log.save_vote(&Vote::new(2, 1)).await.unwrap();
     assert_eq!(opened.log.try_get_log_entries(..).await.unwrap(), []);
-    let mut machine = Machine::new(
+    let mut machine = StateMachine::new(
         opened.snapshots.clone(),
         Default::default(),
         opened.log.failure().clone(),
@@ -226,17 +228,17 @@ async fn a_log_that_a_snapshot_has_overtaken_keeps_nothing_of_its_own() {
         .await
         .unwrap();
     drop((machine, opened));
-    let ends = folder.open().log.get_log_state().await.unwrap();
+    let bounds = dir.open().log.get_log_state().await.unwrap();
     assert_eq!(
-        (ends.last_purged_log_id, ends.last_log_id),
+        (bounds.last_purged_log_id, bounds.last_log_id),
         (Some(log_id(2, 1, 8)), Some(log_id(2, 1, 8)))
     );
 }
 
 #[tokio::test]
-async fn entries_for_a_follower_begin_where_they_were_asked_for() {
-    let folder = Folder::filled().await;
-    let mut opened = folder.open();
+async fn entries_for_a_follower_begin_at_the_requested_index() {
+    let dir = TestDir::filled().await;
+    let mut opened = dir.open();
     assert_eq!(
         opened
             .log
@@ -255,12 +257,12 @@ async fn entries_for_a_follower_begin_where_they_were_asked_for() {
 
 #[tokio::test]
 async fn entries_to_send_are_bounded_in_bytes_and_never_none() {
-    let folder = Folder::new();
-    let mut opened = folder.open();
+    let dir = TestDir::new();
+    let mut opened = dir.open();
     let command = Command::RemoveService {
         id: ServiceId::from_bits(1),
     };
-    let one = command::Entry {
+    let one = command::CommandEntry {
         format: LOG_FORMAT,
         at: Timestamp::EPOCH,
         request: None,
@@ -278,12 +280,12 @@ async fn entries_to_send_are_bounded_in_bytes_and_never_none() {
     let appended = opened.log.appended().bytes();
     assert!(appended > LIMITED_BYTES_MAX as u64, "{appended} bytes");
     drop(opened);
-    assert_eq!(folder.open().log.appended().bytes(), appended);
+    assert_eq!(dir.open().log.appended().bytes(), appended);
 }
 
 #[tokio::test]
-async fn a_changed_byte_in_any_kind_of_record_is_refused() {
-    let folder = Folder::filled().await;
+async fn a_changed_byte_in_any_kind_of_record_is_rejected() {
+    let dir = TestDir::filled().await;
     let mut entry = b"l".to_vec();
     entry.extend([0, 0, 0, 0, 0, 0, 0, 5, 0, 0]);
     for (key, said) in [
@@ -293,7 +295,7 @@ async fn a_changed_byte_in_any_kind_of_record_is_refused() {
         (entry, "entry 5 has a wrong checksum"),
     ] {
         let mut whole = Vec::new();
-        folder.change(|store| {
+        dir.change(|store| {
             whole = store.get(&key).unwrap().unwrap();
             let mut value = whole.clone();
             *value.last_mut().unwrap() ^= 1;
@@ -305,32 +307,31 @@ async fn a_changed_byte_in_any_kind_of_record_is_refused() {
                 .unwrap();
         });
         assert_eq!(
-            folder.refused(),
+            dir.rejected(),
             format!("the store in DIR is damaged: {said}; {GO_ON}")
         );
-        folder.change(|store| store.write(vec![Write::Put { key, value: whole }]).unwrap());
-        folder.open();
+        dir.change(|store| store.write(vec![Write::Put { key, value: whole }]).unwrap());
+        dir.open();
     }
 }
 
 #[tokio::test]
-async fn a_missing_entry_is_refused() {
-    let folder = Folder::filled().await;
+async fn a_missing_entry_is_rejected() {
+    let dir = TestDir::filled().await;
     let mut key = b"l".to_vec();
     key.extend([0, 0, 0, 0, 0, 0, 0, 5, 0, 0]);
-    folder.change(|store| store.write(vec![Write::Delete { key }]).unwrap());
+    dir.change(|store| store.write(vec![Write::Delete { key }]).unwrap());
     assert!(
-        folder
-            .refused()
+        dir.rejected()
             .starts_with("the store in DIR is damaged: entry 5 is missing;")
     );
 }
 
 #[tokio::test]
-async fn a_log_that_ends_too_early_is_refused() {
-    let folder = Folder::filled().await;
+async fn a_log_that_ends_too_early_is_rejected() {
+    let dir = TestDir::filled().await;
     let keys = |index| [b"l".as_slice(), &[0, 0, 0, 0, 0, 0, 0, index, 0, 0]].concat();
-    folder.change(|store| {
+    dir.change(|store| {
         store
             .write(
                 (8..=10)
@@ -340,22 +341,21 @@ async fn a_log_that_ends_too_early_is_refused() {
             .unwrap()
     });
     assert!(
-        folder
-            .refused()
+        dir.rejected()
             .contains("it ends before entry 8, which was committed"),
         "{}",
-        folder.refused()
+        dir.rejected()
     );
 }
 
 #[tokio::test]
-async fn an_entry_of_a_newer_format_is_refused() {
-    let folder = Folder::filled().await;
-    let mut opened = folder.open();
+async fn an_entry_of_a_newer_format_is_rejected() {
+    let dir = TestDir::filled().await;
+    let mut opened = dir.open();
     let command = Command::RemoveService {
         id: ServiceId::from_bits(1),
     };
-    let newer = command::Entry {
+    let newer = command::CommandEntry {
         format: LOG_FORMAT + 1,
         at: Timestamp::EPOCH,
         request: None,
@@ -372,7 +372,7 @@ async fn an_entry_of_a_newer_format_is_refused() {
         .unwrap();
     assert!(opened.log.try_get_log_entries(11..12).await.is_err());
 
-    let mut machine = Machine::new(
+    let mut machine = StateMachine::new(
         opened.snapshots,
         Default::default(),
         opened.log.failure().clone(),
@@ -388,7 +388,7 @@ async fn an_entry_of_a_newer_format_is_refused() {
     assert_eq!(machine.applied_state().await.unwrap(), before);
     drop((machine, opened.log));
     assert_eq!(
-        folder.refused(),
+        dir.rejected(),
         format!(
             "the log in DIR has an entry of format {}, this muster reads {LOG_FORMAT}; run the muster version that wrote it",
             LOG_FORMAT + 1
@@ -397,35 +397,30 @@ async fn an_entry_of_a_newer_format_is_refused() {
 }
 
 #[tokio::test]
-async fn a_folder_of_another_format_is_refused() {
-    let folder = Folder::filled().await;
-    fs::write(folder.path().join(MARKER), "muster store\nformat 1\n").unwrap();
+async fn a_directory_of_another_format_is_rejected() {
+    let dir = TestDir::filled().await;
+    fs::write(dir.path().join(MARKER), "muster store\nformat 1\n").unwrap();
     assert_eq!(
-        folder.refused(),
+        dir.rejected(),
         "the store in DIR was written by format 1, this muster reads 2; run the muster version that wrote it"
     );
-    fs::write(folder.path().join(MARKER), "something else\n").unwrap();
+    fs::write(dir.path().join(MARKER), "something else\n").unwrap();
     assert!(
-        folder
-            .refused()
+        dir.rejected()
             .contains("its file STORE is not what muster wrote")
     );
-    fs::write(folder.path().join(MARKER), b"\xff\xfe").unwrap();
+    fs::write(dir.path().join(MARKER), b"\xff\xfe").unwrap();
     assert!(
-        folder
-            .refused()
+        dir.rejected()
             .contains("its file STORE is not what muster wrote")
     );
 }
 
 #[test]
 fn a_store_that_is_missing_is_not_begun_anew() {
-    let folder = Folder::new();
-    assert_eq!(
-        folder.refused(),
-        format!("the store DIR is missing; {GO_ON}")
-    );
-    assert!(!folder.path().exists());
+    let dir = TestDir::new();
+    assert_eq!(dir.rejected(), format!("the store DIR is missing; {GO_ON}"));
+    assert!(!dir.path().exists());
 }
 
 #[tokio::test]
@@ -435,56 +430,51 @@ async fn parts_that_were_removed_are_missed() {
         ("watermark", "its file watermark is gone"),
         (MARKER, "its file STORE is gone"),
     ] {
-        let folder = Folder::filled().await;
-        fs::remove_file(folder.path().join(part)).unwrap();
-        assert!(
-            folder.refused().contains(said),
-            "{part}: {}",
-            folder.refused()
-        );
+        let dir = TestDir::filled().await;
+        fs::remove_file(dir.path().join(part)).unwrap();
+        assert!(dir.rejected().contains(said), "{part}: {}", dir.rejected());
         // `init` does not start an empty store over it either.
-        assert!(open(&disk(), &folder.path(), Missing::Create).is_err());
+        assert!(open(&disk(), &dir.path(), IfMissing::Create).is_err());
     }
-    let folder = Folder::filled().await;
-    fs::remove_dir_all(folder.path().join("log")).unwrap();
-    assert!(folder.refused().contains("its log is gone"));
-    let folder = Folder::filled().await;
-    fs::remove_dir_all(folder.path().join("snapshots")).unwrap();
+    let dir = TestDir::filled().await;
+    fs::remove_dir_all(dir.path().join("log")).unwrap();
+    assert!(dir.rejected().contains("its log is gone"));
+    let dir = TestDir::filled().await;
+    fs::remove_dir_all(dir.path().join("snapshots")).unwrap();
     assert!(
-        folder
-            .refused()
+        dir.rejected()
             .contains("the snapshot that its log goes on from is gone"),
         "{}",
-        folder.refused()
+        dir.rejected()
     );
 }
 
 #[tokio::test]
-async fn a_truncated_log_file_is_refused_at_any_length() {
+async fn a_truncated_log_file_is_rejected_at_any_length() {
     for divisor in [2, 3, 5, 17] {
-        let folder = Folder::filled().await;
+        let dir = TestDir::filled().await;
         let db = fs::File::options()
             .write(true)
-            .open(folder.path().join(SEGMENT))
+            .open(dir.path().join(SEGMENT))
             .unwrap();
-        let written = written_bytes(&folder.path().join(SEGMENT));
+        let written = written_bytes(&dir.path().join(SEGMENT));
         db.set_len(written / divisor).unwrap();
-        let refused = folder.refused();
+        let rejected = dir.rejected();
         assert!(
-            refused.starts_with("the store in DIR is damaged: "),
-            "1/{divisor}: {refused}"
+            rejected.starts_with("the store in DIR is damaged: "),
+            "1/{divisor}: {rejected}"
         );
     }
-    let folder = Folder::filled().await;
-    fs::File::create(folder.path().join(SEGMENT)).unwrap();
-    assert!(folder.refused().contains("its log cannot be read"));
+    let dir = TestDir::filled().await;
+    fs::File::create(dir.path().join(SEGMENT)).unwrap();
+    assert!(dir.rejected().contains("its log cannot be read"));
 }
 
-/// Damage that a test does to a store's folder.
+/// Damage that a test does to a store's directory.
 type Harm = fn(&Path);
 
 #[tokio::test]
-async fn a_refused_store_is_left_as_it_was() {
+async fn a_rejected_store_is_left_as_it_was() {
     fn garble(db: &Path, from: u64, bytes: usize) {
         let file = fs::File::options().write(true).open(db).unwrap();
         file.write_all_at(&vec![0xA5; bytes], from).unwrap();
@@ -529,17 +519,17 @@ async fn a_refused_store_is_left_as_it_was() {
         }),
     ];
     for (name, harm) in harms {
-        let folder = Folder::filled().await;
-        harm(&folder.path());
-        let before = folder.contents();
-        for missing in [Missing::Refuse, Missing::Create] {
-            let refused = open(&disk(), &folder.path(), missing)
+        let dir = TestDir::filled().await;
+        harm(&dir.path());
+        let before = dir.contents();
+        for missing in [IfMissing::Fail, IfMissing::Create] {
+            let rejected = open(&disk(), &dir.path(), missing)
                 .map(drop)
                 .expect_err(name)
                 .to_string();
-            let after = folder.contents();
+            let after = dir.contents();
             assert!(before.keys().eq(after.keys()), "{name}: {:?}", after.keys());
-            assert!(before == after, "{name} ({refused}): a file has changed");
+            assert!(before == after, "{name} ({rejected}): a file has changed");
         }
     }
 }
@@ -550,90 +540,90 @@ fn written_bytes(path: &Path) -> u64 {
 }
 
 #[tokio::test]
-async fn two_daemons_do_not_share_a_folder() {
-    let folder = Folder::new();
-    let _opened = folder.open();
+async fn two_daemons_do_not_share_a_directory() {
+    let dir = TestDir::new();
+    let _opened = dir.open();
     assert_eq!(
-        folder.refused(),
-        "another muster daemon uses DIR; stop it, or choose another folder with --data-dir"
+        dir.rejected(),
+        "another muster daemon uses DIR; stop it, or choose another directory with --data-dir"
     );
 }
 
 #[tokio::test]
-async fn making_a_folder_can_be_cut_short_anywhere() {
-    let folder = Folder::new();
-    fs::create_dir_all(folder.path().join("snapshots")).unwrap();
-    folder.open();
-    let folder = Folder::new();
-    fs::create_dir_all(folder.path()).unwrap();
-    let watermark = folder.path().join("watermark");
+async fn making_a_directory_can_be_cut_short_anywhere() {
+    let dir = TestDir::new();
+    fs::create_dir_all(dir.path().join("snapshots")).unwrap();
+    dir.open();
+    let dir = TestDir::new();
+    fs::create_dir_all(dir.path()).unwrap();
+    let watermark = dir.path().join("watermark");
     for torn in ["", "torn"] {
-        Journal::create(&folder.path()).unwrap();
+        Journal::create(&dir.path()).unwrap();
         fs::write(&watermark, torn).unwrap();
     }
-    fs::write(folder.path().join("log/next.tmp"), "torn").unwrap();
-    Journal::create(&folder.path()).unwrap();
+    fs::write(dir.path().join("log/next.tmp"), "torn").unwrap();
+    Journal::create(&dir.path()).unwrap();
     fs::remove_file(&watermark).unwrap();
-    Journal::create(&folder.path()).unwrap();
-    folder.open();
-    open(&disk(), &folder.path(), Missing::Refuse).unwrap();
+    Journal::create(&dir.path()).unwrap();
+    dir.open();
+    open(&disk(), &dir.path(), IfMissing::Fail).unwrap();
 }
 
 #[test]
 fn a_log_is_there_for_sure_before_its_marker_says_so() {
-    let folder = Folder::new();
-    let (log, marker) = (folder.path().join(journal::LOG), folder.path().join(MARKER));
-    let (tell, seen) = std::sync::mpsc::channel();
+    let dir = TestDir::new();
+    let (log, marker) = (dir.path().join(journal::LOG), dir.path().join(MARKER));
+    let (tx, seen) = std::sync::mpsc::channel();
     watch(move |sync| {
-        if let Sync::Folder(of) = sync
+        if let Sync::Dir(of) = sync
             && *of == log
         {
-            tell.send(log.read_dir().unwrap().count() > 0 && !marker.exists())
+            tx.send(log.read_dir().unwrap().count() > 0 && !marker.exists())
                 .unwrap();
         }
         Ok(())
     });
-    create(&folder.path()).unwrap();
+    create(&dir.path()).unwrap();
     assert!(seen.try_iter().any(|before| before));
 }
 
 #[test]
-fn a_file_in_the_folder_s_place_is_named() {
-    let folder = Folder::new();
-    fs::write(folder.path(), "").unwrap();
-    let refused = open(&disk(), &folder.path(), Missing::Create)
+fn a_file_in_the_directory_s_place_is_named() {
+    let dir = TestDir::new();
+    fs::write(dir.path(), "").unwrap();
+    let rejected = open(&disk(), &dir.path(), IfMissing::Create)
         .unwrap_err()
         .to_string();
     assert!(
-        refused.contains("cannot be used (") && refused.contains("--data-dir"),
-        "{refused}"
+        rejected.contains("cannot be used (") && rejected.contains("--data-dir"),
+        "{rejected}"
     );
 }
 
 #[tokio::test]
-async fn a_damaged_snapshot_is_refused_where_the_log_does_not_reach_back() {
-    let folder = Folder::filled().await;
-    let newest = Arc::clone(&folder.open().snapshots).newest().unwrap().path;
+async fn a_damaged_snapshot_is_rejected_where_the_log_does_not_reach_back() {
+    let dir = TestDir::filled().await;
+    let newest = Arc::clone(&dir.open().snapshots).newest().unwrap().path;
     let whole = fs::read(&newest).unwrap();
     for place in [0, 9, 14, 20, 29, 40, whole.len() - 1] {
         let mut changed = whole.clone();
         changed[place] ^= 1;
         fs::write(&newest, changed).unwrap();
-        let refused = folder.refused();
+        let rejected = dir.rejected();
         assert!(
-            refused.contains("snapshot has a wrong checksum;"),
-            "byte {place}: {refused}"
+            rejected.contains("snapshot has a wrong checksum;"),
+            "byte {place}: {rejected}"
         );
     }
     fs::write(&newest, &whole[..whole.len() - 1]).unwrap();
-    assert!(folder.refused().contains("is cut short"));
+    assert!(dir.rejected().contains("is cut short"));
 }
 
 #[tokio::test]
 async fn two_snapshots_are_kept_and_the_older_one_serves_where_the_log_reaches_back() {
-    let folder = Folder::filled().await;
-    let opened = folder.open();
-    let mut machine = Machine::new(
+    let dir = TestDir::filled().await;
+    let opened = dir.open();
+    let mut machine = StateMachine::new(
         opened.snapshots.clone(),
         Default::default(),
         opened.log.failure().clone(),
@@ -653,15 +643,13 @@ async fn two_snapshots_are_kept_and_the_older_one_serves_where_the_log_reaches_b
     let newest = opened.snapshots.newest().unwrap();
     assert_eq!(newest.meta.last_log_id, Some(log_id(1, 1, 12)));
     assert_eq!(
-        fs::read_dir(folder.path().join("snapshots"))
-            .unwrap()
-            .count(),
+        fs::read_dir(dir.path().join("snapshots")).unwrap().count(),
         2
     );
     drop((machine, opened));
     fs::write(&newest.path, "damaged").unwrap();
     assert_eq!(
-        folder.open().snapshots.newest().unwrap().meta.last_log_id,
+        dir.open().snapshots.newest().unwrap().meta.last_log_id,
         Some(log_id(1, 1, 11))
     );
 }

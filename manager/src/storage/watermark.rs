@@ -1,10 +1,10 @@
 //! Records how far the log was durable: the number of its last batch at the last sync. Two slots
-//! are written in turn, so that a torn write leaves the other one. The file is never synced, so the
+//! are written in turn, so a torn write leaves the other one. The file is never synced, so the
 //! number may be too low but never too high.
 
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path};
 
-use crate::storage::{error::OpenError, files};
+use crate::{platform::open_error::OpenError, storage::files};
 
 const NAME: &str = "watermark";
 /// Each slot has its own sector.

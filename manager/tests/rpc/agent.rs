@@ -1,11 +1,11 @@
-//! A simulated agent, which receives the messages of a session and does what the test tells it.
+//! A simulated agent, which receives the messages of a session and is controlled by the test.
 
 use std::collections::BTreeMap;
 
 use muster_proto::v1::{
     self,
     agent_message::{Heartbeat, Hello, Message as Said, Reports},
-    manager_message::{Message as Heard, Welcome},
+    manager_message::{Message as Received, Welcome},
 };
 use muster_types::assignment::SESSION_PROTOCOL;
 use tokio::sync::mpsc;
@@ -16,7 +16,7 @@ use crate::bench::{Bench, CLUSTER, NODE, soon};
 
 pub(crate) struct Agent {
     say: mpsc::Sender<v1::AgentMessage>,
-    hear: Streaming<v1::ManagerMessage>,
+    receive: Streaming<v1::ManagerMessage>,
     pub(crate) welcome: Welcome,
     /// The tasks that the agent knows, by id.
     pub(crate) assigned: BTreeMap<String, v1::Assignment>,
@@ -25,7 +25,7 @@ pub(crate) struct Agent {
     pub(crate) reports_acked: u64,
     pub(crate) heartbeats_acked: u64,
     /// Messages about logs, in order.
-    pub(crate) log_requests: Vec<Heard>,
+    pub(crate) log_requests: Vec<Received>,
     pub(crate) orders: v1::NodeOrders,
     reports_sent: u64,
 }
@@ -72,16 +72,16 @@ impl Agent {
         .await
         .expect("room");
         let session = async { bench.dispatcher().session(ReceiverStream::new(said)).await };
-        let mut hear = soon("a session", session).await?.into_inner();
-        let first = soon("a welcome", hear.message())
+        let mut receive = soon("a session", session).await?.into_inner();
+        let first = soon("a welcome", receive.message())
             .await?
             .and_then(|message| message.message);
-        let Some(Heard::Welcome(welcome)) = first else {
+        let Some(Received::Welcome(welcome)) = first else {
             panic!("a session begins with Welcome: {first:?}")
         };
         let mut agent = Self {
             say,
-            hear,
+            receive,
             orders: welcome
                 .orders
                 .clone()
@@ -95,29 +95,31 @@ impl Agent {
             log_requests: Vec::new(),
             reports_sent: 0,
         };
-        match agent.hear().await? {
-            Heard::Assignments(first) if first.complete => Ok(agent),
+        match agent.receive().await? {
+            Received::Assignments(first) if first.complete => Ok(agent),
             other => panic!("the whole set comes after Welcome: {other:?}"),
         }
     }
 
     /// Receives and processes the next message.
-    pub(crate) async fn hear(&mut self) -> Result<Heard, Status> {
-        let message = soon("a message", self.hear.message()).await?;
+    pub(crate) async fn receive(&mut self) -> Result<Received, Status> {
+        let message = soon("a message", self.receive.message()).await?;
         let message = message
             .and_then(|message| message.message)
-            .ok_or_else(|| Status::ok("the session ended"))?;
+            .ok_or_else(|| Status::ok("the session closed"))?;
         match &message {
-            Heard::Welcome(_) => panic!("a second welcome"),
-            Heard::Volumes(_) => panic!("a request about volumes for an agent that reports none"),
-            Heard::HeartbeatAck(ack) => self.heartbeats_acked = ack.sequence,
-            Heard::ReportsAck(ack) => {
+            Received::Welcome(_) => panic!("a second welcome"),
+            Received::Volumes(_) | Received::Routes(_) => {
+                panic!("a request about volumes for an agent that reports none")
+            }
+            Received::HeartbeatAck(ack) => self.heartbeats_acked = ack.sequence,
+            Received::ReportsAck(ack) => {
                 assert!(ack.sequence > self.reports_acked, "acknowledged in order");
                 self.reports_acked = ack.sequence;
             }
-            Heard::Assignments(changes) => self.take(changes),
-            Heard::Orders(orders) => self.orders = orders.clone(),
-            Heard::OpenLog(_) | Heard::CloseLog(_) | Heard::LogCredit(_) => {
+            Received::Assignments(changes) => self.take(changes),
+            Received::Orders(orders) => self.orders = orders.clone(),
+            Received::OpenLog(_) | Received::CloseLog(_) | Received::LogCredit(_) => {
                 self.log_requests.push(message.clone())
             }
         }
@@ -147,12 +149,12 @@ impl Agent {
         self.forgotten.extend(changes.forget.iter().cloned());
     }
 
-    pub(crate) async fn hear_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
+    pub(crate) async fn receive_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
         soon(what, async {
             while !holds(self) {
-                self.hear()
+                self.receive()
                     .await
-                    .unwrap_or_else(|ended| panic!("{what}: {ended}"));
+                    .unwrap_or_else(|closed| panic!("{what}: {closed}"));
             }
         })
         .await;
@@ -181,7 +183,7 @@ impl Agent {
         self.reports_sent += 1;
         let sequence = self.reports_sent;
         self.say(Said::Reports(Reports { sequence, reports })).await;
-        self.hear_until("an acknowledgement", |agent| {
+        self.receive_until("an acknowledgement", |agent| {
             agent.reports_acked >= sequence
         })
         .await;
@@ -203,7 +205,7 @@ impl Agent {
                     return self.obey().await;
                 }
                 let before = (self.assigned.clone(), self.forgotten.len());
-                self.hear_until(what, |agent| {
+                self.receive_until(what, |agent| {
                     (&agent.assigned, agent.forgotten.len()) != (&before.0, before.1)
                 })
                 .await;
@@ -233,7 +235,7 @@ pub(crate) fn report(task: &v1::Assignment, state: v1::TaskState) -> v1::TaskRep
         state: state.into(),
         at: 1_000,
         running_at: ran.then_some(1_000),
-        message: "as told".to_owned(),
+        message: "as instructed".to_owned(),
         container_id: Some(format!("container-of-{}", task.task_id)),
         address: ran.then(|| "10.0.0.9".to_owned()),
         ..v1::TaskStatus::default()

@@ -1,4 +1,4 @@
-//! A cluster of one manager in a temporary folder, served on loopback.
+//! A cluster of one manager in a temporary directory, served on loopback.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +7,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use muster_core::command::{LOG_FORMAT, Outcome};
+use muster_core::command::{CommandOutcome, LOG_FORMAT};
 use muster_manager::{
     Config, Handle, Manager, Platform, Start,
     ca::{ClusterKey, NodeKey, PeerIdentity, bootstrap},
@@ -16,7 +16,7 @@ use muster_manager::{
         preflight::Preflight,
         random::HostRandom,
     },
-    raft::alone::Alone,
+    raft::alone::SingleNodeTransport,
 };
 use muster_proto::v1::{
     self, control_client::ControlClient, dispatcher_client::DispatcherClient,
@@ -30,9 +30,9 @@ use muster_types::{
     id::{ClusterId, NodeId},
     isolation::OnIsolation,
     node::{NodeSpec, Role},
-    pin::{ImagePin, Resolution, Unresolved},
+    pin::{ImagePin, Resolution, ResolveError},
     placement::Placement,
-    registry::{Login, LoginSecret, Unconfirmed},
+    registry::{CredentialsError, RegistryCredentials, RegistrySecret},
     resources::ResourceRequirements,
     restart::RestartPolicy,
     rollout::UpdateConfig,
@@ -59,7 +59,7 @@ pub(crate) const TWO: &str =
     "sha256:2222222222222222222222222222222222222222222222222222222222222222";
 /// Password that `private.example` accepts from every user.
 pub(crate) const REGISTRYS_PASSWORD: &str = "hunter2";
-/// Maximum wait for any event. It is far above the time that events take, so that only a hang
+/// Maximum wait for any event. It is far above the time that events take, so only a hang
 /// reaches it.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -69,11 +69,11 @@ pub(crate) async fn soon<T>(what: &str, happens: impl Future<Output = T>) -> T {
         .unwrap_or_else(|_| panic!("{what} did not happen in {DEADLINE:?}"))
 }
 
-/// Answers of this host: the images in a registry, and the ports that are held. Tests change them.
+/// Responses of this host: the images in a registry, and the ports that are held. Tests change them.
 #[derive(Debug, Default)]
-pub(crate) struct Host(Mutex<(BTreeMap<String, String>, BTreeSet<u16>)>);
+pub(crate) struct StubHost(Mutex<(BTreeMap<String, String>, BTreeSet<u16>)>);
 
-impl Host {
+impl StubHost {
     pub(crate) fn push(&self, image: &str, digest: &str) {
         self.0
             .lock()
@@ -93,56 +93,60 @@ impl Host {
 }
 
 #[async_trait]
-impl Preflight for Host {
+impl Preflight for StubHost {
     async fn resolve_image(
         &self,
         image: &str,
-        login: Option<&Login>,
-    ) -> Result<Resolution, Unresolved> {
+        login: Option<&RegistryCredentials>,
+    ) -> Result<Resolution, ResolveError> {
         if image.starts_with("private.example/") && !login.is_some_and(is_right) {
-            return Err(Unresolved::Denied("unauthorized".to_owned()));
+            return Err(ResolveError::Denied("unauthorized".to_owned()));
         }
         let (images, _) = &*self.0.lock().expect("no test panics with it");
         images
             .get(image)
             .cloned()
             .map(|digest| ImagePin::Digest(digest).into())
-            .ok_or_else(|| Unresolved::Missing("manifest unknown".to_owned()))
+            .ok_or_else(|| ResolveError::Missing("manifest unknown".to_owned()))
     }
 
-    async fn check_login(&self, login: &Login) -> Result<Option<String>, Unconfirmed> {
+    async fn check_login(
+        &self,
+        login: &RegistryCredentials,
+    ) -> Result<Option<String>, CredentialsError> {
         match login.registry.as_str() {
             "private.example" if is_right(login) => Ok(None),
-            "private.example" => Err(Unconfirmed::Refused("unauthorized".to_owned())),
-            _ => Err(Unconfirmed::Unknown("connection refused".to_owned())),
+            "private.example" => Err(CredentialsError::Rejected("unauthorized".to_owned())),
+            _ => Err(CredentialsError::Unknown("connection refused".to_owned())),
         }
     }
 
     async fn check_ingress_port(&self, _protocol: Protocol, port: u16) -> Result<(), String> {
         let (_, held) = &*self.0.lock().expect("no test panics with it");
-        match held.contains(&port) {
-            true => Err(format!(
+        if held.contains(&port) {
+            Err(format!(
                 "port {port} is in use on this host by another process; stop it or take another"
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 }
 
-fn is_right(login: &Login) -> bool {
-    login.secret == LoginSecret::Password(REGISTRYS_PASSWORD.to_owned())
+fn is_right(login: &RegistryCredentials) -> bool {
+    login.secret == RegistrySecret::Password(REGISTRYS_PASSWORD.to_owned())
 }
 
 pub(crate) struct Bench {
     pub(crate) cluster_key: ClusterKey,
     pub(crate) handle: Handle,
-    pub(crate) host: Arc<Host>,
+    pub(crate) host: Arc<StubHost>,
     pub(crate) control: ControlClient<Channel>,
     channel: Channel,
     stop_manager: CancellationToken,
     stop_server: CancellationToken,
     tasks: JoinSet<()>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Bench {
@@ -197,12 +201,12 @@ impl Bench {
         )
         .expect("a CA");
         begun.bootstrap.trust.log_format = log_format;
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let host = Arc::new(Host::default());
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let host = Arc::new(StubHost::default());
         host.push("app:1", ONE);
         host.push("app:2", TWO);
         let config = Config {
-            data_dir: folder.path().to_owned(),
+            data_dir: dir.path().to_owned(),
             cluster_id: CLUSTER,
             node_id: NODE,
             raft_id: 1,
@@ -211,7 +215,7 @@ impl Bench {
             preflight: host.clone(),
         };
         let (platform, begin) = (
-            Platform::of_host(Arc::new(Alone)),
+            Platform::of_host(Arc::new(SingleNodeTransport)),
             Start::Cluster(begun.bootstrap),
         );
         let manager = soon("opening", Manager::open(config, platform, begin))
@@ -259,7 +263,7 @@ impl Bench {
             stop_manager,
             stop_server,
             tasks,
-            _folder: folder,
+            _dir: dir,
         }
     }
 
@@ -269,7 +273,10 @@ impl Bench {
         let join = replica
             .read(|state| muster_fixtures::admission(state, id, NodeSpec::default(), address));
         let outcome = soon("the join", replica.propose(join)).await;
-        assert!(matches!(outcome, Ok(Outcome::Done { .. })), "{outcome:?}");
+        assert!(
+            matches!(outcome, Ok(CommandOutcome::Done { .. })),
+            "{outcome:?}"
+        );
     }
 
     pub(crate) fn membership(&self) -> MembershipClient<Channel> {
@@ -280,8 +287,8 @@ impl Bench {
         DispatcherClient::new(self.channel.clone())
     }
 
-    /// Stops in the same order as the daemon: the manager ends its streams, and only then does the
-    /// server end.
+    /// Stops in the same order as the daemon: the manager closes its streams, and only then does the
+    /// server stop.
     pub(crate) async fn stop(mut self) {
         self.stop_manager.cancel();
         self.stop_server.cancel();
@@ -315,8 +322,8 @@ impl Bench {
         let request = v1::GetServiceRequest {
             service: wanted.to_owned(),
         };
-        let answer = soon("get", self.control.get_service(request)).await?;
-        Ok(answer.into_inner().service.expect("a service"))
+        let response = soon("get", self.control.get_service(request)).await?;
+        Ok(response.into_inner().service.expect("a service"))
     }
 
     pub(crate) async fn update(
@@ -360,7 +367,7 @@ impl Bench {
             .tasks
     }
 
-    /// Returns the first answer of a watch for which `holds` is true.
+    /// Returns the first response of a watch for which `holds` is true.
     pub(crate) async fn watch_until(
         &mut self,
         wanted: &str,
@@ -372,20 +379,20 @@ impl Bench {
                 service: wanted.to_owned(),
                 change: None,
             };
-            let mut answers = self
+            let mut responses = self
                 .control
                 .watch_service(request)
                 .await
                 .expect("watched")
                 .into_inner();
             loop {
-                let answer = answers
+                let response = responses
                     .message()
                     .await
                     .expect("no error")
                     .expect("the service is there");
-                if holds(&answer) {
-                    return answer;
+                if holds(&response) {
+                    return response;
                 }
             }
         })

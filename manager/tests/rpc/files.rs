@@ -11,7 +11,7 @@ use tonic::Code;
 use crate::{
     agent::Agent,
     bench::{Bench, replicated, soon},
-    requests::asked,
+    requests::with_request_id,
 };
 
 const VALUE: &[u8] = b"correct horse battery staple";
@@ -43,8 +43,8 @@ async fn shown(bench: &mut Bench, kind: v1::FileKind, file: &str) -> v1::GetFile
         kind: kind.into(),
         file: file.to_owned(),
     };
-    let answer = soon("get", bench.control.get_file(request)).await;
-    answer.expect("it is there").into_inner()
+    let response = soon("get", bench.control.get_file(request)).await;
+    response.expect("it is there").into_inner()
 }
 
 async fn update(bench: &mut Bench, id: u128, content: &[u8]) -> v1::UpdateFileResponse {
@@ -58,8 +58,12 @@ async fn update(bench: &mut Bench, id: u128, content: &[u8]) -> v1::UpdateFileRe
         }),
         ..v1::UpdateFileRequest::default()
     };
-    let answer = soon("update", bench.control.update_file(asked(id, request))).await;
-    answer.expect("updated").into_inner()
+    let response = soon(
+        "update",
+        bench.control.update_file(with_request_id(id, request)),
+    )
+    .await;
+    response.expect("updated").into_inner()
 }
 
 /// Returns the revision of its secret that the service uses.
@@ -74,7 +78,7 @@ async fn only_configs_are_shown() {
     let mut bench = Bench::start().await;
     for (id, kind) in [(1, FileKind::Secret), (2, FileKind::Config)] {
         for _repetition in 0..2 {
-            let request = asked(id, creation(kind, "db", VALUE));
+            let request = with_request_id(id, creation(kind, "db", VALUE));
             let created = soon("create", bench.control.create_file(request)).await;
             created.expect("created once");
         }
@@ -89,16 +93,16 @@ async fn only_configs_are_shown() {
     soon("create", bench.control.create_file(request))
         .await
         .expect("the largest config fits into the log");
-    let mut refused = async |request| {
-        let refused = soon("create", bench.control.create_file(request)).await;
-        refused.expect_err("it breaks a rule").code()
+    let mut rejected = async |request| {
+        let rejected = soon("create", bench.control.create_file(request)).await;
+        rejected.expect_err("it breaks a rule").code()
     };
     let taken = creation(FileKind::Secret, "db", VALUE);
-    assert_eq!(refused(taken).await, Code::AlreadyExists);
+    assert_eq!(rejected(taken).await, Code::AlreadyExists);
     let empty = creation(FileKind::Secret, "empty", b"");
-    assert_eq!(refused(empty).await, Code::InvalidArgument);
+    assert_eq!(rejected(empty).await, Code::InvalidArgument);
     let too_large = creation(FileKind::Secret, "large", &large);
-    assert_eq!(refused(too_large).await, Code::InvalidArgument);
+    assert_eq!(rejected(too_large).await, Code::InvalidArgument);
     bench.stop().await;
 }
 
@@ -115,7 +119,7 @@ async fn only_the_node_of_a_task_gets_its_secrets() {
     agent.heartbeat(1, None).await;
     bench.create(&web("db")).await.expect("created");
     let is_assigned = |agent: &Agent| !agent.assigned.is_empty();
-    agent.hear_until("an assignment", is_assigned).await;
+    agent.receive_until("an assignment", is_assigned).await;
     let task = agent.assigned.values().next().expect("a task").clone();
     let container = task.spec.unwrap().container.unwrap();
     let pin = container.files[0].pin.clone().expect("a pin");
@@ -126,8 +130,8 @@ async fn only_the_node_of_a_task_gets_its_secrets() {
         };
         let mut dispatcher = bench.dispatcher();
         async move {
-            let answer = soon("fetch", dispatcher.fetch_file(request)).await;
-            answer.map(|answer| answer.into_inner().content.expect("content").bytes)
+            let response = soon("fetch", dispatcher.fetch_file(request)).await;
+            response.map(|response| response.into_inner().content.expect("content").bytes)
         }
     };
     assert_eq!(fetch(&task.task_id, &pin).await.expect("fetched"), VALUE);
@@ -137,8 +141,8 @@ async fn only_the_node_of_a_task_gets_its_secrets() {
         Code::NotFound
     );
     let later = v1::FilePin { revision: 2, ..pin };
-    let refused = fetch(&task.task_id, &later).await.unwrap_err();
-    assert_eq!(refused.code(), Code::NotFound);
+    let rejected = fetch(&task.task_id, &later).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::NotFound);
     bench.stop().await;
 }
 

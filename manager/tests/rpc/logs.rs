@@ -3,8 +3,9 @@
 use muster_proto::v1::{
     self, LogEntry,
     agent_message::{LogChunk, Message as Said},
-    manager_message::{Message as Heard, OpenLog},
+    manager_message::{Message as Received, OpenLog},
 };
+use muster_types::service::{STACK_LABEL, ServiceSpec};
 
 use crate::{
     agent::Agent,
@@ -38,10 +39,10 @@ async fn running(bench: &mut Bench, replicas: u32) -> Agent {
 
 async fn opened(agent: &mut Agent) -> OpenLog {
     agent
-        .hear_until("a log request", |agent| !agent.log_requests.is_empty())
+        .receive_until("a log request", |agent| !agent.log_requests.is_empty())
         .await;
     match agent.log_requests.remove(0) {
-        Heard::OpenLog(open) => open,
+        Received::OpenLog(open) => open,
         other => panic!("{other:?}"),
     }
 }
@@ -77,10 +78,10 @@ async fn send(agent: &mut Agent, stream: u64, credit: &mut u32, numbers: std::op
     for number in numbers {
         while *credit == 0 {
             agent
-                .hear_until("credit", |agent| !agent.log_requests.is_empty())
+                .receive_until("credit", |agent| !agent.log_requests.is_empty())
                 .await;
             match agent.log_requests.remove(0) {
-                Heard::LogCredit(more) => *credit += more.chunks,
+                Received::LogCredit(more) => *credit += more.chunks,
                 other => panic!("{other:?}"),
             }
         }
@@ -111,7 +112,7 @@ async fn a_slow_reader_loses_no_line_and_delays_no_heartbeat() {
     send(&mut agent, stream, &mut credit, 0..ahead).await;
     agent.heartbeat(1, None).await;
     agent
-        .hear_until("an answer", |agent| agent.heartbeats_acked == 1)
+        .receive_until("a response", |agent| agent.heartbeats_acked == 1)
         .await;
 
     let reader = async {
@@ -121,7 +122,7 @@ async fn a_slow_reader_loses_no_line_and_delays_no_heartbeat() {
                 .expect("no error")
                 .expect("a line");
             assert_eq!((line.text, line.notice), (text(number), false));
-            assert_eq!(line.timestamp, "", "not asked for");
+            assert_eq!(line.timestamp, "", "not requested");
         }
         assert_eq!(
             soon("the end", lines.message()).await.expect("no error"),
@@ -148,9 +149,9 @@ async fn logs_that_nobody_reads_any_more_are_closed_at_the_agent() {
     assert!(open.follow);
     drop(lines);
     agent
-        .hear_until("the close", |agent| !agent.log_requests.is_empty())
+        .receive_until("the close", |agent| !agent.log_requests.is_empty())
         .await;
-    let Some(Heard::CloseLog(close)) = agent.log_requests.pop() else {
+    let Some(Received::CloseLog(close)) = agent.log_requests.pop() else {
         panic!("a close")
     };
     assert_eq!(close.stream, open.stream);
@@ -318,5 +319,89 @@ async fn an_unreadable_log_is_reported() {
         }
     });
     assert!(notice.await.starts_with("web.1: "));
+    bench.stop().await;
+}
+
+fn of_stack(stack: &str, name: &str) -> ServiceSpec {
+    ServiceSpec {
+        labels: [(STACK_LABEL.to_owned(), stack.to_owned())].into(),
+        ..replicated(&format!("{stack}_{name}"), "app:1", 1)
+    }
+}
+
+fn stack_logs(services: &[&str], follow: bool) -> v1::ServiceLogsRequest {
+    v1::ServiceLogsRequest {
+        stack: "shop".to_owned(),
+        stack_services: services.iter().map(|name| (*name).to_owned()).collect(),
+        follow,
+        ..v1::ServiceLogsRequest::default()
+    }
+}
+
+async fn add(bench: &mut Bench, agent: &mut Agent, spec: &ServiceSpec) {
+    let tasks = agent.assigned.len() + 1;
+    bench.create(spec).await.expect("created");
+    agent
+        .obey_until("running", |agent| agent.assigned.len() == tasks)
+        .await;
+}
+
+/// Returns the task and the text of the next line.
+async fn next(lines: &mut tonic::Streaming<v1::LogLine>) -> Option<(String, String)> {
+    let line = soon("a line", lines.message()).await.expect("no error")?;
+    Some((line.task_name, String::from_utf8(line.text).expect("text")))
+}
+
+#[tokio::test]
+async fn the_services_of_a_stack_are_merged_in_order_of_time() {
+    let mut bench = Bench::start().await;
+    let mut agent = Agent::connect(&bench).await;
+    for (stack, name) in [("shop", "web"), ("shop", "db"), ("blog", "web")] {
+        add(&mut bench, &mut agent, &of_stack(stack, name)).await;
+    }
+    let db = bench.tasks("shop_db").await.remove(0).id;
+    let all = [("shop_web.1", 1), ("shop_db.1", 2), ("shop_web.1", 3)];
+    for (services, logs, expected) in [(&[][..], 2, &all[..]), (&["shop_db"][..], 1, &all[1..2])] {
+        let request = bench.control.service_logs(stack_logs(services, false));
+        let mut lines = soon("logs", request).await.expect("opened").into_inner();
+        let mut opens = Vec::new();
+        for _ in 0..logs {
+            opens.push(opened(&mut agent).await);
+        }
+        for open in opens {
+            let seconds: &[u32] = if open.task_id == db { &[2] } else { &[1, 3] };
+            let chunk = LogChunk {
+                end: true,
+                ..written(open.stream, seconds)
+            };
+            agent.say(Said::Log(chunk)).await;
+        }
+        for (task, second) in expected {
+            let line = ((*task).to_owned(), format!("{second}\n"));
+            assert_eq!(next(&mut lines).await, Some(line));
+        }
+        assert_eq!(next(&mut lines).await, None);
+    }
+    let missing = bench.control.service_logs(stack_logs(&["blog_web"], false));
+    let status = soon("logs", missing).await.expect_err("of another stack");
+    assert_eq!(status.code(), tonic::Code::NotFound);
+    bench.stop().await;
+}
+
+#[tokio::test]
+async fn following_a_stack_takes_in_services_that_are_added_later() {
+    let mut bench = Bench::start().await;
+    let mut agent = Agent::connect(&bench).await;
+    add(&mut bench, &mut agent, &of_stack("shop", "web")).await;
+    let request = bench.control.service_logs(stack_logs(&[], true));
+    let mut lines = soon("logs", request).await.expect("opened").into_inner();
+    let first = opened(&mut agent).await;
+    agent.say(Said::Log(end(first.stream, None))).await;
+    add(&mut bench, &mut agent, &of_stack("blog", "web")).await;
+    add(&mut bench, &mut agent, &of_stack("shop", "db")).await;
+    let second = opened(&mut agent).await;
+    agent.say(Said::Log(written(second.stream, &[7]))).await;
+    let line = ("shop_db.1".to_owned(), "7\n".to_owned());
+    assert_eq!(next(&mut lines).await, Some(line));
     bench.stop().await;
 }

@@ -3,13 +3,14 @@
 mod agent;
 mod bench;
 mod files;
-mod logins;
 mod logs;
 mod managers;
 mod membership;
 mod networks;
 mod nodes;
+mod preview;
 mod rebalance;
+mod registry_credentials;
 mod requests;
 mod services;
 mod sessions;

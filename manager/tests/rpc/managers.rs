@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 
 use crate::{
     bench::{Bench, NODE, soon},
-    membership::{Newcomer, read, secret},
+    membership::{JoiningHost, read, secret},
 };
 
 async fn node(bench: &mut Bench, id: impl ToString) -> v1::Node {
@@ -34,6 +34,7 @@ async fn role(
         labels: node.labels,
         role: role.into(),
         as_written: None,
+        keeps_volumes: None,
     };
     soon("update", bench.control.update_node(request))
         .await
@@ -54,16 +55,16 @@ async fn remove(
         .map(tonic::Response::into_inner)
 }
 
-fn refusal<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, says: &str) {
-    let refused = answer.expect_err(says);
-    assert_eq!(refused.code(), code, "{refused}");
-    assert!(refused.message().contains(says), "{refused}");
+fn rejection<T: std::fmt::Debug>(response: Result<T, Status>, code: Code, says: &str) {
+    let rejected = response.expect_err(says);
+    assert_eq!(rejected.code(), code, "{rejected}");
+    assert!(rejected.message().contains(says), "{rejected}");
 }
 
 #[tokio::test]
 async fn a_node_is_promoted_and_demoted_and_an_even_number_is_pointed_out() {
     let mut bench = Bench::start().await;
-    let newcomer = Newcomer::new(7).await;
+    let newcomer = JoiningHost::new(7).await;
     newcomer
         .join(&bench, &secret(&bench, Role::Worker))
         .await
@@ -100,7 +101,7 @@ async fn a_node_is_promoted_and_demoted_and_an_even_number_is_pointed_out() {
     );
 
     // The other manager has nothing of the state yet.
-    refusal(
+    rejection(
         role(&mut bench, NODE, v1::Role::Worker).await,
         Code::FailedPrecondition,
         "would have all",
@@ -110,7 +111,7 @@ async fn a_node_is_promoted_and_demoted_and_an_even_number_is_pointed_out() {
         .expect("demoted");
     assert_eq!(demoted.warnings, Vec::<String>::new());
     assert_eq!(node(&mut bench, newcomer.id).await.role(), v1::Role::Worker);
-    refusal(
+    rejection(
         role(&mut bench, NODE, v1::Role::Worker).await,
         Code::FailedPrecondition,
         "is the only manager",
@@ -121,7 +122,7 @@ async fn a_node_is_promoted_and_demoted_and_an_even_number_is_pointed_out() {
 #[tokio::test]
 async fn a_node_is_removed_unless_that_would_hurt() {
     let mut bench = Bench::start().await;
-    let newcomer = Newcomer::new(7).await;
+    let newcomer = JoiningHost::new(7).await;
     newcomer
         .join(&bench, &secret(&bench, Role::Worker))
         .await
@@ -132,7 +133,7 @@ async fn a_node_is_removed_unless_that_would_hurt() {
         .leases()
         .renew(newcomer.id, std::time::Duration::ZERO);
     assert!(node(&mut bench, newcomer.id).await.last_seen.is_some());
-    refusal(
+    rejection(
         remove(&mut bench, newcomer.id, false).await,
         Code::FailedPrecondition,
         "is up",
@@ -141,23 +142,23 @@ async fn a_node_is_removed_unless_that_would_hurt() {
         .await
         .expect("removed");
     assert!(read(&bench, |state| state.was_removed(newcomer.id)));
-    refusal(
+    rejection(
         remove(&mut bench, newcomer.id, true).await,
         Code::NotFound,
         "no node",
     );
 
-    let manager = Newcomer::new(8).await;
+    let manager = JoiningHost::new(8).await;
     manager
         .join(&bench, &secret(&bench, Role::Manager))
         .await
         .expect("joins");
-    refusal(
+    rejection(
         remove(&mut bench, manager.id, false).await,
         Code::FailedPrecondition,
         "muster node demote",
     );
-    refusal(
+    rejection(
         remove(&mut bench, NODE, true).await,
         Code::FailedPrecondition,
         "leads the managers",
@@ -192,7 +193,7 @@ async fn settings_are_changed_within_bounds() {
         (after.version, after.task_history_limit),
         (version.into_inner().version, 2)
     );
-    refusal(
+    rejection(
         soon("update", bench.control.update_cluster(request.clone())).await,
         Code::Aborted,
         "have changed since they were read",
@@ -205,7 +206,7 @@ async fn settings_are_changed_within_bounds() {
         version: after.version,
         spec: Some((&absurd).into()),
     };
-    refusal(
+    rejection(
         soon("update", bench.control.update_cluster(request)).await,
         Code::InvalidArgument,
         "lease of 1s",
@@ -214,7 +215,7 @@ async fn settings_are_changed_within_bounds() {
         version: after.version,
         spec: None,
     };
-    refusal(
+    rejection(
         soon("update", bench.control.update_cluster(request)).await,
         Code::InvalidArgument,
         "no settings",

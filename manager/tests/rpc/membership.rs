@@ -22,24 +22,24 @@ use tonic::{Code, Request, Status};
 use crate::bench::{Bench, CALLER, CALLERS_ROOT, NODE, soon};
 
 /// A host that wants to become a node.
-pub(crate) struct Newcomer {
+pub(crate) struct JoiningHost {
     pub(crate) id: NodeId,
     key: NodeKey,
     address: String,
-    /// The host's answer at its address.
+    /// The host's response at its address.
     word: &'static str,
-    answers: JoinSet<()>,
+    responses: JoinSet<()>,
 }
 
-impl Newcomer {
+impl JoiningHost {
     pub(crate) async fn new(id: u128) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("loopback");
         let address = listener.local_addr().expect("bound").to_string();
-        let mut answers = JoinSet::new();
+        let mut responses = JoinSet::new();
         let word = "0123456789abcdef";
-        answers.spawn(async move {
+        responses.spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                // A caller that has left does not need the answer.
+                // A caller that has left does not need the response.
                 let _ = stream.write_all(word.as_bytes()).await;
             }
         });
@@ -49,7 +49,7 @@ impl Newcomer {
             key,
             address,
             word,
-            answers,
+            responses,
         }
     }
 
@@ -69,17 +69,17 @@ impl Newcomer {
     }
 
     pub(crate) async fn join(&self, bench: &Bench, secret: &str) -> Result<v1::Grant, Status> {
-        ask(bench, self.request(secret)).await
+        send_join(bench, self.request(secret)).await
     }
 }
 
-async fn ask(bench: &Bench, request: v1::JoinRequest) -> Result<v1::Grant, Status> {
+async fn send_join(bench: &Bench, request: v1::JoinRequest) -> Result<v1::Grant, Status> {
     soon("join", bench.membership().join(request))
         .await
         .map(tonic::Response::into_inner)
 }
 
-pub(crate) fn asked_by<T>(id: NodeId, message: T) -> Request<T> {
+pub(crate) fn requested_by<T>(id: NodeId, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request
         .metadata_mut()
@@ -87,21 +87,21 @@ pub(crate) fn asked_by<T>(id: NodeId, message: T) -> Request<T> {
     request
 }
 
-pub(crate) async fn renew(bench: &Bench, newcomer: &Newcomer) -> Result<v1::Grant, Status> {
+pub(crate) async fn renew(bench: &Bench, newcomer: &JoiningHost) -> Result<v1::Grant, Status> {
     renew_showing(bench, newcomer, None).await
 }
 
 /// Renews with a certificate of this root.
 pub(crate) async fn renew_showing(
     bench: &Bench,
-    newcomer: &Newcomer,
+    newcomer: &JoiningHost,
     root: Option<&str>,
 ) -> Result<v1::Grant, Status> {
     let request = v1::RenewRequest {
         public_key: newcomer.key.public_der(),
         log_format: LOG_FORMAT.into(),
     };
-    let mut request = asked_by(newcomer.id, request);
+    let mut request = requested_by(newcomer.id, request);
     if let Some(root) = root {
         request
             .metadata_mut()
@@ -113,14 +113,14 @@ pub(crate) async fn renew_showing(
 }
 
 async fn depart(bench: &Bench, id: NodeId) -> Result<(), Status> {
-    let request = asked_by(id, v1::DepartRequest { force: false });
+    let request = requested_by(id, v1::DepartRequest { force: false });
     soon("depart", bench.membership().depart(request))
         .await
         .map(|_| ())
 }
 
-pub(crate) fn read<T>(bench: &Bench, look: impl FnOnce(&State) -> T) -> T {
-    bench.handle.replica().read(look)
+pub(crate) fn read<T>(bench: &Bench, inspect: impl FnOnce(&State) -> T) -> T {
+    bench.handle.replica().read(inspect)
 }
 
 /// Returns the secret of the standing token.
@@ -159,16 +159,16 @@ async fn token(bench: &Bench, expires_at: Option<Timestamp>, uses_left: Option<u
     secret.to_string()
 }
 
-pub(crate) fn refusal<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, says: &str) {
-    let refused = answer.expect_err(says);
-    assert_eq!(refused.code(), code, "{refused}");
-    assert!(refused.message().contains(says), "{refused}");
+pub(crate) fn rejection<T: std::fmt::Debug>(response: Result<T, Status>, code: Code, says: &str) {
+    let rejected = response.expect_err(says);
+    assert_eq!(rejected.code(), code, "{rejected}");
+    assert!(rejected.message().contains(says), "{rejected}");
 }
 
 #[tokio::test]
 async fn a_host_with_a_token_becomes_a_node_and_repeats_that() {
     let bench = Bench::start().await;
-    let newcomer = Newcomer::new(7).await;
+    let newcomer = JoiningHost::new(7).await;
     let secret = secret(&bench, Role::Worker);
     let grant = newcomer.join(&bench, &secret).await.expect("granted");
     assert_eq!(
@@ -197,18 +197,18 @@ async fn a_host_with_a_token_becomes_a_node_and_repeats_that() {
     let again = newcomer.join(&bench, &secret).await.expect("granted anew");
     assert_eq!(again.node_id, newcomer.id.to_string());
     assert_eq!(read(&bench, |state| state.nodes().count()), 2);
-    let mut other = Newcomer::new(7).await;
+    let mut other = JoiningHost::new(7).await;
     other.address.clone_from(&newcomer.address);
-    refusal(
+    rejection(
         other.join(&bench, &secret).await,
         Code::PermissionDenied,
         "joined with another key",
     );
-    let other = Newcomer {
+    let other = JoiningHost {
         id: NodeId::from_bits(8),
         ..newcomer
     };
-    refusal(
+    rejection(
         other.join(&bench, &secret).await,
         Code::AlreadyExists,
         "uses the address",
@@ -219,7 +219,7 @@ async fn a_host_with_a_token_becomes_a_node_and_repeats_that() {
 #[tokio::test]
 async fn a_managers_grant_has_what_a_manager_needs_and_only_a_managers_token_gets_it() {
     let bench = Bench::start().await;
-    let newcomer = Newcomer::new(7).await;
+    let newcomer = JoiningHost::new(7).await;
     let grant = newcomer
         .join(&bench, &secret(&bench, Role::Manager))
         .await
@@ -230,17 +230,17 @@ async fn a_managers_grant_has_what_a_manager_needs_and_only_a_managers_token_get
         Some(bench.cluster_key.bytes().as_slice())
     );
     assert_eq!(grant.managers.len(), 2);
-    let answer = newcomer.join(&bench, &secret(&bench, Role::Worker)).await;
-    refusal(answer, Code::AlreadyExists, "exists already");
+    let response = newcomer.join(&bench, &secret(&bench, Role::Worker)).await;
+    rejection(response, Code::AlreadyExists, "exists already");
     bench.stop().await;
 }
 
 #[tokio::test]
-async fn tokens_that_are_not_valid_are_refused_and_say_why() {
+async fn tokens_that_are_not_valid_are_rejected_and_say_why() {
     let bench = Bench::start().await;
-    let newcomer = Newcomer::new(7).await;
+    let newcomer = JoiningHost::new(7).await;
     let expired = token(&bench, Some(Timestamp::from_millis(1)), None).await;
-    refusal(
+    rejection(
         newcomer.join(&bench, &expired).await,
         Code::PermissionDenied,
         "has expired",
@@ -251,20 +251,20 @@ async fn tokens_that_are_not_valid_are_refused_and_say_why() {
         .join(&bench, &once)
         .await
         .expect("the same host repeats it");
-    refusal(
-        Newcomer::new(8).await.join(&bench, &once).await,
+    rejection(
+        JoiningHost::new(8).await.join(&bench, &once).await,
         Code::PermissionDenied,
         "is used up",
     );
     for _ in 0..10 {
-        refusal(
+        rejection(
             newcomer.join(&bench, "nonsense").await,
             Code::PermissionDenied,
             "is not valid",
         );
     }
     let standing = secret(&bench, Role::Worker);
-    refusal(
+    rejection(
         newcomer.join(&bench, &standing).await,
         Code::ResourceExhausted,
         "wait",
@@ -275,7 +275,7 @@ async fn tokens_that_are_not_valid_are_refused_and_say_why() {
 #[tokio::test]
 async fn a_spent_token_does_not_open_a_node_that_is_in_use() {
     let bench = Bench::start().await;
-    let newcomer = Newcomer::new(7).await;
+    let newcomer = JoiningHost::new(7).await;
     let once = token(&bench, None, Some(1)).await;
     newcomer.join(&bench, &once).await.expect("granted");
     let description = crate::agent::description("b").try_into().expect("valid");
@@ -288,7 +288,7 @@ async fn a_spent_token_does_not_open_a_node_that_is_in_use() {
     soon("describe", bench.handle.replica().propose(command))
         .await
         .expect("described");
-    refusal(
+    rejection(
         newcomer.join(&bench, &once).await,
         Code::AlreadyExists,
         "exists already",
@@ -297,18 +297,18 @@ async fn a_spent_token_does_not_open_a_node_that_is_in_use() {
 }
 
 #[tokio::test]
-async fn a_host_that_cannot_be_reached_or_reads_an_older_log_is_refused() {
+async fn a_host_that_cannot_be_reached_or_reads_an_older_log_is_rejected() {
     let bench = Bench::start().await;
-    let mut newcomer = Newcomer::new(7).await;
+    let mut newcomer = JoiningHost::new(7).await;
     let secret = secret(&bench, Role::Worker);
     newcomer.word = "fedcba9876543210";
-    refusal(
+    rejection(
         newcomer.join(&bench, &secret).await,
         Code::FailedPrecondition,
-        "another host answers there",
+        "another host responds there",
     );
-    newcomer.answers.shutdown().await;
-    refusal(
+    newcomer.responses.shutdown().await;
+    rejection(
         newcomer.join(&bench, &secret).await,
         Code::FailedPrecondition,
         "cannot be reached from this manager",
@@ -317,8 +317,8 @@ async fn a_host_that_cannot_be_reached_or_reads_an_older_log_is_refused() {
         log_format: u32::from(LOG_FORMAT) - 1,
         ..newcomer.request(&secret)
     };
-    refusal(
-        ask(&bench, older).await,
+    rejection(
+        send_join(&bench, older).await,
         Code::FailedPrecondition,
         "upgrade muster there first",
     );
@@ -329,7 +329,7 @@ async fn a_host_that_cannot_be_reached_or_reads_an_older_log_is_refused() {
 #[tokio::test]
 async fn a_renewal_follows_the_role_and_ends_with_the_membership() {
     let bench = Bench::start().await;
-    let newcomer = Newcomer::new(7).await;
+    let newcomer = JoiningHost::new(7).await;
     newcomer
         .join(&bench, &secret(&bench, Role::Worker))
         .await
@@ -359,21 +359,21 @@ async fn a_renewal_follows_the_role_and_ends_with_the_membership() {
     depart(&bench, newcomer.id).await.expect("gone");
     assert!(read(&bench, |state| state.was_removed(newcomer.id)));
     depart(&bench, newcomer.id).await.expect("gone already");
-    refusal(
+    rejection(
         renew(&bench, &newcomer).await,
         Code::PermissionDenied,
         "was removed",
     );
-    let answer = newcomer.join(&bench, &secret(&bench, Role::Worker)).await;
-    refusal(answer, Code::PermissionDenied, "was removed");
+    let response = newcomer.join(&bench, &secret(&bench, Role::Worker)).await;
+    rejection(response, Code::PermissionDenied, "was removed");
     bench.stop().await;
 }
 
 #[tokio::test]
 async fn the_only_manager_stays() {
     let bench = Bench::start().await;
-    let refused = depart(&bench, NODE).await.expect_err("the last");
-    assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
+    let rejected = depart(&bench, NODE).await.expect_err("the last");
+    assert_eq!(rejected.code(), Code::FailedPrecondition, "{rejected}");
     let nameless = soon(
         "renew",
         bench.membership().renew(v1::RenewRequest::default()),

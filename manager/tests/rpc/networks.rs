@@ -1,4 +1,4 @@
-//! Networks over RPC: the comparison with hosts' routes, and containers that nodes ask addresses for.
+//! Networks over RPC: the comparison with hosts' routes, and containers that nodes request addresses for.
 
 use muster_core::command::FIRST_RELEASE;
 use muster_proto::v1;
@@ -14,7 +14,7 @@ use tonic::{Code, Request, Status};
 use crate::{
     agent::{Agent, description, hello},
     bench::{Bench, NODE, publish, replicated, soon},
-    membership::{Newcomer, asked_by, read, refusal, renew},
+    membership::{JoiningHost, read, rejection, renew, requested_by},
 };
 
 /// Returns the message of a node whose host uses this subnet.
@@ -49,7 +49,7 @@ fn uses_networks(bench: &Bench) -> bool {
 async fn the_first_network_avoids_the_hosts_routes() {
     let mut bench = Bench::start_older(FIRST_RELEASE).await;
     // The manager was upgraded.
-    let manager = Newcomer::new(2).await;
+    let manager = JoiningHost::new(2).await;
     assert_eq!(manager.id, NODE);
     renew(&bench, &manager).await.expect("a certificate");
     let _agent = Agent::try_connect(&bench, on_subnet("10.64.0.0/16"))
@@ -57,9 +57,9 @@ async fn the_first_network_avoids_the_hosts_routes() {
         .expect("a session");
     let mut spec = NetworkSpec::new("app");
     spec.subnet = "10.64.3.0/24".parse().ok();
-    let refused = create(&mut bench, &spec).await;
-    refusal(
-        refused,
+    let rejected = create(&mut bench, &spec).await;
+    rejection(
+        rejected,
         Code::FailedPrecondition,
         "overlaps with 10.64.0.0/16",
     );
@@ -93,7 +93,7 @@ async fn set_pool(bench: &mut Bench, range: &str) -> Result<(), Status> {
     updated.map(drop)
 }
 
-/// `docker swarm init` asks for another size, on whichever host.
+/// `docker swarm init` requests another size, on whichever host.
 #[tokio::test]
 async fn only_a_new_range_of_the_pool_is_compared_with_the_hosts() {
     let mut bench = Bench::start().await;
@@ -102,8 +102,8 @@ async fn only_a_new_range_of_the_pool_is_compared_with_the_hosts() {
         .expect("a session");
     let same = set_pool(&mut bench, "10.64.0.0/10").await;
     same.expect("the same range");
-    let refused = set_pool(&mut bench, "10.128.0.0/10").await;
-    refusal(refused, Code::FailedPrecondition, "10.0.0.0/8");
+    let rejected = set_pool(&mut bench, "10.128.0.0/10").await;
+    rejection(rejected, Code::FailedPrecondition, "10.0.0.0/8");
     bench.stop().await;
 }
 
@@ -111,14 +111,14 @@ async fn only_a_new_range_of_the_pool_is_compared_with_the_hosts() {
 async fn a_pool_leaves_out_the_nodes_and_says_when_it_is_used_up() {
     let mut bench = Bench::start().await;
     bench.join(NodeId::from_bits(9), "10.9.0.7:7377").await;
-    let refused = set_pool(&mut bench, "10.9.0.0/16").await;
-    refusal(refused, Code::FailedPrecondition, "contains 10.9.0.7");
+    let rejected = set_pool(&mut bench, "10.9.0.0/16").await;
+    rejection(rejected, Code::FailedPrecondition, "contains 10.9.0.7");
 
     set_pool(&mut bench, "10.8.0.0/24").await.expect("a pool");
     let first = create(&mut bench, &NetworkSpec::new("first")).await;
     first.expect("one subnet is free");
-    let refused = create(&mut bench, &NetworkSpec::new("second")).await;
-    let message = refused.expect_err("none is free").message().to_owned();
+    let rejected = create(&mut bench, &NetworkSpec::new("second")).await;
+    let message = rejected.expect_err("none is free").message().to_owned();
     assert!(message.starts_with("no free subnet is left"), "{message}");
     assert_eq!(read(&bench, |state| state.networks().count()), 1);
     bench.stop().await;
@@ -172,7 +172,11 @@ async fn attach(
         container: Some(container),
     };
     let mut client = bench.membership();
-    let attached = soon("attach", client.attach_container(asked_by(node, request))).await;
+    let attached = soon(
+        "attach",
+        client.attach_container(requested_by(node, request)),
+    )
+    .await;
     attached.map(tonic::Response::into_inner)
 }
 
@@ -182,17 +186,17 @@ async fn a_container_gets_one_address_until_it_is_gone() {
     let mut agent = Agent::connect(&bench).await;
     let mut spec = NetworkSpec::new("app");
     create(&mut bench, &spec).await.expect("created");
-    let refused = attach(&bench, NODE, "app", "tools").await;
-    refusal(refused, Code::FailedPrecondition, "--attachable");
+    let rejected = attach(&bench, NODE, "app", "tools").await;
+    rejection(rejected, Code::FailedPrecondition, "--attachable");
     spec = NetworkSpec::new("open");
     spec.attachable = true;
     create(&mut bench, &spec).await.expect("created");
-    refusal(
+    rejection(
         attach(&bench, NODE, "nowhere", "tools").await,
         Code::NotFound,
         "nowhere",
     );
-    refusal(
+    rejection(
         attach(&bench, NODE, "open", "a b").await,
         Code::InvalidArgument,
         "alias",
@@ -203,7 +207,7 @@ async fn a_container_gets_one_address_until_it_is_gone() {
         .expect("attached");
     let again = attach(&bench, NODE, "open", "other").await.expect("again");
     assert_eq!(first, again);
-    agent.hear().await.expect("the node is told");
+    agent.receive().await.expect("the node is notified");
     let request = v1::GetNetworkRequest {
         network: "open".to_owned(),
     };
@@ -219,7 +223,11 @@ async fn a_container_gets_one_address_until_it_is_gone() {
             container: "c0ffee".to_owned(),
         };
         let mut client = bench.membership();
-        let detached = soon("detach", client.detach_container(asked_by(NODE, request))).await;
+        let detached = soon(
+            "detach",
+            client.detach_container(requested_by(NODE, request)),
+        )
+        .await;
         detached.expect("detached");
     }
     let left = read(&bench, |state| {

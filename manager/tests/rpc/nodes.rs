@@ -1,7 +1,7 @@
 //! Users' commands for nodes.
 
 use expect_test::expect;
-use muster_core::command::{Command, Outcome};
+use muster_core::command::{Command, CommandOutcome};
 use muster_proto::v1;
 use muster_types::{id::NodeId, node::NodeDescription};
 use tonic::Status;
@@ -26,7 +26,7 @@ async fn node(bench: &mut Bench) -> v1::Node {
 async fn update(bench: &mut Bench, request: v1::UpdateNodeRequest) -> Result<u64, Status> {
     soon("update", bench.control.update_node(request))
         .await
-        .map(|answer| answer.into_inner().version)
+        .map(|response| response.into_inner().version)
 }
 
 fn labels(pairs: &[(&str, &str)]) -> std::collections::BTreeMap<String, String> {
@@ -39,7 +39,7 @@ fn labels(pairs: &[(&str, &str)]) -> std::collections::BTreeMap<String, String> 
 #[tokio::test]
 async fn a_node_update_is_applied() {
     let mut bench = Bench::start().await;
-    // The agent reports the hostname, so that the node can be called by it.
+    // The agent reports the hostname so that the node can be called by it.
     let _agent = Agent::connect(&bench).await;
     let described = soon("a description", async {
         loop {
@@ -58,6 +58,7 @@ async fn a_node_update_is_applied() {
         labels: labels(&[("zone", "a"), ("disk", "ssd")]),
         role: v1::Role::Unspecified.into(),
         as_written: None,
+        keeps_volumes: None,
     };
     let version = update(&mut bench, wanted.clone()).await.expect("updated");
     let after = node(&mut bench).await;
@@ -93,7 +94,7 @@ async fn a_node_update_is_applied() {
 }
 
 #[tokio::test]
-async fn refusals_say_what_happened_and_what_to_do() {
+async fn rejections_say_what_happened_and_what_to_do() {
     let mut bench = Bench::start().await;
     let before = node(&mut bench).await;
     let good = v1::UpdateNodeRequest {
@@ -103,8 +104,9 @@ async fn refusals_say_what_happened_and_what_to_do() {
         labels: labels(&[]),
         role: v1::Role::Unspecified.into(),
         as_written: None,
+        keeps_volumes: None,
     };
-    let refused = [
+    let rejected = [
         v1::UpdateNodeRequest {
             node: "nope".to_owned(),
             ..good.clone()
@@ -135,8 +137,8 @@ async fn refusals_say_what_happened_and_what_to_do() {
         },
     ];
     let mut said = Vec::new();
-    for request in refused {
-        let status = update(&mut bench, request).await.expect_err("refused");
+    for request in rejected {
+        let status = update(&mut bench, request).await.expect_err("rejected");
         let text = status.message().replace(
             &format!("version {}, now {}", before.version + 9, before.version),
             "VERSIONS",
@@ -152,11 +154,15 @@ async fn refusals_say_what_happened_and_what_to_do() {
         InvalidArgument: a node label cannot be called "a b"; use 1 to 255 characters without spaces
         InvalidArgument: the value of the node label "long" is too long; keep it to 8KiB"#]]
     .assert_eq(&said.join("\n"));
-    assert_eq!(node(&mut bench).await, before, "a refusal changes nothing");
+    assert_eq!(
+        node(&mut bench).await,
+        before,
+        "a rejection changes nothing"
+    );
     bench.stop().await;
 }
 
-/// The answer lists the tasks that no other node can run. Only the change that begins the drain has
+/// The response lists the tasks that no other node can run. Only the change that begins the drain has
 /// this list.
 #[tokio::test]
 async fn a_drain_says_which_tasks_stay_and_why() {
@@ -164,7 +170,7 @@ async fn a_drain_says_which_tasks_stay_and_why() {
     let mut agent = Agent::connect(&bench).await;
     agent.heartbeat(1, Some(description("host1"))).await;
     agent
-        .hear_until("an answer", |agent| agent.heartbeats_acked == 1)
+        .receive_until("a response", |agent| agent.heartbeats_acked == 1)
         .await;
     bench
         .handle
@@ -186,6 +192,7 @@ async fn a_drain_says_which_tasks_stay_and_why() {
             labels: labels(&[("zone", zone)]),
             role: v1::Role::Unspecified.into(),
             as_written: None,
+            keeps_volumes: None,
         };
         soon("update", bench.control.update_node(request))
             .await
@@ -203,7 +210,7 @@ async fn a_drain_says_which_tasks_stay_and_why() {
     bench.stop().await;
 }
 
-/// Hosts that were cloned share a hostname. A command that a refusal tells the user to type must
+/// Hosts that were cloned share a hostname. A command that a rejection suggests to the user must
 /// work for one of them.
 #[tokio::test]
 async fn a_node_that_shares_its_hostname_is_called_by_its_id_and_found_by_its_address() {
@@ -234,27 +241,27 @@ async fn a_node_that_shares_its_hostname_is_called_by_its_id_and_found_by_its_ad
         node: "127.0.0.9".to_owned(),
         force: false,
     };
-    let refused = soon("remove", bench.control.remove_node(remove))
+    let rejected = soon("remove", bench.control.remove_node(remove))
         .await
         .expect_err("it is up")
         .message()
         .to_owned();
     assert!(
-        refused.contains(&format!("--availability drain {OTHER}`")) && !refused.contains("vm"),
-        "{refused}"
+        rejected.contains(&format!("--availability drain {OTHER}`")) && !rejected.contains("vm"),
+        "{rejected}"
     );
     let ambiguous = v1::GetNodeRequest {
         node: "vm".to_owned(),
     };
-    let refused = soon("get", bench.control.get_node(ambiguous))
+    let rejected = soon("get", bench.control.get_node(ambiguous))
         .await
         .expect_err("two")
         .message()
         .to_owned();
     assert!(
-        refused.contains("can mean 2 nodes")
-            && refused.contains(&format!("{OTHER} (127.0.0.9:7377)")),
-        "{refused}"
+        rejected.contains("can mean 2 nodes")
+            && rejected.contains(&format!("{OTHER} (127.0.0.9:7377)")),
+        "{rejected}"
     );
     bench.stop().await;
 }
@@ -263,5 +270,8 @@ async fn propose(bench: &Bench, command: Command) {
     let outcome = soon("the command", bench.handle.replica().propose(command))
         .await
         .expect("committed");
-    assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
+    assert!(
+        matches!(outcome, CommandOutcome::Done { .. }),
+        "{outcome:?}"
+    );
 }

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use crate::{
     agent::{Agent, description},
     bench::{Bench, NODE, is_running, replicated, soon},
-    requests::asked,
+    requests::with_request_id,
 };
 
 const OTHER: NodeId = NodeId::from_bits(9);
@@ -24,12 +24,12 @@ async fn propose(bench: &Bench, command: Command) {
 }
 
 /// Four tasks of `web` run on the first node, and another node has joined.
-async fn crowded() -> (Bench, Agent) {
+pub(crate) async fn crowded() -> (Bench, Agent) {
     let mut bench = Bench::start().await;
     let mut agent = Agent::connect(&bench).await;
     agent.heartbeat(1, Some(description("host1"))).await;
     agent
-        .hear_until("an answer", |agent| agent.heartbeats_acked == 1)
+        .receive_until("a response", |agent| agent.heartbeats_acked == 1)
         .await;
     bench.handle.leases().renew(NODE, LONG);
     bench
@@ -40,8 +40,13 @@ async fn crowded() -> (Bench, Agent) {
         .obey_until("four tasks", |agent| agent.assigned.len() == 4)
         .await;
     bench
-        .watch_until("web", "four run", |told| {
-            told.tasks.iter().filter(|task| is_running(task)).count() == 4
+        .watch_until("web", "four run", |reported| {
+            reported
+                .tasks
+                .iter()
+                .filter(|task| is_running(task))
+                .count()
+                == 4
         })
         .await;
     let address = "127.0.0.1:7399".to_owned();
@@ -67,7 +72,7 @@ async fn rebalance(
     max_moves: u32,
     dry_run: bool,
 ) -> Result<v1::RebalanceResponse, Status> {
-    let request = asked(id, v1::RebalanceRequest { max_moves, dry_run });
+    let request = with_request_id(id, v1::RebalanceRequest { max_moves, dry_run });
     soon("rebalance", bench.control.rebalance(request))
         .await
         .map(tonic::Response::into_inner)
@@ -103,16 +108,16 @@ async fn a_rebalance_makes_the_moves_it_showed_and_a_request_is_carried_out_once
     assert_eq!((&one.moves[..], one.more), (&shown.moves[..1], true));
     let again = rebalance(&mut bench, 2, 1, false)
         .await
-        .expect("the first answer");
+        .expect("the first response");
     assert_eq!(again.moves, one.moves);
     assert_eq!(
         moving(&mut bench).await,
         1,
-        "once, though it was asked for twice"
+        "once, though it was requested twice"
     );
     let more = rebalance(&mut bench, 3, 10, false)
         .await
-        .expect("an answer");
+        .expect("a response");
     assert!(
         more.moves.is_empty() && more.staying.len() <= 1,
         "tasks of it are moving: {more:?}"
@@ -124,17 +129,20 @@ async fn a_rebalance_makes_the_moves_it_showed_and_a_request_is_carried_out_once
 async fn a_budget_out_of_bounds_and_a_node_that_is_away_move_nothing() {
     let (mut bench, _agent) = crowded().await;
     for max_moves in [0, 501, u32::MAX] {
-        let refused = rebalance(&mut bench, 1, max_moves, false)
+        let rejected = rebalance(&mut bench, 1, max_moves, false)
             .await
             .expect_err("out of bounds");
-        assert_eq!(refused.code(), Code::InvalidArgument);
-        assert!(refused.message().contains("ask for 1 to 500"), "{refused}");
+        assert_eq!(rejected.code(), Code::InvalidArgument);
+        assert!(
+            rejected.message().contains("request 1 to 500"),
+            "{rejected}"
+        );
     }
     let id = NodeId::from_bits(10);
     bench.join(id, "127.0.0.1:7398").await;
     let held = rebalance(&mut bench, 2, 10, false)
         .await
-        .expect("an answer");
+        .expect("a response");
     assert!(held.moves.is_empty() && held.held.expect("held").contains(&id.to_string()));
     bench.stop().await;
 }

@@ -1,4 +1,4 @@
-//! A request that is repeated under its id is carried out once and gets the first answer again.
+//! A request that is repeated under its id is carried out once and gets the first response again.
 
 use muster_proto::{metadata::REQUEST_ID_METADATA, v1};
 use muster_types::id::RequestId;
@@ -6,7 +6,7 @@ use tonic::{Code, Request};
 
 use crate::bench::{Bench, replicated, soon};
 
-pub(crate) fn asked<T>(id: u128, message: T) -> Request<T> {
+pub(crate) fn with_request_id<T>(id: u128, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let id = RequestId::from_bits(id).to_string();
     request
@@ -28,16 +28,18 @@ async fn a_service_is_created_once() {
     let mut create = async |request| {
         soon("create", bench.control.create_service(request))
             .await
-            .map(|answer| answer.into_inner().id)
+            .map(|response| response.into_inner().id)
     };
-    let first = create(asked(1, creation("web"))).await.expect("created");
+    let first = create(with_request_id(1, creation("web")))
+        .await
+        .expect("created");
     assert_eq!(
-        create(asked(1, creation("web")))
+        create(with_request_id(1, creation("web")))
             .await
-            .expect("the first answer"),
+            .expect("the first response"),
         first
     );
-    let other = create(asked(2, creation("web")))
+    let other = create(with_request_id(2, creation("web")))
         .await
         .expect_err("the name is taken");
     assert_eq!(other.code(), Code::AlreadyExists);
@@ -69,8 +71,8 @@ async fn the_same_request_sent_twice_at_once_creates_one_service() {
     let (mut one, mut other) = (bench.control.clone(), bench.control.clone());
     let both = async {
         tokio::join!(
-            one.create_service(asked(1, creation("web"))),
-            other.create_service(asked(1, creation("web")))
+            one.create_service(with_request_id(1, creation("web"))),
+            other.create_service(with_request_id(1, creation("web")))
         )
     };
     let (one, other) = soon("both", both).await;
@@ -89,7 +91,7 @@ async fn the_same_request_sent_twice_at_once_creates_one_service() {
 }
 
 #[tokio::test]
-async fn changes_are_made_once_and_answered_alike() {
+async fn changes_are_made_once_and_get_the_same_response() {
     let mut bench = Bench::start().await;
     bench
         .create(&replicated("web", "app:1", 1))
@@ -107,18 +109,23 @@ async fn changes_are_made_once_and_answered_alike() {
     };
     let mut versions = Vec::new();
     for _ in 0..2 {
-        let answer = soon(
+        let response = soon(
             "update",
-            bench.control.update_service(asked(3, update.clone())),
+            bench
+                .control
+                .update_service(with_request_id(3, update.clone())),
         )
         .await
         .expect("updated");
-        versions.push(answer.into_inner().version);
+        versions.push(response.into_inner().version);
     }
     assert_eq!(versions[0], versions[1]);
-    let overtaken = soon("update", bench.control.update_service(asked(4, update)))
-        .await
-        .expect_err("overtaken");
+    let overtaken = soon(
+        "update",
+        bench.control.update_service(with_request_id(4, update)),
+    )
+    .await
+    .expect_err("overtaken");
     assert_eq!(overtaken.code(), Code::Aborted);
 
     let rollback = v1::RollbackServiceRequest {
@@ -128,7 +135,9 @@ async fn changes_are_made_once_and_answered_alike() {
     for _ in 0..2 {
         soon(
             "roll back",
-            bench.control.rollback_service(asked(5, rollback.clone())),
+            bench
+                .control
+                .rollback_service(with_request_id(5, rollback.clone())),
         )
         .await
         .expect("rolled back");
@@ -139,14 +148,19 @@ async fn changes_are_made_once_and_answered_alike() {
     for _ in 0..2 {
         soon(
             "remove",
-            bench.control.remove_service(asked(6, removal.clone())),
+            bench
+                .control
+                .remove_service(with_request_id(6, removal.clone())),
         )
         .await
         .expect("removed");
     }
-    let gone = soon("remove", bench.control.remove_service(asked(7, removal)))
-        .await
-        .expect_err("gone");
+    let gone = soon(
+        "remove",
+        bench.control.remove_service(with_request_id(7, removal)),
+    )
+    .await
+    .expect_err("gone");
     assert_eq!(gone.code(), Code::NotFound);
     bench.stop().await;
 }

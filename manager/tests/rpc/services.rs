@@ -26,7 +26,7 @@ async fn a_service_runs_and_goes_again() {
     assert_eq!(created.warnings, Vec::<String>::new());
 
     agent
-        .hear_until("two tasks", |agent| agent.assigned.len() == 2)
+        .receive_until("two tasks", |agent| agent.assigned.len() == 2)
         .await;
     for task in agent.assigned.values() {
         let container = task
@@ -69,16 +69,18 @@ async fn a_service_runs_and_goes_again() {
             .values()
             .any(|service| service.backends.len() == 2)
     };
-    agent.hear_until("both behind the port", two_backends).await;
+    agent
+        .receive_until("both behind the port", two_backends)
+        .await;
 
     bench.remove("web").await.expect("removed");
-    let told_to_remove = |agent: &Agent| {
+    let marked_for_removal = |agent: &Agent| {
         agent
             .assigned
             .values()
             .all(|task| task.desired() == v1::DesiredState::Remove)
     };
-    agent.hear_until("removal", told_to_remove).await;
+    agent.receive_until("removal", marked_for_removal).await;
     assert!(
         !agent
             .ingress
@@ -88,7 +90,7 @@ async fn a_service_runs_and_goes_again() {
     );
     agent.obey().await;
     agent
-        .hear_until("both forgotten", |agent| {
+        .receive_until("both forgotten", |agent| {
             agent.forgotten.len() == 2 && agent.assigned.is_empty()
         })
         .await;
@@ -98,7 +100,7 @@ async fn a_service_runs_and_goes_again() {
 }
 
 #[tokio::test]
-async fn a_port_that_one_node_cannot_open_is_told_wherever_its_service_is() {
+async fn a_port_that_one_node_cannot_open_is_reported_wherever_its_service_is() {
     let mut bench = Bench::start().await;
     let agent = Agent::connect(&bench).await;
     bench
@@ -123,12 +125,13 @@ async fn a_port_that_one_node_cannot_open_is_told_wherever_its_service_is() {
         })
     };
     agent.say(say(1, vec![port.clone()])).await;
-    let told = bench
+    let reported = bench
         .watch_until("web", "the closed port", |now| !now.closed_ports.is_empty())
         .await
         .closed_ports;
     assert_eq!(
-        told.iter()
+        reported
+            .iter()
             .map(|closed| closed.port.clone())
             .collect::<Vec<_>>(),
         [Some(port.clone())]
@@ -153,7 +156,7 @@ async fn a_port_that_one_node_cannot_open_is_told_wherever_its_service_is() {
     };
     assert_eq!(
         (by_name("web"), by_name("other")),
-        (told.clone(), Vec::new())
+        (reported.clone(), Vec::new())
     );
     let request = v1::GetServiceRequest {
         service: "web".to_owned(),
@@ -162,7 +165,7 @@ async fn a_port_that_one_node_cannot_open_is_told_wherever_its_service_is() {
         .await
         .expect("there")
         .into_inner();
-    assert_eq!(one.closed_ports, told);
+    assert_eq!(one.closed_ports, reported);
     assert_eq!(
         one.limits.map(|limits| limits.memory_bytes),
         Some(1 << 30),
@@ -181,7 +184,7 @@ async fn a_port_that_one_node_cannot_open_is_told_wherever_its_service_is() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_when_nothing_is_left() {
+async fn a_watch_closes_when_nothing_is_left() {
     let mut bench = Bench::start().await;
     let mut agent = Agent::connect(&bench).await;
     bench
@@ -196,18 +199,18 @@ async fn a_watch_ends_when_nothing_is_left() {
         service: "web".to_owned(),
         change: None,
     };
-    let mut answers = soon("watch", bench.control.watch_service(request))
+    let mut responses = soon("watch", bench.control.watch_service(request))
         .await
         .expect("watched")
         .into_inner();
-    let first = soon("an answer", answers.message())
+    let first = soon("a response", responses.message())
         .await
         .expect("no error")
-        .expect("an answer");
+        .expect("a response");
     assert!(first.service.is_some());
     bench.remove("web").await.expect("removed");
     agent
-        .hear_until("removal", |a| {
+        .receive_until("removal", |a| {
             a.assigned
                 .values()
                 .all(|t| t.desired() == v1::DesiredState::Remove)
@@ -215,9 +218,12 @@ async fn a_watch_ends_when_nothing_is_left() {
         .await;
     agent.obey().await;
     let mut last = first;
-    while let Some(answer) = soon("the end", answers.message()).await.expect("no error") {
-        assert_ne!(answer, last, "nothing is said twice");
-        last = answer;
+    while let Some(response) = soon("the end", responses.message())
+        .await
+        .expect("no error")
+    {
+        assert_ne!(response, last, "nothing is said twice");
+        last = response;
     }
     assert_eq!(last, v1::WatchServiceResponse::default());
     bench.stop().await;
@@ -288,11 +294,11 @@ async fn a_port_that_the_service_holds_itself_is_no_obstacle() {
         .update(&publish(replicated("web", "app:1", 2), 8_000), false)
         .await
         .expect("its own port");
-    let refused = bench
+    let rejected = bench
         .update(&publish(replicated("web", "app:1", 2), 8_001), false)
         .await
         .expect_err("another's");
-    assert_eq!(refused.code(), Code::FailedPrecondition);
+    assert_eq!(rejected.code(), Code::FailedPrecondition);
     bench.stop().await;
 }
 
@@ -308,15 +314,15 @@ async fn a_rollback_brings_the_previous_spec_back() {
         .await
         .expect("updated");
     // The planner may record the progress of the update meanwhile, which changes the version.
-    let answer = loop {
+    let response = loop {
         let v1::Service { id, version, .. } = bench.service("web").await.expect("there");
         let request = v1::RollbackServiceRequest { id, version };
         match soon("rollback", bench.control.rollback_service(request)).await {
             Err(status) if status.code() == Code::Aborted => {}
-            answer => break answer,
+            response => break response,
         }
     };
-    answer.expect("rolled back");
+    response.expect("rolled back");
     assert_eq!(
         pin(&bench.service("web").await.expect("there")),
         Some(digest(ONE))
@@ -325,7 +331,7 @@ async fn a_rollback_brings_the_previous_spec_back() {
 }
 
 #[tokio::test]
-async fn refusals_say_what_happened_and_what_to_do() {
+async fn rejections_say_what_happened_and_what_to_do() {
     let mut bench = Bench::start().await;
     bench
         .create(&publish(replicated("web", "app:1", 1), 8_000))
@@ -357,7 +363,7 @@ async fn refusals_say_what_happened_and_what_to_do() {
         version: web.version,
     };
     let mut bad = replicated("bad name", "app:1", 1);
-    let refusals = [
+    let rejections = [
         bench
             .create(&replicated("web", "app:1", 1))
             .await
@@ -396,10 +402,10 @@ async fn refusals_say_what_happened_and_what_to_do() {
     bench
         .create(&bad)
         .await
-        .expect("a refusal leaves nothing behind");
-    let said: Vec<String> = refusals
+        .expect("a rejection leaves nothing behind");
+    let said: Vec<String> = rejections
         .into_iter()
-        .map(|refused| said(&refused.expect_err("refused"), &web))
+        .map(|rejected| said(&rejected.expect_err("rejected"), &web))
         .collect();
     expect![[r#"
         AlreadyExists: a service named web exists already (id ID); choose another name, or change it with `muster service update web`

@@ -5,7 +5,7 @@ use muster_manager::ca::PeerIdentity;
 use muster_proto::v1::{
     self,
     agent_message::{Hello, Message as Said, Reports},
-    manager_message::Message as Heard,
+    manager_message::Message as Received,
 };
 use muster_types::{
     id::{ClusterId, NodeId},
@@ -34,7 +34,7 @@ async fn a_welcome_carries_the_clusters_settings() {
 }
 
 #[tokio::test]
-async fn a_refused_session_names_the_reason() {
+async fn a_rejected_session_names_the_reason() {
     let bench = Bench::start().await;
     let hellos = [
         Hello {
@@ -58,12 +58,12 @@ async fn a_refused_session_names_the_reason() {
             ..hello()
         },
     ];
-    let mut refusals = Vec::new();
+    let mut rejections = Vec::new();
     for hello in hellos {
-        let Err(refused) = Agent::try_connect(&bench, hello).await else {
-            panic!("refused")
+        let Err(rejected) = Agent::try_connect(&bench, hello).await else {
+            panic!("rejected")
         };
-        refusals.push(format!("{:?}: {}", refused.code(), refused.message()));
+        rejections.push(format!("{:?}: {}", rejected.code(), rejected.message()));
     }
     bench.stop().await;
     let stranger = PeerIdentity {
@@ -79,22 +79,22 @@ async fn a_refused_session_names_the_reason() {
         node_id: stranger.node_id.to_string(),
         ..hello()
     };
-    let Err(refused) = Agent::try_connect(&bench, hello).await else {
-        panic!("refused")
+    let Err(rejected) = Agent::try_connect(&bench, hello).await else {
+        panic!("rejected")
     };
-    refusals.push(format!("{:?}: {}", refused.code(), refused.message()));
+    rejections.push(format!("{:?}: {}", rejected.code(), rejected.message()));
     expect![[r#"
         FailedPrecondition: the agent speaks session protocol 99, this manager 1; run the same version of muster on both
         PermissionDenied: the node belongs to another cluster; run `muster leave` there before it joins this one
-        PermissionDenied: the agent says that it is node "0000000000000000000000026", and its certificate is that of node 0000000000000000000000002; give each node its own data folder
-        PermissionDenied: the agent says that it is node "xxxxxxxxxxxxxxxxxxxxxxxxx", and its certificate is that of node 0000000000000000000000002; give each node its own data folder
+        PermissionDenied: the agent says that it is node "0000000000000000000000026", and its certificate is that of node 0000000000000000000000002; give each node its own data directory
+        PermissionDenied: the agent says that it is node "xxxxxxxxxxxxxxxxxxxxxxxxx", and its certificate is that of node 0000000000000000000000002; give each node its own data directory
         FailedPrecondition: this manager was left behind when the cluster was recovered (its incarnation is 1, the node has seen 7); run `muster leave --force` on the manager and join it again
-        PermissionDenied: node 0000000000000000000000027 is not a member of this cluster, or was removed from it; run `muster leave --force` there and join it again"#]].assert_eq(&refusals.join("\n"));
+        PermissionDenied: node 0000000000000000000000027 is not a member of this cluster, or was removed from it; run `muster leave --force` there and join it again"#]].assert_eq(&rejections.join("\n"));
     bench.stop().await;
 }
 
 #[tokio::test]
-async fn a_node_is_told_what_placeholders_stand_for() {
+async fn a_node_receives_expanded_placeholders() {
     let mut bench = Bench::start().await;
     let mut agent = Agent::connect(&bench).await;
     let mut spec = replicated("web", "app:1", 1);
@@ -113,22 +113,22 @@ async fn a_node_is_told_what_placeholders_stand_for() {
     }];
     bench.create(&spec).await.expect("created");
     agent
-        .hear_until("a task", |agent| agent.assigned.len() == 1)
+        .receive_until("a task", |agent| agent.assigned.len() == 1)
         .await;
 
-    let told = agent
+    let sent = agent
         .assigned
         .values()
         .next()
         .and_then(|task| task.spec.clone()?.container)
         .expect("assigned");
-    assert_eq!(told.env, ["AT=first/x86_64", "TIER=front"]);
-    assert_eq!(told.hostname.as_deref(), Some("web-1"));
+    assert_eq!(sent.env, ["AT=first/x86_64", "TIER=front"]);
+    assert_eq!(sent.hostname.as_deref(), Some("web-1"));
     let filled = Mount {
         source: MountSource::volume("data-1"),
         ..spec.task.container.mounts[0].clone()
     };
-    assert_eq!(told.mounts, [(&filled).into()]);
+    assert_eq!(sent.mounts, [(&filled).into()]);
     let kept = bench
         .tasks("web")
         .await
@@ -138,20 +138,20 @@ async fn a_node_is_told_what_placeholders_stand_for() {
         .expect("a task has one");
     assert_eq!(
         kept.env, spec.task.container.env,
-        "the cluster keeps what was asked for"
+        "the cluster keeps what was requested"
     );
 
     let mut misspelt = replicated("db", "app:1", 1);
     misspelt.task.container.env = vec!["SLOT={{.Task.Number}}".to_owned()];
-    let refused = bench
+    let rejected = bench
         .create(&misspelt)
         .await
         .expect_err("there is none such");
     assert_eq!(
-        refused.code(),
+        rejected.code(),
         Code::InvalidArgument,
         "{}",
-        refused.message()
+        rejected.message()
     );
     bench.stop().await;
 }
@@ -165,30 +165,30 @@ async fn a_newer_session_takes_the_place_of_the_older() {
         .await
         .expect("created");
     older
-        .hear_until("a task", |agent| agent.assigned.len() == 1)
+        .receive_until("a task", |agent| agent.assigned.len() == 1)
         .await;
     let newer = Agent::connect(&bench).await;
     assert_eq!(newer.assigned, older.assigned, "the whole set again");
-    let ended = soon("the end", async {
+    let closed = soon("the end", async {
         loop {
-            if let Err(ended) = older.hear().await {
-                return ended;
+            if let Err(closed) = older.receive().await {
+                return closed;
             }
         }
     });
-    assert_eq!(ended.await.code(), Code::Aborted);
+    assert_eq!(closed.await.code(), Code::Aborted);
     newer.heartbeat(1, None).await;
     let mut newer = newer;
     newer
-        .hear_until("an answer", |agent| agent.heartbeats_acked == 1)
+        .receive_until("a response", |agent| agent.heartbeats_acked == 1)
         .await;
     bench.stop().await;
 }
 
-/// If a lease were shortened without the agent's knowledge, it would end before the agent expects,
-/// and the guarantee of at most one task would end with it.
+/// If a lease were shortened without the agent's knowledge, it would expire before the agent expects,
+/// and the guarantee of at most one task would be lost with it.
 #[tokio::test]
-async fn a_session_ends_when_the_lease_that_it_began_with_does() {
+async fn a_session_closes_with_the_lease_that_it_began_with() {
     let mut bench = Bench::start().await;
     let mut agent = Agent::connect(&bench).await;
     let cluster = soon("get", bench.control.get_cluster(v1::GetClusterRequest {}))
@@ -204,14 +204,14 @@ async fn a_session_ends_when_the_lease_that_it_began_with_does() {
     soon("update", bench.control.update_cluster(request))
         .await
         .expect("updated");
-    let ended = soon("the end", async {
+    let closed = soon("the end", async {
         loop {
-            if let Err(ended) = agent.hear().await {
-                return ended;
+            if let Err(closed) = agent.receive().await {
+                return closed;
             }
         }
     });
-    assert_eq!(ended.await.code(), Code::Aborted);
+    assert_eq!(closed.await.code(), Code::Aborted);
     let next = Agent::connect(&bench).await;
     assert_eq!(
         (next.welcome.heartbeat_ms, next.welcome.lease_ms),
@@ -229,7 +229,7 @@ async fn a_report_under_a_superseded_fence_is_settled_and_changes_nothing() {
         .await
         .expect("created");
     agent
-        .hear_until("a task", |agent| agent.assigned.len() == 1)
+        .receive_until("a task", |agent| agent.assigned.len() == 1)
         .await;
     let task = agent.assigned.values().next().expect("assigned").clone();
 
@@ -264,7 +264,7 @@ async fn every_message_of_reports_is_acknowledged_in_order() {
         while sequence - (acked.len() as u64) >= 8
             || (sequence == MESSAGES && (acked.len() as u64) < MESSAGES)
         {
-            if let Heard::ReportsAck(ack) = agent.hear().await.expect("the session goes on") {
+            if let Received::ReportsAck(ack) = agent.receive().await.expect("the session goes on") {
                 acked.push(ack.sequence);
             }
         }
@@ -279,7 +279,7 @@ async fn a_node_is_ready_as_long_as_it_says_so_and_is_as_it_describes_itself() {
     let mut agent = Agent::connect(&bench).await;
     agent.heartbeat(7, Some(description("second"))).await;
     agent
-        .hear_until("an answer", |agent| agent.heartbeats_acked == 7)
+        .receive_until("a response", |agent| agent.heartbeats_acked == 7)
         .await;
     let renamed = |node: &v1::Node| {
         node.description
@@ -321,7 +321,7 @@ async fn a_node_is_ready_as_long_as_it_says_so_and_is_as_it_describes_itself() {
     let before = found.node.expect("a node").version;
     agent.heartbeat(8, Some(description("second"))).await;
     agent
-        .hear_until("an answer", |agent| agent.heartbeats_acked == 8)
+        .receive_until("a response", |agent| agent.heartbeats_acked == 8)
         .await;
     // A report goes through the log after anything that the heartbeat wrote there.
     agent.report(Vec::new()).await;
@@ -341,7 +341,7 @@ async fn a_node_is_ready_as_long_as_it_says_so_and_is_as_it_describes_itself() {
 }
 
 #[tokio::test]
-async fn a_manager_that_stops_ends_its_streams() {
+async fn a_manager_that_stops_closes_its_streams() {
     let mut bench = Bench::start().await;
     let mut agent = Agent::connect(&bench).await;
     bench
@@ -356,24 +356,24 @@ async fn a_manager_that_stops_ends_its_streams() {
         .await
         .expect("watched")
         .into_inner();
-    let ended = async {
+    let closed = async {
         let session = async {
             loop {
-                if let Err(ended) = agent.hear().await {
-                    return ended;
+                if let Err(closed) = agent.receive().await {
+                    return closed;
                 }
             }
         };
         let watch = async {
             loop {
-                if let Err(ended) = watch.message().await {
-                    return ended;
+                if let Err(closed) = watch.message().await {
+                    return closed;
                 }
             }
         };
         tokio::join!(session, watch)
     };
-    let ((session, watch), ()) = tokio::join!(ended, bench.stop());
+    let ((session, watch), ()) = tokio::join!(closed, bench.stop());
     assert_eq!(
         (session.code(), watch.code()),
         (Code::Unavailable, Code::Unavailable)

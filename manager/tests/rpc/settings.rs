@@ -1,4 +1,4 @@
-//! Settings that older programs do not know, practices that a cluster requires, and content with
+//! Settings that older clients do not know, practices that a cluster requires, and content with
 //! placeholders.
 
 use muster_proto::v1;
@@ -42,18 +42,18 @@ async fn new_services_follow_the_required_practices() {
         practices: vec![v1::Practice::PinnedImages.into()],
     };
     require(&mut bench, Some(required)).await;
-    // A program that does not know the setting keeps it.
+    // A client that does not know the setting keeps it.
     let spec = require(&mut bench, None).await;
     assert_eq!(spec.required, [Practice::PinnedImages].into());
 
-    let refused = bench.create(&replicated("new", "app", 1)).await;
-    let refused = refused.expect_err("an image without a version");
-    assert_eq!(refused.code(), Code::FailedPrecondition);
+    let rejected = bench.create(&replicated("new", "app", 1)).await;
+    let rejected = rejected.expect_err("an image without a version");
+    assert_eq!(rejected.code(), Code::FailedPrecondition);
     assert!(
-        refused
+        rejected
             .message()
             .contains("service new breaks pinned-images"),
-        "{refused:?}"
+        "{rejected:?}"
     );
     bench
         .create(&replicated("new", "app:1", 1))
@@ -65,8 +65,8 @@ async fn new_services_follow_the_required_practices() {
         .expect("scaled");
     let mut changed = replicated("old", "app", 3);
     changed.task.container.env.push("A=1".to_owned());
-    let refused = bench.update(&changed, false).await.expect_err("a change");
-    assert_eq!(refused.code(), Code::FailedPrecondition);
+    let rejected = bench.update(&changed, false).await.expect_err("a change");
+    assert_eq!(rejected.code(), Code::FailedPrecondition);
     bench.stop().await;
 }
 
@@ -116,8 +116,11 @@ async fn placeholders_in_content_get_the_values_of_the_task() {
         }),
     };
     let unknown = creation(FileKind::Config, "site", "{{range .Items}}a{{end}}");
-    let refused = soon("create", bench.control.create_file(unknown)).await;
-    assert_eq!(refused.expect_err("no value").code(), Code::InvalidArgument);
+    let rejected = soon("create", bench.control.create_file(unknown)).await;
+    assert_eq!(
+        rejected.expect_err("no value").code(),
+        Code::InvalidArgument
+    );
     let site = r#"{{.Service.Name}}.{{.Task.Slot}} {{env "CITY"}} {{secret "db"}}"#;
     for request in [
         creation(FileKind::Secret, "db", "geheim"),
@@ -136,7 +139,7 @@ async fn placeholders_in_content_get_the_values_of_the_task() {
     ];
     bench.create(&spec).await.expect("created");
     let is_assigned = |agent: &Agent| !agent.assigned.is_empty();
-    agent.hear_until("an assignment", is_assigned).await;
+    agent.receive_until("an assignment", is_assigned).await;
     let task = agent.assigned.values().next().expect("a task").clone();
     let files = task.spec.unwrap().container.unwrap().files;
     assert!(!files[0].has_placeholders && files[1].has_placeholders);
@@ -144,8 +147,8 @@ async fn placeholders_in_content_get_the_values_of_the_task() {
         task_id: task.task_id,
         pin: files[1].pin.clone(),
     };
-    let answer = soon("fetch", bench.dispatcher().fetch_file(request)).await;
-    let content = answer.expect("fetched").into_inner().content;
+    let response = soon("fetch", bench.dispatcher().fetch_file(request)).await;
+    let content = response.expect("fetched").into_inner().content;
     assert_eq!(content.expect("content").bytes, b"web.1 Kiel geheim");
     bench.stop().await;
 }

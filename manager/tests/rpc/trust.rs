@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 
 use crate::{
     bench::{Bench, NODE, soon},
-    membership::{Newcomer, read, renew_showing},
+    membership::{JoiningHost, read, renew_showing},
 };
 
 fn standing(role: v1::Role) -> v1::GetJoinTokenRequest {
@@ -28,8 +28,8 @@ async fn token(
         .map(tonic::Response::into_inner)
 }
 
-fn parts(answer: &v1::GetJoinTokenResponse) -> JoinToken {
-    answer.token.parse().expect("a token")
+fn parts(response: &v1::GetJoinTokenResponse) -> JoinToken {
+    response.token.parse().expect("a token")
 }
 
 #[tokio::test]
@@ -74,12 +74,12 @@ async fn the_standing_token_stays_until_it_is_rotated() {
         manager,
         "of another role"
     );
-    let newcomer = Newcomer::new(7).await;
-    let refused = newcomer
+    let newcomer = JoiningHost::new(7).await;
+    let rejected = newcomer
         .join(&bench, &parts(&worker).secret.to_string())
         .await
         .expect_err("void");
-    assert_eq!(refused.code(), Code::PermissionDenied);
+    assert_eq!(rejected.code(), Code::PermissionDenied);
     newcomer
         .join(&bench, &parts(&rotated).secret.to_string())
         .await
@@ -88,7 +88,7 @@ async fn the_standing_token_stays_until_it_is_rotated() {
 }
 
 #[tokio::test]
-async fn a_passing_token_ends_by_itself_and_nonsense_is_refused() {
+async fn a_temporary_token_expires_and_invalid_input_is_rejected() {
     let mut bench = Bench::start().await;
     let worker = token(&mut bench, standing(v1::Role::Worker))
         .await
@@ -108,12 +108,12 @@ async fn a_passing_token_ends_by_itself_and_nonsense_is_refused() {
         worker,
         "kept beside it"
     );
-    Newcomer::new(7)
+    JoiningHost::new(7)
         .await
         .join(&bench, &parts(&once).secret.to_string())
         .await
         .expect("joins");
-    let again = Newcomer::new(8)
+    let again = JoiningHost::new(8)
         .await
         .join(&bench, &parts(&once).secret.to_string())
         .await;
@@ -145,7 +145,7 @@ async fn a_passing_token_ends_by_itself_and_nonsense_is_refused() {
         assert_eq!(
             token(&mut bench, request)
                 .await
-                .expect_err("refused")
+                .expect_err("rejected")
                 .code(),
             Code::InvalidArgument
         );
@@ -163,9 +163,9 @@ async fn rotate(bench: &mut Bench, begin: bool) -> Result<v1::RotateCaResponse, 
 }
 
 #[tokio::test]
-async fn a_rotation_ends_once_every_node_has_shown_a_certificate_of_the_new_root() {
+async fn a_rotation_completes_once_every_node_has_shown_a_certificate_of_the_new_root() {
     let mut bench = Bench::start().await;
-    let newcomer = Newcomer::new(7).await;
+    let newcomer = JoiningHost::new(7).await;
     let worker = token(&mut bench, standing(v1::Role::Worker))
         .await
         .expect("shown");
@@ -173,7 +173,7 @@ async fn a_rotation_ends_once_every_node_has_shown_a_certificate_of_the_new_root
         .join(&bench, &parts(&worker).secret.to_string())
         .await
         .expect("joins");
-    let before = rotate(&mut bench, false).await.expect("told");
+    let before = rotate(&mut bench, false).await.expect("a response");
     assert!(!before.rotating && before.waiting_for.is_empty() && before.nodes == 2);
 
     let begun = rotate(&mut bench, true).await.expect("begun");
@@ -183,23 +183,23 @@ async fn a_rotation_ends_once_every_node_has_shown_a_certificate_of_the_new_root
     let again = rotate(&mut bench, true).await.expect_err("one at a time");
     assert_eq!(again.code(), Code::FailedPrecondition);
     let secret = parts(&worker).secret.to_string();
-    let refused = Newcomer::new(8)
+    let rejected = JoiningHost::new(8)
         .await
         .join(&bench, &secret)
         .await
         .expect_err("void");
     assert_eq!(
-        (refused.code(), refused.message().contains("token")),
+        (rejected.code(), rejected.message().contains("token")),
         (Code::PermissionDenied, true),
-        "{refused}"
+        "{rejected}"
     );
 
     let (old, new) = (
         Some(before.root_digest.as_str()),
         Some(begun.root_digest.as_str()),
     );
-    let (first, second) = (Newcomer::new(NODE.bits()).await, &newcomer);
-    // The renewal is repeated, as after a lost answer.
+    let (first, second) = (JoiningHost::new(NODE.bits()).await, &newcomer);
+    // The renewal is repeated, as after a lost response.
     for _ in 0..2 {
         for newcomer in [&first, second] {
             let renewed = renew_showing(&bench, newcomer, old).await.expect("renewed");
@@ -214,7 +214,7 @@ async fn a_rotation_ends_once_every_node_has_shown_a_certificate_of_the_new_root
         assert_eq!(
             rotate(&mut bench, false)
                 .await
-                .expect("told")
+                .expect("a response")
                 .waiting_for
                 .len(),
             2,
@@ -223,30 +223,38 @@ async fn a_rotation_ends_once_every_node_has_shown_a_certificate_of_the_new_root
     }
     renew_showing(&bench, second, new).await.expect("renewed");
     assert_eq!(
-        rotate(&mut bench, false).await.expect("told").waiting_for,
+        rotate(&mut bench, false)
+            .await
+            .expect("a response")
+            .waiting_for,
         [NODE.to_string()]
     );
     renew_showing(&bench, &first, new).await.expect("renewed");
-    let ended = soon("the end", async {
+    let finished = soon("the end", async {
         loop {
-            let now = rotate(&mut bench, false).await.expect("told");
+            let now = rotate(&mut bench, false).await.expect("a response");
             if !now.rotating {
                 return now;
             }
         }
     });
-    let ended = ended.await;
-    assert_eq!((ended.previous_digest, ended.roots_pem.len()), (None, 1));
+    let finished = finished.await;
     assert_eq!(
-        ca::digest(&ended.roots_pem[0]).expect("a root").to_string(),
-        ended.root_digest
+        (finished.previous_digest, finished.roots_pem.len()),
+        (None, 1)
+    );
+    assert_eq!(
+        ca::digest(&finished.roots_pem[0])
+            .expect("a root")
+            .to_string(),
+        finished.root_digest
     );
     // A token that is shown after the rotation leads to the new root.
     let shown = token(&mut bench, standing(v1::Role::Worker))
         .await
         .expect("shown");
-    assert_eq!(parts(&shown).ca.to_string(), ended.root_digest);
-    Newcomer::new(8)
+    assert_eq!(parts(&shown).ca.to_string(), finished.root_digest);
+    JoiningHost::new(8)
         .await
         .join(&bench, &parts(&shown).secret.to_string())
         .await

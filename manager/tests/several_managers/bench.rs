@@ -1,4 +1,4 @@
-//! Several managers in one process, each in a folder of its own, over plain TCP on loopback.
+//! Several managers in one process, each in a directory of its own, over plain TCP on loopback.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +11,7 @@ use std::{
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use muster_core::{
-    command::{Command, Outcome},
+    command::{Command, CommandOutcome},
     state::{State, snapshot::Snapshot},
 };
 use muster_manager::{
@@ -22,12 +22,9 @@ use muster_manager::{
         SnapshotEvery,
         connect::{Connect, Stream},
         preflight::Preflight,
-    },
-    raft::{
-        Peer,
-        grpc::Grpc,
         transport::{Call, Chunks, Target, Transport, TransportError},
     },
+    raft::{Peer, grpc::Grpc},
 };
 use muster_proto::v1::{
     self, control_client::ControlClient, dispatcher_client::DispatcherClient,
@@ -41,9 +38,9 @@ use muster_types::{
     id::{ClusterId, NodeId, ServiceId},
     isolation::OnIsolation,
     node::{NodeSpec, Role},
-    pin::{ImagePin, Resolution, Unresolved},
+    pin::{ImagePin, Resolution, ResolveError},
     placement::Placement,
-    registry::{Login, Unconfirmed},
+    registry::{CredentialsError, RegistryCredentials},
     resources::ResourceRequirements,
     restart::RestartPolicy,
     rollout::UpdateConfig,
@@ -66,16 +63,16 @@ use tonic::{
     transport::{Channel, Server, server::TcpConnectInfo},
 };
 
-use crate::disk::{Trouble, Troubled};
+use crate::disk::{DiskFaults, FaultyDisk};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::from_bits(1);
-/// Generous, so that a machine under load does not fail a test.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous so that a machine under load does not fail a test.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn soon<T>(what: &str, happens: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, happens)
+    timeout(TIMEOUT, happens)
         .await
-        .unwrap_or_else(|_| panic!("{what} did not happen in {PATIENCE:?}"))
+        .unwrap_or_else(|_| panic!("{what} did not happen in {TIMEOUT:?}"))
 }
 
 #[derive(Debug)]
@@ -86,12 +83,15 @@ impl Preflight for NoHost {
     async fn resolve_image(
         &self,
         _image: &str,
-        _login: Option<&Login>,
-    ) -> Result<Resolution, Unresolved> {
+        _credentials: Option<&RegistryCredentials>,
+    ) -> Result<Resolution, ResolveError> {
         Ok(ImagePin::Digest(format!("sha256:{}", "1".repeat(64))).into())
     }
 
-    async fn check_login(&self, _login: &Login) -> Result<Option<String>, Unconfirmed> {
+    async fn check_login(
+        &self,
+        _credentials: &RegistryCredentials,
+    ) -> Result<Option<String>, CredentialsError> {
         Ok(None)
     }
 
@@ -103,22 +103,22 @@ impl Preflight for NoHost {
 /// Pairs of managers that cannot reach each other. Cutting a pair also breaks its existing
 /// connections.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wires(Arc<Mutex<Cuts>>);
+pub(crate) struct TestNetwork(Arc<Mutex<CutLinks>>);
 
 #[derive(Debug, Default)]
-struct Cuts {
+struct CutLinks {
     cut: BTreeSet<(u64, u64)>,
     open: BTreeMap<(u64, u64), CancellationToken>,
     /// Bandwidth of a connection for snapshots. None: unlimited.
     bytes_per_s: Option<usize>,
     /// Bandwidth of a connection for calls. None: unlimited.
     calls_bytes_per_s: Option<usize>,
-    /// Managers whose calls are refused, as after the end of their certificates, with the number of
-    /// refused calls.
+    /// Managers whose calls are rejected, as after the expiry of their certificates, with the number of
+    /// rejected calls.
     shut_out: BTreeMap<u64, u64>,
 }
 
-impl Wires {
+impl TestNetwork {
     /// Cuts the connections in both directions.
     pub(crate) fn isolate(&self, one: u64, others: impl IntoIterator<Item = u64>) {
         let mut cuts = self.0.lock().unwrap();
@@ -158,8 +158,8 @@ impl Wires {
         self.0.lock().unwrap().shut_out.insert(id, 0);
     }
 
-    /// Returns once this many calls of the manager were refused.
-    pub(crate) async fn refused(&self, id: u64, times: u64) {
+    /// Returns once this many calls of the manager were rejected.
+    pub(crate) async fn rejected(&self, id: u64, times: u64) {
         soon("calls in vain", async {
             while self
                 .0
@@ -167,7 +167,7 @@ impl Wires {
                 .unwrap()
                 .shut_out
                 .get(&id)
-                .is_none_or(|refused| *refused < times)
+                .is_none_or(|rejected| *rejected < times)
             {
                 tokio::task::yield_now().await;
             }
@@ -185,7 +185,7 @@ impl Wires {
             .unwrap()
             .shut_out
             .get_mut(&id)
-            .map(|refused| *refused += 1)
+            .map(|rejected| *rejected += 1)
             .is_some()
     }
 
@@ -218,30 +218,30 @@ async fn trickle(mut near: DuplexStream, mut far: TcpStream, bytes_per_s: usize)
     tokio::try_join!(send, tokio::io::copy(&mut there, &mut back)).map(|_| ())
 }
 
-/// The gRPC transport, except that it refuses the calls of a manager that is shut out.
+/// The gRPC transport, except that it rejects the calls of a manager that is shut out.
 #[derive(Debug)]
-struct Calls {
+struct FilteredTransport {
     short: Grpc,
     snapshots: Grpc,
     me: u64,
-    wires: Wires,
+    wires: TestNetwork,
 }
 
-impl Calls {
-    fn is_refused(&self) -> Option<TransportError> {
-        let refused = || TransportError::Refused("the certificate has run out".into());
-        self.wires.is_shut_out(self.me).then(refused)
+impl FilteredTransport {
+    fn is_rejected(&self) -> Option<TransportError> {
+        let rejected = || TransportError::Rejected("the certificate has run out".into());
+        self.wires.is_shut_out(self.me).then(rejected)
     }
 }
 
-impl Transport for Calls {
+impl Transport for FilteredTransport {
     fn call<'a>(
         &'a self,
         target: &'a Target,
         call: Call,
         message: Vec<u8>,
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>> {
-        match self.is_refused() {
+        match self.is_rejected() {
             Some(why) => Box::pin(async { Err(why) }),
             None => self.short.call(target, call, message),
         }
@@ -253,7 +253,7 @@ impl Transport for Calls {
         offer: Vec<u8>,
         chunks: Chunks,
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>> {
-        match self.is_refused() {
+        match self.is_rejected() {
             Some(why) => Box::pin(async { Err(why) }),
             None => self.snapshots.snapshot(target, offer, chunks),
         }
@@ -264,7 +264,7 @@ impl Transport for Calls {
         peer: &'a Peer,
         word: v1::TellRequest,
     ) -> BoxFuture<'a, Result<(), TransportError>> {
-        match self.is_refused() {
+        match self.is_rejected() {
             Some(why) => Box::pin(async { Err(why) }),
             None => self.short.tell(peer, word),
         }
@@ -272,19 +272,19 @@ impl Transport for Calls {
 }
 
 #[derive(Debug)]
-struct Plain {
+struct PlainConnector {
     me: u64,
-    wires: Wires,
-    carries: Carries,
+    wires: TestNetwork,
+    carries: ConnectionKind,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Carries {
+enum ConnectionKind {
     Calls,
     Snapshots,
 }
 
-impl Connect for Plain {
+impl Connect for PlainConnector {
     fn connect(&self, peer: &Peer) -> BoxFuture<'static, io::Result<Stream>> {
         let other = u64::try_from(peer.node_id.bits()).unwrap();
         let (connection, address) = (
@@ -292,8 +292,8 @@ impl Connect for Plain {
             peer.address.clone(),
         );
         let bytes_per_s = match self.carries {
-            Carries::Calls => self.wires.calls_bytes_per_s(),
-            Carries::Snapshots => self.wires.snapshots_bytes_per_s(),
+            ConnectionKind::Calls => self.wires.calls_bytes_per_s(),
+            ConnectionKind::Snapshots => self.wires.snapshots_bytes_per_s(),
         };
         Box::pin(async move {
             let Some(cut) = connection else {
@@ -317,7 +317,7 @@ impl Connect for Plain {
                 };
                 tokio::select! {
                     () = cut.cancelled() => {}
-                    _ended = carried => {}
+                    _stopped = carried => {}
                 }
             });
             Ok(Box::new(near) as Stream)
@@ -326,17 +326,17 @@ impl Connect for Plain {
 }
 
 /// A manager that may be running or stopped. Its Raft id and its node id are the same number.
-pub(crate) struct One {
+pub(crate) struct TestManager {
     pub(crate) id: u64,
-    pub(crate) folder: TempDir,
+    pub(crate) dir: TempDir,
     pub(crate) address: String,
-    pub(crate) trouble: Arc<Trouble>,
+    pub(crate) faults: Arc<DiskFaults>,
     snapshot_every: SnapshotEvery,
-    wires: Wires,
-    running: Option<Running>,
+    wires: TestNetwork,
+    running: Option<RunningManager>,
 }
 
-struct Running {
+struct RunningManager {
     handle: Handle,
     stop: CancellationToken,
     run: JoinHandle<Result<(), RunError>>,
@@ -344,16 +344,16 @@ struct Running {
     server: JoinSet<()>,
 }
 
-impl One {
-    async fn new(id: u64, wires: &Wires, snapshot_every: SnapshotEvery) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+impl TestManager {
+    async fn new(id: u64, wires: &TestNetwork, snapshot_every: SnapshotEvery) -> Self {
+        let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         Self {
             id,
-            folder,
+            dir,
             address,
-            trouble: Arc::default(),
+            faults: Arc::default(),
             snapshot_every,
             wires: wires.clone(),
             running: None,
@@ -361,16 +361,16 @@ impl One {
     }
 
     pub(crate) fn connect(&self) -> Arc<dyn Connect> {
-        Arc::new(Plain {
+        Arc::new(PlainConnector {
             me: self.id,
             wires: self.wires.clone(),
-            carries: Carries::Calls,
+            carries: ConnectionKind::Calls,
         })
     }
 
     pub(crate) async fn start(&mut self, begin: Start) {
         let config = Config {
-            data_dir: self.folder.path().to_owned(),
+            data_dir: self.dir.path().to_owned(),
             cluster_id: CLUSTER,
             node_id: node(self.id),
             raft_id: self.id,
@@ -378,20 +378,20 @@ impl One {
             cluster_key: ClusterKey::generate().unwrap(),
             preflight: Arc::new(NoHost),
         };
-        let calls = Calls {
+        let calls = FilteredTransport {
             short: Grpc::new(self.connect()),
-            snapshots: Grpc::new(Arc::new(Plain {
+            snapshots: Grpc::new(Arc::new(PlainConnector {
                 me: self.id,
                 wires: self.wires.clone(),
-                carries: Carries::Snapshots,
+                carries: ConnectionKind::Snapshots,
             })),
             me: self.id,
             wires: self.wires.clone(),
         };
         let mut platform = Platform::of_host(Arc::new(calls));
-        platform.disk = Arc::new(Troubled {
+        platform.disk = Arc::new(FaultyDisk {
             disk: platform.disk,
-            trouble: self.trouble.clone(),
+            faults: self.faults.clone(),
             snapshot_every: self.snapshot_every,
         });
         let manager = soon("opening", Manager::open(config, platform, begin))
@@ -421,7 +421,7 @@ impl One {
             let stop = stop.clone();
             async move { manager.run(stop).await }
         });
-        self.running = Some(Running {
+        self.running = Some(RunningManager {
             handle,
             stop,
             run,
@@ -460,7 +460,7 @@ impl One {
 
     pub(crate) async fn kill(&mut self) {
         self.cut_off().await;
-        let Running { stop, run, .. } = self.running.take().expect("it runs");
+        let RunningManager { stop, run, .. } = self.running.take().expect("it runs");
         stop.cancel();
         soon("stopping", run).await.unwrap().unwrap();
         self.wires.mend();
@@ -468,14 +468,14 @@ impl One {
 
     /// Waits until the manager stops by itself.
     pub(crate) async fn stopped(&mut self) -> RunError {
-        let Running { run, .. } = self.running.take().expect("it runs");
+        let RunningManager { run, .. } = self.running.take().expect("it runs");
         soon("stopping by itself", run)
             .await
             .unwrap()
             .expect_err("a reason")
     }
 
-    pub(crate) async fn propose(&self, command: Command) -> Outcome {
+    pub(crate) async fn propose(&self, command: Command) -> CommandOutcome {
         soon("a proposal", self.handle().replica().propose(command))
             .await
             .unwrap()
@@ -556,8 +556,8 @@ async fn listen(address: &str) -> TcpListener {
 }
 
 pub(crate) struct Bench {
-    pub(crate) wires: Wires,
-    pub(crate) all: BTreeMap<u64, One>,
+    pub(crate) wires: TestNetwork,
+    pub(crate) all: BTreeMap<u64, TestManager>,
     snapshot_every: SnapshotEvery,
 }
 
@@ -570,8 +570,8 @@ impl Bench {
 
     /// Like [`Bench::of`], with snapshots at this interval.
     pub(crate) async fn that_saves(snapshot_every: SnapshotEvery, count: u64) -> Self {
-        let wires = Wires::default();
-        let mut first = One::new(1, &wires, snapshot_every).await;
+        let wires = TestNetwork::default();
+        let mut first = TestManager::new(1, &wires, snapshot_every).await;
         first
             .start(Start::Cluster(Bootstrap {
                 spec: ClusterSpec::default(),
@@ -594,7 +594,7 @@ impl Bench {
     /// Adds a manager. Its row is in the state before it starts, as after a join.
     pub(crate) async fn add(&mut self) -> u64 {
         let id = self.all.keys().max().unwrap() + 1;
-        let mut one = One::new(id, &self.wires, self.snapshot_every).await;
+        let mut one = TestManager::new(id, &self.wires, self.snapshot_every).await;
         let spec = NodeSpec {
             role: Role::Manager,
             ..NodeSpec::default()
@@ -610,11 +610,11 @@ impl Bench {
         id
     }
 
-    pub(crate) fn one(&self, id: u64) -> &One {
+    pub(crate) fn one(&self, id: u64) -> &TestManager {
         &self.all[&id]
     }
 
-    pub(crate) fn one_mut(&mut self, id: u64) -> &mut One {
+    pub(crate) fn one_mut(&mut self, id: u64) -> &mut TestManager {
         self.all.get_mut(&id).expect("there is one")
     }
 
@@ -633,7 +633,7 @@ impl Bench {
     }
 
     /// Waits for a leader that a majority confirms.
-    pub(crate) async fn leader(&self) -> &One {
+    pub(crate) async fn leader(&self) -> &TestManager {
         soon("a leader", async {
             loop {
                 for one in self.all.values().filter(|one| one.is_leader()) {

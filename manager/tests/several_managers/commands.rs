@@ -13,11 +13,11 @@ use tonic::{Code, Request, transport::Channel};
 use crate::bench::{Bench, create, soon};
 
 async fn names(control: &mut ControlClient<Channel>) -> Vec<String> {
-    let answer = soon("a list", control.list_services(v1::ListServicesRequest {}))
+    let response = soon("a list", control.list_services(v1::ListServicesRequest {}))
         .await
         .unwrap()
         .into_inner();
-    answer
+    response
         .services
         .into_iter()
         .map(|service| service.service.unwrap().spec.unwrap().name)
@@ -34,7 +34,7 @@ async fn every_manager_takes_commands_and_sees_at_once_what_another_took() {
             .unwrap();
         for other in 1..=3 {
             let seen = names(&mut bench.one(other).control().await).await;
-            assert!(seen.contains(&format!("s{id}")), "{other} answers {seen:?}");
+            assert!(seen.contains(&format!("s{id}")), "{other} returns {seen:?}");
         }
     }
 }
@@ -50,7 +50,7 @@ async fn commands_wait_out_the_death_of_a_leader() {
             let mut longest = Duration::ZERO;
             for number in 1..=60 {
                 let began = std::time::Instant::now();
-                // This must also succeed if the first attempt made the change and its answer was
+                // This must also succeed if the first attempt made the change and its response was
                 // lost.
                 control
                     .create_service(create(number))
@@ -72,7 +72,7 @@ async fn commands_wait_out_the_death_of_a_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_ends_as_unavailable_when_its_leader_is_lost_and_opens_again() {
+async fn a_watch_fails_as_unavailable_when_its_leader_is_lost_and_opens_again() {
     let mut bench = Bench::of(3).await;
     let mut control = bench.one(2).control().await;
     let created = soon("a create", control.create_service(create(1)))
@@ -87,15 +87,15 @@ async fn a_watch_ends_as_unavailable_when_its_leader_is_lost_and_opens_again() {
         .await
         .unwrap()
         .into_inner();
-    assert!(soon("an answer", watch.message()).await.unwrap().is_some());
+    assert!(soon("a response", watch.message()).await.unwrap().is_some());
     bench.one_mut(1).kill().await;
-    let ended = soon("an end", watch.message()).await.unwrap_err();
-    assert_eq!(ended.code(), Code::Unavailable, "{ended}");
+    let closed = soon("completion", watch.message()).await.unwrap_err();
+    assert_eq!(closed.code(), Code::Unavailable, "{closed}");
     let mut watch = soon("a watch", control.watch_service(wanted()))
         .await
         .unwrap()
         .into_inner();
-    assert!(soon("an answer", watch.message()).await.unwrap().is_some());
+    assert!(soon("a response", watch.message()).await.unwrap().is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -106,12 +106,12 @@ async fn a_forwarded_call_is_not_forwarded_again() {
     request
         .metadata_mut()
         .insert("muster-passed-on", "1".parse().unwrap());
-    let refused = soon("an answer", control.list_services(request))
+    let rejected = soon("a response", control.list_services(request))
         .await
         .unwrap_err();
-    assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+    assert_eq!(rejected.code(), Code::Unavailable, "{rejected}");
     assert_eq!(
-        refused.metadata().get("muster-leader").unwrap(),
+        rejected.metadata().get("muster-leader").unwrap(),
         &bench.one(1).address
     );
 }
@@ -120,28 +120,28 @@ async fn a_forwarded_call_is_not_forwarded_again() {
 async fn a_command_without_a_majority_says_so_instead_of_waiting_for_ever() {
     let bench = Bench::of(3).await;
     assert_eq!(
-        soon("a look", bench.one(2).handle().leaderless()).await,
+        soon("a check", bench.one(2).handle().leaderless()).await,
         None
     );
     bench.wires.isolate(1, [2, 3]);
     bench.wires.isolate(2, [3]);
     let mut control = bench.one(2).control().await;
-    let refused = soon("an answer", control.create_service(create(1)))
+    let rejected = soon("a response", control.create_service(create(1)))
         .await
         .unwrap_err();
     for word in [
         "have no leader",
-        "2 of 3 do not answer",
+        "2 of 3 do not respond",
         &bench.one(1).address,
         &bench.one(3).address,
         "muster recover",
     ] {
-        assert!(refused.message().contains(word), "{word}: {refused}");
+        assert!(rejected.message().contains(word), "{word}: {rejected}");
     }
-    let look = soon("a look", bench.one(2).handle().leaderless())
+    let report = soon("a check", bench.one(2).handle().leaderless())
         .await
         .expect("nobody leads");
-    assert_eq!(look.to_string(), refused.message());
+    assert_eq!(report.to_string(), rejected.message());
 }
 
 /// Repeats the test `MUSTER_ROUNDS` times, and prints for how long no write was acknowledged.
@@ -149,7 +149,7 @@ async fn a_command_without_a_majority_says_so_instead_of_waiting_for_ever() {
 async fn leaders_die_one_after_the_other_and_writes_go_on() {
     let rounds = std::env::var("MUSTER_ROUNDS").map_or(2, |text| text.parse::<u64>().unwrap());
     let mut bench = Bench::of(3).await;
-    let mut pauses = Vec::new();
+    let mut delays = Vec::new();
     for round in 1..=rounds {
         let leader = bench.leader().await.id;
         let mut control = bench.one(leader % 3 + 1).control().await;
@@ -161,13 +161,13 @@ async fn leaders_die_one_after_the_other_and_writes_go_on() {
         soon("a create", control.create_service(create(round * 2 + 1)))
             .await
             .unwrap();
-        pauses.push(died.elapsed());
+        delays.push(died.elapsed());
         bench.one_mut(leader).kill().await;
         bench.one_mut(leader).start(Start::Again).await;
         bench.agreed().await;
     }
-    pauses.sort();
-    println!("no write for {pauses:?}");
+    delays.sort();
+    println!("no write for {delays:?}");
 }
 
 /// Repeats the test `MUSTER_ROUNDS` times, and prints how long each transfer took.
@@ -175,7 +175,7 @@ async fn leaders_die_one_after_the_other_and_writes_go_on() {
 async fn leadership_goes_round_and_commands_wait_for_it() {
     let rounds = std::env::var("MUSTER_ROUNDS").map_or(3, |text| text.parse::<u64>().unwrap());
     let bench = Bench::of(3).await;
-    let mut pauses = Vec::new();
+    let mut delays = Vec::new();
     for round in 1..=rounds {
         let leader = bench.leader().await;
         let mut control = bench.one(leader.id % 3 + 1).control().await;
@@ -189,8 +189,8 @@ async fn leadership_goes_round_and_commands_wait_for_it() {
         soon("a create", control.create_service(create(round * 2 + 1)))
             .await
             .unwrap();
-        pauses.push(began.elapsed());
+        delays.push(began.elapsed());
     }
-    pauses.sort();
-    println!("handed over, with the next write, in {pauses:?}");
+    delays.sort();
+    println!("handed over, with the next write, in {delays:?}");
 }

@@ -12,11 +12,11 @@ use std::{
 use futures_util::future::BoxFuture;
 use muster_manager::{
     StorageError,
-    platform::{Commits, Disk, Durable, Files, Missing, SnapshotEvery, Space, Store},
+    platform::{Commits, Disk, Durable, Files, IfMissing, SnapshotEvery, Space, Store},
 };
 
 #[derive(Default)]
-pub(crate) struct Trouble {
+pub(crate) struct DiskFaults {
     /// The disk reports no free space.
     pub(crate) full: AtomicBool,
     hangs: AtomicBool,
@@ -24,22 +24,22 @@ pub(crate) struct Trouble {
     hanging: Mutex<Vec<(Arc<dyn Commits>, Durable)>>,
 }
 
-impl fmt::Debug for Trouble {
+impl fmt::Debug for DiskFaults {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Trouble")
+        out.debug_struct("DiskFaults")
             .field("full", &self.full)
             .field("hangs", &self.hangs)
             .finish_non_exhaustive()
     }
 }
 
-impl Trouble {
+impl DiskFaults {
     /// After this call, no sync of the log returns.
     pub(crate) fn hang(&self) {
         self.hangs.store(true, Ordering::SeqCst);
     }
 
-    pub(crate) fn end_hanging(&self) {
+    pub(crate) fn stop_hanging(&self) {
         let mut hanging = self.hanging.lock().unwrap();
         self.hangs.store(false, Ordering::SeqCst);
         for (commits, durable) in hanging.drain(..) {
@@ -49,15 +49,15 @@ impl Trouble {
 }
 
 #[derive(Debug)]
-pub(crate) struct Troubled {
+pub(crate) struct FaultyDisk {
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) trouble: Arc<Trouble>,
+    pub(crate) faults: Arc<DiskFaults>,
     pub(crate) snapshot_every: SnapshotEvery,
 }
 
-impl Disk for Troubled {
-    fn look(&self, dir: &Path, missing: Missing) -> Result<Arc<dyn Store>, StorageError> {
-        self.disk.look(dir, missing)
+impl Disk for FaultyDisk {
+    fn inspect(&self, dir: &Path, missing: IfMissing) -> Result<Arc<dyn Store>, StorageError> {
+        self.disk.inspect(dir, missing)
     }
 
     fn open(&self, dir: &Path) -> Result<Arc<dyn Store>, StorageError> {
@@ -66,9 +66,9 @@ impl Disk for Troubled {
 
     fn commits(&self, store: Arc<dyn Store>) -> io::Result<Box<dyn Commits>> {
         let commits = Arc::from(self.disk.commits(store)?);
-        Ok(Box::new(TroubledCommits {
+        Ok(Box::new(FaultyCommits {
             commits,
-            trouble: self.trouble.clone(),
+            faults: self.faults.clone(),
         }))
     }
 
@@ -90,7 +90,7 @@ impl Disk for Troubled {
 
     fn space(&self, _dir: &Path) -> io::Result<Space> {
         let total_bytes = 1 << 40;
-        let free_bytes = if self.trouble.full.load(Ordering::Relaxed) {
+        let free_bytes = if self.faults.full.load(Ordering::Relaxed) {
             0
         } else {
             total_bytes
@@ -103,15 +103,15 @@ impl Disk for Troubled {
 }
 
 #[derive(Debug)]
-struct TroubledCommits {
+struct FaultyCommits {
     commits: Arc<dyn Commits>,
-    trouble: Arc<Trouble>,
+    faults: Arc<DiskFaults>,
 }
 
-impl Commits for TroubledCommits {
+impl Commits for FaultyCommits {
     fn commit(&self, durable: Durable) {
-        let mut hanging = self.trouble.hanging.lock().unwrap();
-        if self.trouble.hangs.load(Ordering::SeqCst) {
+        let mut hanging = self.faults.hanging.lock().unwrap();
+        if self.faults.hangs.load(Ordering::SeqCst) {
             hanging.push((self.commits.clone(), durable));
         } else {
             drop(hanging);

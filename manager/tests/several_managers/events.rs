@@ -6,7 +6,7 @@ use muster_manager::{Start, platform::SnapshotEvery};
 use muster_proto::v1::{self, events_client::EventsClient};
 use tonic::{Status, Streaming, transport::Channel};
 
-use crate::bench::{Bench, One, service, service_of, soon};
+use crate::bench::{Bench, TestManager, service, service_of, soon};
 
 /// A reader that continues behind the last event that it received.
 #[derive(Default)]
@@ -15,20 +15,20 @@ struct Reader {
     seen: Vec<v1::Event>,
 }
 
-async fn client(one: &One) -> EventsClient<Channel> {
+async fn client(one: &TestManager) -> EventsClient<Channel> {
     let endpoint = Channel::from_shared(format!("http://{}", one.address)).unwrap();
     EventsClient::new(soon("connecting", endpoint.connect()).await.unwrap())
 }
 
 impl Reader {
-    async fn open(&self, one: &One) -> Streaming<v1::WatchEventsResponse> {
+    async fn open(&self, one: &TestManager) -> Streaming<v1::WatchEventsResponse> {
         let request = v1::WatchEventsRequest {
             after: self.after,
             since: Some(0),
             until: None,
         };
-        let answers = client(one).await.watch(request).await;
-        answers.unwrap().into_inner()
+        let responses = client(one).await.watch(request).await;
+        responses.unwrap().into_inner()
     }
 
     /// Reads until a service was created. The error means that the manager is gone.
@@ -39,10 +39,10 @@ impl Reader {
     ) -> Result<(), Status> {
         let name = format!("s{service}");
         while !self.seen.iter().any(|event| event.name == name) {
-            let answer = soon("an event", stream.message()).await?;
-            let answer = answer.ok_or_else(|| Status::unavailable("the stream ended"))?;
-            self.seen.extend(answer.events);
-            self.after = answer.position;
+            let response = soon("an event", stream.message()).await?;
+            let response = response.ok_or_else(|| Status::unavailable("the stream closed"))?;
+            self.seen.extend(response.events);
+            self.after = response.position;
         }
         Ok(())
     }
@@ -102,10 +102,10 @@ async fn a_manager_that_does_not_lead_knows_the_last_event() {
             ..v1::WatchEventsRequest::default()
         };
         let follower = bench.one(3);
-        let answers = client(follower).await.watch(request).await;
-        let mut stream = answers.unwrap().into_inner();
+        let responses = client(follower).await.watch(request).await;
+        let mut stream = responses.unwrap().into_inner();
         let first = soon("the history", stream.message()).await.unwrap();
-        let events = first.expect("an answer").events;
+        let events = first.expect("a response").events;
         let last = events
             .iter()
             .rfind(|event| event.r#type == "service")
@@ -128,7 +128,7 @@ async fn the_history_outlives_a_restart_and_begins_anew_when_it_is_damaged() {
     assert_eq!(reader.services(), ["s1", "s2", "s3", "s4", "s5"]);
 
     bench.one_mut(1).kill().await;
-    let history = bench.one(1).folder.path().join("manager/events");
+    let history = bench.one(1).dir.path().join("manager/events");
     for entry in fs::read_dir(&history).unwrap() {
         let path = entry.unwrap().path();
         if path.is_file() {
@@ -145,7 +145,7 @@ async fn the_history_outlives_a_restart_and_begins_anew_when_it_is_damaged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manager_that_needs_a_snapshot_tells_what_it_missed() {
+async fn a_manager_that_needs_a_snapshot_reports_what_it_missed() {
     // The log before the second-newest snapshot is gone.
     let every = SnapshotEvery {
         bytes: 64 << 10,
@@ -187,8 +187,8 @@ async fn a_manager_that_needs_a_snapshot_tells_what_it_missed() {
 }
 
 /// Returns the log index of each snapshot file.
-fn kept(one: &One) -> Vec<u64> {
-    let Ok(found) = fs::read_dir(one.folder.path().join("manager/snapshots")) else {
+fn kept(one: &TestManager) -> Vec<u64> {
+    let Ok(found) = fs::read_dir(one.dir.path().join("manager/snapshots")) else {
         return Vec::new();
     };
     let names = found.filter_map(|entry| entry.unwrap().file_name().into_string().ok());

@@ -29,8 +29,8 @@ async fn a_group_writes_what_its_oldest_manager_reads() {
         "a command that the older version does not know"
     );
     for id in 1..=3 {
-        let refused = soon(
-            "a refusal",
+        let rejected = soon(
+            "a rejection",
             bench.one(id).handle().replica().propose(newer()),
         )
         .await
@@ -39,9 +39,9 @@ async fn a_group_writes_what_its_oldest_manager_reads() {
             reads: said,
             needs: DOCKER_API,
             ..
-        } = refused
+        } = rejected
         else {
-            panic!("{refused}")
+            panic!("{rejected}")
         };
         assert_eq!(said, reads);
     }

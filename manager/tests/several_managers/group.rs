@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use muster_core::command::{Command, Outcome};
+use muster_core::command::{Command, CommandOutcome};
 use muster_manager::{
     Manager, OpenError, Platform, RunError, Start, StorageError,
     raft::peer_authorization::Dismissal,
@@ -11,10 +11,10 @@ use muster_types::node::Role;
 
 use crate::bench::{Bench, node, service, soon};
 
-fn done(outcome: &Outcome) -> bool {
+fn done(outcome: &CommandOutcome) -> bool {
     match outcome {
-        Outcome::Done { .. } => true,
-        Outcome::Partly { .. } | Outcome::Rejected(_) => false,
+        CommandOutcome::Done { .. } => true,
+        CommandOutcome::Partly { .. } | CommandOutcome::Rejected(_) => false,
     }
 }
 
@@ -60,8 +60,8 @@ async fn a_leader_that_is_cut_off_acknowledges_nothing_and_follows_when_it_is_ba
             state.services().count() >= 2
         })
         .await;
-    let answer = soon("an answer", lost).await.unwrap();
-    assert!(answer.is_err(), "nobody confirmed it: {answer:?}");
+    let response = soon("a response", lost).await.unwrap();
+    assert!(response.is_err(), "nobody confirmed it: {response:?}");
     bench.agreed().await;
     assert!(!bench.one(1).has(2));
 }
@@ -104,7 +104,7 @@ async fn leadership_is_handed_over_and_nothing_acknowledged_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_demoted_manager_leaves_the_group_and_stops_and_its_id_is_not_heard_again() {
+async fn a_demoted_manager_leaves_the_group_and_stops_and_its_id_stays_rejected() {
     let mut bench = Bench::of(3).await;
     let demote = |bench: &Bench, id| {
         let version = bench
@@ -126,7 +126,7 @@ async fn a_demoted_manager_leaves_the_group_and_stops_and_its_id_is_not_heard_ag
         matches!(why, RunError::Dismissed(Dismissal::Retired)),
         "{why}"
     );
-    // The manager hears from no leader and asks for votes in vain.
+    // The manager has no contact with a leader and requests votes in vain.
     bench.one_mut(3).start(Start::Again).await;
     let why = bench.one_mut(3).stopped().await;
     assert!(
@@ -158,7 +158,7 @@ async fn a_leader_that_is_demoted_hands_over_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manager_whose_folder_was_wiped_cannot_vote_as_its_former_self() {
+async fn a_manager_whose_directory_was_wiped_cannot_vote_as_its_former_self() {
     let mut bench = Bench::of(3).await;
     bench.one_mut(3).kill().await;
     let config = bench.one(1).handle().config().clone();
@@ -169,20 +169,22 @@ async fn a_manager_whose_folder_was_wiped_cannot_vote_as_its_former_self() {
         node_id: node(3),
         ..config
     };
-    let platform = Platform::of_host(std::sync::Arc::new(muster_manager::raft::alone::Alone));
-    let refused = Manager::open(config, platform, Start::Again)
+    let platform = Platform::of_host(std::sync::Arc::new(
+        muster_manager::raft::alone::SingleNodeTransport,
+    ));
+    let rejected = Manager::open(config, platform, Start::Again)
         .await
         .unwrap_err();
     assert!(
-        matches!(refused, OpenError::Storage(StorageError::Missing { .. })),
-        "{refused}"
+        matches!(rejected, OpenError::Storage(StorageError::Missing { .. })),
+        "{rejected}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_is_full_gives_way_and_catches_up_when_there_is_room() {
     let bench = Bench::of(3).await;
-    bench.one(1).trouble.full.store(true, Ordering::Relaxed);
+    bench.one(1).faults.full.store(true, Ordering::Relaxed);
     bench.until_another_leads(1).await;
     let leader = bench.leader().await;
     assert!(done(&leader.propose(service(1)).await));
@@ -190,7 +192,7 @@ async fn a_leader_whose_disk_is_full_gives_way_and_catches_up_when_there_is_room
         !bench.one(1).has(1),
         "it took an entry that there is no room for"
     );
-    bench.one(1).trouble.full.store(false, Ordering::Relaxed);
+    bench.one(1).faults.full.store(false, Ordering::Relaxed);
     bench
         .one(1)
         .until("what it missed", |state| state.services().count() == 1)
@@ -202,9 +204,9 @@ async fn a_leader_whose_disk_is_full_gives_way_and_catches_up_when_there_is_room
 async fn a_single_manager_whose_disk_is_full_says_so_and_goes_on_when_there_is_room() {
     let bench = Bench::of(1).await;
     let one = bench.one(1);
-    one.trouble.full.store(true, Ordering::Relaxed);
+    one.faults.full.store(true, Ordering::Relaxed);
     let replica = one.handle().replica();
-    let refused = soon("a refusal", async {
+    let rejected = soon("a rejection", async {
         let mut number = 0;
         loop {
             number += 1;
@@ -213,8 +215,8 @@ async fn a_single_manager_whose_disk_is_full_says_so_and_goes_on_when_there_is_r
             }
         }
     });
-    assert!(refused.await.to_string().contains("nearly full"));
-    one.trouble.full.store(false, Ordering::Relaxed);
+    assert!(rejected.await.to_string().contains("nearly full"));
+    one.faults.full.store(false, Ordering::Relaxed);
     soon("a write", async {
         let mut number = 1_000_000;
         while replica.propose(service(number)).await.is_err() {

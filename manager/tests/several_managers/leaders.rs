@@ -6,24 +6,24 @@ use std::{sync::atomic::Ordering, time::Duration};
 use muster_proto::v1::{
     self,
     agent_message::{Heartbeat, Hello, Message as Said},
-    manager_message::Message as Heard,
+    manager_message::Message as Received,
 };
 use muster_types::assignment::SESSION_PROTOCOL;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
-use crate::bench::{Bench, CALLER, CLUSTER, One, node, service, service_of, soon};
+use crate::bench::{Bench, CALLER, CLUSTER, TestManager, node, service, service_of, soon};
 
 /// An agent's session that the test controls.
 struct Session {
     say: mpsc::Sender<v1::AgentMessage>,
-    hear: Streaming<v1::ManagerMessage>,
+    receive: Streaming<v1::ManagerMessage>,
     acked: u64,
 }
 
 impl Session {
-    async fn open(leader: &One) -> Self {
+    async fn open(leader: &TestManager) -> Self {
         let (say, said) = mpsc::channel(16);
         let me = node(leader.id).to_string();
         let hello = Hello {
@@ -39,13 +39,13 @@ impl Session {
         .unwrap();
         let mut request = Request::new(ReceiverStream::new(said));
         request.metadata_mut().insert(CALLER, me.parse().unwrap());
-        let hear = soon("a session", leader.dispatcher().await.session(request))
+        let receive = soon("a session", leader.dispatcher().await.session(request))
             .await
             .unwrap()
             .into_inner();
         Self {
             say,
-            hear,
+            receive,
             acked: 0,
         }
     }
@@ -64,14 +64,14 @@ impl Session {
     }
 
     /// Receives messages until a heartbeat is acknowledged. The error means that the session has
-    /// ended.
+    /// closed.
     async fn ack(&mut self) -> Result<u64, Status> {
         loop {
-            let message = soon("a message", self.hear.message()).await?;
+            let message = soon("a message", self.receive.message()).await?;
             let message = message
-                .ok_or_else(|| Status::ok("the session ended"))?
+                .ok_or_else(|| Status::ok("the session closed"))?
                 .message;
-            if let Some(Heard::HeartbeatAck(ack)) = message {
+            if let Some(Received::HeartbeatAck(ack)) = message {
                 self.acked = ack.sequence;
                 return Ok(ack.sequence);
             }
@@ -80,13 +80,13 @@ impl Session {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_hangs_steps_down_and_its_sessions_end() {
+async fn a_leader_whose_disk_hangs_steps_down_and_its_sessions_close() {
     let bench = Bench::of(3).await;
     let leader = bench.one(1);
     let mut session = Session::open(leader).await;
     session.beat(1).await;
     assert_eq!(session.ack().await.unwrap(), 1);
-    leader.trouble.hang();
+    leader.faults.hang();
     let write = tokio::spawn({
         let replica = leader.handle().replica().clone();
         async move { replica.propose(service(1)).await }
@@ -98,11 +98,11 @@ async fn a_leader_whose_disk_hangs_steps_down_and_its_sessions_end() {
     )
     .await
     .unwrap();
-    session.ack().await.expect_err("an end");
+    session.ack().await.expect_err("completion");
     bench.until_another_leads(1).await;
-    leader.trouble.end_hanging();
+    leader.faults.stop_hanging();
     // The new leader may or may not have taken over the entry.
-    let _ = soon("an answer", write).await.unwrap();
+    let _ = soon("a response", write).await.unwrap();
     bench.agreed().await;
 }
 
@@ -117,10 +117,10 @@ async fn a_leader_that_is_cut_off_grants_no_lease_from_then_on() {
     for sequence in 2..6 {
         session.beat(sequence).await;
     }
-    let ended = session.ack().await;
+    let closed = session.ack().await;
     assert!(
-        ended.is_err(),
-        "heartbeat {ended:?} was answered without a majority"
+        closed.is_err(),
+        "heartbeat {closed:?} was acknowledged without a majority"
     );
     assert_eq!(session.acked, 1);
 }
@@ -146,16 +146,16 @@ async fn a_manager_that_was_cut_off_alone_comes_back_without_an_election() {
     assert_eq!(bench.one(1).handle().replica().leading(), began);
 }
 
-/// The manager's certificate has expired: it hears from no other manager, and none accepts its
+/// The manager's certificate has expired: it receives from no other manager, and none accepts its
 /// calls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manager_whose_calls_are_refused_comes_back_without_an_election() {
+async fn a_manager_whose_calls_are_rejected_comes_back_without_an_election() {
     let bench = Bench::of(3).await;
     let began = bench.one(1).handle().replica().leading();
     assert!(began.is_some());
     bench.wires.shut_out(3);
     bench.wires.isolate(3, [1, 2]);
-    bench.wires.refused(3, 10).await;
+    bench.wires.rejected(3, 10).await;
     bench.wires.mend();
     bench.wires.let_in(3);
     bench.one(1).propose(service(1)).await;
@@ -178,7 +178,7 @@ async fn a_leader_whose_followers_have_no_room_leads_on_and_says_why_nothing_cha
     );
     let mut session = Session::open(leader).await;
     for id in [2, 3] {
-        bench.one(id).trouble.full.store(true, Ordering::Relaxed);
+        bench.one(id).faults.full.store(true, Ordering::Relaxed);
     }
     // The followers notice this after a moment, and accept entries until then.
     let mut number = 0;
@@ -193,7 +193,7 @@ async fn a_leader_whose_followers_have_no_room_leads_on_and_says_why_nothing_cha
             break proposal;
         }
     };
-    // This takes longer than a leader keeps its leadership without any answers.
+    // This takes longer than a leader keeps its leadership without any responses.
     for sequence in 1..=60 {
         session.beat(sequence).await;
         assert_eq!(session.ack().await.unwrap(), sequence);
@@ -201,12 +201,12 @@ async fn a_leader_whose_followers_have_no_room_leads_on_and_says_why_nothing_cha
     assert_eq!(replica.leading(), began);
     let group = leader.handle().members().now();
     assert!(
-        group.is_heard(2, 1) && group.is_heard(3, 1),
+        group.is_reachable(2, 1) && group.is_reachable(3, 1),
         "those whose disks are full are there all the same"
     );
 
-    leader.trouble.full.store(true, Ordering::Relaxed);
-    let refused = soon("a refusal", async {
+    leader.faults.full.store(true, Ordering::Relaxed);
+    let rejected = soon("a rejection", async {
         loop {
             number += 1;
             let proposed =
@@ -217,13 +217,13 @@ async fn a_leader_whose_followers_have_no_room_leads_on_and_says_why_nothing_cha
             }
         }
     });
-    assert!(refused.await.to_string().contains("nearly full"));
+    assert!(rejected.await.to_string().contains("nearly full"));
 
     for one in bench.all.values() {
-        one.trouble.full.store(false, Ordering::Relaxed);
+        one.faults.full.store(false, Ordering::Relaxed);
     }
     // The proposal may have waited too long.
-    let _ = soon("an answer", stuck).await.unwrap();
+    let _ = soon("a response", stuck).await.unwrap();
     bench.agreed().await;
     // Each manager checks now and then whether there is room again.
     soon("room", async {
@@ -243,7 +243,7 @@ async fn a_leader_whose_followers_have_no_room_leads_on_and_says_why_nothing_cha
     bench.agreed().await;
 }
 
-/// Each entry takes longer than openraft waits for an answer. The large ones take several times the
+/// Each entry takes longer than openraft waits for a response. The large ones take several times the
 /// silence after which a leader is missed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_get_through_slow_connections_and_cost_no_election() {

@@ -1,5 +1,5 @@
 //! Several managers over gRPC on loopback: formation, failover, transfer of leadership, and the
-//! refusal of former managers.
+//! rejection of former managers.
 
 mod bench;
 mod commands;

@@ -1,9 +1,9 @@
 //! Managers that are demoted, removed or leave by themselves, through any manager. A request is
-//! refused if too few managers would be left.
+//! rejected if too few managers would be left.
 
 use std::time::Duration;
 
-use muster_core::command::{Command, LOG_FORMAT, Outcome};
+use muster_core::command::{Command, CommandOutcome, LOG_FORMAT};
 use muster_manager::{Start, membership::JOIN_PROTOCOL};
 use muster_proto::v1::{self, control_client::ControlClient};
 use muster_types::{node::Role, version::Version};
@@ -56,6 +56,7 @@ async fn demote(
         labels,
         role,
         as_written: None,
+        keeps_volumes: None,
     };
     soon("a demotion", control.update_node(request))
         .await
@@ -107,10 +108,10 @@ async fn join_in_vain(bench: &Bench, through: u64, from: &str) -> Status {
     .expect_err("no token")
 }
 
-fn refusal<T: std::fmt::Debug>(answer: Result<T, Status>, says: &str) {
-    let refused = answer.expect_err(says);
-    assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
-    assert!(refused.message().contains(says), "{refused}");
+fn rejection<T: std::fmt::Debug>(response: Result<T, Status>, says: &str) {
+    let rejected = response.expect_err(says);
+    assert_eq!(rejected.code(), Code::FailedPrecondition, "{rejected}");
+    assert!(rejected.message().contains(says), "{rejected}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -121,15 +122,15 @@ async fn a_manager_that_is_needed_stays_and_a_lost_one_goes() {
     assert!(all.voter && all.reachable);
     bench.one_mut(3).kill().await;
     silent(&mut control, 3).await;
-    refusal(
+    rejection(
         demote(&mut control, 2).await,
         "only 1 of 2 managers would be up",
     );
-    refusal(
+    rejection(
         remove(&mut control, 2, true).await,
         "only 1 of 2 managers would be up",
     );
-    refusal(
+    rejection(
         remove(&mut control, 3, false).await,
         "is a manager; demote it first",
     );
@@ -172,7 +173,7 @@ async fn a_manager_that_has_just_died_does_not_count_as_up() {
     assert!(bench.one(1).is_leader());
     let mut control = bench.one(1).control().await;
     bench.one_mut(3).kill().await;
-    refusal(
+    rejection(
         demote(&mut control, 2).await,
         "only 1 of 2 managers would be up",
     );
@@ -191,13 +192,13 @@ async fn managers_that_are_taken_out_at_once_are_not_each_counted_as_one_that_st
         bench.one(1).control().await,
     ];
     let [second, third, fourth] = &mut controls;
-    let answers = tokio::join!(demote(second, 2), demote(third, 3), demote(fourth, 4));
-    let (refused, demoted): (Vec<_>, Vec<_>) = [answers.0, answers.1, answers.2]
+    let responses = tokio::join!(demote(second, 2), demote(third, 3), demote(fourth, 4));
+    let (rejected, demoted): (Vec<_>, Vec<_>) = [responses.0, responses.1, responses.2]
         .into_iter()
         .partition(std::result::Result::is_err);
-    assert_eq!((refused.len(), demoted.len()), (1, 2), "{refused:?}");
-    refusal(
-        refused.into_iter().next().unwrap(),
+    assert_eq!((rejected.len(), demoted.len()), (1, 2), "{rejected:?}");
+    rejection(
+        rejected.into_iter().next().unwrap(),
         "only 1 of 2 managers would be up",
     );
     let settled = bench
@@ -210,7 +211,7 @@ async fn managers_that_are_taken_out_at_once_are_not_each_counted_as_one_that_st
 }
 
 /// The group keeps the demoted manager, because the others need its vote. A client that waits for
-/// the end of the demotion is not told that it is over.
+/// the end of the demotion is not notified that it is over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_demoted_manager_is_shown_as_one_until_the_group_has_removed_it() {
     let mut bench = Bench::of(3).await;
@@ -218,7 +219,7 @@ async fn a_demoted_manager_is_shown_as_one_until_the_group_has_removed_it() {
     let mut control = bench.one(1).control().await;
     bench.one_mut(3).kill().await;
     silent(&mut control, 3).await;
-    // This bypasses the check that would refuse the demotion.
+    // This bypasses the check that would reject the demotion.
     let v1::Node { version, .. } = shown(&mut control, 2).await;
     let demotion = Command::ChangeRole {
         id: node(2),
@@ -227,7 +228,7 @@ async fn a_demoted_manager_is_shown_as_one_until_the_group_has_removed_it() {
     };
     assert!(matches!(
         bench.one(1).propose(demotion).await,
-        Outcome::Done { .. }
+        CommandOutcome::Done { .. }
     ));
     let demoted = shown(&mut control, 2).await;
     assert_eq!(
@@ -260,7 +261,7 @@ async fn a_demoted_manager_is_removed_once_the_group_has_let_it_go() {
     );
 }
 
-/// A new leader has not heard from any node yet.
+/// A new leader has not seen any node yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_up_is_not_removed_because_the_leader_is_new() {
     let bench = Bench::of(3).await;
@@ -282,7 +283,7 @@ async fn a_node_that_is_up_is_not_removed_because_the_leader_is_new() {
         }
     };
     tokio::select! {
-        answer = remove(&mut control, 3, false) => refusal(answer, "is up and would go on running its tasks"),
+        response = remove(&mut control, 3, false) => rejection(response, "is up and would go on running its tasks"),
         () = heartbeats => {}
     }
 }
@@ -301,5 +302,5 @@ async fn managers_leave_one_by_one_the_leader_first_and_the_last_stays() {
             state.was_removed(node(1)) && state.was_removed(node(2))
         })
         .await;
-    refusal(depart(&bench, 3).await, "is the only manager");
+    rejection(depart(&bench, 3).await, "is the only manager");
 }

@@ -5,7 +5,7 @@ use std::{env, fs, path::PathBuf};
 
 use muster_manager::{Start, platform::SnapshotEvery};
 
-use crate::bench::{Bench, One, service_of, soon};
+use crate::bench::{Bench, TestManager, service_of, soon};
 
 const PIECE_BYTES: usize = 256 << 10;
 /// Pieces in a mebibyte.
@@ -19,8 +19,8 @@ fn mebibytes(otherwise: u64) -> u64 {
 
 /// Returns the names of the manager's snapshot files. A name begins with the index of its last
 /// entry.
-fn snapshots(one: &One) -> Vec<String> {
-    let Ok(found) = fs::read_dir(PathBuf::from(one.folder.path()).join("manager/snapshots")) else {
+fn snapshots(one: &TestManager) -> Vec<String> {
+    let Ok(found) = fs::read_dir(PathBuf::from(one.dir.path()).join("manager/snapshots")) else {
         return Vec::new();
     };
     let names = found.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -52,7 +52,7 @@ async fn a_new_manager_gets_a_large_state_without_an_election() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_its_leader_needs_for_a_majority_is_brought_up_without_an_election() {
     let mebibytes = mebibytes(2);
-    // Three snapshots are taken, so that the log before the second one is gone.
+    // Three snapshots are taken so that the log before the second one is gone.
     let every = SnapshotEvery {
         bytes: (mebibytes << 20) / 4,
         ..SnapshotEvery::default()

@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use muster_types::{id::NodeId, node::Role, time::Timestamp};
 
 use crate::{
-    ca::{Presented, Worthless},
+    ca::{InvalidCertificate, PresentedCertificate},
     replica::Replica,
 };
 
@@ -12,7 +12,7 @@ use crate::{
 pub enum Caller {
     /// A connection through the port, without a certificate.
     Nobody,
-    Worthless(Worthless),
+    Invalid(InvalidCertificate),
     /// The certificate has expired, but recently enough that the node may still renew it. The node
     /// may do nothing else.
     Expired(NodeId),
@@ -41,14 +41,14 @@ pub enum NodeMembership {
 }
 
 /// Member list of this host.
-pub trait Roll: std::fmt::Debug + Send + Sync + 'static {
+pub trait MemberList: std::fmt::Debug + Send + Sync + 'static {
     fn membership(&self, node: NodeId) -> NodeMembership;
 
     /// Resolves once a membership may have changed since the call.
     fn changed(&self) -> BoxFuture<'static, ()>;
 }
 
-impl Roll for Replica {
+impl MemberList for Replica {
     fn membership(&self, node: NodeId) -> NodeMembership {
         self.read(|state| match state.node(node) {
             _ if state.was_removed(node) => NodeMembership::Removed,
@@ -71,11 +71,11 @@ impl Roll for Replica {
 impl Caller {
     /// Classifies the caller of a connection through the port.
     #[must_use]
-    pub fn of(presented: Presented, now: Timestamp, roll: &dyn Roll) -> Self {
+    pub fn of(presented: PresentedCertificate, now: Timestamp, roll: &dyn MemberList) -> Self {
         let identity = match presented {
-            Presented::Nothing => return Self::Nobody,
-            Presented::Worthless(why) => return Self::Worthless(why),
-            Presented::Certificate(identity) => identity,
+            PresentedCertificate::Nothing => return Self::Nobody,
+            PresentedCertificate::Invalid(why) => return Self::Invalid(why),
+            PresentedCertificate::Certificate(identity) => identity,
         };
         let node = identity.node_id;
         match (roll.membership(node), identity.role) {

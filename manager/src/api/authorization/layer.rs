@@ -10,25 +10,25 @@ use futures_util::future::{Either, Ready, ready};
 use tonic::body::Body;
 use tower::{Layer, Service};
 
-use super::{Caller, Roll, decide};
-use crate::{ca::Presented, platform::clock::Clock};
+use super::{Caller, MemberList, decide};
+use crate::{ca::PresentedCertificate, platform::clock::Clock};
 
-/// A layer for tonic's server. At the port, the layer expects [`Presented`] among a call's
+/// A layer for tonic's server. At the port, the layer expects [`PresentedCertificate`] among a call's
 /// extensions, where the connection puts it. A call without it counts as a call without a
 /// certificate. The layer adds the [`crate::ca::PeerIdentity`] and the [`Caller`] to the
 /// extensions.
 #[derive(Clone, Debug)]
-pub struct Authorize(Listener);
+pub struct AuthorizationLayer(Listener);
 
 #[derive(Clone, Debug)]
 enum Listener {
-    Port(Arc<dyn Roll>, Arc<dyn Clock>),
+    Port(Arc<dyn MemberList>, Arc<dyn Clock>),
     Socket,
 }
 
-impl Authorize {
+impl AuthorizationLayer {
     #[must_use]
-    pub fn at_port(roll: Arc<dyn Roll>, clock: Arc<dyn Clock>) -> Self {
+    pub fn at_port(roll: Arc<dyn MemberList>, clock: Arc<dyn Clock>) -> Self {
         Self(Listener::Port(roll, clock))
     }
 
@@ -38,11 +38,11 @@ impl Authorize {
     }
 }
 
-impl<S> Layer<S> for Authorize {
-    type Service = Authorized<S>;
+impl<S> Layer<S> for AuthorizationLayer {
+    type Service = AuthorizationService<S>;
 
-    fn layer(&self, inner: S) -> Authorized<S> {
-        Authorized {
+    fn layer(&self, inner: S) -> AuthorizationService<S> {
+        AuthorizationService {
             listener: self.0.clone(),
             inner,
         }
@@ -50,12 +50,12 @@ impl<S> Layer<S> for Authorize {
 }
 
 #[derive(Clone, Debug)]
-pub struct Authorized<S> {
+pub struct AuthorizationService<S> {
     listener: Listener,
     inner: S,
 }
 
-impl<S, B> Service<http::Request<B>> for Authorized<S>
+impl<S, B> Service<http::Request<B>> for AuthorizationService<S>
 where
     S: Service<http::Request<B>, Response = http::Response<Body>>,
 {
@@ -75,8 +75,8 @@ where
                     .extensions()
                     .get()
                     .copied()
-                    .unwrap_or(Presented::Nothing);
-                if let Presented::Certificate(identity) = presented {
+                    .unwrap_or(PresentedCertificate::Nothing);
+                if let PresentedCertificate::Certificate(identity) = presented {
                     request.extensions_mut().insert(identity);
                 }
                 Caller::of(presented, clock.now(), &**roll)

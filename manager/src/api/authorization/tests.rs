@@ -11,19 +11,19 @@ use muster_types::{
     time::Timestamp,
 };
 
-use super::{Caller, RELAY, Roll, decide, rpcs};
+use super::{Caller, MemberList, RELAY, decide, rpcs};
 use crate::{
     api::authorization::NodeMembership,
-    ca::{PeerIdentity, Presented, Worthless},
+    ca::{InvalidCertificate, PeerIdentity, PresentedCertificate},
 };
 
 const NODE: NodeId = NodeId::from_bits(1);
 
 /// Every method of every service in the .proto files, as `<service>/<method>`.
 fn methods() -> BTreeSet<String> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/proto/muster/v1");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/proto/muster/v1");
     let mut found = BTreeSet::new();
-    for entry in fs::read_dir(folder).expect("the .proto files") {
+    for entry in fs::read_dir(dir).expect("the .proto files") {
         let text = fs::read_to_string(entry.expect("an entry").path()).expect("a .proto file");
         let mut service = None;
         for line in text.lines().map(str::trim) {
@@ -58,7 +58,10 @@ fn every_method_has_one_row_and_every_row_a_method() {
 fn each_method_lists_its_allowed_callers() {
     let callers = [
         ("nobody", Caller::Nobody),
-        ("other CA", Caller::Worthless(Worthless::OtherAuthority)),
+        (
+            "other CA",
+            Caller::Invalid(InvalidCertificate::OtherAuthority),
+        ),
         ("expired", Caller::Expired(NODE)),
         ("removed", Caller::Removed(NODE)),
         (
@@ -114,9 +117,12 @@ fn each_method_lists_its_allowed_callers() {
         Control/ListLogins: manager, local
         Control/ListNetworks: manager, local
         Control/ListNodes: manager, local
+        Control/ListProblems: manager, local
         Control/ListServices: manager, local
         Control/ListTasks: manager, local
         Control/PauseRollout: manager, local
+        Control/PreviewNode: manager, local
+        Control/PreviewServices: manager, local
         Control/PromoteService: manager, local
         Control/Rebalance: manager, local
         Control/RemoveFile: manager, local
@@ -189,12 +195,34 @@ fn each_method_lists_its_allowed_callers() {
         Raft/Elect: new manager, demoted, manager
         Raft/InstallSnapshot: new manager, demoted, manager
         Raft/Vote: new manager, demoted, manager
+        Routes/AddCertificate: manager, local
+        Routes/GetLocalRoot: manager, local
+        Routes/GetRoutingSettings: manager, local
+        Routes/ListCertificates: manager, local
+        Routes/ListRoutes: manager, local
+        Routes/RemoveCertificate: manager, local
+        Routes/RenewCertificate: manager, local
+        Routes/UpdateRoutingSettings: manager, local
+        Stacks/DeployStack: manager, local
+        Stacks/ForgetStack: manager, local
+        Stacks/ListStacks: manager, local
+        Stacks/PlanStack: manager, local
+        Stacks/WatchStack: manager, local
         VolumeData/Export: manager, local
         VolumeData/Upload: manager, local
+        Volumes/BackUpVolume: manager, local
+        Volumes/CancelVolumeOperation: manager, local
         Volumes/CreateVolume: manager, local
+        Volumes/DeleteBackupStore: manager, local
         Volumes/DeleteVolume: manager, local
+        Volumes/GetVolumeOperation: manager, local
+        Volumes/ListBackupStores: manager, local
+        Volumes/ListBackups: manager, local
         Volumes/ListVolumes: manager, local
+        Volumes/MoveVolume: manager, local
+        Volumes/PutBackupStore: manager, local
         Volumes/ReplaceVolume: manager, local
+        Volumes/RestoreVolume: manager, local
         Whereabouts/Tell: new manager, demoted, manager
         muster-relay: new worker, new manager, worker, demoted, manager
     "#]]
@@ -224,21 +252,21 @@ fn methods_outside_the_table_are_denied_to_everybody() {
 }
 
 #[test]
-fn denied_callers_are_told_why() {
-    let told = [
+fn denied_callers_get_the_reason() {
+    let cases = [
         ("muster.v1.Control/Nope", Caller::Local),
         ("muster.v1.Dispatcher/Session", Caller::Nobody),
         (
             "muster.v1.Dispatcher/Session",
-            Caller::Worthless(Worthless::OtherAuthority),
+            Caller::Invalid(InvalidCertificate::OtherAuthority),
         ),
         (
             "muster.v1.Membership/Renew",
-            Caller::Worthless(Worthless::LongExpired),
+            Caller::Invalid(InvalidCertificate::LongExpired),
         ),
         (
             "muster.v1.Membership/Renew",
-            Caller::Worthless(Worthless::NotYetValid),
+            Caller::Invalid(InvalidCertificate::NotYetValid),
         ),
         ("muster.v1.Dispatcher/Session", Caller::Expired(NODE)),
         ("muster.v1.Dispatcher/Session", Caller::Removed(NODE)),
@@ -254,7 +282,7 @@ fn denied_callers_are_told_why() {
         ("muster.v1.Local/Init", Caller::Manager(NODE)),
         ("muster.v1.Raft/Vote", Caller::Local),
     ];
-    let said = told.map(|(rpc, caller)| {
+    let said = cases.map(|(rpc, caller)| {
         let status = decide(rpc, caller).expect_err(rpc).status();
         format!("{:?}: {}", status.code(), status.message())
     });
@@ -269,14 +297,14 @@ fn denied_callers_are_told_why() {
         Unavailable: this manager does not know node 0000000000000000000000001 yet; try again in a moment
         PermissionDenied: node 0000000000000000000000001 is a worker and this is for managers; run the command on a manager, or promote the node first
         PermissionDenied: node 0000000000000000000000001 is a member already; leave the cluster first with `muster leave`
-        PermissionDenied: this is answered on the host itself only; run the command there
+        PermissionDenied: this is served on the host itself only; run the command there
         PermissionDenied: this is for nodes, through the port for nodes; run one of the commands that `muster --help` lists"#]].assert_eq(&said.join("\n"));
 }
 
 #[derive(Debug)]
-struct Says(NodeMembership);
+struct StubMemberList(NodeMembership);
 
-impl Roll for Says {
+impl MemberList for StubMemberList {
     fn membership(&self, _node: NodeId) -> NodeMembership {
         self.0
     }
@@ -290,7 +318,7 @@ impl Roll for Says {
 fn a_role_has_to_hold_in_the_certificate_and_in_the_state() {
     let at = Timestamp::from_millis;
     let shows = |role| {
-        Presented::Certificate(PeerIdentity {
+        PresentedCertificate::Certificate(PeerIdentity {
             cluster_id: ClusterId::from_bits(1),
             node_id: NODE,
             role,
@@ -303,7 +331,7 @@ fn a_role_has_to_hold_in_the_certificate_and_in_the_state() {
         NodeMembership::Member(Role::Worker),
         NodeMembership::Member(Role::Manager),
     );
-    let caller = |role, membership| Caller::of(shows(role), at(500), &Says(membership));
+    let caller = |role, membership| Caller::of(shows(role), at(500), &StubMemberList(membership));
     assert_eq!(caller(Role::Manager, manager), Caller::Manager(NODE));
     assert_eq!(caller(Role::Manager, worker), Caller::Demoted(NODE));
     assert_eq!(
@@ -316,7 +344,8 @@ fn a_role_has_to_hold_in_the_certificate_and_in_the_state() {
         Caller::Removed(NODE)
     );
 
-    let later = |membership| Caller::of(shows(Role::Manager), at(1_001), &Says(membership));
+    let later =
+        |membership| Caller::of(shows(Role::Manager), at(1_001), &StubMemberList(membership));
     assert_eq!(later(manager), Caller::Expired(NODE));
     assert_eq!(
         later(NodeMembership::Removed),
@@ -326,7 +355,7 @@ fn a_role_has_to_hold_in_the_certificate_and_in_the_state() {
     let new = Caller::of(
         shows(Role::Worker),
         at(1_000),
-        &Says(NodeMembership::Unlisted),
+        &StubMemberList(NodeMembership::Unlisted),
     );
     assert_eq!(
         new,

@@ -9,7 +9,7 @@ use tonic::Code;
 
 use super::Relay;
 use crate::{
-    api::names::Names,
+    names::NodeNames,
     platform::connect::{self, Connect, LONG_PING_MAX},
     raft::Peer,
 };
@@ -25,7 +25,7 @@ impl Relay {
         request: v1::CleanUpRequest,
     ) -> impl Stream<Item = v1::NodeCleanup> + Send + use<> {
         let nodes: Vec<(Peer, String)> = self.handle.replica.read(|state| {
-            let names = Names::new(state);
+            let names = NodeNames::new(state);
             let nodes = state.nodes().map(|node| {
                 let peer = Peer {
                     node_id: node.id,

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming, transport::Channel};
 use super::{Relay, explained};
 use crate::{
     api::control::lookup,
-    manager::Handle,
+    handle::Handle,
     platform::connect::{self, Connect, LONG_PING_MAX},
     raft::Peer,
 };
@@ -56,7 +56,7 @@ impl VolumeData for Relay {
         let mut messages = request.into_inner();
         let first = messages.message().await?.unwrap_or_default();
         let (mut client, node) = self.volume_client(&first.node_id)?;
-        // A broken connection to the caller ends the archive early, and the node discards it.
+        // A broken connection to the caller truncates the archive, and the node discards it.
         let rest = messages
             .take_while(|message| ready(message.is_ok()))
             .filter_map(|message| ready(message.ok()));

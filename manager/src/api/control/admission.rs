@@ -7,9 +7,10 @@ use muster_core::{command::COMPATIBILITY, state::State};
 use muster_proto::v1;
 use muster_types::{
     endpoint::{PortConfig, PublishMode},
+    id::ServiceId,
     parse,
-    pin::{ImagePin, Resolution, Unresolved},
-    registry::{Login, Registry},
+    pin::{ImagePin, Resolution, ResolveError},
+    registry::{Registry, RegistryCredentials},
     service::{Service, ServiceSpec},
     task::TaskSpec,
     validate,
@@ -18,31 +19,47 @@ use prost::Message as _;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::{api::status, platform::preflight::Preflight};
+use crate::{platform::preflight::Preflight, status};
 
 /// Maximum time to resolve an image. An unreachable registry must not hold up a service whose image
 /// every node has.
 const RESOLVE_MAX: Duration = Duration::from_secs(20);
 
-/// Tells whether an image is resolved again if its name has not changed.
+/// Indicates whether an image is resolved again if its name has not changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Resolve {
+pub(super) enum ResolvePolicy {
+    /// A new image gets no pin.
+    Never,
     IfChanged,
     Always,
 }
 
+/// A valid spec that awaits admission.
+#[derive(Debug)]
+pub(super) struct Candidate<'a> {
+    pub(super) id: ServiceId,
+    pub(super) spec: ServiceSpec,
+    /// The service that is updated.
+    pub(super) current: Option<&'a Service>,
+    pub(super) login: Option<v1::Login>,
+    pub(super) resolve: ResolvePolicy,
+    pub(super) preflight: &'a dyn Preflight,
+    /// The admission proposes no command.
+    pub(super) is_dry_run: bool,
+}
+
 /// This host, with what the cluster knows about the image.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Host<'a> {
+pub(super) struct AdmissionHost<'a> {
     pub(super) preflight: &'a dyn Preflight,
     /// In the order in which to try them.
-    pub(super) logins: &'a [Login],
+    pub(super) credentials: &'a [RegistryCredentials],
     /// The digest that another service has for the same tag.
     pub(super) known: Option<&'a Resolution>,
 }
 
 #[derive(Debug)]
-pub(super) struct Admitted {
+pub(super) struct AdmittedSpec {
     pub(super) spec: ServiceSpec,
     /// Messages for the user, one sentence each.
     pub(super) warnings: Vec<String>,
@@ -64,22 +81,25 @@ pub(super) fn read_spec(wire: Option<v1::ServiceSpec>) -> Result<ServiceSpec, St
 
 /// `current` is the service that is updated.
 pub(super) async fn admit(
-    host: Host<'_>,
+    host: AdmissionHost<'_>,
     mut spec: ServiceSpec,
     current: Option<&Service>,
-    resolve: Resolve,
-) -> Result<Admitted, Status> {
+    resolve: ResolvePolicy,
+) -> Result<AdmittedSpec, Status> {
     check_ports(host.preflight, &spec, current).await?;
     let mut warnings = Vec::new();
     let image = &spec.task.container.image;
     let before = current.map(|service| &service.spec.task);
     let kept = before.filter(|before| before.container.image == *image);
     let resolved = match (kept, resolve) {
-        (Some(kept), Resolve::IfChanged) => resolution_of(kept),
-        (Some(kept), Resolve::Always) => {
+        (Some(kept), ResolvePolicy::IfChanged | ResolvePolicy::Never) => resolution_of(kept),
+        (None, ResolvePolicy::Never) => None,
+        (Some(kept), ResolvePolicy::Always) => {
             pin_anew(host, image, resolution_of(kept), &mut warnings).await
         }
-        (None, Resolve::IfChanged | Resolve::Always) => pin(host, image, &mut warnings).await,
+        (None, ResolvePolicy::IfChanged | ResolvePolicy::Always) => {
+            pin(host, image, &mut warnings).await
+        }
     };
     let (pin, of_image) = resolved.map(|found| (found.pin, found.platforms)).unzip();
     spec.task.container.pin = pin;
@@ -89,7 +109,7 @@ pub(super) async fn admit(
         let unchanged = kept.map(|kept| kept.placement.platforms.clone());
         *sent = of_image.or(unchanged).unwrap_or_default();
     }
-    Ok(Admitted { spec, warnings })
+    Ok(AdmittedSpec { spec, warnings })
 }
 
 fn resolution_of(task: &TaskSpec) -> Option<Resolution> {
@@ -99,11 +119,22 @@ fn resolution_of(task: &TaskSpec) -> Option<Resolution> {
     })
 }
 
-/// Returns the digest that the most recently changed service has for the tag.
-pub(super) fn known_image(state: &State, image: &str) -> Option<Resolution> {
+/// Returns the digest that the most recently changed service has for the spec's tag. Returns None
+/// without reading all services if [`admit`] does not resolve the tag.
+pub(super) fn known_image(
+    state: &State,
+    spec: &ServiceSpec,
+    current: Option<&Service>,
+    resolve: ResolvePolicy,
+) -> Option<Resolution> {
+    let image = &spec.task.container.image;
+    let is_kept = current.is_some_and(|service| service.spec.task.container.image == *image);
+    if is_kept && resolve == ResolvePolicy::IfChanged {
+        return None;
+    }
     let with_digest = state.services().filter(|service| {
         let container = &service.spec.task.container;
-        container.image == image && matches!(container.pin, Some(ImagePin::Digest(_)))
+        container.image == *image && matches!(container.pin, Some(ImagePin::Digest(_)))
     });
     resolution_of(
         &with_digest
@@ -155,7 +186,11 @@ async fn check_ports(
     Ok(())
 }
 
-async fn pin(host: Host<'_>, image: &str, warnings: &mut Vec<String>) -> Option<Resolution> {
+async fn pin(
+    host: AdmissionHost<'_>,
+    image: &str,
+    warnings: &mut Vec<String>,
+) -> Option<Resolution> {
     warn_unpinned(image, warnings);
     let (why, of_host) = match resolve_in_time(host, image).await {
         Ok(mut found) => match found.stale.take() {
@@ -165,9 +200,9 @@ async fn pin(host: Host<'_>, image: &str, warnings: &mut Vec<String>) -> Option<
         Err(why) => (why, None),
     };
     // The digest of another service is of no use if the registry denies the image or has dropped it.
-    let is_away = matches!(why, Unresolved::Unreachable(_) | Unresolved::Unknown(_));
+    let is_away = matches!(why, ResolveError::Unreachable(_) | ResolveError::Unknown(_));
     let known = host.known.filter(|_| is_away).cloned().or(of_host);
-    let login = host.logins.first();
+    let login = host.credentials.first();
     warnings.push(match &known {
         Some(known) => {
             let (what, next) = obstacle(image, &why, login);
@@ -181,10 +216,10 @@ async fn pin(host: Host<'_>, image: &str, warnings: &mut Vec<String>) -> Option<
     known
 }
 
-/// Resolves the tag again. If that fails, the service keeps its pin, so that its running tasks go
+/// Resolves the tag again. If that fails, the service keeps its pin, so its running tasks go
 /// on.
 async fn pin_anew(
-    host: Host<'_>,
+    host: AdmissionHost<'_>,
     image: &str,
     kept: Option<Resolution>,
     warnings: &mut Vec<String>,
@@ -200,7 +235,12 @@ async fn pin_anew(
             stale: Some(why), ..
         })
         | Err(why) => {
-            warnings.push(unresolved_anew(image, &kept.pin, &why, host.logins.first()));
+            warnings.push(unresolved_anew(
+                image,
+                &kept.pin,
+                &why,
+                host.credentials.first(),
+            ));
             Some(kept)
         }
     }
@@ -209,31 +249,31 @@ async fn pin_anew(
 fn unresolved_anew(
     image: &str,
     kept: &ImagePin,
-    why: &Unresolved,
-    login: Option<&Login>,
+    why: &ResolveError,
+    login: Option<&RegistryCredentials>,
 ) -> String {
     let (what, next) = obstacle(image, why, login);
     format!("image {image} stays pinned to {kept}: {what}; {next}")
 }
 
-/// Warns instead of refusing, because other nodes may have the image. A task that fails for the
-/// same reason shows the registry's whole answer, so the warning does not repeat it.
-fn unresolved(image: &str, why: &Unresolved, login: Option<&Login>) -> String {
+/// Warns instead of rejecting, because other nodes may have the image. A task that fails for the
+/// same reason shows the registry's whole response, so the warning does not repeat it.
+fn unresolved(image: &str, why: &ResolveError, login: Option<&RegistryCredentials>) -> String {
     match why {
-        Unresolved::Missing(_) => format!(
+        ResolveError::Missing(_) => format!(
             "image {image} is not on this host, and its registry does not have it; check the name, push the image, or load \
              it on every node"
         ),
-        Unresolved::Denied(_) => {
+        ResolveError::Denied(_) => {
             let (what, next) = denied(image, login);
             format!("image {image} is not on this host, and {what}; {next}")
         }
-        Unresolved::Unreachable(said) => format!(
+        ResolveError::Unreachable(said) => format!(
             "image {image} is not on this host, and its registry cannot be reached ({}); nodes may run different versions \
-             of the image, so load the same one on every node, or update the service once the registry answers",
+             of the image, so load the same one on every node, or update the service once the registry responds",
             last_cause(said)
         ),
-        Unresolved::Unknown(said) => format!(
+        ResolveError::Unknown(said) => format!(
             "nodes may run different versions of image {image}, because its digest is unknown ({said}); load the same \
              one on every node"
         ),
@@ -241,18 +281,22 @@ fn unresolved(image: &str, why: &Unresolved, login: Option<&Login>) -> String {
 }
 
 /// Describes why the registry gave no digest, and the next step.
-fn obstacle(image: &str, why: &Unresolved, login: Option<&Login>) -> (String, String) {
+fn obstacle(
+    image: &str,
+    why: &ResolveError,
+    login: Option<&RegistryCredentials>,
+) -> (String, String) {
     match why {
-        Unresolved::Missing(_) => (
+        ResolveError::Missing(_) => (
             "its registry no longer has it".to_owned(),
             "push it again, or choose another image with --image".to_owned(),
         ),
-        Unresolved::Denied(_) => denied(image, login),
-        Unresolved::Unreachable(said) => (
+        ResolveError::Denied(_) => denied(image, login),
+        ResolveError::Unreachable(said) => (
             format!("its registry cannot be reached ({})", last_cause(said)),
-            "update the service once the registry answers".to_owned(),
+            "update the service once the registry responds".to_owned(),
         ),
-        Unresolved::Unknown(said) => (
+        ResolveError::Unknown(said) => (
             format!("its digest is unknown ({said})"),
             "fix that, then update the service".to_owned(),
         ),
@@ -261,11 +305,11 @@ fn obstacle(image: &str, why: &Unresolved, login: Option<&Login>) -> (String, St
 
 /// Describes a registry that denies the image, and the next step. Registries also deny images that
 /// they do not have.
-fn denied(image: &str, login: Option<&Login>) -> (String, String) {
+fn denied(image: &str, login: Option<&RegistryCredentials>) -> (String, String) {
     let registry = Registry::of_image(image);
     match login {
         None => (
-            "its registry wants a login".to_owned(),
+            "its registry requires credentials".to_owned(),
             format!("log in with `muster registry login {registry}`, and check the name"),
         ),
         Some(login) => (
@@ -277,7 +321,7 @@ fn denied(image: &str, login: Option<&Login>) -> (String, String) {
     }
 }
 
-/// Returns the end of an engine's chain of causes, such as `connection refused`. The addresses that
+/// Returns the root cause of an engine's error, such as `connection refused`. The addresses that
 /// were tried precede it.
 fn last_cause(said: &str) -> &str {
     said.rsplit(": ").next().unwrap_or(said)
@@ -293,26 +337,26 @@ fn warn_unpinned(image: &str, warnings: &mut Vec<String>) {
 }
 
 /// Tries all credentials that the registry denies, and then none: a public image needs no valid token.
-async fn resolve(host: Host<'_>, image: &str) -> Result<Resolution, Unresolved> {
+async fn resolve(host: AdmissionHost<'_>, image: &str) -> Result<Resolution, ResolveError> {
     let mut denied = None;
-    for login in host.logins.iter().map(Some).chain([None]) {
-        let answer = host.preflight.resolve_image(image, login).await;
-        let why = answer
+    for login in host.credentials.iter().map(Some).chain([None]) {
+        let response = host.preflight.resolve_image(image, login).await;
+        let why = response
             .as_ref()
             .map_or_else(Some, |found| found.stale.as_ref());
-        if !matches!(why, Some(Unresolved::Denied(_))) {
-            return answer;
+        if !matches!(why, Some(ResolveError::Denied(_))) {
+            return response;
         }
-        denied.get_or_insert(answer);
+        denied.get_or_insert(response);
     }
     denied.expect("one attempt is without credentials")
 }
 
-async fn resolve_in_time(host: Host<'_>, image: &str) -> Result<Resolution, Unresolved> {
-    let answer = timeout(RESOLVE_MAX, resolve(host, image)).await;
-    answer.unwrap_or_else(|_elapsed| {
-        Err(Unresolved::Unknown(format!(
-            "no answer in {} s",
+async fn resolve_in_time(host: AdmissionHost<'_>, image: &str) -> Result<Resolution, ResolveError> {
+    let response = timeout(RESOLVE_MAX, resolve(host, image)).await;
+    response.unwrap_or_else(|_elapsed| {
+        Err(ResolveError::Unknown(format!(
+            "no response in {} s",
             RESOLVE_MAX.as_secs()
         )))
     })
@@ -321,30 +365,33 @@ async fn resolve_in_time(host: Host<'_>, image: &str) -> Result<Resolution, Unre
 #[cfg(test)]
 mod tests {
     use async_trait::async_trait;
-    use muster_types::registry::{LoginSecret, Unconfirmed};
+    use muster_types::registry::{CredentialsError, RegistrySecret};
 
     use super::*;
 
     #[derive(Debug)]
-    struct Unreachable;
+    struct UnreachableRegistry;
 
-    const NOWHERE: Host<'_> = Host {
-        preflight: &Unreachable,
-        logins: &[],
+    const NOWHERE: AdmissionHost<'_> = AdmissionHost {
+        preflight: &UnreachableRegistry,
+        credentials: &[],
         known: None,
     };
 
     #[async_trait]
-    impl Preflight for Unreachable {
+    impl Preflight for UnreachableRegistry {
         async fn resolve_image(
             &self,
             _image: &str,
-            _login: Option<&Login>,
-        ) -> Result<Resolution, Unresolved> {
+            _credentials: Option<&RegistryCredentials>,
+        ) -> Result<Resolution, ResolveError> {
             std::future::pending().await
         }
 
-        async fn check_login(&self, _login: &Login) -> Result<Option<String>, Unconfirmed> {
+        async fn check_login(
+            &self,
+            _credentials: &RegistryCredentials,
+        ) -> Result<Option<String>, CredentialsError> {
             std::future::pending().await
         }
 
@@ -358,17 +405,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_registry_that_never_answers_is_waited_for_only_so_long() {
+    async fn an_unresponsive_registry_times_out() {
         let mut warnings = Vec::new();
         assert_eq!(pin(NOWHERE, "app:1", &mut warnings).await, None);
         assert!(
-            warnings.len() == 1 && warnings[0].contains("no answer in 20 s"),
+            warnings.len() == 1 && warnings[0].contains("no response in 20 s"),
             "{warnings:?}"
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pin_outlives_a_registry_that_does_not_answer() {
+    async fn a_pin_outlives_an_unresponsive_registry() {
         let mut warnings = Vec::new();
         let kept = Some(ImagePin::LocalId("sha256:ab".to_owned()).into());
         assert_eq!(
@@ -390,18 +437,18 @@ mod tests {
     fn each_reason_has_its_sentence_and_its_next_step() {
         let kept = ImagePin::Digest("sha256:ab".to_owned());
         let reasons = [
-            Unresolved::Missing("manifest unknown".to_owned()),
-            Unresolved::Denied("unauthorized".to_owned()),
-            Unresolved::Unreachable(
+            ResolveError::Missing("manifest unknown".to_owned()),
+            ResolveError::Denied("unauthorized".to_owned()),
+            ResolveError::Unreachable(
                 "Get \"https://127.0.0.1:9/v2/\": dial tcp 127.0.0.1:9: connection refused"
                     .to_owned(),
             ),
-            Unresolved::Unknown("engine unavailable: no socket".to_owned()),
+            ResolveError::Unknown("engine unavailable: no socket".to_owned()),
         ];
-        let login = Login {
+        let login = RegistryCredentials {
             registry: Registry::docker_hub(),
             username: "anna".to_owned(),
-            secret: LoginSecret::Password("hunter2".to_owned()),
+            secret: RegistrySecret::Password("hunter2".to_owned()),
         };
         let first = reasons.iter().map(|why| unresolved("app:1", why, None));
         let anew = reasons.iter();
@@ -410,12 +457,12 @@ mod tests {
         let said: Vec<String> = first.chain(anew).chain([denied]).collect();
         expect_test::expect![[r#"
             image app:1 is not on this host, and its registry does not have it; check the name, push the image, or load it on every node
-            image app:1 is not on this host, and its registry wants a login; log in with `muster registry login docker.io`, and check the name
-            image app:1 is not on this host, and its registry cannot be reached (connection refused); nodes may run different versions of the image, so load the same one on every node, or update the service once the registry answers
+            image app:1 is not on this host, and its registry requires credentials; log in with `muster registry login docker.io`, and check the name
+            image app:1 is not on this host, and its registry cannot be reached (connection refused); nodes may run different versions of the image, so load the same one on every node, or update the service once the registry responds
             nodes may run different versions of image app:1, because its digest is unknown (engine unavailable: no socket); load the same one on every node
             image app:1 stays pinned to sha256:ab: its registry no longer has it; push it again, or choose another image with --image
-            image app:1 stays pinned to sha256:ab: its registry wants a login; log in with `muster registry login docker.io`, and check the name
-            image app:1 stays pinned to sha256:ab: its registry cannot be reached (connection refused); update the service once the registry answers
+            image app:1 stays pinned to sha256:ab: its registry requires credentials; log in with `muster registry login docker.io`, and check the name
+            image app:1 stays pinned to sha256:ab: its registry cannot be reached (connection refused); update the service once the registry responds
             image app:1 stays pinned to sha256:ab: its digest is unknown (engine unavailable: no socket); fix that, then update the service
             image app:1 is not on this host, and its registry denies it to anna; check the name and the user's rights, or log in again with `muster registry login docker.io`"#]]
         .assert_eq(&said.join("\n"));

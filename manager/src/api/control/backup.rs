@@ -23,11 +23,13 @@ impl Control {
             self.handle.config.cluster_key.clone(),
         );
         let now = self.handle.platform.clock.now();
-        // The task ends when the stream does, because sending then fails.
+        // The task exits when the stream closes, because sending then fails.
         tokio::task::spawn_blocking(move || {
-            if let Err(why) = backup::write(backup::Pieces::new(out.clone()), &state, &key, now) {
+            if let Err(why) =
+                backup::write(backup::ChunkWriter::new(out.clone()), &state, &key, now)
+            {
                 tracing::info!(error = %why, "a backup broke off");
-                // The receiver must not take the backup for complete. If the stream has ended,
+                // The receiver must not take the backup for complete. If the stream has closed,
                 // there is no receiver and the error is dropped.
                 let _ = out.blocking_send(Err(why));
             }

@@ -1,6 +1,6 @@
 //! Published ports that are closed on some nodes, by service. Pure.
 //!
-//! Requests to such a port of such a node reach another program that holds it there. Users
+//! Requests to such a port of such a node reach another process that holds it there. Users
 //! therefore see the closed ports wherever the service is shown.
 
 use muster_core::state::State;

@@ -5,13 +5,13 @@ use muster_proto::v1;
 use muster_types::{cluster::ClusterSpec, validate, version::Version};
 use tonic::Status;
 
-use super::{Control, networks, request::Asked};
-use crate::api::{control::request::Repetition, status};
+use super::{Control, networks, request::RequestContext};
+use crate::{api::control::request::Repetition, status};
 
 impl Control {
     pub(super) async fn change_cluster(
         &self,
-        asked: Asked,
+        context: RequestContext,
         request: v1::UpdateClusterRequest,
     ) -> Result<v1::UpdateClusterResponse, Status> {
         let names_required = |spec: &v1::ClusterSpec| spec.required.is_some();
@@ -46,7 +46,7 @@ impl Control {
                 .map(|cluster| cluster.spec.clone())
                 .unwrap_or_default())
         };
-        let version = match self.look(asked.first(), check)? {
+        let version = match self.inspect(context.first(), check)? {
             Repetition::Done(version) => version,
             Repetition::New(current) => {
                 if keeps_required {
@@ -58,7 +58,7 @@ impl Control {
                 spec.no_new_privileges = no_new_privileges.unwrap_or(current.no_new_privileges);
                 let version = Version(request.version);
                 self.propose(
-                    asked.first(),
+                    context.first(),
                     Command::UpdateCluster {
                         version,
                         spec: Box::new(spec),

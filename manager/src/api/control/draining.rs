@@ -1,7 +1,7 @@
 //! Warning for a user who drains a node whose tasks fit on no other node. Pure.
 
 use muster_core::{
-    plan::drain_check::{Meanwhile, UnplaceableTask},
+    plan::drain_check::{InterimTreatment, UnplaceableTask},
     state::State,
 };
 use muster_types::waiting::WaitingReason;
@@ -46,7 +46,7 @@ pub(super) fn warning(
     };
     let stay = unplaceable
         .iter()
-        .filter(|task| task.meanwhile == Meanwhile::Stays)
+        .filter(|task| task.meanwhile == InterimTreatment::Stays)
         .count();
     let what = match (stay, unplaceable.len() - stay) {
         (0, 0) => return None,
@@ -94,7 +94,7 @@ mod tests {
         let one = |number| UnplaceableTask {
             service: ServiceId::from_bits(1),
             slot: Slot::Number(number),
-            meanwhile: Meanwhile::Stays,
+            meanwhile: InterimTreatment::Stays,
             why: why.clone(),
         };
         (1..=count).map(one).collect()
@@ -107,7 +107,7 @@ mod tests {
         let waits: Vec<UnplaceableTask> = stays
             .iter()
             .map(|task| UnplaceableTask {
-                meanwhile: Meanwhile::Waits,
+                meanwhile: InterimTreatment::Waits,
                 ..task.clone()
             })
             .collect();

@@ -14,8 +14,8 @@ use tonic::{Request, Response, Status};
 
 use super::{Control, RpcResult, lookup, request::Repetition};
 use crate::{
-    api::status,
     ca::{SealError, files},
+    status,
 };
 
 fn kind(wire: i32) -> Result<FileKind, Status> {
@@ -23,20 +23,21 @@ fn kind(wire: i32) -> Result<FileKind, Status> {
     FileKind::try_from(known).map_err(|error| status::malformed(&error))
 }
 
-fn checked(spec: &FileSpec, content: Option<&v1::FileContent>) -> Result<(), Status> {
+pub(super) fn checked(spec: &FileSpec, content: Option<&v1::FileContent>) -> Result<(), Status> {
     validate::file_spec(spec).map_err(|error| status::malformed(&error))?;
     let Some(content) = content else {
         return Ok(());
     };
     validate::file_content(spec.kind, &spec.name, content.bytes.len())
         .map_err(|error| status::malformed(&error))?;
-    match spec.has_placeholders {
-        true => content::check(&content.bytes).map_err(|error| status::malformed(&error)),
-        false => Ok(()),
+    if spec.has_placeholders {
+        content::check(&content.bytes).map_err(|error| status::malformed(&error))
+    } else {
+        Ok(())
     }
 }
 
-fn broken(error: &SealError) -> Status {
+pub(super) fn broken(error: &SealError) -> Status {
     Status::internal(error.to_string())
 }
 
@@ -60,7 +61,7 @@ impl Control {
         &self,
         request: Request<v1::CreateFileRequest>,
     ) -> RpcResult<v1::CreateFileResponse> {
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let v1::CreateFileRequest { spec, content } = request.into_inner();
         let spec = spec
             .ok_or_else(|| Status::invalid_argument("the request has no spec; send one"))
@@ -68,7 +69,7 @@ impl Control {
         let content = content.unwrap_or_default();
         checked(&spec, Some(&content))?;
         self.prepare_for_logic(&spec, Some(&content)).await?;
-        let id = asked.file();
+        let id = context.file();
         let pin = FilePin {
             file_id: id,
             revision: Revision::FIRST,
@@ -76,7 +77,7 @@ impl Control {
         let key = &self.handle.config.cluster_key;
         let content = files::seal(key, pin, &content.bytes).map_err(|error| broken(&error))?;
         let spec = Box::new(spec);
-        self.propose(asked.first(), Command::CreateFile { id, spec, content })
+        self.propose(context.first(), Command::CreateFile { id, spec, content })
             .await?;
         Ok(Response::new(v1::CreateFileResponse { id: id.to_string() }))
     }
@@ -85,7 +86,7 @@ impl Control {
         &self,
         request: Request<v1::UpdateFileRequest>,
     ) -> RpcResult<v1::UpdateFileResponse> {
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let v1::UpdateFileRequest {
             kind: wanted_kind,
             file: wanted,
@@ -95,8 +96,8 @@ impl Control {
         } = request.into_inner();
         let (kind, read) = (kind(wanted_kind)?, Version(read));
         self.up_to_date().await?;
-        let look = |state: &State| lookup::file(state, kind, &wanted).cloned();
-        let version = match self.look(asked.first(), look)? {
+        let inspect = |state: &State| lookup::file(state, kind, &wanted).cloned();
+        let version = match self.inspect(context.first(), inspect)? {
             Repetition::Done(version) => version,
             Repetition::New(file) => {
                 let spec = FileSpec {
@@ -105,13 +106,22 @@ impl Control {
                 };
                 checked(&spec, content.as_ref())?;
                 self.prepare_for_logic(&spec, content.as_ref()).await?;
+                if let (FileKind::Secret, Some(content)) = (kind, &content) {
+                    self.handle.replica.read(|state| {
+                        super::routes::check_secret(
+                            state.services().map(|service| &service.spec),
+                            &spec.name,
+                            &content.bytes,
+                        )
+                    })?;
+                }
                 let command = Command::UpdateFile {
                     id: file.id,
                     version: read,
                     labels: spec.labels,
                     content: self.compared(&file, content)?,
                 };
-                self.propose(asked.first(), command).await?
+                self.propose(context.first(), command).await?
             }
         };
         self.handle.replica.read(|state| {
@@ -151,11 +161,8 @@ impl Control {
     }
 
     /// Returns the content of the newest revision.
-    fn opened(&self, file: &StoredFile) -> Result<Vec<u8>, Status> {
-        let newest = FilePin {
-            file_id: file.id,
-            revision: file.newest(),
-        };
+    pub(super) fn opened(&self, file: &StoredFile) -> Result<Vec<u8>, Status> {
+        let newest = file.newest_pin();
         let Some(sealed) = file.revisions.get(&newest.revision) else {
             return Ok(Vec::new());
         };
@@ -166,13 +173,13 @@ impl Control {
         &self,
         request: Request<v1::RemoveFileRequest>,
     ) -> RpcResult<v1::RemoveFileResponse> {
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let request = request.into_inner();
         let kind = kind(request.kind)?;
         self.up_to_date().await?;
-        let look = |state: &State| lookup::file(state, kind, &request.file).map(|file| file.id);
-        if let Repetition::New(id) = self.look(asked.first(), look)? {
-            self.propose(asked.first(), Command::RemoveFile { id })
+        let inspect = |state: &State| lookup::file(state, kind, &request.file).map(|file| file.id);
+        if let Repetition::New(id) = self.inspect(context.first(), inspect)? {
+            self.propose(context.first(), Command::RemoveFile { id })
                 .await?;
         }
         Ok(Response::new(v1::RemoveFileResponse {}))
@@ -226,7 +233,7 @@ fn revision_of(spec: &ServiceSpec, file: &StoredFile) -> Option<Revision> {
         .map(|pin| pin.revision)
 }
 
-/// Refuses a missing secret or config before the image's registry is asked. `apply` has the final
+/// Rejects a missing secret or config before the image's registry is queried. `apply` has the final
 /// word.
 pub(super) fn check_named(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
     let mut files = spec.task.container.files.iter();

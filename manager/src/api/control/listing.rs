@@ -16,7 +16,7 @@ use muster_types::{
     id::{NodeId, ServiceId},
     node::{Node, Role},
     service::{Mode, Service},
-    task::{Settings, Slot, Task},
+    task::{SettingsLevel, Slot, Task},
     task_state::TaskState,
     version::RaftId,
 };
@@ -24,7 +24,7 @@ use tonic::Status;
 
 use super::{closed_ports, lookup};
 use crate::{
-    api::status, dispatcher::sessions::ClosedPorts, manager::Handle, membership::quorum::Managers,
+    dispatcher::sessions::ClosedPorts, handle::Handle, membership::quorum::Managers, status,
 };
 
 /// Nodes whose lease has expired. The state of their tasks is unknown, so none of the tasks counts
@@ -154,7 +154,7 @@ pub(super) fn tasks(
 pub(super) fn node(handle: &Handle, managers: &Managers, node: &Node) -> v1::Node {
     let leader = handle.replica.leading().is_some() && node.id == handle.config.node_id;
     let state = handle.leases.state(node.id);
-    // This leader may never have heard from a node that went down before the election.
+    // This leader may never have seen a node that went down before the election.
     let last_seen = handle.leases.last_seen(node.id).or(node.last_seen);
     let manager = part(node.raft_id, managers.get(&node.id));
     let closed = handle.closed_ports();
@@ -216,7 +216,7 @@ pub(super) fn cluster(state: &State, down: &Down) -> Result<v1::GetClusterRespon
         version: cluster.version.0,
         spec: Some(spec.into()),
         incarnation: cluster.incarnation,
-        settings: Settings::NEWEST.number(),
+        settings: SettingsLevel::NEWEST.number(),
         locks_managers: cluster.unlock_key.is_some(),
     })
 }
@@ -234,7 +234,7 @@ mod tests {
     use muster_core::{
         action::Action,
         apply::apply,
-        command::{Command, Entry, LogPosition},
+        command::{Command, CommandEntry, LogPosition},
     };
     use muster_types::{
         assignment::TaskReport,
@@ -295,7 +295,11 @@ mod tests {
                 term: Term(1),
                 index: state.applied().index + 1,
             };
-            apply(state, at, &Entry::new(Timestamp::EPOCH, None, command));
+            apply(
+                state,
+                at,
+                &CommandEntry::new(Timestamp::EPOCH, None, command),
+            );
         };
         let found = Command::CreateCluster {
             id: cluster,

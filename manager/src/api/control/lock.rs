@@ -9,8 +9,9 @@ use tonic::{Request, Response, Status};
 
 use super::{Control, RpcResult};
 use crate::{
-    api::{control::request::Repetition, status},
+    api::control::request::Repetition,
     ca::{SealError, unlock},
+    status,
 };
 
 const UNLOCKED: &str = "the managers are not locked, so there is no key to replace; lock them with `muster cluster \
@@ -21,7 +22,7 @@ impl Control {
         &self,
         request: Request<v1::GetUnlockKeyRequest>,
     ) -> RpcResult<v1::GetUnlockKeyResponse> {
-        let (asked, change) = (self.asked(&request)?, request.get_ref().change());
+        let (context, change) = (self.context(&request)?, request.get_ref().change());
         // Two users who lock the managers at the same time get the same key.
         let _permit = match change {
             LockChange::Unspecified => None,
@@ -36,7 +37,7 @@ impl Control {
             let cluster = cluster.ok_or_else(|| status::rejected(&Rejection::NoCluster))?;
             Ok(cluster.unlock_key.is_some())
         };
-        if let Repetition::New(is_locked) = self.look(asked.first(), is_locked)? {
+        if let Repetition::New(is_locked) = self.inspect(context.first(), is_locked)? {
             let key = match (change, is_locked) {
                 (LockChange::Unspecified, _)
                 | (LockChange::On, true)
@@ -51,7 +52,7 @@ impl Control {
                 }
                 (LockChange::Off, true) => None,
             };
-            self.propose(asked.first(), Command::SetUnlockKey(key))
+            self.propose(context.first(), Command::SetUnlockKey(key))
                 .await?;
             return self.unlock_key(former);
         }

@@ -8,42 +8,42 @@ use muster_types::{
     network::Network,
     node::Node,
     service::Service,
-    task::Task,
 };
 use tonic::Status;
 
-use crate::api::{
-    names::{Names, hostname},
+use crate::{
+    api::logs::LogScope,
+    names::{NodeNames, hostname},
     status,
 };
 
-/// Maximum candidates shown, so that the message stays one sentence.
+/// Maximum candidates shown so that the message stays one sentence.
 const CANDIDATES_SHOWN_MAX: usize = 5;
 
 /// Words for one kind of object in messages.
-struct Kind {
+struct ObjectKind {
     name: &'static str,
     /// Command that lists the objects.
     list: &'static str,
 }
 
-const SERVICE: Kind = Kind {
+const SERVICE: ObjectKind = ObjectKind {
     name: "service",
     list: "muster service ls",
 };
-const NETWORK: Kind = Kind {
+const NETWORK: ObjectKind = ObjectKind {
     name: "network",
     list: "muster network ls",
 };
-const SECRET: Kind = Kind {
+const SECRET: ObjectKind = ObjectKind {
     name: "secret",
     list: "muster secret ls",
 };
-const CONFIG: Kind = Kind {
+const CONFIG: ObjectKind = ObjectKind {
     name: "config",
     list: "muster config ls",
 };
-const NODE: Kind = Kind {
+const NODE: ObjectKind = ObjectKind {
     name: "node",
     list: "muster node ls",
 };
@@ -93,16 +93,16 @@ pub(super) fn file<'a>(
 pub(super) fn service_or_remains(state: &State, wanted: &str) -> Result<ServiceId, Status> {
     service(state, wanted)
         .map(|service| service.id)
-        .or_else(|refused| match wanted.parse::<ServiceId>() {
+        .or_else(|rejected| match wanted.parse::<ServiceId>() {
             Ok(id) if state.tasks_of_service(id).next().is_some() => Ok(id),
-            Ok(_) | Err(_) => Err(refused),
+            Ok(_) | Err(_) => Err(rejected),
         })
 }
 
 /// Finds a node by hostname, by address with or without its port, or by a prefix of its id.
 pub(crate) fn node<'a>(state: &'a State, wanted: &str) -> Result<&'a Node, Status> {
     let nodes = || state.nodes().filter(|_| !wanted.is_empty());
-    // Each candidate is shown with the detail that tells it apart from the others.
+    // Each candidate is shown with the detail that distinguishes it from the others.
     let named = nodes().filter(|node| hostname(node) == wanted);
     let named: Vec<_> = named
         .map(|node| (node.id.to_string(), node.address.as_str(), node))
@@ -143,36 +143,29 @@ pub(super) fn member(state: &State, id: NodeId) -> Result<&Node, Status> {
 
 /// Returns the name of a node for messages.
 pub(crate) fn name(state: &State, node: &Node) -> String {
-    Names::new(state).of(node)
-}
-
-/// Tasks whose logs are requested.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LogScope {
-    pub(crate) service: ServiceId,
-    /// Limits the scope to this task.
-    pub(crate) task: Option<TaskId>,
-}
-
-impl LogScope {
-    pub(crate) fn tasks<'a>(&self, state: &'a State) -> impl Iterator<Item = &'a Task> {
-        let only = self.task;
-        state
-            .tasks_of_service(self.service)
-            .filter(move |task| only.is_none_or(|id| id == task.id))
-    }
+    NodeNames::new(state).of(node)
 }
 
 pub(super) fn log_scope(
     state: &State,
     wanted: &v1::ServiceLogsRequest,
 ) -> Result<LogScope, Status> {
+    if !wanted.stack.is_empty() {
+        let scope = LogScope::Stack {
+            name: wanted.stack.clone(),
+            services: wanted.stack_services.iter().cloned().collect(),
+        };
+        if !scope.has_service(state) {
+            return Err(Status::not_found(format!(
+                "no such service in stack {:?}; `muster stack services` lists the services of a stack",
+                wanted.stack
+            )));
+        }
+        return Ok(scope);
+    }
     let service = service_or_remains(state, &wanted.service_id)?;
     if wanted.task_id.is_empty() {
-        return Ok(LogScope {
-            service,
-            task: None,
-        });
+        return Ok(LogScope::Service(service));
     }
     let task = wanted
         .task_id
@@ -180,10 +173,7 @@ pub(super) fn log_scope(
         .ok()
         .and_then(|id| state.task(id));
     match task.filter(|task| task.service_id == service) {
-        Some(task) => Ok(LogScope {
-            service,
-            task: Some(task.id),
-        }),
+        Some(task) => Ok(LogScope::Task(service, task.id)),
         None => Err(Status::not_found(format!(
             "no task {:?} in this service; `muster service ps` lists its tasks",
             wanted.task_id
@@ -196,12 +186,12 @@ pub(super) fn node_id(state: &State, wanted: &str) -> Result<NodeId, Status> {
 }
 
 fn by_prefix<'a, T>(
-    kind: &Kind,
+    kind: &ObjectKind,
     wanted: &str,
     all: impl Iterator<Item = (String, &'a str, &'a T)>,
 ) -> Result<&'a T, Status> {
     if wanted.is_empty() {
-        let Kind { name, list } = kind;
+        let ObjectKind { name, list } = kind;
         return Err(Status::invalid_argument(format!(
             "no {name} was named; `{list}` lists them"
         )));
@@ -216,11 +206,11 @@ fn by_prefix<'a, T>(
 
 /// Returns the only match. The error says that there is none, or lists the candidates.
 fn only<'a, T>(
-    kind: &Kind,
+    kind: &ObjectKind,
     wanted: &str,
     found: Vec<(String, &str, &'a T)>,
 ) -> Result<&'a T, Status> {
-    let Kind { name, list } = kind;
+    let ObjectKind { name, list } = kind;
     match found.as_slice() {
         [] => Err(Status::not_found(format!(
             "no {name} {wanted:?}; `{list}` lists them"
@@ -250,12 +240,12 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    struct Thing;
+    struct TestObject;
 
     fn find(wanted: &str, ids: &[&str]) -> String {
-        let things = ids.iter().map(|id| ((*id).to_owned(), "web", &Thing));
+        let things = ids.iter().map(|id| ((*id).to_owned(), "web", &TestObject));
         match by_prefix(&SERVICE, wanted, things) {
-            Ok(Thing) => "found".to_owned(),
+            Ok(TestObject) => "found".to_owned(),
             Err(status) => format!("{:?}: {}", status.code(), status.message()),
         }
     }
@@ -278,8 +268,8 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_what_to_do() {
-        let refusals = [
+    fn rejections_say_what_to_do() {
+        let rejections = [
             find("x", &["abc"]),
             find("", &["abc"]),
             find("ab", &["abc", "abd", "bcd"]),
@@ -290,6 +280,6 @@ mod tests {
             InvalidArgument: no service was named; `muster service ls` lists them
             InvalidArgument: "ab" can mean 2 services: abc (web), abd (web); write more of the id
             InvalidArgument: "a" can mean 7 services: aa (web), ab (web), ac (web), ad (web), ae (web) and 2 more; write more of the id"#]]
-        .assert_eq(&refusals.join("\n"));
+        .assert_eq(&rejections.join("\n"));
     }
 }

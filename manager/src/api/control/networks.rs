@@ -13,14 +13,14 @@ use tonic::{Response, Status};
 
 use super::{
     Control, RpcResult, lookup,
-    request::{Asked, Repetition},
+    request::{Repetition, RequestContext},
 };
-use crate::api::status;
+use crate::status;
 
 impl Control {
     pub(super) async fn make_network(
         &self,
-        asked: Asked,
+        context: RequestContext,
         request: v1::CreateNetworkRequest,
     ) -> Result<v1::CreateNetworkResponse, Status> {
         let wire = request
@@ -29,14 +29,14 @@ impl Control {
         let spec = NetworkSpec::try_from(wire).map_err(|error| status::malformed(&error))?;
         validate::network_spec(&spec).map_err(|error| status::malformed(&error))?;
         self.up_to_date().await?;
-        let id = asked.network();
-        self.describe_hosts(&spec).await?;
-        let look = |state: &State| Ok(warnings(state));
-        let warnings = match self.look(asked.first(), look)? {
+        let id = context.network();
+        self.describe_hosts(spec.subnet).await?;
+        let inspect = |state: &State| Ok(warnings(state));
+        let warnings = match self.inspect(context.first(), inspect)? {
             Repetition::Done(_) => Vec::new(),
             Repetition::New(warnings) => {
                 let spec = Box::new(spec);
-                self.propose(asked.first(), Command::CreateNetwork { id, spec })
+                self.propose(context.first(), Command::CreateNetwork { id, spec })
                     .await?;
                 warnings
             }
@@ -48,14 +48,14 @@ impl Control {
     }
 
     /// Stores the subnets that the hosts use, which the state lacks until the first network is created.
-    /// Refuses a subnet that one of them uses before anything is stored.
-    async fn describe_hosts(&self, spec: &NetworkSpec) -> Result<(), Status> {
+    /// Rejects a subnet that one of them uses before anything is stored.
+    pub(super) async fn describe_hosts(&self, subnet: Option<Subnet>) -> Result<(), Status> {
         let known = self.handle.sessions.networking();
         let nodes = self.handle.replica.read(|state| {
             if state.uses_networks() {
                 return Ok::<_, Status>(Vec::new());
             }
-            if let Some(wanted) = spec.subnet {
+            if let Some(wanted) = subnet {
                 let is_in_the_way = |used: &Subnet| used.overlaps(wanted);
                 check_hosts(state, &known, wanted, is_in_the_way)?;
             }
@@ -80,16 +80,16 @@ impl Control {
 
     pub(super) async fn delete_network(
         &self,
-        asked: Asked,
+        context: RequestContext,
         wanted: &str,
     ) -> Result<v1::RemoveNetworkResponse, Status> {
         self.up_to_date().await?;
-        match self.look(asked.first(), |state| {
+        match self.inspect(context.first(), |state| {
             lookup::network(state, wanted).map(|network| network.id)
         })? {
             Repetition::Done(_) => {}
             Repetition::New(id) => {
-                self.propose(asked.first(), Command::RemoveNetwork { id })
+                self.propose(context.first(), Command::RemoveNetwork { id })
                     .await?;
             }
         }
@@ -128,7 +128,7 @@ pub(super) fn named(state: &State, attachments: &[NetworkAttachment]) -> Vec<Net
 }
 
 /// Names the nodes that cannot take tasks in networks.
-fn warnings(state: &State) -> Vec<String> {
+pub(super) fn warnings(state: &State) -> Vec<String> {
     let without = state.nodes().filter_map(|node| {
         let why = node.description.as_ref()?.networking.unavailable.as_ref()?;
         let name = lookup::name(state, node);
@@ -154,7 +154,7 @@ fn shown(
     })
 }
 
-/// Refuses the subnet if a host uses one that is in its way.
+/// Rejects the subnet if a host uses one that is in its way.
 fn check_hosts(
     state: &State,
     known: &BTreeMap<NodeId, Networking>,
@@ -175,7 +175,7 @@ fn check_hosts(
     Ok(())
 }
 
-/// Refuses an address pool that contains the address of a node, or that a host uses completely.
+/// Rejects an address pool that contains the address of a node, or that a host uses completely.
 pub(super) fn check_pool(
     state: &State,
     known: &BTreeMap<NodeId, Networking>,

@@ -1,10 +1,12 @@
-//! Nodes for users: display, and changes (check, propose, answer).
+//! Nodes for users: display, and changes (check, propose, respond).
 
 use std::time::Duration;
 
 use muster_core::{
-    command::{Command, Departure},
+    command::{Command, Departure, OPERATIONS, OperationCommand},
+    operations::moves,
     plan::drain_check,
+    stack::ClusterView,
     state::State,
 };
 use muster_proto::v1;
@@ -18,28 +20,31 @@ use muster_types::{
 use tokio::time::{sleep, timeout};
 use tonic::{Response, Status};
 
-use super::{Control, RpcResult, draining, listing, lookup, request::Asked};
+use super::{Control, RpcResult, draining, listing, lookup, request::RequestContext};
 use crate::{
-    api::{control::request::Repetition, status},
-    leader::managers::{Group, Turn},
-    manager::Handle,
+    api::control::request::Repetition,
+    handle::{
+        Handle,
+        managers::{Group, Turn},
+    },
     raft::leadership::Leadership,
+    status,
 };
 
 /// Maximum wait for the state of a node. It is longer than the usual lease, and short enough for a
 /// waiting user.
 const STATE_MAX: Duration = Duration::from_secs(5);
-/// Interval between looks at a lease.
+/// Interval between checks of a lease.
 const STATE_POLL: Duration = Duration::from_millis(50);
 
 /// Node that is to be removed.
-struct Leaver {
+struct DepartingNode {
     node: Node,
     name: String,
 }
 
 /// Change that the requested role requires.
-enum RoleDue {
+pub(super) enum RoleDue {
     /// The node has the role already, or the request names none.
     Same,
     /// An earlier attempt of the same request has changed the role.
@@ -49,7 +54,7 @@ enum RoleDue {
 }
 
 impl Handle {
-    /// Returns the nodes with what the leader alone knows about them, without asking the other managers.
+    /// Returns the nodes with what the leader alone knows about them, without querying the other managers.
     /// `None` if this manager does not lead.
     #[must_use]
     pub fn nodes_if_leading(&self) -> Option<Vec<v1::Node>> {
@@ -86,51 +91,58 @@ impl Control {
 
     pub(super) async fn change_node(
         &self,
-        asked: Asked,
+        context: RequestContext,
         request: v1::UpdateNodeRequest,
     ) -> Result<v1::UpdateNodeResponse, Status> {
-        let (wanted, read) = (request.node.clone(), Version(request.version));
-        let change = NodeChange::try_from(request).map_err(|error| status::malformed(&error))?;
-        validate::node_change(&change).map_err(|error| status::malformed(&error))?;
-        self.up_to_date().await?;
-        let id = self
-            .handle
-            .replica
-            .read(|state| lookup::node_id(state, &wanted))?;
+        let keeps_volumes = request.keeps_volumes;
+        let (id, read, change) = self.read_node_change(request).await?;
         let (mut warnings, mut begins_drain) =
             (Vec::new(), change.availability == Availability::Drain);
         let role = match change.role {
-            Some(role) => self.role_due(asked, id, role, &mut warnings).await?,
+            Some(role) => self.role_due(context, id, role, &mut warnings).await?,
             None => RoleDue::Same,
         };
-        let movable = match begins_drain {
-            true => self
-                .handle
+        let movable = if begins_drain {
+            self.handle
                 .replica
-                .read(|state| drain_check::movable(state, id)),
-            false => Vec::new(),
+                .read(|state| drain_check::movable(state, id))
+        } else {
+            Vec::new()
         };
-        let version = match self.look(asked.second(), |state| lookup::member(state, id).cloned())? {
-            Repetition::Done(version) => version,
-            Repetition::New(node) => {
-                begins_drain &= node.spec.availability != Availability::Drain;
-                let spec = NodeSpec {
-                    availability: change.availability,
-                    labels: change.labels,
-                    role: node.spec.role,
-                    as_written: change.as_written.unwrap_or(node.spec.as_written.clone()),
-                };
-                if change.role.is_some() && spec == node.spec {
-                    read
-                } else {
-                    let version = read;
-                    let command = Command::UpdateNode { id, version, spec };
-                    self.propose(asked.second(), command).await?
+        let version =
+            match self.inspect(context.second(), |state| lookup::member(state, id).cloned())? {
+                Repetition::Done(version) => version,
+                Repetition::New(node) => {
+                    begins_drain &= node.spec.availability != Availability::Drain;
+                    match self
+                        .handle
+                        .replica
+                        .read(|state| spec_command(state, &node, read, change, keeps_volumes))
+                    {
+                        Some(command) => self.propose(context.second(), command).await?,
+                        None => read,
+                    }
                 }
-            }
-        };
+            };
         if begins_drain {
             warnings.extend(self.unplaceable(id, &movable));
+        }
+        if begins_drain || keeps_volumes.is_some() {
+            let (liveness, now) = (
+                self.handle.leases.liveness(),
+                self.handle.platform.clock.now(),
+            );
+            warnings.extend(self.handle.replica.read(|state| {
+                moves::stuck(
+                    ClusterView {
+                        state,
+                        liveness: &liveness,
+                        now,
+                    },
+                    id,
+                )
+            }));
+            self.handle.operations.notify_one();
         }
         // The role change comes last. A demoted node is cut off as a manager at once, and this call
         // with it if the call runs on that node.
@@ -139,7 +151,7 @@ impl Control {
             RoleDue::Done(changed) => changed.max(version),
             RoleDue::Other { role, _turn } => {
                 let version = self
-                    .propose(asked.first(), Command::ChangeRole { id, version, role })
+                    .propose(context.first(), Command::ChangeRole { id, version, role })
                     .await?;
                 warnings.extend(self.advice());
                 version
@@ -151,19 +163,36 @@ impl Control {
         })
     }
 
-    /// Checks the requested role change. A refusal comes before any change is made.
-    async fn role_due(
+    /// Returns the node, the version that the caller read, and the valid change.
+    pub(super) async fn read_node_change(
         &self,
-        asked: Asked,
+        request: v1::UpdateNodeRequest,
+    ) -> Result<(NodeId, Version, NodeChange), Status> {
+        let (wanted, read) = (request.node.clone(), Version(request.version));
+        let change = NodeChange::try_from(request).map_err(|error| status::malformed(&error))?;
+        validate::node_change(&change).map_err(|error| status::malformed(&error))?;
+        self.up_to_date().await?;
+        let id = self
+            .handle
+            .replica
+            .read(|state| lookup::node_id(state, &wanted))?;
+        Ok((id, read, change))
+    }
+
+    /// Checks the requested role change. A rejection comes before any change is made.
+    pub(super) async fn role_due(
+        &self,
+        context: RequestContext,
         id: NodeId,
         role: Role,
         warnings: &mut Vec<String>,
     ) -> Result<RoleDue, Status> {
-        let node = match self.look(asked.first(), |state| lookup::member(state, id).cloned())? {
-            Repetition::Done(version) => return Ok(RoleDue::Done(version)),
-            Repetition::New(node) if node.spec.role == role => return Ok(RoleDue::Same),
-            Repetition::New(node) => node,
-        };
+        let node =
+            match self.inspect(context.first(), |state| lookup::member(state, id).cloned())? {
+                Repetition::Done(version) => return Ok(RoleDue::Done(version)),
+                Repetition::New(node) if node.spec.role == role => return Ok(RoleDue::Same),
+                Repetition::New(node) => node,
+            };
         let mut turn = None;
         match role {
             Role::Worker => turn = Some(self.handle.can_do_without(id).await?),
@@ -178,9 +207,9 @@ impl Control {
         Ok(RoleDue::Other { role, _turn: turn })
     }
 
-    /// Waits until the node's state is known. A new leader has not heard from any node, but a node
+    /// Waits until the node's state is known. A new leader has not seen any node yet, but a node
     /// that is up sends a heartbeat within its lease.
-    async fn known_state(&self, id: NodeId) -> NodeState {
+    pub(super) async fn known_state(&self, id: NodeId) -> NodeState {
         let known = async {
             while self.handle.leases.state(id) == NodeState::Unknown {
                 sleep(STATE_POLL).await;
@@ -222,12 +251,12 @@ impl Control {
 
     pub(super) async fn remove_member(
         &self,
-        asked: Asked,
+        context: RequestContext,
         request: v1::RemoveNodeRequest,
     ) -> Result<v1::RemoveNodeResponse, Status> {
         self.up_to_date().await?;
-        let Leaver { node, name } =
-            match self.look(asked.first(), |state| leaver(state, &request.node))? {
+        let DepartingNode { node, name } =
+            match self.inspect(context.first(), |state| leaver(state, &request.node))? {
                 Repetition::Done(_) => return Ok(v1::RemoveNodeResponse::default()),
                 Repetition::New(leaver) => leaver,
             };
@@ -259,7 +288,7 @@ impl Control {
             (None, true) => {}
         }
         let departure = self.handle.replica.departure(Departure::TakenOut);
-        self.propose(asked.first(), Command::RemoveNode { id, departure })
+        self.propose(context.first(), Command::RemoveNode { id, departure })
             .await?;
         drop(turn);
         let warnings = node.raft_id.and_then(|_| self.advice());
@@ -267,6 +296,48 @@ impl Control {
             warnings: warnings.into_iter().collect(),
         })
     }
+}
+
+/// Returns the command for everything but the role. `None` if the request is only about the role.
+pub(super) fn spec_command(
+    state: &State,
+    node: &Node,
+    read: Version,
+    change: NodeChange,
+    keeps_volumes: Option<bool>,
+) -> Option<Command> {
+    let spec = NodeSpec {
+        availability: change.availability,
+        labels: change.labels,
+        role: node.spec.role,
+        as_written: change.as_written.unwrap_or(node.spec.as_written.clone()),
+    };
+    let drains = spec.availability == Availability::Drain
+        && (keeps_volumes.is_some() || node.spec.availability != Availability::Drain);
+    let keeps_volumes = keeps_volumes.unwrap_or_default();
+    // While a manager is too old, volumes stay and their tasks keep running. A request to stop them is rejected.
+    if drains
+        && (keeps_volumes || state.log_format() >= OPERATIONS)
+        && state
+            .volumes()
+            .pinned()
+            .any(|volume| volume.node == Some(node.id))
+    {
+        return Some(
+            OperationCommand::Drain {
+                id: node.id,
+                version: read,
+                spec,
+                keeps_volumes,
+            }
+            .into(),
+        );
+    }
+    (change.role.is_none() || spec != node.spec).then_some(Command::UpdateNode {
+        id: node.id,
+        version: read,
+        spec,
+    })
 }
 
 fn still_in_group(name: &str) -> Status {
@@ -289,9 +360,9 @@ fn still_up(name: &str) -> Status {
     ))
 }
 
-fn leaver(state: &State, wanted: &str) -> Result<Leaver, Status> {
+fn leaver(state: &State, wanted: &str) -> Result<DepartingNode, Status> {
     let node = lookup::node(state, wanted)?;
-    Ok(Leaver {
+    Ok(DepartingNode {
         node: node.clone(),
         name: lookup::name(state, node),
     })

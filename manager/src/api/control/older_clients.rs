@@ -3,7 +3,7 @@
 //! A client reads a service, changes a field and sends the whole spec back. Its messages lack the
 //! settings of later versions, so their absence does not mean that somebody has removed them.
 //!
-//! The stored form of a spec tells which settings those are: fields that are younger than the first
+//! The stored form of a spec shows which settings those are: fields that are younger than the first
 //! release are left out of it while they are empty (`docs/adr/0007-log-formats.md`). A field that the
 //! service has and that the client's spec leaves out is therefore kept, unless the client knows it.
 //! New settings need no code here.
@@ -11,11 +11,11 @@
 use muster_types::{
     health::{HealthPolicy, HealthTiming},
     service::{Mode, ServiceSpec},
-    task::Settings,
+    task::SettingsLevel,
 };
 use serde_json::Value;
 
-/// Fields of [`Settings::First`] that are younger than the first release.
+/// Fields of [`SettingsLevel::First`] that are younger than the first release.
 const OF_FIRST_SETTINGS: &[&str] = &[
     "dns",
     "files",
@@ -25,7 +25,7 @@ const OF_FIRST_SETTINGS: &[&str] = &[
     "mode",
     "networks",
 ];
-/// Fields that came with [`Settings::Compatibility`]. `options` is that of a tmpfs.
+/// Fields that came with [`SettingsLevel::Compatibility`]. `options` is that of a tmpfs.
 const OF_COMPATIBILITY: [(&str, &str); 2] =
     [("container", "no_new_privileges"), ("Tmpfs", "options")];
 
@@ -34,31 +34,31 @@ const LABELS: &str = "labels";
 
 /// Fields that a client knows although they can be left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Knows {
+pub(super) enum KnownFields {
     Everything,
     /// All but [`OF_COMPATIBILITY`].
     Applications,
     These(&'static [&'static str]),
 }
 
-impl Knows {
+impl KnownFields {
     /// `settings` and `names_files` are those of the request. Versions between the first release and
     /// the one with secrets look like the first release. Their removal of the last value of a setting
     /// has no effect.
     pub(super) fn of(settings: u32, names_files: bool) -> Self {
-        match (Settings::known(settings), names_files) {
-            (Settings::Compatibility, _) => Knows::Everything,
-            (Settings::Applications, _) => Knows::Applications,
-            (Settings::First, true) => Knows::These(OF_FIRST_SETTINGS),
-            (Settings::First, false) => Knows::These(&[]),
+        match (SettingsLevel::known(settings), names_files) {
+            (SettingsLevel::Compatibility, _) => KnownFields::Everything,
+            (SettingsLevel::Applications, _) => KnownFields::Applications,
+            (SettingsLevel::First, true) => KnownFields::These(OF_FIRST_SETTINGS),
+            (SettingsLevel::First, false) => KnownFields::These(&[]),
         }
     }
 
     fn has(self, parent: &str, field: &str) -> bool {
         match self {
-            Knows::Everything => true,
-            Knows::Applications => !OF_COMPATIBILITY.contains(&(parent, field)),
-            Knows::These(fields) => fields.contains(&field),
+            KnownFields::Everything => true,
+            KnownFields::Applications => !OF_COMPATIBILITY.contains(&(parent, field)),
+            KnownFields::These(fields) => fields.contains(&field),
         }
     }
 }
@@ -95,15 +95,15 @@ fn meant(sent: Mode, current: Mode) -> Mode {
 pub(super) fn complete(
     spec: ServiceSpec,
     current: &ServiceSpec,
-    knows: Knows,
+    knows: KnownFields,
 ) -> serde_json::Result<ServiceSpec> {
-    if knows == Knows::Everything {
+    if knows == KnownFields::Everything {
         return Ok(spec);
     }
     let mut value = serde_json::to_value(&spec)?;
     keep("", &mut value, &serde_json::to_value(current)?, knows);
     let mut spec: ServiceSpec = serde_json::from_value(value)?;
-    if knows != Knows::Applications {
+    if knows != KnownFields::Applications {
         spec.mode = meant(spec.mode, current.mode);
     }
     // The client may have replaced the check that the timing belonged to.
@@ -114,7 +114,7 @@ pub(super) fn complete(
 }
 
 /// `name` is the field that has the value.
-fn keep(name: &str, sent: &mut Value, current: &Value, knows: Knows) {
+fn keep(name: &str, sent: &mut Value, current: &Value, knows: KnownFields) {
     match (sent, current) {
         (Value::Object(sent), Value::Object(current)) => {
             for (field, value) in current {
@@ -134,7 +134,7 @@ fn keep(name: &str, sent: &mut Value, current: &Value, knows: Knows) {
     }
 }
 
-fn keep_items(identity: &[&str], sent: &mut [Value], current: &[Value], knows: Knows) {
+fn keep_items(identity: &[&str], sent: &mut [Value], current: &[Value], knows: KnownFields) {
     let mut left: Vec<&Value> = current.iter().collect();
     let mut changed = Vec::new();
     for item in sent {
@@ -171,7 +171,7 @@ mod tests {
 
     use super::*;
 
-    const FIRST_RELEASE: Knows = Knows::These(&[]);
+    const FIRST_RELEASE: KnownFields = KnownFields::These(&[]);
 
     fn port(last: Option<u8>) -> PortConfig {
         PortConfig {
@@ -222,16 +222,16 @@ mod tests {
 
     #[test]
     fn a_client_removes_what_it_knows() {
-        for knows in [Knows::Everything, Knows::of(0, true)] {
+        for knows in [KnownFields::Everything, KnownFields::of(0, true)] {
             let sent = read_by_the_first_release();
             let kept = complete(sent.clone(), &current(), knows);
             assert_eq!(kept.expect("a spec"), sent, "{knows:?}");
         }
         assert_eq!(
-            Knows::of(Settings::NEWEST.number(), true),
-            Knows::Everything
+            KnownFields::of(SettingsLevel::NEWEST.number(), true),
+            KnownFields::Everything
         );
-        assert_eq!(Knows::of(0, false), FIRST_RELEASE);
+        assert_eq!(KnownFields::of(0, false), FIRST_RELEASE);
     }
 
     #[test]
@@ -285,13 +285,13 @@ mod tests {
         assert_eq!(mode(five, job(4), FIRST_RELEASE), job(5));
         assert_eq!(mode(five, Mode::Global, FIRST_RELEASE), five);
         assert_eq!(
-            mode(Mode::Global, Mode::GlobalJob, Knows::of(0, true)),
+            mode(Mode::Global, Mode::GlobalJob, KnownFields::of(0, true)),
             Mode::GlobalJob
         );
         assert_eq!(
-            mode(five, job(4), Knows::Everything),
+            mode(five, job(4), KnownFields::Everything),
             five,
-            "it is refused later"
+            "it is rejected later"
         );
     }
 

@@ -16,17 +16,17 @@ pub(super) fn required(state: &State) -> BTreeSet<Practice> {
         .unwrap_or_default()
 }
 
-/// Refuses a service with one sentence for each point that it breaks. `before` is the spec that an
+/// Rejects a service with one sentence for each point that it breaks. `before` is the spec that an
 /// update replaces.
 pub(super) fn check(
     required: &BTreeSet<Practice>,
     before: Option<&ServiceSpec>,
     spec: &ServiceSpec,
 ) -> Result<(), Status> {
-    let refusals = practice::refusals(required, before, spec);
-    if refusals.is_empty() {
+    let rejections = practice::rejections(required, before, spec);
+    if rejections.is_empty() {
         return Ok(());
     }
-    let sentences: Vec<String> = refusals.iter().map(ToString::to_string).collect();
+    let sentences: Vec<String> = rejections.iter().map(ToString::to_string).collect();
     Err(Status::failed_precondition(sentences.join("\n")))
 }

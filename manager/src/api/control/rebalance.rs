@@ -2,26 +2,26 @@
 //! moves, and a dry run shows the same plan.
 
 use muster_core::{
-    command::{Command, Outcome},
-    plan::rebalance::{self, Held, MOVES_MAX, Rebalance, Relocation},
+    command::{Command, CommandOutcome},
+    plan::rebalance::{self, HoldReason, MOVES_MAX, Rebalance, Relocation},
     state::State,
 };
 use muster_proto::v1::{self, rebalance_response as wire};
 use tonic::Status;
 
-use super::{Control, request::Asked};
-use crate::api::{control::request::Repetition, names::Names, status};
+use super::{Control, request::RequestContext};
+use crate::{api::control::request::Repetition, names::NodeNames, status};
 
 impl Control {
     pub(super) async fn even_out(
         &self,
-        asked: Asked,
+        context: RequestContext,
         request: v1::RebalanceRequest,
     ) -> Result<v1::RebalanceResponse, Status> {
         let moves_max = usize::try_from(request.max_moves).unwrap_or(usize::MAX);
         if !(1..=MOVES_MAX).contains(&moves_max) {
             return Err(Status::invalid_argument(format!(
-                "a rebalance of {moves_max} moves cannot be made; ask for 1 to {MOVES_MAX}"
+                "a rebalance of {moves_max} moves cannot be made; request 1 to {MOVES_MAX}"
             )));
         }
         self.up_to_date().await?;
@@ -29,8 +29,8 @@ impl Control {
             self.handle.leases.liveness(),
             self.handle.platform.clock.now(),
         );
-        let look = |state: &State| Ok(rebalance::rebalance(state, &liveness, now, moves_max));
-        let mut plan = match self.look(asked.first(), look)? {
+        let inspect = |state: &State| Ok(rebalance::rebalance(state, &liveness, now, moves_max));
+        let mut plan = match self.inspect(context.first(), inspect)? {
             Repetition::Done(_) => return Ok(self.handle.replica.read(begun)),
             Repetition::New(plan) => plan,
         };
@@ -39,11 +39,11 @@ impl Control {
             let proposed = self
                 .handle
                 .replica
-                .propose_as(asked.first(), Command::MoveTasks { moves })
+                .propose_as(context.first(), Command::MoveTasks { moves })
                 .await;
             match proposed.map_err(|error| status::unproposed(&error))? {
-                Outcome::Done { .. } => {}
-                Outcome::Partly { stale, .. } => {
+                CommandOutcome::Done { .. } => {}
+                CommandOutcome::Partly { stale, .. } => {
                     let is_stale = |place: usize| {
                         stale
                             .iter()
@@ -52,14 +52,14 @@ impl Control {
                     let mut place = 0..;
                     plan.moves.retain(|_| !place.next().is_some_and(is_stale));
                 }
-                Outcome::Rejected(rejection) => return Err(status::rejected(&rejection)),
+                CommandOutcome::Rejected(rejection) => return Err(status::rejected(&rejection)),
             }
         }
         Ok(self.handle.replica.read(|state| shown(state, &plan)))
     }
 }
 
-/// Answers a repeated request whose first answer was lost. The moves under way are those that the
+/// Responds to a repeated request whose first response was lost. The moves under way are those that the
 /// request began.
 fn begun(state: &State) -> v1::RebalanceResponse {
     shown(
@@ -98,19 +98,19 @@ fn shown(state: &State, plan: &Rebalance) -> v1::RebalanceResponse {
     }
 }
 
-fn sentence(state: &State, held: &Held) -> String {
+fn sentence(state: &State, held: &HoldReason) -> String {
     let nodes = match held {
-        Held::NodesAway(nodes) => nodes,
-        Held::Quiet { .. } | Held::Moving => return held.to_string(),
+        HoldReason::NodesAway(nodes) => nodes,
+        HoldReason::Quiet { .. } | HoldReason::Moving => return held.to_string(),
     };
-    let names = Names::new(state);
+    let names = NodeNames::new(state);
     let names: Vec<String> = nodes
         .iter()
         .filter_map(|id| state.node(*id))
         .map(|node| names.of(node))
         .collect();
     format!(
-        "no task is moved while a node is down or not heard from: {}; wait until it is back, or drain or remove it",
+        "no task is moved while a node is down or not seen yet: {}; wait until it is back, or drain or remove it",
         names.join(", ")
     )
 }

@@ -5,7 +5,7 @@ use muster_types::{id::RequestId, version::Version};
 use tonic::Status;
 
 use super::Control;
-use crate::api::status;
+use crate::status;
 
 impl Control {
     /// Waits for a read index. Reads after it see every change that was acknowledged before the

@@ -1,25 +1,25 @@
 //! Identifies a repeated request by its id, and derives further ids from it.
 //!
-//! A client whose answer was lost repeats the request under the same id. Each command that the
+//! A client whose response was lost repeats the request under the same id. Each command that the
 //! request proposes carries an id derived from it, and so do the objects that the request creates.
 //! The state remembers the command's id with the outcome. A repetition finds this first outcome,
-//! wherever the first attempt stopped, and gets the same answer.
+//! wherever the first attempt stopped, and gets the same response.
 
 use muster_core::state::State;
 use muster_proto::metadata::REQUEST_ID_METADATA;
 use muster_types::{
-    id::{FileId, NetworkId, RequestId, ServiceId, TokenId, VolumeId},
+    id::{FileId, NetworkId, OperationId, RequestId, ServiceId, TokenId, VolumeId},
     version::Version,
 };
 use tonic::{Request, Status};
 
 use super::Control;
-use crate::{api::status, ca, platform::Random, raft::LEASE};
+use crate::{ca, platform::Random, raft::LEASE, status};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Asked(RequestId);
+pub(super) struct RequestContext(RequestId);
 
-impl Asked {
+impl RequestContext {
     /// A request without an id gets a random one, because its caller never repeats it.
     pub(super) fn of<T>(request: &Request<T>, random: &dyn Random) -> Result<Self, Status> {
         let Some(named) = request.metadata().get(REQUEST_ID_METADATA) else {
@@ -58,6 +58,10 @@ impl Asked {
         VolumeId::from_bits(self.derived(b"a volume"))
     }
 
+    pub(super) fn operation(self) -> OperationId {
+        OperationId::from_bits(self.derived(b"an operation"))
+    }
+
     pub(super) fn token(self) -> TokenId {
         TokenId::from_bits(self.derived(b"a token"))
     }
@@ -68,7 +72,7 @@ impl Asked {
     }
 }
 
-/// Tells whether a request was carried out before.
+/// Indicates whether a request was carried out before.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Repetition<T> {
     Done(Version),
@@ -77,40 +81,40 @@ pub(super) enum Repetition<T> {
 
 impl Control {
     /// Reads the basis of a request from the state, unless the request was carried out before.
-    pub(super) fn look<T>(
+    pub(super) fn inspect<T>(
         &self,
         request: RequestId,
-        look: impl FnOnce(&State) -> Result<T, Status>,
+        inspect: impl FnOnce(&State) -> Result<T, Status>,
     ) -> Result<Repetition<T>, Status> {
         self.handle
             .replica
             .read(|state| match state.first_outcome(request) {
                 Some(first) => status::accepted(first.clone()).map(Repetition::Done),
-                None => look(state).map(Repetition::New),
+                None => inspect(state).map(Repetition::New),
             })
     }
 
-    /// Like `look`, for a change to an object at a given version. `apply` checks that version, so
-    /// this copy of the state suffices under three conditions: `look` succeeds, this manager has
+    /// Like `inspect`, for a change to an object at a given version. `apply` checks that version, so
+    /// this copy of the state suffices under three conditions: `inspect` succeeds, this manager has
     /// applied everything that earlier leaders acknowledged, and a majority has confirmed it as
-    /// leader within the last lease. This saves the wait for a majority. If `look` fails, the
-    /// object may have changed meanwhile, so `look` is repeated after a read index.
+    /// leader within the last lease. This saves the wait for a majority. If `inspect` fails, the
+    /// object may have changed meanwhile, so `inspect` is repeated after a read index.
     pub(super) async fn rest_on<T>(
         &self,
         request: RequestId,
-        look: impl Fn(&State) -> Result<T, Status>,
+        inspect: impl Fn(&State) -> Result<T, Status>,
     ) -> Result<Repetition<T>, Status> {
         if self.handle.quorum_contact.has_caught_up(LEASE)
-            && let Ok(known) = self.look(request, &look)
+            && let Ok(known) = self.inspect(request, &inspect)
         {
             return Ok(known);
         }
         self.up_to_date().await?;
-        self.look(request, look)
+        self.inspect(request, inspect)
     }
 
-    pub(super) fn asked<T>(&self, request: &Request<T>) -> Result<Asked, Status> {
-        Asked::of(request, &*self.handle.platform.random)
+    pub(super) fn context<T>(&self, request: &Request<T>) -> Result<RequestContext, Status> {
+        RequestContext::of(request, &*self.handle.platform.random)
     }
 }
 
@@ -119,29 +123,29 @@ mod tests {
     use super::*;
     use crate::platform::random::HostRandom;
 
-    fn of(id: Option<&'static str>) -> Result<Asked, Status> {
+    fn of(id: Option<&'static str>) -> Result<RequestContext, Status> {
         let mut request = Request::new(());
         if let Some(id) = id {
             request
                 .metadata_mut()
                 .insert(REQUEST_ID_METADATA, id.parse().expect("ASCII"));
         }
-        Asked::of(&request, &HostRandom)
+        RequestContext::of(&request, &HostRandom)
     }
 
     #[test]
     fn a_request_id_always_derives_the_same_distinct_ids() {
         let id = "0000000000000000000000abc";
-        let (asked, again) = (of(Some(id)).unwrap(), of(Some(id)).unwrap());
-        assert_eq!(asked, again);
-        assert_eq!(asked.first().to_string(), id);
+        let (context, again) = (of(Some(id)).unwrap(), of(Some(id)).unwrap());
+        assert_eq!(context, again);
+        assert_eq!(context.first().to_string(), id);
         let all = [
-            asked.first().bits(),
-            asked.second().bits(),
-            asked.service().bits(),
-            asked.token().bits(),
-            asked.network().bits(),
-            asked.file().bits(),
+            context.first().bits(),
+            context.second().bits(),
+            context.service().bits(),
+            context.token().bits(),
+            context.network().bits(),
+            context.file().bits(),
         ];
         assert!(
             (1..all.len()).all(|at| !all[..at].contains(&all[at])),

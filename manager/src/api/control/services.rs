@@ -1,50 +1,99 @@
-//! Changes to services: admit, propose, answer.
+//! Changes to services: admit, propose, respond.
 
 mod credentials;
 mod network_warnings;
 
 use muster_core::{
     apply,
-    command::{COMPATIBILITY, Command, Steer},
+    command::{COMPATIBILITY, Command, RolloutControl},
     plan,
     rejection::Rejection,
     state::State,
 };
 use muster_proto::v1;
-use muster_types::{
-    id::ServiceId,
-    service::{Service, ServiceSpec},
-    validate,
-    version::Version,
-};
+use muster_types::{id::ServiceId, service::Service, validate, version::Version};
 use prost::Message as _;
 use tonic::Status;
 
 use super::{
     Control,
-    admission::{self, Admitted, Host, Resolve},
+    admission::{self, AdmissionHost, AdmittedSpec, Candidate, ResolvePolicy},
     files, lookup, networks,
-    older_clients::{self, Knows},
+    older_clients::{self, KnownFields},
     practices,
-    request::Asked,
+    request::RequestContext,
     steering,
 };
-use crate::api::{control::request::Repetition, status};
+use crate::{api::control::request::Repetition, status};
+
+/// A request that has passed admission, as the command that carries it out.
+#[derive(Debug)]
+pub(super) struct AdmittedChange {
+    pub(super) id: ServiceId,
+    pub(super) command: Command,
+    pub(super) warnings: Vec<String>,
+}
 
 impl Control {
     pub(super) async fn create(
         &self,
-        asked: Asked,
+        context: RequestContext,
         request: v1::CreateServiceRequest,
     ) -> Result<v1::CreateServiceResponse, Status> {
+        let change = self.admit_create(context, request, false).await?;
+        Ok(v1::CreateServiceResponse {
+            id: context.service().to_string(),
+            warnings: self.carry_out(context, change).await?.warnings,
+        })
+    }
+
+    pub(super) async fn update(
+        &self,
+        context: RequestContext,
+        request: v1::UpdateServiceRequest,
+    ) -> Result<v1::UpdateServiceResponse, Status> {
+        let change = self.admit_update(context, request, false).await?;
+        self.carry_out(context, change).await
+    }
+
+    pub(super) async fn rollback(
+        &self,
+        context: RequestContext,
+        request: v1::RollbackServiceRequest,
+    ) -> Result<v1::UpdateServiceResponse, Status> {
+        let change = self.admit_rollback(context, request).await?;
+        self.carry_out(context, change).await
+    }
+
+    async fn carry_out(
+        &self,
+        context: RequestContext,
+        change: Repetition<AdmittedChange>,
+    ) -> Result<v1::UpdateServiceResponse, Status> {
+        match change {
+            Repetition::Done(version) => Ok(updated(version, Vec::new())),
+            Repetition::New(change) => {
+                self.check_first(&change.command)?;
+                let version = self.propose(context.first(), change.command).await?;
+                Ok(updated(version, change.warnings))
+            }
+        }
+    }
+
+    pub(super) async fn admit_create(
+        &self,
+        context: RequestContext,
+        request: v1::CreateServiceRequest,
+        is_dry_run: bool,
+    ) -> Result<Repetition<AdmittedChange>, Status> {
         let mut spec = admission::read_spec(request.spec)?;
         validate::new_variables(&spec.task.container.env)
             .map_err(|error| status::malformed(&error))?;
         self.up_to_date().await?;
-        let id = asked.service();
-        // `apply` has the final word. The name is checked here before this host is asked, so that a
-        // refusal for a taken name does not wait for a slow registry.
-        let known = self.look(asked.first(), |state| {
+        let id = context.service();
+        // `apply` has the final word. The name is checked here before this host is queried so that a
+        // rejection for a taken name does not wait for a slow registry.
+        let known = self.inspect(context.first(), |state| {
             match state.service_named(&spec.name) {
                 Some(holder) => Err(status::rejected(&Rejection::NameTaken {
                     name: spec.name.clone(),
@@ -52,60 +101,78 @@ impl Control {
                 })),
                 None => {
                     files::check_named(state, &spec)?;
+                    self.check_passwords(state, &spec)?;
                     practices::check(&practices::required(state), None, &spec)?;
                     Ok(networks::named(state, &spec.task.networks))
                 }
             }
         })?;
-        let warnings = match known {
-            Repetition::Done(_) => Vec::new(),
-            Repetition::New(networks) => {
-                spec.task.networks = networks;
-                let admitted = self
-                    .admit(id, spec, None, request.login, Resolve::Always)
-                    .await?;
-                let command = Command::CreateService {
-                    id,
-                    spec: Box::new(admitted.spec),
-                };
-                self.check_first(&command)?;
-                self.propose(asked.first(), command).await?;
-                admitted.warnings
-            }
+        spec.task.networks = match known {
+            Repetition::Done(version) => return Ok(Repetition::Done(version)),
+            Repetition::New(networks) => networks,
         };
-        Ok(v1::CreateServiceResponse {
-            id: id.to_string(),
-            warnings,
-        })
+        let admitted = self
+            .admit(Candidate {
+                id,
+                spec,
+                current: None,
+                login: request.login,
+                resolve: ResolvePolicy::Always,
+                preflight: &*self.handle.config.preflight,
+                is_dry_run,
+            })
+            .await?;
+        let spec = Box::new(admitted.spec);
+        Ok(Repetition::New(AdmittedChange {
+            id,
+            command: Command::CreateService { id, spec },
+            warnings: admitted.warnings,
+        }))
     }
 
-    pub(super) async fn update(
+    pub(super) async fn admit_update(
         &self,
-        asked: Asked,
+        context: RequestContext,
         request: v1::UpdateServiceRequest,
-    ) -> Result<v1::UpdateServiceResponse, Status> {
+        is_dry_run: bool,
+    ) -> Result<Repetition<AdmittedChange>, Status> {
         let written = request
             .spec
             .as_ref()
             .and_then(|spec| spec.as_written.as_ref());
         let keeps_as_written = written.is_none();
+        let keeps_routing = request
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.routing.is_none());
         let mut spec = admission::read_spec(request.spec)?;
         let read = Version(request.version);
-        let look = |state: &State| {
+        let inspect = |state: &State| {
             files::check_named(state, &spec)?;
+            self.check_passwords(state, &spec)?;
             let networks = networks::named(state, &spec.task.networks);
             let current = current(state, &request.id, read)?;
             Ok((current, networks, practices::required(state)))
         };
-        let (current, networks, required) = match self.rest_on(asked.first(), look).await? {
-            Repetition::Done(version) => return Ok(updated(version, Vec::new())),
+        let (current, networks, required) = match self.rest_on(context.first(), inspect).await? {
+            Repetition::Done(version) => return Ok(Repetition::Done(version)),
             Repetition::New(found) => found,
         };
         spec.task.networks = networks;
         if keeps_as_written {
             spec.as_written.clone_from(&current.spec.as_written);
         }
-        let knows = Knows::of(request.settings, request.names_files);
+        if keeps_routing {
+            spec.endpoint
+                .routes
+                .clone_from(&current.spec.endpoint.routes);
+            spec.update.analysis = current
+                .spec
+                .update
+                .analysis
+                .filter(|_| spec.update.canary > 0);
+        }
+        let knows = KnownFields::of(request.settings, request.names_files);
         let spec = older_clients::complete(spec, &current.spec, knows)
             .map_err(|error| Status::internal(error.to_string()))?;
         // The client's settings may not go with those that it does not know.
@@ -113,12 +180,20 @@ impl Control {
         validate::service_spec(&spec, bytes).map_err(|error| status::malformed(&error))?;
         practices::check(&required, Some(&current.spec), &spec)?;
         let resolve = if request.resolve_image {
-            Resolve::Always
+            ResolvePolicy::Always
         } else {
-            Resolve::IfChanged
+            ResolvePolicy::IfChanged
         };
         let admitted = self
-            .admit(current.id, spec, Some(&current), request.login, resolve)
+            .admit(Candidate {
+                id: current.id,
+                spec,
+                current: Some(&current),
+                login: request.login,
+                resolve,
+                preflight: &*self.handle.config.preflight,
+                is_dry_run,
+            })
             .await?;
         let spec = Box::new(admitted.spec);
         let command = Command::UpdateService {
@@ -126,14 +201,14 @@ impl Control {
             version: current.version,
             spec,
         };
-        self.check_first(&command)?;
-        Ok(updated(
-            self.propose(asked.first(), command).await?,
-            admitted.warnings,
-        ))
+        Ok(Repetition::New(AdmittedChange {
+            id: current.id,
+            command,
+            warnings: admitted.warnings,
+        }))
     }
 
-    /// Refuses a command that `apply` would refuse, if it would be the first one in its log format. Such
+    /// Rejects a command that `apply` would reject, if it would be the first one in its log format. Such
     /// an entry would block the way back to the previous version for nothing.
     pub(super) fn check_first(&self, command: &Command) -> Result<(), Status> {
         let check = |state: &State| apply::check_first(state, command);
@@ -142,29 +217,31 @@ impl Control {
     }
 
     /// Completes a valid spec with what only the leader knows: credentials, the image's pin and platforms.
-    async fn admit(
-        &self,
-        id: ServiceId,
-        mut spec: ServiceSpec,
-        current: Option<&Service>,
-        login: Option<v1::Login>,
-        resolve: Resolve,
-    ) -> Result<Admitted, Status> {
-        let (replica, mut warnings) = (
-            &self.handle.replica,
-            self.admit_volumes(id, &spec, current).await?,
-        );
-        let logins = self
-            .take_credentials(&mut spec, current, login, &mut warnings)
+    pub(super) async fn admit(&self, candidate: Candidate<'_>) -> Result<AdmittedSpec, Status> {
+        let Candidate {
+            id,
+            mut spec,
+            current,
+            login,
+            resolve,
+            preflight,
+            is_dry_run,
+        } = candidate;
+        let replica = &self.handle.replica;
+        let of_routes = self.admit_routes(&spec, current, preflight).await?;
+        let mut warnings = self.admit_volumes(id, &spec, current, is_dry_run).await?;
+        let credentials = self
+            .take_credentials(&mut spec, current, login, is_dry_run, &mut warnings)
             .await?;
-        let known = replica.read(|state| admission::known_image(state, &spec.task.container.image));
-        let host = Host {
-            preflight: &*self.handle.config.preflight,
-            logins: &logins,
+        let known = replica.read(|state| admission::known_image(state, &spec, current, resolve));
+        let host = AdmissionHost {
+            preflight,
+            credentials: &credentials,
             known: known.as_ref(),
         };
         let mut admitted = admission::admit(host, spec, current, resolve).await?;
         admitted.warnings.append(&mut warnings);
+        admitted.warnings.extend(of_routes);
         let needs_shared_names = replica.read(|state| {
             admitted
                 .warnings
@@ -172,7 +249,7 @@ impl Control {
             admission::keep_useful_platforms(state, &mut admitted.spec);
             plan::needs_shared_names(state, id, &admitted.spec)
         });
-        if needs_shared_names {
+        if needs_shared_names && !is_dry_run {
             self.adopt_compatibility().await?;
         }
         Ok(admitted)
@@ -188,42 +265,43 @@ impl Control {
         Ok(())
     }
 
-    pub(super) async fn rollback(
+    pub(super) async fn admit_rollback(
         &self,
-        asked: Asked,
+        context: RequestContext,
         request: v1::RollbackServiceRequest,
-    ) -> Result<v1::UpdateServiceResponse, Status> {
-        let read = Version(request.version);
-        let version = match self
-            .rest_on(asked.first(), |state| current(state, &request.id, read))
-            .await?
-        {
-            Repetition::Done(version) => version,
-            Repetition::New(Service { id, version, .. }) => {
-                self.propose(asked.first(), Command::RollbackService { id, version })
-                    .await?
-            }
+    ) -> Result<Repetition<AdmittedChange>, Status> {
+        let inspect = |state: &State| {
+            let Service { id, version, .. } =
+                current(state, &request.id, Version(request.version))?;
+            Ok(AdmittedChange {
+                id,
+                command: Command::RollbackService { id, version },
+                warnings: Vec::new(),
+            })
         };
-        Ok(updated(version, Vec::new()))
+        self.rest_on(context.first(), inspect).await
     }
 
     pub(super) async fn steer(
         &self,
-        asked: Asked,
+        context: RequestContext,
         request: v1::SteerRolloutRequest,
-        steer: Steer,
+        steer: RolloutControl,
     ) -> Result<v1::UpdateServiceResponse, Status> {
         let read = Version(request.version);
         let version = match self
-            .rest_on(asked.first(), |state| current(state, &request.id, read))
+            .rest_on(context.first(), |state| current(state, &request.id, read))
             .await?
         {
             Repetition::Done(version) => version,
             Repetition::New(service) => {
                 steering::check(&service, steer)?;
                 let Service { id, version, .. } = service;
-                self.propose(asked.first(), Command::SteerRollout { id, version, steer })
-                    .await?
+                self.propose(
+                    context.first(),
+                    Command::SteerRollout { id, version, steer },
+                )
+                .await?
             }
         };
         Ok(updated(version, Vec::new()))
@@ -231,16 +309,16 @@ impl Control {
 
     pub(super) async fn remove(
         &self,
-        asked: Asked,
+        context: RequestContext,
         wanted: &str,
     ) -> Result<v1::RemoveServiceResponse, Status> {
         self.up_to_date().await?;
-        match self.look(asked.first(), |state| {
+        match self.inspect(context.first(), |state| {
             lookup::service(state, wanted).map(|service| service.id)
         })? {
             Repetition::Done(_) => {}
             Repetition::New(id) => {
-                self.propose(asked.first(), Command::RemoveService { id })
+                self.propose(context.first(), Command::RemoveService { id })
                     .await?;
             }
         }
@@ -259,11 +337,12 @@ fn updated(version: Version, warnings: Vec<String>) -> v1::UpdateServiceResponse
 /// that version.
 fn current(state: &State, wanted: &str, read: Version) -> Result<Service, Status> {
     let current = lookup::service(state, wanted)?;
-    match current.version == read {
-        true => Ok(current.clone()),
-        false => Err(status::rejected(&Rejection::ServiceChanged {
+    if current.version == read {
+        Ok(current.clone())
+    } else {
+        Err(status::rejected(&Rejection::ServiceChanged {
             read,
             now: current.version,
-        })),
+        }))
     }
 }

@@ -1,18 +1,18 @@
-//! Refuses to pause, resume or promote a rollout in a state that does not allow it, before anything
+//! Rejects a rollout's pause, resumption or promotion in a state that does not allow it, before anything
 //! is proposed. The message names the next step for each case. `apply` has one rejection for
-//! several of these cases. Its answers are part of the state, because repeated requests get them
+//! several of these cases. Its responses are part of the state, because repeated requests get them
 //! again. They therefore stay as the first release gives them (`docs/adr/0007-log-formats.md`).
 
-use muster_core::{command::Steer, rejection::Rejection};
+use muster_core::{command::RolloutControl, rejection::Rejection};
 use muster_types::{
-    rollout::{Hold, RolloutState, Trust},
+    rollout::{PauseReason, RolloutConfidence, RolloutState},
     service::Service,
 };
 use tonic::Status;
 
-use crate::api::status;
+use crate::status;
 
-pub(super) fn check(service: &Service, steer: Steer) -> Result<(), Status> {
+pub(super) fn check(service: &Service, steer: RolloutControl) -> Result<(), Status> {
     let Some(rollout) = service
         .rollout
         .as_deref()
@@ -21,24 +21,25 @@ pub(super) fn check(service: &Service, steer: Steer) -> Result<(), Status> {
         return Ok(());
     };
     let name = &service.spec.name;
-    let has_canaries = service.spec.update.canary > 0 && rollout.trust < Trust::Promoted;
+    let has_canaries =
+        service.spec.update.canary > 0 && rollout.trust < RolloutConfidence::Promoted;
     match (steer, rollout.hold) {
-        (Steer::Pause, Some(Hold::Canary)) => Err(status::rejected(&Rejection::WaitsForPromotion(
-            name.clone(),
-        ))),
-        (Steer::Promote, Some(Hold::ByHand)) if has_canaries => {
+        (RolloutControl::Pause, Some(PauseReason::Canary)) => Err(status::rejected(
+            &Rejection::WaitsForPromotion(name.clone()),
+        )),
+        (RolloutControl::Promote, Some(PauseReason::ByHand)) if has_canaries => {
             Err(Status::failed_precondition(format!(
                 "the update of service {name} was paused before its canaries have shown that they work; go on with `muster \
              service resume {name}`, and promote it once they have"
             )))
         }
-        (Steer::Promote, Some(Hold::Failure) | None) if has_canaries => {
+        (RolloutControl::Promote, Some(PauseReason::Failure) | None) if has_canaries => {
             Err(Status::failed_precondition(format!(
                 "the update of service {name} is paused because canaries of it failed or did not become ready; mend it with \
              `muster service update {name}`, or go back with `muster service rollback {name}`"
             )))
         }
-        (Steer::Pause | Steer::Resume | Steer::Promote, _) => Ok(()),
+        (RolloutControl::Pause | RolloutControl::Resume | RolloutControl::Promote, _) => Ok(()),
     }
 }
 
@@ -57,10 +58,11 @@ mod tests {
 
     use super::*;
 
-    fn paused(hold: Option<Hold>, trust: Trust, canary: u32) -> Service {
+    fn paused(hold: Option<PauseReason>, trust: RolloutConfidence, canary: u32) -> Service {
         let mut spec = ServiceSpec::new("web", "app:1");
         spec.update.canary = canary;
         let rollout = Rollout {
+            analysis: None,
             state: RolloutState::Paused,
             target: TemplateVersion(1),
             started_at: Timestamp::EPOCH,
@@ -91,42 +93,42 @@ mod tests {
         }
     }
 
-    fn says(service: &Service, steer: Steer, expected: Expect) {
-        let told = check(service, steer).map_err(|status| status.message().to_owned());
-        expected.assert_eq(&told.err().unwrap_or_default());
+    fn says(service: &Service, steer: RolloutControl, expected: Expect) {
+        let result = check(service, steer).map_err(|status| status.message().to_owned());
+        expected.assert_eq(&result.err().unwrap_or_default());
     }
 
     #[test]
-    fn a_refusal_names_the_step_that_continues_the_update() {
-        let held = paused(Some(Hold::Canary), Trust::Proven, 1);
+    fn a_rejection_names_the_step_that_continues_the_update() {
+        let held = paused(Some(PauseReason::Canary), RolloutConfidence::Proven, 1);
         says(
             &held,
-            Steer::Pause,
+            RolloutControl::Pause,
             expect![
                 "the update of service web waits for the promotion of its canaries; go on with `muster service promote web`, or back with `muster service rollback web`"
             ],
         );
-        says(&held, Steer::Promote, expect![""]);
-        let by_hand = paused(Some(Hold::ByHand), Trust::Unproven, 1);
-        says(&by_hand, Steer::Pause, expect![""]);
+        says(&held, RolloutControl::Promote, expect![""]);
+        let by_hand = paused(Some(PauseReason::ByHand), RolloutConfidence::Unproven, 1);
+        says(&by_hand, RolloutControl::Pause, expect![""]);
         says(
             &by_hand,
-            Steer::Promote,
+            RolloutControl::Promote,
             expect![[
                 r#"the update of service web was paused before its canaries have shown that they work; go on with `muster service resume web`, and promote it once they have"#
             ]],
         );
-        let failed = paused(Some(Hold::Failure), Trust::Unproven, 1);
+        let failed = paused(Some(PauseReason::Failure), RolloutConfidence::Unproven, 1);
         says(
             &failed,
-            Steer::Promote,
+            RolloutControl::Promote,
             expect![[
                 r#"the update of service web is paused because canaries of it failed or did not become ready; mend it with `muster service update web`, or go back with `muster service rollback web`"#
             ]],
         );
-        let without = paused(Some(Hold::ByHand), Trust::Unproven, 0);
-        says(&without, Steer::Promote, expect![""]);
-        let promoted = paused(Some(Hold::ByHand), Trust::Promoted, 1);
-        says(&promoted, Steer::Promote, expect![""]);
+        let without = paused(Some(PauseReason::ByHand), RolloutConfidence::Unproven, 0);
+        says(&without, RolloutControl::Promote, expect![""]);
+        let promoted = paused(Some(PauseReason::ByHand), RolloutConfidence::Promoted, 1);
+        says(&promoted, RolloutControl::Promote, expect![""]);
     }
 }

@@ -11,11 +11,8 @@ use muster_proto::{join_token::JoinToken, v1};
 use muster_types::{node::Role, time::Timestamp, trust::Token};
 use tonic::Status;
 
-use super::{Control, request::Asked};
-use crate::{
-    api::{control::request::Repetition, names::Names, status},
-    ca::bootstrap,
-};
+use super::{Control, request::RequestContext};
+use crate::{api::control::request::Repetition, ca::bootstrap, names::NodeNames, status};
 
 const TTL_MIN: Duration = Duration::from_secs(1);
 /// Maximum lifetime of a token: a year. Use the standing token for longer periods.
@@ -23,13 +20,13 @@ const TTL_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Kind of token that is requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum TokenKind {
     /// The existing standing token, or a first one.
     Standing,
     /// A new standing token that replaces all tokens of the role.
     Rotated,
-    /// An additional token that ends by itself.
-    Passing {
+    /// An additional token that expires.
+    Temporary {
         ttl: Option<Duration>,
         uses: Option<u32>,
     },
@@ -38,13 +35,13 @@ enum Kind {
 impl Control {
     pub(super) async fn join_token(
         &self,
-        asked: Asked,
+        context: RequestContext,
         request: v1::GetJoinTokenRequest,
     ) -> Result<v1::GetJoinTokenResponse, Status> {
         let role = match v1::Role::try_from(request.role).unwrap_or(v1::Role::Unspecified) {
             v1::Role::Unspecified => {
                 return Err(Status::invalid_argument(
-                    "no role was named; ask for a token of a worker or of a manager",
+                    "no role was named; request a token of a worker or of a manager",
                 ));
             }
             v1::Role::Worker => Role::Worker,
@@ -53,23 +50,23 @@ impl Control {
         let kind = kind(&request)?;
         self.up_to_date().await?;
         if let Repetition::New(held) =
-            self.look(asked.first(), |state| Ok(standing(state, role)))?
-            && (kind != Kind::Standing || held.is_none())
+            self.inspect(context.first(), |state| Ok(standing(state, role)))?
+            && (kind != TokenKind::Standing || held.is_none())
         {
-            let token = self.make(asked, role, kind);
-            let others = if kind == Kind::Rotated {
+            let token = self.make(context, role, kind);
+            let others = if kind == TokenKind::Rotated {
                 OtherTokens::Voided
             } else {
                 OtherTokens::Kept
             };
-            self.propose(asked.first(), Command::CreateToken { token, others })
+            self.propose(context.first(), Command::CreateToken { token, others })
                 .await?;
         }
         self.handle.replica.read(|state| {
             // Another request may have voided the token in the meantime.
             let token = state
                 .tokens()
-                .get(&asked.token())
+                .get(&context.token())
                 .cloned()
                 .or_else(|| standing(state, role));
             let token = token.ok_or_else(|| status::rejected(&Rejection::TokenUnknown))?;
@@ -77,15 +74,15 @@ impl Control {
         })
     }
 
-    fn make(&self, asked: Asked, role: Role, kind: Kind) -> Token {
+    fn make(&self, context: RequestContext, role: Role, kind: TokenKind) -> Token {
         let (key, now) = (
             &self.handle.config.cluster_key,
             self.handle.platform.clock.now(),
         );
-        let standing = bootstrap::standing_token(key, asked.token(), role, now);
+        let standing = bootstrap::standing_token(key, context.token(), role, now);
         match kind {
-            Kind::Standing | Kind::Rotated => standing,
-            Kind::Passing { ttl, uses } => Token {
+            TokenKind::Standing | TokenKind::Rotated => standing,
+            TokenKind::Temporary { ttl, uses } => Token {
                 expires_at: ttl.map(|ttl| now + ttl),
                 uses_left: uses,
                 ..standing
@@ -115,12 +112,12 @@ impl Control {
 
     pub(super) async fn rotate(
         &self,
-        asked: Asked,
+        context: RequestContext,
         request: v1::RotateCaRequest,
     ) -> Result<v1::RotateCaResponse, Status> {
         self.up_to_date().await?;
         if request.begin
-            && let Repetition::New((cluster, present)) = self.look(asked.first(), |state| {
+            && let Repetition::New((cluster, present)) = self.inspect(context.first(), |state| {
                 let cluster = state.cluster().zip(state.authority());
                 cluster
                     .map(|(cluster, present)| (cluster.id, present.clone()))
@@ -131,33 +128,33 @@ impl Control {
             let authority =
                 bootstrap::succeed(&present, &self.handle.config.cluster_key, cluster, now);
             let authority = authority.map_err(|error| status::unsigned(&error))?;
-            self.propose(asked.first(), Command::RotateRoot { authority })
+            self.propose(context.first(), Command::RotateRoot { authority })
                 .await?;
         }
         self.handle.replica.read(progress)
     }
 }
 
-fn kind(request: &v1::GetJoinTokenRequest) -> Result<Kind, Status> {
+fn kind(request: &v1::GetJoinTokenRequest) -> Result<TokenKind, Status> {
     let ttl = request.ttl_ms.map(Duration::from_millis);
     match (request.rotate, ttl, request.uses) {
-        (false, None, None) => Ok(Kind::Standing),
-        (true, None, None) => Ok(Kind::Rotated),
+        (false, None, None) => Ok(TokenKind::Standing),
+        (true, None, None) => Ok(TokenKind::Rotated),
         (true, ..) => Err(Status::invalid_argument(
             "--rotate makes a new standing token, which does not expire; leave out --ttl and --uses, or --rotate",
         )),
         (false, Some(ttl), _) if !(TTL_MIN..=TTL_MAX).contains(&ttl) => {
             Err(Status::invalid_argument(
-                "a token lasts between a second and a year; ask for a time between them",
+                "a token lasts between a second and a year; request a time between them",
             ))
         }
         (false, _, Some(uses)) if !(1..=Token::USES_MAX).contains(&uses) => {
             Err(Status::invalid_argument(format!(
-                "a token is good for 1 to {} joins; ask for a number between them, or for the standing token",
+                "a token is good for 1 to {} joins; request a number between them, or the standing token",
                 Token::USES_MAX
             )))
         }
-        (false, ttl, uses) => Ok(Kind::Passing { ttl, uses }),
+        (false, ttl, uses) => Ok(TokenKind::Temporary { ttl, uses }),
     }
 }
 
@@ -181,7 +178,7 @@ fn progress(state: &State) -> Result<v1::RotateCaResponse, Status> {
     let behind = state
         .nodes()
         .filter(|node| !node.has_shown(authority.root.digest));
-    let (rotating, names) = (authority.previous.is_some(), Names::new(state));
+    let (rotating, names) = (authority.previous.is_some(), NodeNames::new(state));
     Ok(v1::RotateCaResponse {
         rotating,
         root_digest: authority.root.digest.to_string(),

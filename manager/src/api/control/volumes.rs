@@ -2,8 +2,10 @@
 
 mod admission;
 mod listing;
+mod operations;
 mod removal;
 mod replacement;
+mod stores;
 
 use muster_core::command::VOLUMES;
 use std::time::Duration;
@@ -11,6 +13,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use muster_core::{
     command::{Command, VolumeCommand},
+    operations::OperationError,
     state::State,
     volumes,
 };
@@ -20,7 +23,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::{Control, RpcResult, lookup, request::Repetition};
-use crate::{api::status, platform};
+use crate::{platform, status};
 
 /// Maximum wait for the nodes in a request that changes something. Their last reports count after it.
 const SURVEY_WAIT: Duration = Duration::from_secs(5);
@@ -39,7 +42,7 @@ impl Volumes for Control {
     ) -> RpcResult<v1::ListClusterVolumesResponse> {
         let v1::ListClusterVolumesRequest { names, with_sizes } = request.into_inner();
         self.up_to_date().await?;
-        // The plan of a stack asks like this. It must not end the way back to the previous version.
+        // The plan of a stack makes this request. It must not prevent a rollback to the previous version.
         let is_plan = !names.is_empty() && !with_sizes;
         if is_plan
             && self
@@ -82,11 +85,11 @@ impl Volumes for Control {
         &self,
         request: Request<v1::CreateClusterVolumeRequest>,
     ) -> RpcResult<v1::CreateClusterVolumeResponse> {
-        let asked = self.asked(&request)?;
+        let context = self.context(&request)?;
         let v1::CreateClusterVolumeRequest { name, labels, node } = request.into_inner();
         validate::named_volume(&name, &labels).map_err(|error| status::malformed(&error))?;
         self.refresh(&name).await?;
-        let look = |state: &State| {
+        let inspect = |state: &State| {
             if state.volumes().get(&name).is_none()
                 && let Some((holder, _)) = state.volumes().copies(&name).next()
             {
@@ -97,14 +100,14 @@ impl Volumes for Control {
             }
             chosen_node(state, &node)
         };
-        if let Repetition::New(node) = self.look(asked.first(), look)? {
+        if let Repetition::New(node) = self.inspect(context.first(), inspect)? {
             let create = VolumeCommand::Create {
-                id: asked.volume(),
+                id: context.volume(),
                 name,
                 labels,
                 node,
             };
-            self.propose(asked.first(), Command::Volumes(create))
+            self.propose(context.first(), Command::Volumes(create))
                 .await?;
         }
         Ok(Response::new(v1::CreateClusterVolumeResponse {}))
@@ -114,8 +117,8 @@ impl Volumes for Control {
         &self,
         request: Request<v1::DeleteVolumeRequest>,
     ) -> RpcResult<v1::DeleteVolumeResponse> {
-        let asked = self.asked(&request)?;
-        let warnings = self.remove_volume(asked, request.into_inner()).await?;
+        let context = self.context(&request)?;
+        let warnings = self.remove_volume(context, request.into_inner()).await?;
         Ok(Response::new(v1::DeleteVolumeResponse { warnings }))
     }
 
@@ -123,8 +126,92 @@ impl Volumes for Control {
         &self,
         request: Request<v1::ReplaceVolumeRequest>,
     ) -> RpcResult<v1::ReplaceVolumeResponse> {
-        let asked = self.asked(&request)?;
-        self.replace(asked, request.into_inner())
+        let context = self.context(&request)?;
+        self.replace(context, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn move_volume(
+        &self,
+        request: Request<v1::MoveVolumeRequest>,
+    ) -> RpcResult<v1::VolumeOperation> {
+        self.up_to_date().await?;
+        self.begin_move(self.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn back_up_volume(
+        &self,
+        request: Request<v1::BackUpVolumeRequest>,
+    ) -> RpcResult<v1::VolumeOperation> {
+        self.up_to_date().await?;
+        self.begin_backup(self.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn restore_volume(
+        &self,
+        request: Request<v1::RestoreVolumeRequest>,
+    ) -> RpcResult<v1::VolumeOperation> {
+        self.up_to_date().await?;
+        self.begin_restore(self.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn get_volume_operation(
+        &self,
+        request: Request<v1::GetVolumeOperationRequest>,
+    ) -> RpcResult<v1::VolumeOperation> {
+        self.up_to_date().await?;
+        self.find_operation(request.into_inner()).map(Response::new)
+    }
+
+    async fn cancel_volume_operation(
+        &self,
+        request: Request<v1::CancelVolumeOperationRequest>,
+    ) -> RpcResult<v1::VolumeOperation> {
+        self.up_to_date().await?;
+        self.cancel_operation(self.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn list_backups(
+        &self,
+        request: Request<v1::ListBackupsRequest>,
+    ) -> RpcResult<v1::ListBackupsResponse> {
+        self.up_to_date().await?;
+        self.backups(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn put_backup_store(
+        &self,
+        request: Request<v1::PutBackupStoreRequest>,
+    ) -> RpcResult<v1::PutBackupStoreResponse> {
+        self.up_to_date().await?;
+        self.put_store(self.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn list_backup_stores(
+        &self,
+        _: Request<v1::ListBackupStoresRequest>,
+    ) -> RpcResult<v1::ListBackupStoresResponse> {
+        self.up_to_date().await?;
+        Ok(Response::new(self.stores()))
+    }
+
+    async fn delete_backup_store(
+        &self,
+        request: Request<v1::DeleteBackupStoreRequest>,
+    ) -> RpcResult<v1::DeleteBackupStoreResponse> {
+        self.up_to_date().await?;
+        self.remove_store(self.context(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -132,7 +219,7 @@ impl Volumes for Control {
 
 impl Control {
     /// Begins to pin volumes. Fails while a manager is too old for that.
-    async fn begin_volumes(&self) -> Result<(), Status> {
+    pub(super) async fn begin_volumes(&self) -> Result<(), Status> {
         let replica = &self.handle.replica;
         if !replica.read(State::uses_volumes) {
             let begun = replica
@@ -203,6 +290,20 @@ fn check_exists(state: &State, name: &str) -> Result<(), Status> {
     )))
 }
 
+/// Rejects a change of a volume that is being moved, backed up or restored.
+fn check_idle(state: &State, name: &str) -> Result<(), Status> {
+    state.operations().of_volume(name).map_or(Ok(()), |row| {
+        Err(rejected(OperationError::Busy {
+            name: name.to_owned(),
+            operation: row.spec.noun().to_owned(),
+        }))
+    })
+}
+
+fn rejected(error: OperationError) -> Status {
+    status::rejected(&error.into())
+}
+
 fn check_local(state: &State, name: &str) -> Result<(), Status> {
     match state
         .volumes()
@@ -230,11 +331,11 @@ pub fn stranded_volumes(state: &State, node: NodeId) -> Option<String> {
     }
 }
 
-/// Refuses the departure of a node that has the data of pinned volumes.
+/// Rejects the departure of a node that has the data of pinned volumes.
 pub(crate) fn check_departure(state: &State, node: NodeId) -> Result<(), Status> {
     stranded_volumes(state, node).map_or(Ok(()), |volumes| {
         Err(Status::failed_precondition(format!(
-            "the cluster would lose {volumes} with node {}; save the data with `muster volume export`, or give it up with --force",
+            "the cluster would lose {volumes} with node {}; move the data with `muster volume move` or a drain, or give it up with --force",
             volumes::node_name(state, node)
         )))
     })

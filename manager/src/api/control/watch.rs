@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::stream;
 use muster_core::{
-    apply::Touched,
+    apply::TouchedObjects,
     plan::rebalance::MOVES_MAX,
     progress::{DrainJudge, MovesJudge, ServiceJudge, ServiceView},
     state::State,
@@ -29,104 +29,100 @@ use super::{
     lookup,
 };
 use crate::{
-    api::{status, streams::stopping},
-    changes::debounce::Debounce,
-    dispatcher::sessions::ClosedPorts,
-    leader::leases::Leases,
-    manager::Handle,
-    replica::Replica,
+    changes::debounce::Debouncer, dispatcher::sessions::ClosedPorts, handle::Handle,
+    leases::Leases, replica::Replica, status, streams::stopping,
 };
 
-/// Minimum interval between answers. The reader is a person, or a script that waits for an end.
+/// Minimum interval between responses. The reader is a person, or a script that waits for completion.
 const INTERVAL: Duration = Duration::from_millis(50);
-/// Interval between two looks without news, because some judgements depend on time.
+/// Interval between two checks without changes, because some judgements depend on time.
 const TICK: Duration = Duration::from_millis(500);
 
-/// Reason for a look at the state.
+/// Reason for a check of the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cause {
+pub(super) enum CheckCause {
     News,
     Time,
 }
 
-/// The result of a look. `None` means that there is nothing new to say.
-type Look<A> = Box<dyn FnMut(&State, &ClosedPorts, &Down, Cause) -> Option<A> + Send>;
+/// The result of a check. `None` means that there is nothing new to say.
+type WatchCheck<A> = Box<dyn FnMut(&State, &ClosedPorts, &Down, CheckCause) -> Option<A> + Send>;
 
-struct Watch<A> {
+pub(super) struct Watch<A> {
     replica: Replica,
-    news: Debounce,
+    news: Debouncer,
     down: watch::Receiver<Arc<Down>>,
     closed_ports: watch::Receiver<ClosedPorts>,
     ticks: Interval,
     stop: CancellationToken,
-    look: Look<A>,
+    check: WatchCheck<A>,
     is_last: fn(&A) -> bool,
     sent: Option<A>,
-    ended: bool,
+    finished: bool,
     _place: OwnedSemaphorePermit,
 }
 
 impl<A: Clone + PartialEq + Send + 'static> Watch<A> {
-    /// Advances as the caller reads: a slow caller gets fewer and newer answers.
-    fn stream(
+    /// Advances as the caller reads: a slow caller gets fewer and newer responses.
+    pub(super) fn stream(
         handle: &Handle,
         place: OwnedSemaphorePermit,
-        concerns: impl Fn(&Touched) -> bool + Send + Sync + 'static,
+        concerns: impl Fn(&TouchedObjects) -> bool + Send + Sync + 'static,
         is_last: fn(&A) -> bool,
-        look: Look<A>,
+        check: WatchCheck<A>,
     ) -> Streamed<A> {
         let replica = handle.replica.clone();
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let watch = Self {
-            news: Debounce::new(replica.watch(), INTERVAL, concerns),
+            news: Debouncer::new(replica.watch(), INTERVAL, concerns),
             replica,
             down: handle.leases.down(),
             closed_ports: handle.sessions.closed_ports(),
             ticks,
             stop: handle.streams.stop().clone(),
-            look,
+            check,
             is_last,
             sent: None,
-            ended: false,
+            finished: false,
             _place: place,
         };
         Box::pin(stream::unfold(watch, |mut watch| async move {
-            watch.next().await.map(|answer| (answer, watch))
+            watch.next().await.map(|response| (response, watch))
         }))
     }
 
     async fn next(&mut self) -> Option<Result<A, Status>> {
-        while !self.ended {
+        while !self.finished {
             let cause = tokio::select! {
                 () = self.stop.cancelled() => {
-                    self.ended = true;
+                    self.finished = true;
                     return Some(Err(stopping()));
                 }
                 Ok(()) = self.closed_ports.changed() => {
                     self.news.wake();
                     continue;
                 }
-                () = self.news.changed() => Cause::News,
+                () = self.news.changed() => CheckCause::News,
                 // The state does not change when a task's node goes down or comes back.
-                Ok(()) = self.down.changed() => Cause::News,
-                _ = self.ticks.tick(), if self.sent.is_some() => Cause::Time,
+                Ok(()) = self.down.changed() => CheckCause::News,
+                _ = self.ticks.tick(), if self.sent.is_some() => CheckCause::Time,
             };
             let closed = self.closed_ports.borrow().clone();
             let down = self.down.borrow().clone();
-            let look = &mut self.look;
+            let check = &mut self.check;
             let Some(now) = self
                 .replica
-                .read(|state| look(state, &closed, &down, cause))
+                .read(|state| check(state, &closed, &down, cause))
             else {
                 continue;
             };
             // A manager that has lost its leadership knows no node as down any more.
             if self.replica.leading().is_none() {
-                self.ended = true;
+                self.finished = true;
                 return Some(Err(stopping()));
             }
-            self.ended = (self.is_last)(&now);
+            self.finished = (self.is_last)(&now);
             if self.sent.as_ref() != Some(&now) {
                 self.sent = Some(now.clone());
                 return Some(Ok(now));
@@ -162,7 +158,7 @@ impl Control {
             v1::NodeGoal::Worker => NodeGoal::Role(Role::Worker),
             v1::NodeGoal::Unspecified => {
                 return Err(Status::invalid_argument(
-                    "the request names no goal that this version knows; ask for drained, manager or worker",
+                    "the request names no goal that this version knows; request drained, manager or worker",
                 ));
             }
         };
@@ -195,8 +191,8 @@ impl Control {
     }
 }
 
-/// Streams a service and its tasks, and the progress of a change if one is named. The stream ends
-/// after an answer that has neither service nor tasks.
+/// Streams a service and its tasks, and the progress of a change if one is named. The stream closes
+/// after a response that has neither service nor tasks.
 fn service(
     handle: &Handle,
     id: ServiceId,
@@ -206,24 +202,26 @@ fn service(
     let began = Instant::now();
     let mut judge = change.map(ServiceJudge::new);
     let leases = handle.leases.clone();
-    let mut told = None;
+    let mut reported = None;
     Watch::stream(
         handle,
         place,
         move |touched| touched.services.contains(&id),
-        |answer: &v1::WatchServiceResponse| answer.service.is_none() && answer.tasks.is_empty(),
+        |response: &v1::WatchServiceResponse| {
+            response.service.is_none() && response.tasks.is_empty()
+        },
         Box::new(move |state, closed, down, cause| {
             let progress = judge
                 .as_mut()
                 .map(|judge| progress(judge, state, closed, down, id, began.elapsed()));
             let progress = progress.map(|progress| confirmed(progress, state, &leases, id));
-            if cause == Cause::Time && progress == told {
+            if cause == CheckCause::Time && progress == reported {
                 return None;
             }
-            told.clone_from(&progress);
+            reported.clone_from(&progress);
             Some(v1::WatchServiceResponse {
                 progress: progress.as_ref().map(Into::into),
-                ..look(state, closed, down, id)
+                ..check(state, closed, down, id)
             })
         }),
     )
@@ -252,7 +250,7 @@ fn progress(
     judge.progress(&view, elapsed)
 }
 
-/// Withholds a success while some task is on a node that this leader has not heard from yet. The
+/// Withholds a success while some task is on a node that this leader has not seen yet. The
 /// node may have been lost together with the last leader.
 fn confirmed(
     progress: ServiceProgress,
@@ -260,19 +258,19 @@ fn confirmed(
     leases: &Leases,
     id: ServiceId,
 ) -> ServiceProgress {
-    let is_unheard = |task: &Task| {
+    let is_unseen = |task: &Task| {
         let state = task.node_id.map(|node| leases.state(node));
         task.is_active() && state == Some(NodeState::Unknown)
     };
     let is_open = progress.outcome.is_some_and(ServiceOutcome::is_success)
-        && state.tasks_of_service(id).any(is_unheard);
+        && state.tasks_of_service(id).any(is_unseen);
     ServiceProgress {
         outcome: progress.outcome.filter(|_| !is_open),
         ..progress
     }
 }
 
-fn look(
+fn check(
     state: &State,
     closed: &ClosedPorts,
     down: &Down,
@@ -299,7 +297,7 @@ enum NodeGoal {
     Role(Role),
 }
 
-/// Streams the progress of a node towards its goal. The stream ends if the node is removed.
+/// Streams the progress of a node towards its goal. The stream closes if the node is removed.
 fn node(
     handle: &Handle,
     id: NodeId,
@@ -313,7 +311,7 @@ fn node(
         place,
         // A task that leaves the node and its replacement belong to any service.
         |_| true,
-        |answer: &v1::WatchNodeResponse| answer.node.is_none(),
+        |response: &v1::WatchNodeResponse| response.node.is_none(),
         Box::new(move |state, _, down, _| {
             let Some(node) = state.node(id) else {
                 return Some(v1::WatchNodeResponse::default());
@@ -339,10 +337,12 @@ fn role_progress(node: &Node, shown: &v1::Node, role: Role) -> ProgressState {
         (Role::Manager, None) | (Role::Worker, Some(_)) => false,
         (Role::Worker, None) => true,
     };
-    match node.spec.role == role {
-        true if has_role => ProgressState::Converged,
-        true => ProgressState::Underway,
-        false => ProgressState::Stuck,
+    if node.spec.role != role {
+        ProgressState::Stuck
+    } else if has_role {
+        ProgressState::Converged
+    } else {
+        ProgressState::Underway
     }
 }
 

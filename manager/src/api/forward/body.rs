@@ -1,5 +1,5 @@
-//! Answers that notice the loss of their leader. An answer that breaks off, or whose leader no
-//! longer leads, ends with a status that says so, instead of a broken connection without a message.
+//! Responses that notice the loss of their leader. A response that breaks off, or whose leader no
+//! longer leads, fails with a status that says so, instead of a broken connection without a message.
 
 use std::{
     future::Future,
@@ -19,19 +19,19 @@ use crate::raft::leadership::Leadership;
 pub(super) struct ForwardedBody {
     first: Option<Frame<Bytes>>,
     rest: Option<Body>,
-    /// Completes when the answer can no longer be expected to go on.
+    /// Completes when the response can no longer be expected to go on.
     lost: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
 impl ForwardedBody {
-    /// Wraps the answer of a service of this manager, which leads in `term`.
+    /// Wraps the response of a service of this manager, which leads in `term`.
     pub(super) fn of_mine(
         response: http::Response<Body>,
         mut leadership: watch::Receiver<Leadership>,
         term: Option<Term>,
     ) -> http::Response<Body> {
         let lost = async move {
-            // The end of the channel also ends the answer.
+            // Closing the channel also closes the response.
             let _ = leadership.wait_for(|now| now.leading() != term).await;
         };
         response.map(|body| {
@@ -43,7 +43,7 @@ impl ForwardedBody {
         })
     }
 
-    /// Wraps the answer of the leader. Returns with the first frame. A break before that is a
+    /// Wraps the response of the leader. Returns with the first frame. A break before that is a
     /// reason to repeat the call.
     pub(super) async fn of_another(
         response: http::Response<Body>,
@@ -54,12 +54,12 @@ impl ForwardedBody {
             Some(Ok(frame)) => Some(frame),
             Some(Err(_)) => return Err(broken()),
         };
-        let answer = Self {
+        let reply = Self {
             first,
             rest: Some(body),
             lost: Box::pin(std::future::pending()),
         };
-        Ok(http::Response::from_parts(parts, Body::new(answer)))
+        Ok(http::Response::from_parts(parts, Body::new(reply)))
     }
 
     fn end(&mut self) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
@@ -71,7 +71,7 @@ impl ForwardedBody {
 }
 
 fn broken() -> Status {
-    Status::unavailable("the leader has changed, and the answer broke off; repeat the command")
+    Status::unavailable("the leader has changed, and the response broke off; repeat the command")
 }
 
 impl http_body::Body for ForwardedBody {
@@ -115,24 +115,24 @@ mod tests {
     /// are not followed.
     #[tokio::test]
     async fn an_answer_whose_leader_is_lost_ends_with_what_happened_and_what_to_do() {
-        let (_tell, leadership) = watch::channel(Leadership::Nobody);
+        let (_tx, leadership) = watch::channel(Leadership::Nobody);
         let unending = Body::new(http_body_util::StreamBody::new(
             futures_util::stream::pending::<Result<Frame<Bytes>, Status>>(),
         ));
-        let answer =
+        let reply =
             ForwardedBody::of_mine(http::Response::new(unending), leadership, Some(Term(1)));
-        let end = answer
+        let end = reply
             .into_body()
             .frame()
             .await
-            .expect("an end")
+            .expect("completion")
             .expect("trailers")
             .into_trailers()
             .expect("trailers");
         let said = Status::from_header_map(&end).expect("a status");
         assert_eq!(
             said.message(),
-            "the leader has changed, and the answer broke off; repeat the command"
+            "the leader has changed, and the response broke off; repeat the command"
         );
     }
 }

@@ -13,7 +13,7 @@ use tonic::{Status, transport::server::TcpConnectInfo};
 
 use crate::{
     api::authorization::{Caller, decide},
-    ca::{PeerIdentity, Presented},
+    ca::{PeerIdentity, PresentedCertificate},
     replica::Replica,
 };
 
@@ -30,9 +30,9 @@ pub(super) enum Origin {
     Node(PeerIdentity),
 }
 
-/// Tells whether a caller may name another caller.
+/// Indicates whether a caller may name another caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Word {
+pub(super) enum OriginTrust {
     Believed,
     /// A manager by its certificate that this copy of the state does not list as a manager. The
     /// copy lags behind, or the node is no longer a manager. Until this is clear, the node must not
@@ -43,19 +43,19 @@ pub(super) enum Word {
 }
 
 /// Accepts every origin if the authorization table was not consulted, as in tests.
-pub(super) fn word(extensions: &Extensions) -> Word {
+pub(super) fn word(extensions: &Extensions) -> OriginTrust {
     match extensions.get::<Caller>() {
-        None | Some(Caller::Manager(_)) => Word::Believed,
+        None | Some(Caller::Manager(_)) => OriginTrust::Believed,
         Some(
             Caller::Demoted(node)
             | Caller::Unlisted {
                 node,
                 role: Role::Manager,
             },
-        ) => Word::Unlisted(*node),
+        ) => OriginTrust::Unlisted(*node),
         Some(
             Caller::Nobody
-            | Caller::Worthless(_)
+            | Caller::Invalid(_)
             | Caller::Expired(_)
             | Caller::Removed(_)
             | Caller::Unlisted {
@@ -63,7 +63,7 @@ pub(super) fn word(extensions: &Extensions) -> Word {
             }
             | Caller::Worker(_)
             | Caller::Local,
-        ) => Word::Ignored,
+        ) => OriginTrust::Ignored,
     }
 }
 
@@ -96,7 +96,7 @@ pub(super) fn adopt(parts: &mut Parts, replica: &Replica, now: Timestamp) -> Res
         }
         Origin::Node(identity) => {
             parts.extensions.insert(identity);
-            Caller::of(Presented::Certificate(identity), now, replica)
+            Caller::of(PresentedCertificate::Certificate(identity), now, replica)
         }
     };
     parts.extensions.insert(caller);
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_origin_reads_back_and_an_invalid_one_is_refused() {
+    fn an_origin_reads_back_and_an_invalid_one_is_rejected() {
         let cluster_id = ClusterId::from_bits(1);
         let node = PeerIdentity {
             cluster_id,
@@ -231,14 +231,14 @@ mod tests {
             word(&extensions)
         };
         let node = NodeId::from_bits(1);
-        assert_eq!(word_of(Caller::Manager(node)), Word::Believed);
-        assert_eq!(word_of(Caller::Demoted(node)), Word::Unlisted(node));
+        assert_eq!(word_of(Caller::Manager(node)), OriginTrust::Believed);
+        assert_eq!(word_of(Caller::Demoted(node)), OriginTrust::Unlisted(node));
         assert_eq!(
             word_of(Caller::Unlisted {
                 node,
                 role: Role::Manager
             }),
-            Word::Unlisted(node)
+            OriginTrust::Unlisted(node)
         );
         for caller in [
             Caller::Worker(node),
@@ -246,7 +246,7 @@ mod tests {
             Caller::Expired(node),
             Caller::Local,
         ] {
-            assert_eq!(word_of(caller), Word::Ignored);
+            assert_eq!(word_of(caller), OriginTrust::Ignored);
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Merges several logs into one, in order of time.
 //!
-//! A line is returned once every log has shown its next one, so that no earlier line can follow.
+//! A line is returned once every log has shown its next one, so no earlier line can follow.
 //! Lines of the same moment are sorted by slot and task, which makes the result the same each time.
 //! One chunk of each log is held in memory, not the whole log.
 //!
 //! The merge does not wait for a log that has caught up with the output of its container, or that
-//! has been silent for [`PATIENCE`], so one slow node does not hold up the others. This module does
+//! has been silent for [`SILENCE_TIMEOUT`], so one slow node does not hold up the others. This module does
 //! not know where the logs come from.
 
 use std::{
@@ -22,11 +22,11 @@ use muster_proto::v1;
 use muster_types::{id::TaskId, task::Slot};
 use tokio::time::{Instant, sleep_until};
 
-use super::Subject;
+use super::LogSubject;
 
 /// Maximum wait for the next line of a log while others have theirs. An engine may have to search a
 /// long log for it.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Lines that are read from a log at once.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ struct Log {
     batches: BoxStream<'static, Batch>,
 }
 
-/// Tells whether a log takes part in the order from its beginning.
+/// Indicates whether a log takes part in the order from its beginning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MergeMode {
     /// Other logs wait for its lines.
@@ -64,30 +64,30 @@ pub(super) enum MergeMode {
     Live,
 }
 
-/// Tells whether a notice reports that the merge no longer waits for a log.
+/// Indicates whether a notice reports that the merge no longer waits for a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Silence {
-    Told,
+pub(super) enum SilenceNotice {
+    Reported,
     /// A followed log is silent most of the time.
     Normal,
 }
 
 pub(super) struct Merge {
-    silence: Silence,
+    silence: SilenceNotice,
     notices: VecDeque<v1::LogLine>,
     /// Logs whose next batch is awaited.
     reading: FuturesUnordered<BoxFuture<'static, (Log, Option<Batch>)>>,
     /// Logs with lines, by the time of the next one.
     ready: BTreeMap<(String, Rank), Log>,
     /// Logs whose lines the others wait for.
-    in_order: BTreeMap<Rank, Subject>,
+    in_order: BTreeMap<Rank, LogSubject>,
     /// Logs in `in_order` that are being read.
     awaited: BTreeSet<Rank>,
     waits_since: Option<Instant>,
 }
 
 impl Merge {
-    pub(super) fn new(silence: Silence) -> Self {
+    pub(super) fn new(silence: SilenceNotice) -> Self {
         Self {
             silence,
             notices: VecDeque::new(),
@@ -103,6 +103,11 @@ impl Merge {
         self.notices.is_empty() && self.ready.is_empty() && self.reading.is_empty()
     }
 
+    /// Returns the number of logs that have not closed.
+    pub(super) fn open_logs(&self) -> usize {
+        self.ready.len() + self.reading.len()
+    }
+
     /// Queues a notice. Notices are returned before anything else.
     pub(super) fn notice(&mut self, line: v1::LogLine) {
         self.notices.push_back(line);
@@ -110,7 +115,7 @@ impl Merge {
 
     pub(super) fn add(
         &mut self,
-        subject: Subject,
+        subject: LogSubject,
         batches: BoxStream<'static, Batch>,
         place: MergeMode,
     ) {
@@ -125,7 +130,7 @@ impl Merge {
         });
     }
 
-    /// Returns the next line, or None once all logs have ended. Cancel-safe.
+    /// Returns the next line, or None once all logs have closed. Cancel-safe.
     pub(super) async fn next(&mut self) -> Option<v1::LogLine> {
         loop {
             while let Some(Some((log, batch))) = self.reading.next().now_or_never() {
@@ -142,14 +147,14 @@ impl Merge {
                     return line;
                 }
             }
-            let patience = *self.waits_since.get_or_insert_with(Instant::now) + PATIENCE;
+            let deadline = *self.waits_since.get_or_insert_with(Instant::now) + SILENCE_TIMEOUT;
             tokio::select! {
                 biased;
                 read = self.reading.next() => match read {
                     Some((log, batch)) => self.take(log, batch),
                     None => return None,
                 },
-                () = sleep_until(patience), if !self.awaited.is_empty() => self.wait_no_longer(),
+                () = sleep_until(deadline), if !self.awaited.is_empty() => self.wait_no_longer(),
             }
         }
     }
@@ -185,11 +190,11 @@ impl Merge {
     fn wait_no_longer(&mut self) {
         for rank in std::mem::take(&mut self.awaited) {
             if let Some(subject) = self.in_order.remove(&rank)
-                && self.silence == Silence::Told
+                && self.silence == SilenceNotice::Reported
             {
-                let seconds = PATIENCE.as_secs();
+                let seconds = SILENCE_TIMEOUT.as_secs();
                 let why = format!(
-                    "its node has not answered for {seconds} s; its later lines are out of order"
+                    "its node has not responded for {seconds} s; its later lines are out of order"
                 );
                 self.notices.push_back(subject.notice(&why));
             }
@@ -204,8 +209,8 @@ mod tests {
 
     use super::*;
 
-    fn subject(slot: u32) -> Subject {
-        Subject {
+    fn subject(slot: u32) -> LogSubject {
+        LogSubject {
             task: TaskId::from_bits(100 - u128::from(slot)),
             slot: Slot::Number(slot),
             name: format!("web.{slot}"),
@@ -237,11 +242,12 @@ mod tests {
         stream::iter(batches).boxed()
     }
 
-    /// Returns slot and time of a line, or the text of a notice.
+    /// Returns slot and time of a line, or the message of a notice.
     fn shown(line: v1::LogLine) -> String {
-        match line.notice {
-            true => String::from_utf8(line.text).expect("text"),
-            false => format!("{}{}", line.task_name, line.timestamp),
+        if line.notice {
+            String::from_utf8(line.text).expect("text")
+        } else {
+            format!("{}{}", line.task_name, line.timestamp)
         }
     }
 
@@ -263,7 +269,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lines_are_in_order_of_time_and_then_of_slots() {
-        let mut merge = Merge::new(Silence::Told);
+        let mut merge = Merge::new(SilenceNotice::Reported);
         merge.add(subject(10), log(10, &["ac", "", "f"]), MergeMode::InOrder);
         merge.add(
             subject(2),
@@ -279,12 +285,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_does_not_answer_is_named_and_holds_up_nobody_for_long() {
-        let mut merge = Merge::new(Silence::Told);
+    async fn an_unresponsive_node_is_named_and_delays_others_only_briefly() {
+        let mut merge = Merge::new(SilenceNotice::Reported);
         merge.add(subject(1), log(1, &["bd"]), MergeMode::InOrder);
         merge.add(subject(2), delayed(60, log(2, &["ac"])), MergeMode::InOrder);
         let began = Instant::now();
-        let late = "web.2: its node has not answered for 5 s; its later lines are out of order\n";
+        let late = "web.2: its node has not responded for 5 s; its later lines are out of order\n";
         for expected in [late, "1b", "1d"] {
             assert_eq!(merge.next().await.map(shown).as_deref(), Some(expected));
         }
@@ -294,7 +300,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_followed_log_is_waited_for_until_it_has_caught_up() {
-        let mut merge = Merge::new(Silence::Normal);
+        let mut merge = Merge::new(SilenceNotice::Normal);
         let silent = || stream::pending().boxed();
         let past = |mut batch: Batch| {
             batch.caught_up = true;

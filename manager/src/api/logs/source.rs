@@ -7,23 +7,23 @@ use muster_proto::{log_cursor::LogCursor, v1};
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Subject, merge::Batch};
+use super::{LogSubject, merge::Batch};
 use crate::{
     dispatcher::{
-        log_streams::{LogBatch, Open, Options, Request, parts_max},
+        log_streams::{LogBatch, OpenRequest, Options, Request, parts_max},
         sessions::Sessions,
     },
-    manager::Handle,
+    handle::Handle,
     replica::Replica,
 };
 
 /// Interval at which a followed log checks whether its node is back.
 const RETRY: Duration = Duration::from_millis(250);
 
-struct Source {
+struct LogSource {
     sessions: Sessions,
     replica: Replica,
-    subject: Subject,
+    subject: LogSubject,
     options: Options,
     credit: u32,
     /// Time at which the log was opened, in milliseconds since the Unix epoch.
@@ -39,7 +39,7 @@ enum State {
     Open(Reader),
     /// The node has no session.
     Waiting,
-    End,
+    Done,
 }
 
 /// The log's stream in one session.
@@ -57,11 +57,11 @@ struct Reader {
 /// is interrupted.
 pub(super) fn open(
     handle: &Handle,
-    subject: Subject,
+    subject: LogSubject,
     options: Options,
     credit: u32,
 ) -> impl Stream<Item = Batch> + use<> {
-    let source = Source {
+    let source = LogSource {
         sessions: handle.sessions.clone(),
         replica: handle.replica.clone(),
         subject,
@@ -77,7 +77,7 @@ pub(super) fn open(
     })
 }
 
-impl Source {
+impl LogSource {
     async fn next(&mut self) -> Option<Batch> {
         loop {
             match &mut self.state {
@@ -94,7 +94,7 @@ impl Source {
                     let Some(part) = reader.parts.recv().await else {
                         return Some(self.interrupt(
                             "the log broke off: its node lost the session",
-                            "ask for the logs again",
+                            "request the logs again",
                         ));
                     };
                     reader.acknowledge(self.credit).await;
@@ -102,21 +102,21 @@ impl Source {
                 }
                 State::Waiting => {
                     sleep(RETRY).await;
-                    // Ends the log once its container is removed.
+                    // Closes the log once its container is removed.
                     self.replica
                         .read(|state| super::subject(state.task(self.subject.task)?))?;
                     if let Some(reader) = self.request().await {
                         self.state = State::Open(reader);
                     }
                 }
-                State::End => return None,
+                State::Done => return None,
             }
         }
     }
 
-    /// Ends the log, or prepares a followed one to continue behind its last line.
+    /// Closes the log, or prepares a followed one to continue behind its last line.
     fn interrupt(&mut self, cause: &str, mut next: &'static str) -> Batch {
-        self.state = State::End;
+        self.state = State::Done;
         if self.options.follow {
             (self.state, next) = (State::Waiting, "the log continues when the node is back");
             let only_new = (self.options.tail == Some(0)).then_some(self.opened_at);
@@ -136,7 +136,7 @@ impl Source {
         let stream = self.sessions.log_stream_number();
         let (sink, parts) = mpsc::channel(parts_max(self.credit));
         let abandoned = CancellationToken::new();
-        let open = Open {
+        let open = OpenRequest {
             stream,
             task: self.subject.task,
             options: self.options,
@@ -168,7 +168,7 @@ impl Source {
         };
         self.is_caught_up |= part.caught_up;
         if let Some(end) = &part.end {
-            self.state = State::End;
+            self.state = State::Done;
             if let Err(why) = end {
                 batch
                     .lines

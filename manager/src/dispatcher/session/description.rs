@@ -6,13 +6,13 @@ use muster_proto::v1;
 use muster_types::{
     network::{Networking, Subnet},
     node::NodeDescription,
-    task::Settings,
+    task::SettingsLevel,
 };
 use prost::Message as _;
 use tonic::Status;
 
-use super::{Session, Settled};
-use crate::api::status;
+use super::{CommittedMessage, Session};
+use crate::status;
 
 /// Maximum size of a node's description, which goes into the log. A valid description is smaller.
 const DESCRIPTION_BYTES_MAX: usize = 64 << 10;
@@ -45,16 +45,16 @@ impl Session {
 
     /// Proposes a description that differs from the known one. A heartbeat that contains nothing
     /// new costs no log entry. Managers of older versions cannot read the parts about networks, files
-    /// and settings of tasks. Each is held back until somebody uses it, so that the cluster can go
+    /// and settings of tasks. Each is held back until somebody uses it so that the cluster can go
     /// back to such a version.
     fn propose_description(&mut self, mut description: NodeDescription) {
         let (networks, files, settings) = self.replica.read(|state| {
             let settings = if state.uses_compatibility() {
-                Settings::Compatibility
+                SettingsLevel::Compatibility
             } else if state.uses_applications() {
-                Settings::Applications
+                SettingsLevel::Applications
             } else {
-                Settings::First
+                SettingsLevel::First
             };
             (state.uses_networks(), state.uses_files(), settings)
         });
@@ -77,7 +77,10 @@ impl Session {
                     description: Box::new(description),
                     address,
                 };
-                replica.propose(command).await.map(Settled::Description)
+                replica
+                    .propose(command)
+                    .await
+                    .map(CommittedMessage::Description)
             }
             .boxed(),
         );

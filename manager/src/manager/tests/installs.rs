@@ -23,16 +23,20 @@ use crate::{
 
 /// The host's disk, on which one piece of work takes as long as the test wants.
 #[derive(Debug)]
-struct Held {
+struct BlockingDisk {
     /// Counts down to the piece of work that waits. With zero, none waits.
     after: AtomicU64,
     reached: Notify,
     release: Arc<Notify>,
 }
 
-impl Disk for Held {
-    fn look(&self, dir: &Path, missing: Missing) -> Result<Arc<dyn Store>, storage::OpenError> {
-        HostDisk.look(dir, missing)
+impl Disk for BlockingDisk {
+    fn inspect(
+        &self,
+        dir: &Path,
+        missing: IfMissing,
+    ) -> Result<Arc<dyn Store>, storage::OpenError> {
+        HostDisk.inspect(dir, missing)
     }
 
     fn open(&self, dir: &Path) -> Result<Arc<dyn Store>, storage::OpenError> {
@@ -61,14 +65,14 @@ impl Disk for Held {
 }
 
 /// The snapshot that the first manager of a cluster would send.
-struct Sent {
+struct SentSnapshot {
     vote: Vote,
     meta: SnapshotMeta,
     bytes: Vec<u8>,
     state: State,
 }
 
-async fn sent() -> Sent {
+async fn sent() -> SentSnapshot {
     let dir = TempDir::new().unwrap();
     let manager = Manager::open(config(dir.path()), host(), new_cluster())
         .await
@@ -78,7 +82,7 @@ async fn sent() -> Sent {
     manager.raft.trigger().snapshot().await.unwrap();
     let mut metrics = manager.raft.metrics();
     let last = metrics.borrow().last_applied;
-    timeout(PATIENCE, metrics.wait_for(|now| now.snapshot >= last))
+    timeout(TIMEOUT, metrics.wait_for(|now| now.snapshot >= last))
         .await
         .unwrap()
         .unwrap();
@@ -86,7 +90,7 @@ async fn sent() -> Sent {
     let (bytes, state) = (fs::read(&newest.path).unwrap(), replica.read(Clone::clone));
     let vote = metrics.borrow().vote;
     manager.close().await;
-    Sent {
+    SentSnapshot {
         vote,
         meta: newest.meta,
         bytes,
@@ -108,14 +112,14 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Returns false if the installation has no such step.
-async fn survives_a_break_at(step: u64, sent: &Sent) -> bool {
+async fn survives_a_break_at(step: u64, sent: &SentSnapshot) -> bool {
     let (dir, crashed) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let config = Config {
         raft_id: 2,
         node_id: NodeId::from_bits(3),
         ..config(dir.path())
     };
-    let disk = Arc::new(Held {
+    let disk = Arc::new(BlockingDisk {
         after: AtomicU64::new(0),
         reached: Notify::new(),
         release: Arc::default(),
@@ -124,12 +128,8 @@ async fn survives_a_break_at(step: u64, sent: &Sent) -> bool {
         disk: disk.clone(),
         ..host()
     };
-    let opened = storage::open(
-        &platform.disk,
-        &storage::folder(dir.path()),
-        Missing::Create,
-    )
-    .unwrap();
+    let opened =
+        storage::open(&platform.disk, &storage::dir(dir.path()), IfMissing::Create).unwrap();
     let mut log = opened.log.clone();
     let settings = raft::config("c".into(), SnapshotEvery::default());
     let manager = start(config.clone(), platform, settings, opened)
@@ -138,7 +138,7 @@ async fn survives_a_break_at(step: u64, sent: &Sent) -> bool {
     manager.settle(Start::Member).await.unwrap();
 
     let inbox = manager.handle().inbox().clone();
-    let Sent {
+    let SentSnapshot {
         vote,
         meta,
         bytes,
@@ -169,7 +169,7 @@ async fn survives_a_break_at(step: u64, sent: &Sent) -> bool {
     // for any reason.
     log.save_vote(vote).await.unwrap();
     copy(dir.path(), crashed.path());
-    drop(open_store(crashed.path(), Missing::Refuse));
+    drop(open_store(crashed.path(), IfMissing::Fail));
 
     installing.abort();
     assert!(installing.await.unwrap_err().is_cancelled());
@@ -181,7 +181,7 @@ async fn survives_a_break_at(step: u64, sent: &Sent) -> bool {
             applied.changed().await.unwrap();
         }
     };
-    timeout(PATIENCE, arrived).await.expect("the snapshot");
+    timeout(TIMEOUT, arrived).await.expect("the snapshot");
     manager.close().await;
     drop(log);
     let manager = Manager::open(config, host(), Start::Again).await.unwrap();
@@ -201,8 +201,8 @@ async fn a_snapshot_whose_sender_breaks_off_at_any_step_is_installed_and_the_sto
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_cannot_be_read_here_is_refused_and_stops_nothing() {
-    let Sent {
+async fn a_snapshot_that_cannot_be_read_here_is_rejected_and_stops_nothing() {
+    let SentSnapshot {
         vote,
         meta,
         mut bytes,
@@ -241,11 +241,11 @@ async fn a_snapshot_that_cannot_be_read_here_is_refused_and_stops_nothing() {
         .receive_snapshot(&wire::encode(&sealed).unwrap(), None)
         .unwrap();
     receiving.write(bytes).await.unwrap();
-    let refused = receiving.finish().await.unwrap_err().to_string();
-    assert!(refused.contains("has format 99"), "{refused}");
+    let rejected = receiving.finish().await.unwrap_err().to_string();
+    assert!(rejected.contains("has format 99"), "{rejected}");
     assert!(manager.raft.metrics().borrow().running_state.is_ok());
     assert_eq!(
-        fs::read_dir(storage::folder(dir.path()).join("snapshots"))
+        fs::read_dir(storage::dir(dir.path()).join("snapshots"))
             .unwrap()
             .count(),
         0

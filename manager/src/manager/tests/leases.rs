@@ -1,4 +1,4 @@
-//! Leases that a new leader grants, and its knowledge of nodes that it never heard from.
+//! Leases that a new leader grants, and its knowledge of nodes that it never saw.
 
 use muster_types::node::NodeSpec;
 use tokio::time::Instant;
@@ -53,7 +53,7 @@ async fn begin(config: &Config) -> Manager {
 async fn noted(manager: &Manager, is_noted: bool) -> Option<Timestamp> {
     let replica = manager.handle().replica().clone();
     let mut metrics = manager.raft.metrics();
-    let look = async {
+    let inspect = async {
         loop {
             let last_seen = replica.read(|state| state.node(WORKER).unwrap().last_seen);
             if last_seen.is_some() == is_noted {
@@ -62,7 +62,7 @@ async fn noted(manager: &Manager, is_noted: bool) -> Option<Timestamp> {
             metrics.changed().await.expect("it runs");
         }
     };
-    timeout(PATIENCE, look).await.expect("a note")
+    timeout(TIMEOUT, inspect).await.expect("a note")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -75,23 +75,23 @@ async fn a_new_leader_knows_since_when_a_node_is_gone() {
     let now = manager.handle().platform.clock.now();
     assert!(
         gone + SHORT / 2 < now,
-        "{gone} is the end of the lease, and not the last heartbeat"
+        "{gone} is the expiry of the lease, and not the last heartbeat"
     );
     manager.close().await;
 
     let manager = Manager::open(config, host(), Start::Again).await.unwrap();
     let mut down = manager.handle().leases().down();
-    timeout(PATIENCE, down.wait_for(|down| down.contains(&WORKER)))
+    timeout(TIMEOUT, down.wait_for(|down| down.contains(&WORKER)))
         .await
-        .expect("the end of its lease")
+        .expect("the expiry of its lease")
         .unwrap();
     assert_eq!(
         manager.handle().leases().last_seen(WORKER),
         None,
-        "this leader never heard it"
+        "this leader never saw it"
     );
     assert_eq!(noted(&manager, true).await, Some(gone));
-    manager.handle().leases().renew(WORKER, PATIENCE);
+    manager.handle().leases().renew(WORKER, TIMEOUT);
     assert_eq!(noted(&manager, false).await, None, "it is back");
     manager.close().await;
 }
@@ -111,19 +111,19 @@ async fn a_new_leader_reckons_with_a_lease_that_the_last_entry_made_longer() {
     };
     assert!(matches!(
         replica.propose(longer).await.unwrap(),
-        Outcome::Done { .. }
+        CommandOutcome::Done { .. }
     ));
     manager.close().await;
-    let mut opened = open_store(dir.path(), Missing::Refuse);
+    let mut opened = open_store(dir.path(), IfMissing::Fail);
     opened.log.save_committed(before).await.unwrap();
     drop(opened);
 
     let began = Instant::now();
     let manager = Manager::open(config, host(), Start::Again).await.unwrap();
     let mut down = manager.handle().leases().down();
-    timeout(PATIENCE, down.wait_for(|down| down.contains(&WORKER)))
+    timeout(TIMEOUT, down.wait_for(|down| down.contains(&WORKER)))
         .await
-        .expect("the end of its lease")
+        .expect("the expiry of its lease")
         .unwrap();
     assert!(began.elapsed() >= LONG, "down after {:?}", began.elapsed());
     manager.close().await;

@@ -1,9 +1,9 @@
 //! Finds the nodes in a copy of the state that still run as managers. They know more than the copy,
-//! and a cluster that goes on from the copy would end them. A node that is a worker in the copy may
+//! and a cluster that goes on from the copy would stop them. A node that is a worker in the copy may
 //! be one of them.
 //!
 //! A host without power is not a manager, and costs no more than the time limit. If a host accepts
-//! connections but does not tell what it is, no guess is made.
+//! connections but does not identify itself, no guess is made.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,28 +25,28 @@ use crate::{
     raft::{
         Peer, Vote,
         network::NOBODY,
-        wire::{self, Ballot, Candidacy, Envelope, VoteAsked, WireError},
+        wire::{self, Ballot, Candidacy, Envelope, RaftVoteRequest, WireError},
     },
 };
 
 /// Maximum time for all attempts with one node together. A lost packet costs one second.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Pause between two attempts. A daemon that has just started is not ready yet.
-const PAUSE: Duration = Duration::from_millis(200);
-/// Maximum number of nodes that are asked at once.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay between two attempts. A daemon that has just started is not ready yet.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Maximum number of nodes that are queried at once.
 const AT_ONCE: usize = 128;
 
 /// Nodes that were found, by their addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct ProbeReport {
     pub running: Vec<String>,
     /// Hosts that can be reached, but may or may not be managers.
-    pub unclear: Vec<(String, Unclear)>,
+    pub unclear: Vec<(String, ProbeError)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unclear {
-    #[error("it accepts connections but does not answer")]
+pub enum ProbeError {
+    #[error("it accepts connections but does not respond")]
     Silent,
     #[error(
         "it accepts connections but does not prove that it is the node that the backup lists there"
@@ -57,25 +57,25 @@ pub enum Unclear {
 }
 
 /// Current knowledge about one node.
-enum Sight {
+enum ProbeResult {
     Nobody,
     Manager,
-    Unclear(Unclear),
+    Unclear(ProbeError),
 }
 
-/// `connect` must present the identity of the manager that would go on at `now`. The question ends
+/// `connect` must present the identity of the manager that would go on at `now`. The query stops
 /// no manager, because it looks like that of a manager without a state.
 pub async fn managers(
     state: &State,
     now: Timestamp,
     connect: Arc<dyn Connect>,
     network: Arc<dyn Network>,
-) -> Found {
+) -> ProbeReport {
     let Some(cluster) = state.cluster() else {
-        return Found::default();
+        return ProbeReport::default();
     };
     let from = recovery::next_raft_id(cluster, now).0;
-    let looks = state.nodes().map(|node| {
+    let probes = state.nodes().map(|node| {
         let peer = Peer {
             node_id: node.id,
             address: node.address.clone(),
@@ -88,31 +88,31 @@ pub async fn managers(
         let (connect, network) = (connect.clone(), network.clone());
         async move {
             let sight = match question {
-                Ok(question) => look(&peer, &question, &*connect, &*network).await,
-                Err(why) => Sight::Unclear(Unclear::Said(why.to_string())),
+                Ok(question) => probe(&peer, &question, &*connect, &*network).await,
+                Err(why) => ProbeResult::Unclear(ProbeError::Said(why.to_string())),
             };
             (peer.address, sight)
         }
     });
-    let mut found = Found::default();
-    let mut looks = stream::iter(looks.collect::<Vec<_>>()).buffered(AT_ONCE);
-    while let Some((address, sight)) = looks.next().await {
+    let mut found = ProbeReport::default();
+    let mut probes = stream::iter(probes.collect::<Vec<_>>()).buffered(AT_ONCE);
+    while let Some((address, sight)) = probes.next().await {
         match sight {
-            Sight::Nobody => {}
-            Sight::Manager => found.running.push(address),
-            Sight::Unclear(why) => found.unclear.push((address, why)),
+            ProbeResult::Nobody => {}
+            ProbeResult::Manager => found.running.push(address),
+            ProbeResult::Unclear(why) => found.unclear.push((address, why)),
         }
     }
     found
 }
 
 fn question(cluster: ClusterId, from: u64, to: u64) -> Result<Vec<u8>, WireError> {
-    let asked = VoteAsked {
+    let vote_request = RaftVoteRequest {
         vote: Vote::default(),
         last_log_id: None,
     };
     let body = Ballot {
-        asked,
+        vote_request,
         why: Candidacy::PreVote,
     };
     wire::encode(&Envelope {
@@ -124,31 +124,40 @@ fn question(cluster: ClusterId, from: u64, to: u64) -> Result<Vec<u8>, WireError
     })
 }
 
-async fn look(peer: &Peer, question: &[u8], connect: &dyn Connect, network: &dyn Network) -> Sight {
-    let mut sight = Sight::Nobody;
-    let looked = async {
+async fn probe(
+    peer: &Peer,
+    question: &[u8],
+    connect: &dyn Connect,
+    network: &dyn Network,
+) -> ProbeResult {
+    let mut sight = ProbeResult::Nobody;
+    let probing = async {
         loop {
             if network.connect(&peer.address).await.is_ok() {
-                if let Sight::Nobody = sight {
-                    sight = Sight::Unclear(Unclear::Silent);
+                if let ProbeResult::Nobody = sight {
+                    sight = ProbeResult::Unclear(ProbeError::Silent);
                 }
-                match ask(peer, question, connect).await {
+                match query(peer, question, connect).await {
                     Ok(seen) => return seen,
-                    Err(why) => sight = Sight::Unclear(why),
+                    Err(why) => sight = ProbeResult::Unclear(why),
                 }
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     };
-    timeout(ANSWER_MAX, looked).await.unwrap_or(sight)
+    timeout(RESPONSE_TIMEOUT, probing).await.unwrap_or(sight)
 }
 
-/// Any answer comes from a manager, even a refusal. Workers and dismissed managers do not know the
+/// Any response comes from a manager, even a rejection. Workers and dismissed managers do not know the
 /// call.
-async fn ask(peer: &Peer, question: &[u8], connect: &dyn Connect) -> Result<Sight, Unclear> {
+async fn query(
+    peer: &Peer,
+    question: &[u8],
+    connect: &dyn Connect,
+) -> Result<ProbeResult, ProbeError> {
     let stream = connect.connect(peer).await.map_err(|why| {
-        tracing::warn!(%peer, %why, "cannot tell whether a manager runs there");
-        Unclear::Unproven
+        tracing::warn!(%peer, %why, "cannot determine whether a manager runs there");
+        ProbeError::Unproven
     })?;
     let mut client = RaftClient::new(connect::channel_over(stream));
     match client
@@ -157,9 +166,9 @@ async fn ask(peer: &Peer, question: &[u8], connect: &dyn Connect) -> Result<Sigh
         })
         .await
     {
-        Ok(_) => Ok(Sight::Manager),
-        Err(status) if is_no_manager(&status) => Ok(Sight::Nobody),
-        Err(status) => Err(Unclear::Said(status.message().to_owned())),
+        Ok(_) => Ok(ProbeResult::Manager),
+        Err(status) if is_no_manager(&status) => Ok(ProbeResult::Nobody),
+        Err(status) => Err(ProbeError::Said(status.message().to_owned())),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Appends that take long, over a connection whose answers the test controls, and messages whose
-//! answers are ignored.
+//! Appends that take long, over a connection whose responses the test controls, and messages whose
+//! responses are ignored.
 
 use std::{
     collections::VecDeque,
@@ -19,27 +19,28 @@ use tokio::{
 use super::*;
 use crate::{
     changes::Publisher,
-    raft::{shared::Shared, wire::MessageError},
-    storage::{disk::HostDisk, snapshots::Chunks},
+    platform::transport::Chunks,
+    raft::{shared::SharedState, wire::MessageError},
+    storage::disk::HostDisk,
 };
 
 /// Time limit on the paused clock. A call that takes longer hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Connection to a member that follows.
 #[derive(Debug)]
-struct Line {
+struct StubConnection {
     began: Instant,
-    /// In every period of two seconds, heartbeats sent before this time stay unanswered.
+    /// In every period of two seconds, heartbeats sent before this time get no response.
     mute: Duration,
-    /// Duration of each append with entries, in order. None: never answered.
+    /// Duration of each append with entries, in order. None: no response.
     loads: Mutex<VecDeque<Option<Duration>>>,
     /// Each append with entries: the index before its first entry, and the number of entries. Also
     /// contains appends without entries that name such an index.
     sent: Mutex<Vec<(Option<u64>, usize)>>,
 }
 
-impl Line {
+impl StubConnection {
     fn new(mute: Duration, loads: impl IntoIterator<Item = Option<Duration>>) -> Arc<Self> {
         let (loads, sent) = (Mutex::new(loads.into_iter().collect()), Mutex::default());
         Arc::new(Self {
@@ -55,7 +56,7 @@ impl Line {
     }
 }
 
-impl Transport for Line {
+impl Transport for StubConnection {
     fn call<'a>(
         &'a self,
         _: &'a Target,
@@ -105,10 +106,10 @@ impl Transport for Line {
     }
 }
 
-/// Returns the network of a manager without a state. Its folder disappears with the returned
+/// Returns the network of a manager without a state. Its directory disappears with the returned
 /// `TempDir`.
 fn network(transport: Arc<dyn Transport>) -> (Network, tempfile::TempDir) {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (state, applied, changes) = (
         RwLock::new(State::default()),
         watch::Sender::new(0),
@@ -118,7 +119,7 @@ fn network(transport: Arc<dyn Transport>) -> (Network, tempfile::TempDir) {
         peers: PeerAuthorization::new(
             ClusterId::from_bits(1),
             1,
-            Arc::new(Shared {
+            Arc::new(SharedState {
                 state,
                 applied,
                 changes,
@@ -126,12 +127,12 @@ fn network(transport: Arc<dyn Transport>) -> (Network, tempfile::TempDir) {
         ),
         transport,
         snapshots: Arc::new(
-            Snapshots::open(Arc::new(HostDisk), folder.path().to_owned(), None).unwrap(),
+            Snapshots::open(Arc::new(HostDisk), dir.path().to_owned(), None).unwrap(),
         ),
         contact: LastContact::new(),
         invited: Invited::default(),
     };
-    (network, folder)
+    (network, dir)
 }
 
 fn peer() -> Peer {
@@ -141,9 +142,9 @@ fn peer() -> Peer {
     }
 }
 
-async fn link(line: &Arc<Line>) -> (Link, tempfile::TempDir) {
-    let (mut network, folder) = network(line.clone());
-    (network.new_client(2, &peer()).await, folder)
+async fn link(line: &Arc<StubConnection>) -> (Link, tempfile::TempDir) {
+    let (mut network, dir) = network(line.clone());
+    (network.new_client(2, &peer()).await, dir)
 }
 
 fn log_id(index: u64) -> LogId {
@@ -166,8 +167,8 @@ fn append(entries: u64) -> Append {
 }
 
 async fn sent(link: &mut Link, request: Append) -> Result<Appended, RpcError> {
-    let answer = link.append_entries(request, RPCOption::new(HEARTBEAT));
-    timeout(PATIENCE, answer)
+    let response = link.append_entries(request, RPCOption::new(HEARTBEAT));
+    timeout(TIMEOUT, response)
         .await
         .expect("it hangs on a line that is there")
 }
@@ -175,8 +176,8 @@ async fn sent(link: &mut Link, request: Append) -> Result<Appended, RpcError> {
 #[tokio::test(start_paused = true)]
 async fn entries_that_a_cut_has_swallowed_are_sent_again_and_then_left_alone() {
     let slow = Duration::from_secs(6);
-    let line = Line::new(Duration::from_millis(1_500), [None, Some(slow)]);
-    let (mut link, _folder) = link(&line).await;
+    let line = StubConnection::new(Duration::from_millis(1_500), [None, Some(slow)]);
+    let (mut link, _dir) = link(&line).await;
     let broken = sent(&mut link, append(1)).await;
     assert!(matches!(broken, Err(RPCError::Network(_))), "{broken:?}");
     assert!(line.began.elapsed() < Duration::from_secs(2));
@@ -192,18 +193,18 @@ async fn entries_that_a_cut_has_swallowed_are_sent_again_and_then_left_alone() {
 
 #[tokio::test(start_paused = true)]
 async fn an_append_that_openraft_gave_up_on_continues_and_is_confirmed() {
-    let line = Line::new(Duration::ZERO, [Some(5 * HEARTBEAT / 2)]);
-    let (mut link, _folder) = link(&line).await;
+    let line = StubConnection::new(Duration::ZERO, [Some(5 * HEARTBEAT / 2)]);
+    let (mut link, _dir) = link(&line).await;
     for attempt in 1..=2 {
         let given_up = Instant::now() + HEARTBEAT;
-        let answer = link.append_entries(append(1), RPCOption::new(HEARTBEAT));
+        let response = link.append_entries(append(1), RPCOption::new(HEARTBEAT));
         assert!(
-            timeout_at(given_up, answer).await.is_err(),
+            timeout_at(given_up, response).await.is_err(),
             "attempt {attempt}"
         );
     }
-    let answer = sent(&mut link, append(2)).await.ok();
-    assert_eq!(answer, Some(Appended::PartialSuccess(Some(log_id(4)))));
+    let response = sent(&mut link, append(2)).await.ok();
+    assert_eq!(response, Some(Appended::PartialSuccess(Some(log_id(4)))));
     assert_eq!(
         line.sent(),
         [(Some(3), 1), (Some(4), 0)],
@@ -211,18 +212,18 @@ async fn an_append_that_openraft_gave_up_on_continues_and_is_confirmed() {
     );
 }
 
-/// Refuses every request.
+/// Rejects every request.
 #[derive(Debug)]
-struct Refuses(MessageError);
+struct RejectingTransport(MessageError);
 
-impl Transport for Refuses {
+impl Transport for RejectingTransport {
     fn call<'a>(
         &'a self,
         _: &'a Target,
         _: Call,
         _: Vec<u8>,
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>> {
-        async { Ok(wire::encode(&Reply::<()>::Refused(self.0)).unwrap()) }.boxed()
+        async { Ok(wire::encode(&Reply::<()>::Rejected(self.0)).unwrap()) }.boxed()
     }
 
     fn snapshot<'a>(
@@ -236,16 +237,16 @@ impl Transport for Refuses {
 }
 
 #[tokio::test]
-async fn no_node_that_is_told_of_the_incarnation_dismisses_this_manager() {
-    for refusal in [
+async fn no_node_that_is_notified_of_the_incarnation_dismisses_this_manager() {
+    for rejection in [
         MessageError::Retired(1),
         MessageError::Superseded {
             old: 0,
             now: u64::MAX,
         },
     ] {
-        let (network, _folder) = network(Arc::new(Refuses(refusal)));
+        let (network, _dir) = network(Arc::new(RejectingTransport(rejection)));
         network.tell(peer()).await;
-        assert_eq!(*network.peers.dismissed().borrow(), None, "{refusal}");
+        assert_eq!(*network.peers.dismissed().borrow(), None, "{rejection}");
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use muster_core::{
     apply::apply,
-    command::{Command, Entry, LogPosition},
+    command::{Command, CommandEntry, LogPosition},
     recovery::{self, Survivor},
     state::State,
 };
@@ -53,7 +53,7 @@ fn group() -> Metrics {
 }
 
 fn peers(state: State) -> PeerAuthorization {
-    let shared = Shared {
+    let shared = SharedState {
         state: RwLock::new(state),
         applied: watch::Sender::new(0),
         changes: Publisher::default(),
@@ -83,7 +83,7 @@ fn demoted() -> State {
     let mut index = 0;
     let mut run = |state: &mut State, command| {
         index += 1;
-        let entry = Entry::new(Timestamp::EPOCH, None, command);
+        let entry = CommandEntry::new(Timestamp::EPOCH, None, command);
         apply(
             state,
             LogPosition {
@@ -151,7 +151,7 @@ fn a_manager_cannot_speak_for_another() {
     assert_eq!(
         from(9, certified(9, 9)),
         Ok(()),
-        "one that this manager has not heard of yet"
+        "one that this manager does not know yet"
     );
     assert_eq!(from(2, None), Ok(()), "the way it came vouches for it");
     let worker = certified(2, 2).map(|sender| PeerIdentity {
@@ -163,37 +163,37 @@ fn a_manager_cannot_speak_for_another() {
 }
 
 #[test]
-fn the_certificate_of_a_demoted_manager_is_refused() {
+fn the_certificate_of_a_demoted_manager_is_rejected() {
     let peers = peers(demoted());
     let from = |from, sender| peers.check(&said(from, 1), sender, &group());
     assert_eq!(from(3, certified(3, 3)), Err(MessageError::Retired(3)));
-    for unheard_of in [4, 9, 9_999] {
+    for unknown_peer in [4, 9, 9_999] {
         assert_eq!(
-            from(unheard_of, certified(3, 3)),
-            Err(MessageError::NotItself { said: unheard_of })
+            from(unknown_peer, certified(3, 3)),
+            Err(MessageError::NotItself { said: unknown_peer })
         );
     }
     assert_eq!(
         from(4, certified(4, 4)),
         Ok(()),
-        "a manager that this copy has not heard of yet"
+        "a manager that this copy does not know yet"
     );
 }
 
 #[test]
 fn only_a_sender_that_may_be_a_manager_dismisses_a_manager() {
     let peers = peers(demoted());
-    let told = |from, sender| peers.check(&said(from, u64::MAX), sender, &group());
+    let result = |from, sender| peers.check(&said(from, u64::MAX), sender, &group());
     for (from, sender) in [
         (9, certified(3, 3)),
         (2, certified(3, 3)),
         (3, certified(3, 3)),
     ] {
-        assert!(told(from, sender).is_err());
+        assert!(result(from, sender).is_err());
         assert_eq!(*peers.dismissed().borrow(), None, "{from}");
     }
     assert_eq!(
-        told(4, certified(1, 4)),
+        result(4, certified(1, 4)),
         Err(MessageError::Superseded {
             old: 1,
             now: u64::MAX
@@ -209,11 +209,11 @@ fn only_a_sender_that_may_be_a_manager_dismisses_a_manager() {
 /// apart. They have the same Raft id.
 #[test]
 fn the_earlier_of_two_separate_recoveries_gives_way() {
-    for asked_by_the_later in [true, false] {
+    for requested_by_the_later in [true, false] {
         let peers = peers(demoted());
-        let incarnation = if asked_by_the_later { 2 } else { 0 };
+        let incarnation = if requested_by_the_later { 2 } else { 0 };
         let said = peers.check(&said(1, incarnation), certified(2, 1), &group());
-        if asked_by_the_later {
+        if requested_by_the_later {
             assert_eq!(said, Err(MessageError::Superseded { old: 1, now: 2 }));
         } else {
             assert_eq!(
@@ -222,7 +222,7 @@ fn the_earlier_of_two_separate_recoveries_gives_way() {
                 "of no incarnation it is another's number"
             );
         }
-        assert_eq!(peers.dismissed().borrow().is_some(), asked_by_the_later);
+        assert_eq!(peers.dismissed().borrow().is_some(), requested_by_the_later);
     }
 }
 
@@ -262,8 +262,8 @@ fn recovered() -> State {
 }
 
 #[test]
-fn a_recovered_manager_tells_former_ones_that_know_it_by_another_id() {
-    let shared = Shared {
+fn a_recovered_manager_notifies_former_ones_that_know_it_by_another_id() {
+    let shared = SharedState {
         state: RwLock::new(recovered()),
         applied: watch::Sender::new(0),
         changes: Publisher::default(),

@@ -169,7 +169,7 @@ fn short(bytes: usize) -> io::Result<u32> {
 }
 
 fn path(log: &Path, first: u64) -> PathBuf {
-    // Padded, so that the names sort like the numbers.
+    // Padded so that the names sort like the numbers.
     log.join(format!("{first:020}.{SUFFIX}"))
 }
 

@@ -45,13 +45,13 @@ fn segments(journal: &Journal) -> Vec<u64> {
 fn a_store_is_waited_for_until_it_is_let_go() {
     let dir = made();
     let held = short(&dir);
-    let (tell, told) = mpsc::channel();
+    let (tx, rx) = mpsc::channel();
     let path = dir.path().to_owned();
-    let opening = thread::spawn(move || tell.send(Journal::open(&path).map(drop)).unwrap());
-    told.recv_timeout(Duration::from_millis(200))
+    let opening = thread::spawn(move || tx.send(Journal::open(&path).map(drop)).unwrap());
+    rx.recv_timeout(Duration::from_millis(200))
         .expect_err("it is in use");
     drop(held);
-    told.recv().unwrap().unwrap();
+    rx.recv().unwrap().unwrap();
     opening.join().unwrap();
 }
 
@@ -63,14 +63,14 @@ fn data_of_an_earlier_process_is_rewritten_before_it_counts() {
     drop(journal);
     let path = dir.path().join("log/00000000000000000001.log");
     let before = fs::metadata(&path).unwrap().ino();
-    let (tell, seen) = mpsc::channel();
+    let (tx, seen) = mpsc::channel();
     watch(move |sync| {
         let file = if let Sync::File(file) = sync {
             Some(file.metadata().unwrap().ino())
         } else {
             None
         };
-        tell.send(file).unwrap();
+        tx.send(file).unwrap();
         Ok(())
     });
     let journal = short(&dir);
@@ -85,7 +85,7 @@ fn data_of_an_earlier_process_is_rewritten_before_it_counts() {
     drop(journal);
 
     // Without room for another file, the batches are written in place.
-    let journal = Journal::look(dir.path()).unwrap();
+    let journal = Journal::inspect(dir.path()).unwrap();
     fs::create_dir(path.with_extension(files::UNFINISHED)).unwrap();
     journal
         .contents()
@@ -100,7 +100,7 @@ fn data_of_an_earlier_process_is_rewritten_before_it_counts() {
 }
 
 #[test]
-fn a_failed_write_ends_all_writes_and_syncs() {
+fn a_failed_write_stops_all_writes_and_syncs() {
     let dir = made();
     let journal = short(&dir);
     let path = dir.path().join("log/00000000000000000001.log");
@@ -222,15 +222,15 @@ fn replaced_segments_stay_until_the_name_of_their_successor_is_durable() {
     journal.make_durable().unwrap();
     watch(|sync| match sync {
         Sync::File(_) => Ok(()),
-        Sync::Folder(_) => Err(io::Error::other("input/output error")),
+        Sync::Dir(_) => Err(io::Error::other("input/output error")),
     });
     journal.tidy_up().unwrap_err();
     let before = segments(&journal);
     drop(journal);
-    let (tell, seen) = mpsc::channel();
+    let (tx, seen) = mpsc::channel();
     watch(move |sync| {
-        if let Sync::Folder(log) = sync {
-            tell.send(segment::names(log).unwrap()).unwrap();
+        if let Sync::Dir(log) = sync {
+            tx.send(segment::names(log).unwrap()).unwrap();
         }
         Ok(())
     });

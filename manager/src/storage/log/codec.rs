@@ -7,7 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     platform::store::{Pair, Write},
-    raft::{TypeConfig, entry},
+    raft_types::{TypeConfig, entry},
     storage::record::{self, PAYLOAD_BYTES_MAX, Record},
 };
 
@@ -21,7 +21,7 @@ pub(super) const PURGED: &[u8] = b"p";
 
 /// Reasons for which a record could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unreadable {
+pub(crate) enum DecodeError {
     #[error("{0}")]
     Damaged(String),
     #[error(
@@ -103,11 +103,11 @@ pub(super) fn decode_single<T: DeserializeOwned>(
     what: &str,
     key: &[u8],
     sealed: &[u8],
-) -> Result<T, Unreadable> {
+) -> Result<T, DecodeError> {
     let record = record::open(key, sealed)
-        .ok_or_else(|| Unreadable::Damaged(format!("{what} has a wrong checksum")))?;
+        .ok_or_else(|| DecodeError::Damaged(format!("{what} has a wrong checksum")))?;
     rmp_serde::from_slice(record.payload)
-        .map_err(|_| Unreadable::Damaged(format!("{what} cannot be read")))
+        .map_err(|_| DecodeError::Damaged(format!("{what} cannot be read")))
 }
 
 /// Reassembles entries from their records, which must be in order and complete.
@@ -130,12 +130,12 @@ impl Assembler {
     }
 
     /// Takes a record and returns the entry that it completes, if any.
-    pub(super) fn push(&mut self, (key, sealed): &Pair) -> Result<Option<Entry>, Unreadable> {
+    pub(super) fn push(&mut self, (key, sealed): &Pair) -> Result<Option<Entry>, DecodeError> {
         let (index, part) = index_of(key)
-            .ok_or_else(|| Unreadable::Damaged("a record has an invalid key".into()))?;
-        let damaged = |how: &str| Unreadable::Damaged(format!("entry {index} {how}"));
+            .ok_or_else(|| DecodeError::Damaged("a record has an invalid key".into()))?;
+        let damaged = |how: &str| DecodeError::Damaged(format!("entry {index} {how}"));
         if let Some(next) = self.next.filter(|next| *next != index) {
-            return Err(Unreadable::Damaged(format!("entry {next} is missing")));
+            return Err(DecodeError::Damaged(format!("entry {next} is missing")));
         }
         let record = record::open(key, sealed).ok_or_else(|| damaged("has a wrong checksum"))?;
         if part != self.parts_read {
@@ -148,7 +148,7 @@ impl Assembler {
             return Ok(None);
         }
         if record.format > LOG_FORMAT {
-            return Err(Unreadable::Format(record.format));
+            return Err(DecodeError::Format(record.format));
         }
         let entry = entry::decode_entry(&self.payload).ok_or_else(|| damaged("cannot be read"))?;
         if entry.log_id.index != index {
@@ -159,10 +159,10 @@ impl Assembler {
     }
 
     /// Checks that no part is missing. Must be called after the last record.
-    pub(super) fn finish(&self) -> Result<(), Unreadable> {
+    pub(super) fn finish(&self) -> Result<(), DecodeError> {
         match (self.parts_read, self.next) {
             (0, _) | (_, None) => Ok(()),
-            (_, Some(index)) => Err(Unreadable::Damaged(format!(
+            (_, Some(index)) => Err(DecodeError::Damaged(format!(
                 "entry {index} has a part missing"
             ))),
         }
@@ -176,13 +176,13 @@ mod tests {
     use openraft::testing::{blank_ent, log_id};
 
     use super::*;
-    use crate::raft::Batch;
+    use crate::raft_types::Batch;
 
     fn entry(index: u64, format: u16, commands: usize) -> Entry {
         let command = Command::RemoveService {
             id: ServiceId::from_bits(7),
         };
-        let one = command::Entry {
+        let one = command::CommandEntry {
             format,
             at: Timestamp::from_millis(1),
             request: None,
@@ -206,7 +206,7 @@ mod tests {
             .collect()
     }
 
-    fn read(first: Option<u64>, records: &[Pair]) -> Result<Vec<Entry>, Unreadable> {
+    fn read(first: Option<u64>, records: &[Pair]) -> Result<Vec<Entry>, DecodeError> {
         let mut assembler = Assembler::new(first);
         let mut entries = Vec::new();
         for record in records {
@@ -231,7 +231,7 @@ mod tests {
             rest.remove(missing);
             assert_eq!(
                 read(Some(5), &rest),
-                Err(Unreadable::Damaged("entry 5 has a part missing".into()))
+                Err(DecodeError::Damaged("entry 5 has a part missing".into()))
             );
         }
     }
@@ -241,19 +241,19 @@ mod tests {
         let records = [pairs(&blank_ent(1, 1, 3)), pairs(&blank_ent(1, 1, 5))].concat();
         assert_eq!(
             read(None, &records),
-            Err(Unreadable::Damaged("entry 4 is missing".into()))
+            Err(DecodeError::Damaged("entry 4 is missing".into()))
         );
         assert_eq!(
             read(Some(2), &records),
-            Err(Unreadable::Damaged("entry 2 is missing".into()))
+            Err(DecodeError::Damaged("entry 2 is missing".into()))
         );
     }
 
     #[test]
-    fn a_newer_format_is_told_from_damage() {
+    fn a_newer_format_is_distinguished_from_damage() {
         assert_eq!(
             read(None, &pairs(&entry(5, LOG_FORMAT + 1, 1))),
-            Err(Unreadable::Format(LOG_FORMAT + 1))
+            Err(DecodeError::Format(LOG_FORMAT + 1))
         );
     }
 }

@@ -20,7 +20,7 @@ use muster_core::state::{
 
 use crate::{
     platform::disk::{FileIn, Files},
-    raft::SnapshotMeta,
+    raft_types::SnapshotMeta,
 };
 
 pub(super) const FORMAT: u32 = 1;
@@ -88,7 +88,7 @@ impl Header {
         if bytes[..8] != MAGIC || number(28) != crc32fast::hash(&bytes[..28]) {
             return Err(ReadError::Damaged("has a wrong checksum"));
         }
-        // Every format begins with the same fields, so that it can be recognized.
+        // Every format begins with the same fields so that it can be recognized.
         if number(8) != FORMAT {
             return Err(ReadError::Format(number(8)));
         }
@@ -113,7 +113,7 @@ pub(super) fn write(
     meta: &SnapshotMeta,
     state: &State,
 ) -> io::Result<()> {
-    let mut out = Summed::new(BufWriter::new(files.create(path)?));
+    let mut out = ChecksumStream::new(BufWriter::new(files.create(path)?));
     out.inner.write_all(&[0; HEADER_BYTES])?;
     rmp_serde::encode::write_named(&mut out, meta).map_err(io::Error::other)?;
     let meta_bytes = u32::try_from(out.bytes).map_err(io::Error::other)?;
@@ -150,7 +150,7 @@ pub(super) fn check(
     if files.bytes(path)? != expected {
         return Err(ReadError::Damaged("is cut short or has grown"));
     }
-    let mut summed = Summed::new(io::sink());
+    let mut summed = ChecksumStream::new(io::sink());
     io::copy(&mut file, &mut summed)?;
     if summed.hasher.finalize() != header.checksum {
         return Err(ReadError::Damaged("has a wrong checksum"));
@@ -178,13 +178,13 @@ pub(super) fn read(files: &dyn Files, path: &Path) -> Result<(SnapshotMeta, Stat
 }
 
 /// Counts the bytes that pass through, and computes their checksum.
-struct Summed<W> {
+struct ChecksumStream<W> {
     inner: W,
     bytes: u64,
     hasher: crc32fast::Hasher,
 }
 
-impl<W> Summed<W> {
+impl<W> ChecksumStream<W> {
     fn new(inner: W) -> Self {
         Self {
             inner,
@@ -194,7 +194,7 @@ impl<W> Summed<W> {
     }
 }
 
-impl<W: Write> Write for Summed<W> {
+impl<W: Write> Write for ChecksumStream<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.inner.write(bytes)?;
         self.hasher.update(&bytes[..written]);

@@ -13,16 +13,16 @@ use std::sync::mpsc;
 use futures_util::poll;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-use self::platter::{Files, Moment, Platter, Shared};
+use self::platter::{DiskImage, Files, SharedTracker, SyncTracker};
 use super::*;
 use crate::{
     platform::{Commits, disk::Durable},
-    raft::LogId,
+    raft_types::LogId,
 };
 
 /// Encoded size of a command.
 const COMMAND_BYTES: usize = 80;
-/// Small, so that a short load begins many segments and deletes as many.
+/// Small so that a short load begins many segments and deletes as many.
 const SEGMENT_BYTES: u64 = 64 << 10;
 /// The log is purged when its entries exceed this size.
 const KEPT_BYTES_MAX: usize = 200 << 10;
@@ -31,14 +31,14 @@ const SYNCS: usize = 80;
 
 /// Required contents of the log.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Held {
+struct ExpectedLog {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
     entries: BTreeMap<u64, Entry>,
 }
 
-impl Held {
+impl ExpectedLog {
     fn last(&self) -> Option<LogId> {
         self.entries
             .last_key_value()
@@ -62,16 +62,16 @@ impl Held {
 
 /// Lets all callers wait until the load syncs.
 #[derive(Debug)]
-struct Waiting(mpsc::Sender<Durable>);
+struct DeferredCommits(mpsc::Sender<Durable>);
 
-impl Commits for Waiting {
+impl Commits for DeferredCommits {
     fn commit(&self, durable: Durable) {
         self.0.send(durable).unwrap();
     }
 }
 
-struct Load {
-    folder: Folder,
+struct Workload {
+    dir: TestDir,
     random: StdRng,
     log: Log,
     snapshots: Arc<Snapshots>,
@@ -81,35 +81,35 @@ struct Load {
     /// Sizes of the entries in the log.
     bytes: BTreeMap<u64, usize>,
     /// Contents after the last sync, and after each batch since.
-    steps: Vec<Held>,
-    platter: Shared,
+    steps: Vec<ExpectedLog>,
+    platter: SharedTracker,
     watermarks: Vec<Vec<u8>>,
 }
 
 type Opening = (Log, Arc<Snapshots>, Arc<Journal>, mpsc::Receiver<Durable>);
 
 /// Like [`open`], but with short segments, and with syncs when the test wants them.
-fn open_short(folder: &Folder) -> Result<Opening, OpenError> {
-    let path = folder.path();
-    let snapshots = open(&disk(), &path, Missing::Create)?.snapshots;
+fn open_short(dir: &TestDir) -> Result<Opening, OpenError> {
+    let path = dir.path();
+    let snapshots = open(&disk(), &path, IfMissing::Create)?.snapshots;
     let store = Arc::new(Journal::open_with(&path, SEGMENT_BYTES)?);
-    let (tell, waiting) = mpsc::channel();
-    let log = Log::open(store.clone(), Box::new(Waiting(tell)), &path, None)?;
+    let (tx, waiting) = mpsc::channel();
+    let log = Log::open(store.clone(), Box::new(DeferredCommits(tx)), &path, None)?;
     Ok((log, snapshots, store, waiting))
 }
 
-impl Load {
+impl Workload {
     fn new(seed: u64) -> Self {
-        let folder = Folder::new();
-        let platter = Platter::of(&folder);
-        let (log, snapshots, store, waiting) = open_short(&folder).unwrap();
+        let dir = TestDir::new();
+        let platter = SyncTracker::of(&dir);
+        let (log, snapshots, store, waiting) = open_short(&dir).unwrap();
         let (steps, watermarks) = (
-            vec![Held::default()],
-            vec![watermark_of(&folder.contents())],
+            vec![ExpectedLog::default()],
+            vec![watermark_of(&dir.contents())],
         );
         let (random, bytes) = (StdRng::seed_from_u64(seed), BTreeMap::new());
         Self {
-            folder,
+            dir,
             random,
             log,
             snapshots,
@@ -123,7 +123,7 @@ impl Load {
         }
     }
 
-    fn held(&self) -> &Held {
+    fn held(&self) -> &ExpectedLog {
         self.steps.last().unwrap()
     }
 
@@ -132,7 +132,7 @@ impl Load {
             let command = Command::RemoveService {
                 id: ServiceId::from_bits(id),
             };
-            command::Entry {
+            command::CommandEntry {
                 format: LOG_FORMAT,
                 at: Timestamp::from_millis(1),
                 request: None,
@@ -180,7 +180,7 @@ impl Load {
         let mut log = self.log.clone();
         let mut voting = Box::pin(async move { log.save_vote(&vote).await });
         assert!(poll!(&mut voting).is_pending());
-        let held = Held {
+        let held = ExpectedLog {
             vote: Some(vote),
             ..self.held().clone()
         };
@@ -190,7 +190,7 @@ impl Load {
     async fn commit_mark(&mut self) {
         let committed = self.held().last();
         self.log.save_committed(committed).await.unwrap();
-        let held = Held {
+        let held = ExpectedLog {
             committed,
             ..self.held().clone()
         };
@@ -273,7 +273,7 @@ impl Load {
     /// Syncs. The power may be lost or the process killed before the sync or at any of the
     /// journal's own syncs, and one of these may fail.
     async fn sync(&mut self) -> bool {
-        let log = self.folder.path().join("log");
+        let log = self.dir.path().join("log");
         self.platter.borrow_mut().moments.clear();
         match self.random.random_range(0..10) {
             0..3 => {
@@ -297,7 +297,7 @@ impl Load {
         }
         self.waiting.try_iter().for_each(|durable| durable(Ok(())));
         self.steps.drain(..self.steps.len() - 1);
-        self.watermarks.push(watermark_of(&self.folder.contents()));
+        self.watermarks.push(watermark_of(&self.dir.contents()));
         self.platter.borrow_mut().moments.clear();
         if self.store.tidy_up().is_err() {
             self.kill().await;
@@ -318,13 +318,13 @@ impl Load {
     /// store is open again. Until then, a power loss may still take it.
     async fn kill(&mut self) {
         let steps = self.steps.clone();
-        let folder = std::mem::replace(&mut self.folder, Folder::new());
+        let dir = std::mem::replace(&mut self.dir, TestDir::new());
         self.platter.borrow_mut().good = None;
-        let elsewhere = open_short(&self.folder).unwrap();
+        let elsewhere = open_short(&self.dir).unwrap();
         (self.log, self.snapshots, self.store, self.waiting) = elsewhere;
         let written = self.held().clone();
         self.platter.borrow_mut().moments.clear();
-        self.reopen(folder).await;
+        self.reopen(dir).await;
         assert!(*self.held() == written);
         if self.random.random_bool(0.5) {
             self.steps = steps;
@@ -334,7 +334,7 @@ impl Load {
         }
     }
 
-    async fn lose_power(&mut self, moment: &Moment) {
+    async fn lose_power(&mut self, moment: &DiskImage) {
         let left = moment.torn(&mut self.random);
         self.restart(left).await;
         // The power is lost once more, during the repair.
@@ -347,8 +347,8 @@ impl Load {
 
     /// Continues with what the power loss left of the log.
     async fn restart(&mut self, left: Files) {
-        let log = self.folder.path().join("log");
-        let mut files = self.folder.contents();
+        let log = self.dir.path().join("log");
+        let mut files = self.dir.contents();
         files.retain(|name, _| !name.starts_with(&log));
         files.extend(left);
         // The watermark is not synced itself, so it may be that of an earlier sync.
@@ -359,27 +359,25 @@ impl Load {
             self.watermarks.len() - 1
         };
         files.insert(
-            self.folder.path().join("watermark"),
+            self.dir.path().join("watermark"),
             self.watermarks[known].clone(),
         );
-        let folder = Folder::new();
+        let dir = TestDir::new();
         for (name, bytes) in files {
-            let path = folder
-                .path()
-                .join(name.strip_prefix(self.folder.path()).unwrap());
+            let path = dir.path().join(name.strip_prefix(self.dir.path()).unwrap());
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, bytes).unwrap();
         }
-        self.platter = Platter::of(&folder);
-        self.reopen(folder).await;
+        self.platter = SyncTracker::of(&dir);
+        self.reopen(dir).await;
     }
 
-    async fn reopen(&mut self, folder: Folder) {
-        let opened = open_short(&folder)
+    async fn reopen(&mut self, dir: TestDir) {
+        let opened = open_short(&dir)
             .unwrap_or_else(|why| panic!("nothing that was synced is damaged, and yet: {why}"));
-        self.folder = folder;
+        self.dir = dir;
         (self.log, self.snapshots, self.store, self.waiting) = opened;
-        let held = Held::of(&mut self.log).await;
+        let held = ExpectedLog::of(&mut self.log).await;
         let Some(kept) = self.steps.iter().position(|step| *step == held) else {
             panic!(
                 "{:?} to {:?} is not what was acknowledged: {:?}",
@@ -413,18 +411,16 @@ fn watermark_of(files: &Files) -> Vec<u8> {
 async fn acknowledged_writes_survive_power_loss() {
     let (mut begun, mut restarts) = (0, 0);
     for seed in 0..SEEDS {
-        let mut load = Load::new(seed);
+        let mut load = Workload::new(seed);
         for _ in 0..SYNCS {
             for _ in 0..load.random.random_range(1..4) {
                 load.interval().await;
             }
-            let folder = load.folder.path();
+            let dir = load.dir.path();
             begun += usize::from(load.sync().await);
-            restarts += usize::from(load.folder.path() != folder);
+            restarts += usize::from(load.dir.path() != dir);
         }
-        let segments = fs::read_dir(load.folder.path().join("log"))
-            .unwrap()
-            .count();
+        let segments = fs::read_dir(load.dir.path().join("log")).unwrap().count();
         assert!(segments < 20, "seed {seed}: {segments} segments");
     }
     assert!(

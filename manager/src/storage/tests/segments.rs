@@ -6,14 +6,14 @@ use super::*;
 
 const SEGMENT_BYTES: u64 = 4 << 10;
 
-fn made() -> Folder {
-    let folder = Folder::new();
-    drop(folder.open());
-    folder
+fn made() -> TestDir {
+    let dir = TestDir::new();
+    drop(dir.open());
+    dir
 }
 
-fn short(folder: &Folder) -> Journal {
-    Journal::open_with(&folder.path(), SEGMENT_BYTES).unwrap()
+fn short(dir: &TestDir) -> Journal {
+    Journal::open_with(&dir.path(), SEGMENT_BYTES).unwrap()
 }
 
 fn sync(journal: &Journal) {
@@ -21,8 +21,8 @@ fn sync(journal: &Journal) {
     journal.tidy_up().unwrap();
 }
 
-fn segments(folder: &Folder) -> Vec<PathBuf> {
-    let mut found: Vec<_> = fs::read_dir(folder.path().join("log"))
+fn segments(dir: &TestDir) -> Vec<PathBuf> {
+    let mut found: Vec<_> = fs::read_dir(dir.path().join("log"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .collect();
@@ -39,9 +39,9 @@ fn numbered(number: u64, value: Vec<u8>) -> Write {
 
 /// Returns a store with many segments. A value in the first one is written once and must stay
 /// readable for ever.
-fn grown() -> Folder {
-    let folder = made();
-    let journal = short(&folder);
+fn grown() -> TestDir {
+    let dir = made();
+    let journal = short(&dir);
     journal
         .write(vec![Write::Put {
             key: b"kept".to_vec(),
@@ -53,15 +53,15 @@ fn grown() -> Folder {
         sync(&journal);
     }
     drop(journal);
-    assert!(segments(&folder).len() > 5);
-    folder
+    assert!(segments(&dir).len() > 5);
+    dir
 }
 
 #[test]
 fn any_history_reads_as_a_map_before_and_after_a_restart() {
     let mut random = StdRng::seed_from_u64(1);
-    let folder = made();
-    let mut journal = short(&folder);
+    let dir = made();
+    let mut journal = short(&dir);
     let mut expected = BTreeMap::new();
     let mut begun = 0;
     for step in 0..3_000 {
@@ -85,10 +85,10 @@ fn any_history_reads_as_a_map_before_and_after_a_restart() {
         }
         journal.write(batch).unwrap();
         sync(&journal);
-        begun = begun.max(segments(&folder).len());
+        begun = begun.max(segments(&dir).len());
         if step % 100 == 0 {
             drop(journal);
-            journal = short(&folder);
+            journal = short(&dir);
             let all = journal.range(&[], &[0xFF], usize::MAX).unwrap();
             assert!(all.into_iter().eq(expected.clone()), "after {step} batches");
         }
@@ -98,8 +98,8 @@ fn any_history_reads_as_a_map_before_and_after_a_restart() {
 
 #[test]
 fn endless_writes_and_deletions_take_a_bounded_room() {
-    let folder = made();
-    let journal = short(&folder);
+    let dir = made();
+    let journal = short(&dir);
     journal
         .write(vec![Write::Put {
             key: b"kept".to_vec(),
@@ -116,7 +116,7 @@ fn endless_writes_and_deletions_take_a_bounded_room() {
             .collect();
         journal.write(batch).unwrap();
         sync(&journal);
-        let bytes: u64 = segments(&folder)
+        let bytes: u64 = segments(&dir)
             .iter()
             .map(|path| fs::metadata(path).unwrap().len())
             .sum();
@@ -130,7 +130,7 @@ fn endless_writes_and_deletions_take_a_bounded_room() {
 }
 
 #[test]
-fn harm_to_any_segment_is_refused_and_nothing_is_changed() {
+fn harm_to_any_segment_is_rejected_and_nothing_is_changed() {
     let count = segments(&grown()).len();
     for place in 0..count {
         let harms: [(&str, Harm); 4] = [
@@ -155,23 +155,23 @@ fn harm_to_any_segment_is_refused_and_nothing_is_changed() {
             }),
         ];
         for (name, harm) in harms {
-            let folder = grown();
+            let dir = grown();
             // The newest segment is empty if it was just begun. The one before it is then the last
             // with any data.
-            if place + 1 == count && fs::metadata(&segments(&folder)[place]).unwrap().len() < 100 {
+            if place + 1 == count && fs::metadata(&segments(&dir)[place]).unwrap().len() < 100 {
                 continue;
             }
-            harm(&segments(&folder)[place]);
-            let before = folder.contents();
-            let refused = Journal::open(&folder.path())
+            harm(&segments(&dir)[place]);
+            let before = dir.contents();
+            let rejected = Journal::open(&dir.path())
                 .map(drop)
                 .expect_err(name)
                 .to_string();
             assert!(
-                refused.contains("is damaged"),
-                "{name} of segment {place}: {refused}"
+                rejected.contains("is damaged"),
+                "{name} of segment {place}: {rejected}"
             );
-            assert!(before == folder.contents(), "{name} of segment {place}");
+            assert!(before == dir.contents(), "{name} of segment {place}");
         }
     }
 }

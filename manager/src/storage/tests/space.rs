@@ -9,14 +9,14 @@ use crate::platform::{Commits, FileIn, FileOut, Files, Space};
 
 /// The host's disk, but with files of limited size and with free space as the test reports it.
 #[derive(Clone, Copy, Debug)]
-struct Small {
+struct SmallDisk {
     says: Space,
     file_bytes_max: u64,
 }
 
-impl Disk for Small {
-    fn look(&self, dir: &Path, missing: Missing) -> Result<Arc<dyn Store>, OpenError> {
-        HostDisk.look(dir, missing)
+impl Disk for SmallDisk {
+    fn inspect(&self, dir: &Path, missing: IfMissing) -> Result<Arc<dyn Store>, OpenError> {
+        HostDisk.inspect(dir, missing)
     }
 
     fn open(&self, dir: &Path) -> Result<Arc<dyn Store>, OpenError> {
@@ -131,16 +131,16 @@ fn names(dir: &Path) -> Vec<String> {
 
 #[tokio::test]
 async fn a_snapshot_for_which_there_is_no_room_leaves_nothing_and_the_one_before_stays() {
-    let folder = Folder::filled().await;
-    let dir = folder.path().join("snapshots");
-    let before = names(&dir);
-    let meta = folder.open().snapshots.newest().unwrap().meta;
+    let dir = TestDir::filled().await;
+    let path = dir.path().join("snapshots");
+    let before = names(&path);
+    let meta = dir.open().snapshots.newest().unwrap().meta;
     let next = SnapshotMeta {
         last_log_id: Some(log_id(1, 1, 9)),
         ..meta
     };
-    let full = |disk: Small| {
-        let snapshots = Snapshots::open(Arc::new(disk), dir.clone(), None).unwrap();
+    let full = |disk: SmallDisk| {
+        let snapshots = Snapshots::open(Arc::new(disk), path.clone(), None).unwrap();
         snapshots
             .save(next.clone(), &State::default())
             .unwrap_err()
@@ -148,36 +148,36 @@ async fn a_snapshot_for_which_there_is_no_room_leaves_nothing_and_the_one_before
     };
     // The write fails in the middle. Its remains would take the log's room.
     assert_eq!(
-        full(Small {
+        full(SmallDisk {
             says: AMPLE,
             file_bytes_max: 40
         }),
         io::ErrorKind::StorageFull
     );
-    assert_eq!(names(&dir), before);
+    assert_eq!(names(&path), before);
     // The write does not even begin if it would use space that must stay free.
     let nearly_full = Space {
         free_bytes: 32 << 20,
         ..AMPLE
     };
     assert_eq!(
-        full(Small {
+        full(SmallDisk {
             says: nearly_full,
             file_bytes_max: u64::MAX
         }),
         io::ErrorKind::StorageFull
     );
-    assert_eq!(names(&dir), before);
+    assert_eq!(names(&path), before);
 }
 
 #[tokio::test]
 async fn an_unfinished_snapshot_is_removed_when_the_store_is_examined() {
-    let folder = Folder::filled().await;
-    let unfinished = folder.path().join("snapshots/received-0.tmp");
+    let dir = TestDir::filled().await;
+    let unfinished = dir.path().join("snapshots/received-0.tmp");
     fs::File::create(&unfinished)
         .unwrap()
         .write_all(b"half")
         .unwrap();
-    drop(HostDisk.look(&folder.path(), Missing::Refuse).unwrap());
+    drop(HostDisk.inspect(&dir.path(), IfMissing::Fail).unwrap());
     assert!(!unfinished.exists());
 }

@@ -17,7 +17,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Torn {
+enum TornWrite {
     /// The data never reached the disk.
     Zeros,
     /// The disk still has other data in this place.
@@ -26,15 +26,15 @@ enum Torn {
 
 #[tokio::test]
 async fn a_torn_tail_is_cut_and_what_was_acknowledged_stays() {
-    let folder = Folder::new();
-    let mut opened = folder.open();
+    let dir = TestDir::new();
+    let mut opened = dir.open();
     opened.log.save_vote(&Vote::new(1, 1)).await.unwrap();
     opened
         .log
         .blocking_append((0..10).map(|index| blank_ent::<TypeConfig>(1, 1, index)))
         .await
         .unwrap();
-    let (db, watermark) = (folder.path().join(SEGMENT), folder.path().join("watermark"));
+    let (db, watermark) = (dir.path().join(SEGMENT), dir.path().join("watermark"));
     let (acknowledged, reached) = (written_bytes(&db) + 1, fs::read(&watermark).unwrap());
     opened
         .log
@@ -45,10 +45,10 @@ async fn a_torn_tail_is_cut_and_what_was_acknowledged_stays() {
     assert!(written > acknowledged + 200, "{acknowledged} to {written}");
 
     let mut kept = std::collections::BTreeSet::new();
-    for torn in [Torn::Zeros, Torn::Rubbish] {
+    for torn in [TornWrite::Zeros, TornWrite::Rubbish] {
         for at in (acknowledged..=written).step_by(97) {
-            let after = Folder::new();
-            copy(&folder.path(), &after.path());
+            let after = TestDir::new();
+            copy(&dir.path(), &after.path());
             fs::write(after.path().join("watermark"), &reached).unwrap();
             let file = fs::File::options()
                 .write(true)
@@ -56,11 +56,11 @@ async fn a_torn_tail_is_cut_and_what_was_acknowledged_stays() {
                 .unwrap();
             let rest = usize::try_from(written - at).unwrap();
             let left = match torn {
-                Torn::Zeros => vec![0; rest],
-                Torn::Rubbish => (0..rest).map(|place| (place * 31 + 7) as u8).collect(),
+                TornWrite::Zeros => vec![0; rest],
+                TornWrite::Rubbish => (0..rest).map(|place| (place * 31 + 7) as u8).collect(),
             };
             file.write_all_at(&left, at).unwrap();
-            let mut opened = open(&disk(), &after.path(), Missing::Refuse).unwrap_or_else(|why| {
+            let mut opened = open(&disk(), &after.path(), IfMissing::Fail).unwrap_or_else(|why| {
                 panic!("{torn:?} from {at} of {acknowledged} to {written}: {why}")
             });
             let last = opened

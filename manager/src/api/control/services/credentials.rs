@@ -6,16 +6,13 @@ use muster_core::{
 };
 use muster_proto::v1;
 use muster_types::{
-    registry::{Login, Registry, ServiceCredentials},
+    registry::{Registry, RegistryCredentials, ServiceCredentials},
     service::{Service, ServiceSpec},
     validate,
 };
 use tonic::Status;
 
-use crate::{
-    api::{control::Control, status},
-    ca::logins,
-};
+use crate::{api::control::Control, ca::registry_credentials, status};
 
 impl Control {
     /// Gives the spec the credentials that were sent, or else those that the service has. Returns all
@@ -25,26 +22,27 @@ impl Control {
         spec: &mut ServiceSpec,
         current: Option<&Service>,
         sent: Option<v1::Login>,
+        is_dry_run: bool,
         warnings: &mut Vec<String>,
-    ) -> Result<Vec<Login>, Status> {
+    ) -> Result<Vec<RegistryCredentials>, Status> {
         let internal = |error: crate::ca::SealError| Status::internal(error.to_string());
         let key = &self.handle.config.cluster_key;
         let registry = Registry::of_image(&spec.task.container.image);
         let kept = current.and_then(|service| service.spec.credentials.clone());
         spec.credentials = kept.filter(|kept| kept.registry == registry);
-        let sent = sent.map(Login::try_from).transpose();
+        let sent = sent.map(RegistryCredentials::try_from).transpose();
         let sent = sent.map_err(|error| status::malformed(&error))?;
         if let Some(mut login) = sent.filter(|login| login.registry == registry) {
-            validate::login(&login).map_err(|error| status::malformed(&error))?;
+            validate::credentials(&login).map_err(|error| status::malformed(&error))?;
             let known = spec
                 .credentials
                 .as_deref()
-                .map(|kept| logins::open(key, kept));
+                .map(|kept| registry_credentials::open(key, kept));
             // Each encryption gives other bytes, which would look like a change.
             if known.and_then(Result::ok).as_ref() != Some(&login) {
                 warnings.extend(self.confirm(&mut login).await?);
-                let secret = logins::seal(key, &login).map_err(internal)?;
-                let Login {
+                let secret = registry_credentials::seal(key, &login).map_err(internal)?;
+                let RegistryCredentials {
                     registry, username, ..
                 } = login;
                 if self.handle.replica.read(State::log_format) >= COMPATIBILITY {
@@ -53,12 +51,12 @@ impl Control {
                         username,
                         secret,
                     }));
-                } else {
+                } else if !is_dry_run {
                     warnings.push(format!(
                         "the credentials apply to all services with images of {registry}, because a manager runs an \
                          older muster; upgrade all managers"
                     ));
-                    let command = Command::StoreLogin {
+                    let command = Command::StoreCredentials {
                         registry,
                         username,
                         secret,
@@ -71,8 +69,10 @@ impl Control {
         let sealed = self
             .handle
             .replica
-            .read(|state| logins::candidates(state, &registry, [&*spec]));
-        let opened = sealed.iter().map(|sealed| logins::open(key, sealed));
+            .read(|state| registry_credentials::candidates(state, &registry, [&*spec]));
+        let opened = sealed
+            .iter()
+            .map(|sealed| registry_credentials::open(key, sealed));
         opened.collect::<Result<_, _>>().map_err(internal)
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn of(state: &State, id: ServiceId, spec: &ServiceSpec) -> Vec<String
     warnings
 }
 
-/// Names the short names of stacks' services that this service takes over. `apply` refuses other
+/// Names the short names of stacks' services that this service takes over. `apply` rejects other
 /// names that are taken.
 fn taken_names(state: &State, id: ServiceId, spec: &ServiceSpec) -> Vec<String> {
     let mut warnings = Vec::new();

@@ -22,14 +22,24 @@ use tonic::Status;
 use super::{Control, SURVEY_WAIT};
 
 impl Control {
-    /// Refuses a spec whose tasks could never get to their volumes, and returns warnings. `current` is the service
+    /// Rejects a spec whose tasks could never get to their volumes, and returns warnings. `current` is the service
     /// that is updated.
     pub(in crate::api::control) async fn admit_volumes(
         &self,
         id: ServiceId,
         spec: &ServiceSpec,
         current: Option<&Service>,
+        is_dry_run: bool,
     ) -> Result<Vec<String>, Status> {
+        if spec
+            .labels
+            .keys()
+            .any(|key| key.starts_with(muster_types::backup::LABEL_PREFIX))
+        {
+            self.handle
+                .replica
+                .read(|state| super::stores::check_labels(state, spec, current))?;
+        }
         let mounts = &spec.task.container.mounts;
         if mounts
             .iter()
@@ -43,6 +53,9 @@ impl Control {
         if volumes::pins(&service.template, spec.mode) {
             if replica.read(State::log_format) < VOLUMES {
                 return Ok(vec!["its volumes are not pinned until all managers are upgraded; keep it on one node with a constraint".to_owned()]);
+            }
+            if is_dry_run && !replica.read(State::uses_volumes) {
+                return Ok(warnings);
             }
             self.begin_volumes().await?;
             let unbound = replica.read(|state| unbound(state, &service));
@@ -58,7 +71,7 @@ impl Control {
             }
         }
         replica.read(|state| {
-            // An update is not refused for what is wrong already.
+            // An update is not rejected for what is wrong already.
             let is_known = |why: &String| {
                 current.is_some_and(|current| obstacle(state, current).as_ref() == Some(why))
             };
@@ -132,13 +145,13 @@ fn obstacle(state: &State, service: &Service) -> Option<String> {
         match pins.locate(service, &service.template, slot) {
             Ok(found) => {
                 let (name, node) = found?;
-                let refusal =
+                let rejection =
                     schedule::meets_constraints(state, &service.template, state.node(node)?)
                         .err()?;
                 Some(
                     VolumeObstacle::Node {
                         node: volumes::node_name(state, node),
-                        refusal,
+                        rejection,
                     }
                     .describe(&name),
                 )

@@ -7,22 +7,27 @@ use std::{
 };
 
 use muster_core::{
-    state::State,
-    volumes::{self, Users},
+    operations::backups::{self, Policies},
+    state::{BackupSubject, State},
+    volumes::{self, VolumeUsers},
 };
 use muster_proto::v1::{self, volume::State as VolumeState};
 use muster_types::{
     id::NodeId,
     task_state::TaskState,
     volume::{Volume, VolumeCopy},
-    waiting::{Refusal, VolumeObstacle, WaitingOn},
+    waiting::VolumeObstacle,
 };
 
-use crate::{api::names::Names, dispatcher::volume_requests::NodeVolumes};
+use crate::{dispatcher::volume_requests::NodeVolumes, names::NodeNames};
 
 /// Returns the volumes with these names in order of name, or all of them for no names.
 pub(super) fn volumes(state: &State, down: &BTreeSet<NodeId>, names: &[String]) -> Vec<v1::Volume> {
-    let (known, users, node_names) = (state.volumes(), volumes::users(state), Names::new(state));
+    let (known, users, node_names) = (
+        state.volumes(),
+        volumes::users(state),
+        NodeNames::new(state),
+    );
     let mut listed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
     if names.is_empty() {
         listed.extend(
@@ -33,6 +38,7 @@ pub(super) fn volumes(state: &State, down: &BTreeSet<NodeId>, names: &[String]) 
         );
     }
     let listing = Listing {
+        policies: backups::policies(state),
         state,
         down,
         with_slot_volumes: state
@@ -44,7 +50,7 @@ pub(super) fn volumes(state: &State, down: &BTreeSet<NodeId>, names: &[String]) 
             .map(|node| (node.id, node_names.of(node)))
             .collect(),
     };
-    let nobody = Users::default();
+    let nobody = VolumeUsers::default();
     listed
         .into_iter()
         .filter_map(|name| listing.volume(name, users.get(name).unwrap_or(&nobody)))
@@ -76,6 +82,7 @@ pub(super) fn add_details(
 }
 
 struct Listing<'a> {
+    policies: Policies<'a>,
     state: &'a State,
     down: &'a BTreeSet<NodeId>,
     nodes: BTreeMap<NodeId, String>,
@@ -83,7 +90,7 @@ struct Listing<'a> {
 }
 
 impl Listing<'_> {
-    fn volume(&self, name: &str, users: &Users<'_>) -> Option<v1::Volume> {
+    fn volume(&self, name: &str, users: &VolumeUsers<'_>) -> Option<v1::Volume> {
         let pinned = self.state.volumes().get(name);
         let copies = self
             .state
@@ -95,7 +102,7 @@ impl Listing<'_> {
             return None;
         }
         copies.sort_by(|one, other| one.node_name.cmp(&other.node_name));
-        let (state, problem) = self.condition(name, pinned, users, &copies);
+        let (state, problem) = self.condition(name, pinned, users);
         let mut shown = v1::Volume {
             name: name.to_owned(),
             state: state.into(),
@@ -111,6 +118,17 @@ impl Listing<'_> {
                     .iter()
                     .any(|service| volumes::is_of_a_slot(service, name)),
             copies,
+            backup: super::stores::status(
+                self.state,
+                &self.policies,
+                &BackupSubject::Volume(name.to_owned()),
+            ),
+            operation: self
+                .state
+                .operations()
+                .newest_first()
+                .find(|row| row.spec.has_volume(name))
+                .map(|row| super::operations::show(self.state, row)),
             ..v1::Volume::default()
         };
         if let Some(volume) = pinned {
@@ -130,7 +148,7 @@ impl Listing<'_> {
     fn copy(
         &self,
         pinned: Option<&Volume>,
-        users: &Users<'_>,
+        users: &VolumeUsers<'_>,
         node: NodeId,
         copy: VolumeCopy,
     ) -> v1::volume::Copy {
@@ -154,6 +172,7 @@ impl Listing<'_> {
                 && !known.is_missing(volume)
                 && !known.is_contested(volume)
                 && !known.is_unconfirmed()
+                && self.state.operations().of_volume(&volume.name).is_none()
         };
         let is_used = users
             .tasks
@@ -167,10 +186,8 @@ impl Listing<'_> {
                     .is_some_and(|volume| volume.content.has_data() && !known.is_missing(volume)),
             is_outdated: !is_own
                 && !is_used
-                && pinned.is_some_and(
-                    |volume| // Nobody has chosen the first generation over another copy.
-is_settled(volume) && generation.max(1) < volume.generation,
-                ),
+                // Nobody has chosen the first generation over another copy.
+                && pinned.is_some_and(|volume| is_settled(volume) && generation.max(1) < volume.generation),
             generation,
             ..v1::volume::Copy::default()
         }
@@ -180,52 +197,20 @@ is_settled(volume) && generation.max(1) < volume.generation,
         &self,
         name: &str,
         pinned: Option<&Volume>,
-        users: &Users<'_>,
-        copies: &[v1::volume::Copy],
+        users: &VolumeUsers<'_>,
     ) -> (VolumeState, String) {
-        let known = self.state.volumes();
-        let waits_for_choice = users
-            .tasks
-            .iter()
-            .filter(|task| task.is_active())
-            .any(|task| {
-                matches!(&task.waiting, Some(WaitingOn::Volume { name: waited, obstacle })
-                if waited == name && matches!(**obstacle, VolumeObstacle::Copies { .. }))
-            });
-        let bound = pinned.and_then(|volume| Some((volume, volumes::node_of(self.state, volume)?)));
-        let (state, obstacle) = match bound {
-            Some((volume, node)) if !self.nodes.contains_key(&node) => (
-                VolumeState::NodeRemoved,
-                VolumeObstacle::NodeRemoved {
-                    node: self.node_name(volume, node),
-                },
-            ),
-            Some((volume, node)) if self.down.contains(&node) => (
-                VolumeState::NodeDown,
-                VolumeObstacle::Node {
-                    node: self.node_name(volume, node),
-                    refusal: Refusal::NodeDown,
-                },
-            ),
-            Some((volume, node)) if known.is_missing(volume) => (
-                VolumeState::Missing,
-                VolumeObstacle::Missing {
-                    node: self.node_name(volume, node),
-                },
-            ),
-            _ if waits_for_choice || pinned.is_some_and(|volume| known.is_contested(volume)) => (
-                VolumeState::Conflict,
-                VolumeObstacle::Copies {
-                    nodes: copies.iter().map(|copy| copy.node_name.clone()).collect(),
-                },
-            ),
-            _ if pinned.is_some_and(|volume| !volume.content.has_data()) => {
-                return (VolumeState::New, String::new());
-            }
-            _ if users.services.is_empty() => return (VolumeState::Unused, String::new()),
-            _ => return (VolumeState::InUse, String::new()),
+        let obstacle = volumes::obstacle(self.state, self.down, &self.nodes, name, users);
+        let state = match obstacle {
+            Some(VolumeObstacle::NodeRemoved { .. }) => VolumeState::NodeRemoved,
+            Some(VolumeObstacle::Node { .. }) => VolumeState::NodeDown,
+            Some(VolumeObstacle::Missing { .. }) => VolumeState::Missing,
+            Some(VolumeObstacle::Copies { .. }) => VolumeState::Conflict,
+            _ if pinned.is_some_and(|volume| !volume.content.has_data()) => VolumeState::New,
+            _ if users.services.is_empty() => VolumeState::Unused,
+            _ => VolumeState::InUse,
         };
-        (state, obstacle.describe(name))
+        let problem = obstacle.map(|obstacle| obstacle.describe(name));
+        (state, problem.unwrap_or_default())
     }
 
     fn node_name(&self, volume: &Volume, node: NodeId) -> String {

@@ -9,7 +9,7 @@ use muster_core::{
     volumes,
 };
 use muster_proto::{
-    refusal::Reason,
+    rejection::RejectionReason,
     v1::{
         self,
         volume_request::{Remove, Request},
@@ -19,13 +19,13 @@ use muster_types::{id::NodeId, validate, volume::VolumeCopy};
 use tonic::Status;
 
 use super::{Control, check_exists, chosen_node, name_of};
-use crate::api::{
-    control::request::{Asked, Repetition},
+use crate::{
+    api::control::request::{Repetition, RequestContext},
     status,
 };
 
 /// A copy to remove.
-struct Target {
+struct RemovalTarget {
     node: NodeId,
     node_name: String,
     request: Remove,
@@ -35,7 +35,7 @@ impl Control {
     /// Returns warnings.
     pub(super) async fn remove_volume(
         &self,
-        asked: Asked,
+        context: RequestContext,
         mut request: v1::DeleteVolumeRequest,
     ) -> Result<Vec<String>, Status> {
         request.name = self
@@ -51,7 +51,7 @@ impl Control {
             self.handle.leases.down_now(),
         );
         let Repetition::New(targets) =
-            self.look(asked.first(), |state| targets(state, &down, &request))?
+            self.inspect(context.first(), |state| targets(state, &down, &request))?
         else {
             return Ok(Vec::new());
         };
@@ -86,7 +86,7 @@ impl Control {
         }
         for (
             session,
-            Target {
+            RemovalTarget {
                 node_name, request, ..
             },
         ) in reachable
@@ -103,7 +103,7 @@ impl Control {
         }
         if request.node.is_empty() {
             self.propose(
-                asked.first(),
+                context.first(),
                 Command::Volumes(VolumeCommand::Remove { name: name.clone() }),
             )
             .await?;
@@ -116,8 +116,9 @@ fn targets(
     state: &State,
     down: &BTreeSet<NodeId>,
     request: &v1::DeleteVolumeRequest,
-) -> Result<Vec<Target>, Status> {
+) -> Result<Vec<RemovalTarget>, Status> {
     let (name, known) = (&request.name, state.volumes());
+    super::check_idle(state, name)?;
     check_exists(state, name)?;
     let users = volumes::users(state)
         .remove(name.as_str())
@@ -175,24 +176,24 @@ fn targets(
             .find(|task| task.holds_resources())
             .filter(|_| !down.contains(&node))
         {
-            let mut refusal = Status::failed_precondition(format!(
+            let mut rejection = Status::failed_precondition(format!(
                 "task {} on node {node_name} still uses volume {name}; try again once it has stopped",
                 task.name()
             ));
             if !task.is_active() {
-                Reason::TasksStopping.mark(&mut refusal);
+                RejectionReason::TasksStopping.mark(&mut rejection);
             }
-            return Err(refusal);
+            return Err(rejection);
         }
-        let ended = tasks()
+        let finished = tasks()
             .filter(|task| !task.holds_resources())
             .map(|task| task.id.to_string());
         let request = Remove {
             name: name.clone(),
             only_former: request.only_former,
-            task_ids: ended.collect(),
+            task_ids: finished.collect(),
         };
-        Ok(Target {
+        Ok(RemovalTarget {
             node,
             node_name,
             request,

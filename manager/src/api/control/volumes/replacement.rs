@@ -6,10 +6,10 @@ use muster_core::{
     command::{Command, VolumeCommand},
     plan::schedule,
     state::State,
-    volumes::{self, Users, node_name},
+    volumes::{self, VolumeUsers, node_name},
 };
 use muster_proto::{
-    refusal::Reason,
+    rejection::RejectionReason,
     v1::{self, replace_volume_request::Source},
 };
 use muster_types::{
@@ -18,13 +18,13 @@ use muster_types::{
     task::{Slot, Task},
     task_state::TaskState,
     validate,
-    volume::{Content, Pinning},
+    volume::{ExpectedContent, Pinning},
 };
 use tonic::Status;
 
 use super::{Control, SURVEY_WAIT, check_exists, check_local, chosen_node, name_of};
-use crate::api::{
-    control::request::{Asked, Repetition},
+use crate::{
+    api::control::request::{Repetition, RequestContext},
     status,
 };
 
@@ -34,13 +34,13 @@ struct Replacement<'a> {
     down: &'a BTreeSet<NodeId>,
     request: &'a v1::ReplaceVolumeRequest,
     name: &'a str,
-    users: Users<'a>,
+    users: VolumeUsers<'a>,
 }
 
 impl Control {
     pub(super) async fn replace(
         &self,
-        asked: Asked,
+        context: RequestContext,
         mut request: v1::ReplaceVolumeRequest,
     ) -> Result<v1::ReplaceVolumeResponse, Status> {
         request.name = self
@@ -51,10 +51,10 @@ impl Control {
         validate::named_volume(name, &Default::default())
             .map_err(|error| status::malformed(&error))?;
         let content = match request.source() {
-            Source::Empty => Some(Content::Reset),
-            Source::Copy => Some(Content::Existing),
+            Source::Empty => Some(ExpectedContent::Reset),
+            Source::Copy => Some(ExpectedContent::Existing),
             Source::Upload if request.upload_id.is_empty() => None,
-            Source::Upload => Some(Content::Imported(
+            Source::Upload => Some(ExpectedContent::Imported(
                 request
                     .upload_id
                     .parse()
@@ -68,7 +68,7 @@ impl Control {
         };
         self.refresh(name).await?;
         let down = self.handle.leases.down_now();
-        let look = |state: &State| {
+        let inspect = |state: &State| {
             let users = volumes::users(state)
                 .remove(name.as_str())
                 .unwrap_or_default();
@@ -84,16 +84,16 @@ impl Control {
         };
         let mut response = v1::ReplaceVolumeResponse::default();
         let mut chosen = None;
-        if let Repetition::New((node, warnings)) = self.look(asked.first(), look)? {
+        if let Repetition::New((node, warnings)) = self.inspect(context.first(), inspect)? {
             (chosen, response.warnings) = (node, warnings);
             if let Some(content) = content {
                 let replace = VolumeCommand::Replace {
-                    id: asked.volume(),
+                    id: context.volume(),
                     name: name.clone(),
                     node,
                     content,
                 };
-                self.propose(asked.first(), Command::Volumes(replace))
+                self.propose(context.first(), Command::Volumes(replace))
                     .await?;
                 // The node puts the data in its place.
                 self.survey(std::slice::from_ref(name), false, SURVEY_WAIT)
@@ -115,6 +115,7 @@ impl Replacement<'_> {
     /// Returns the node of the next generation. `None` leaves the choice to the first task.
     fn check(&self) -> Result<Option<NodeId>, Status> {
         let (state, name) = (self.state, self.name);
+        super::check_idle(state, name)?;
         check_local(state, name)?;
         let named = chosen_node(state, &self.request.node)?;
         let node = match self.request.source() {
@@ -273,12 +274,12 @@ impl Replacement<'_> {
                 task.name()
             )));
         }
-        let mut refusal = Status::failed_precondition(format!(
+        let mut rejection = Status::failed_precondition(format!(
             "task {} still uses volume {name}; try again once it has stopped",
             task.name()
         ));
-        Reason::TasksStopping.mark(&mut refusal);
-        Err(refusal)
+        RejectionReason::TasksStopping.mark(&mut rejection);
+        Err(rejection)
     }
 
     /// The tasks of a service that was scaled to zero stay active until the next plan is applied.
@@ -288,7 +289,7 @@ impl Replacement<'_> {
         task.is_active() && !matches!(mode, Some(Mode::Replicated { replicas: 0 }))
     }
 
-    /// Refuses a node on which a service that needs the volume may not run.
+    /// Rejects a node on which a service that needs the volume may not run.
     fn check_constraints(&self, node: NodeId) -> Result<(), Status> {
         let (state, name) = (self.state, self.name);
         for service in self

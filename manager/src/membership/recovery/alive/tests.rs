@@ -1,11 +1,11 @@
-//! Tests nodes that answer, answer late, or do not answer.
+//! Tests nodes that respond, respond late, or do not respond.
 
 use std::{future::pending, io};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use muster_core::{
     apply::apply,
-    command::{Command, Entry, LogPosition},
+    command::{Command, CommandEntry, LogPosition},
 };
 use muster_proto::v1::{
     RaftRequest, RaftResponse, SnapshotPiece,
@@ -27,7 +27,9 @@ use tonic::{Request, Response, Streaming, metadata::MetadataValue, transport::Se
 
 use super::*;
 use crate::{
-    ca::{Alpn, Authority, CertifiedRole, Credentials, Expect, Keeper, NODE_VALIDITY},
+    ca::{
+        Alpn, Authority, CertifiedRole, Credentials, ExpectedPeer, IdentityKeeper, NODE_VALIDITY,
+    },
     platform::{
         clock::{Clock, WallClock},
         connect::Stream,
@@ -58,12 +60,12 @@ fn copy(address: &str) -> State {
             term: Term(1),
             index: 1,
         },
-        &Entry::new(Timestamp::EPOCH, None, found),
+        &CommandEntry::new(Timestamp::EPOCH, None, found),
     );
     state
 }
 
-async fn found_at(address: &str, connect: impl Connect, network: impl Network) -> Found {
+async fn found_at(address: &str, connect: impl Connect, network: impl Network) -> ProbeReport {
     managers(
         &copy(address),
         Timestamp::EPOCH,
@@ -73,15 +75,15 @@ async fn found_at(address: &str, connect: impl Connect, network: impl Network) -
     .await
 }
 
-fn running(address: &str) -> Found {
-    Found {
+fn running(address: &str) -> ProbeReport {
+    ProbeReport {
         running: vec![address.to_owned()],
         unclear: Vec::new(),
     }
 }
 
-fn unclear(address: &str, why: Unclear) -> Found {
-    Found {
+fn unclear(address: &str, why: ProbeError) -> ProbeReport {
+    ProbeReport {
         running: Vec::new(),
         unclear: vec![(address.to_owned(), why)],
     }
@@ -95,9 +97,9 @@ async fn listen() -> (TcpListener, String) {
 
 /// Connects without encryption, after this delay.
 #[derive(Debug)]
-struct After(Duration);
+struct DelayedConnector(Duration);
 
-impl Connect for After {
+impl Connect for DelayedConnector {
     fn connect(&self, peer: &Peer) -> BoxFuture<'static, io::Result<Stream>> {
         let (after, address) = (self.0, peer.address.clone());
         async move {
@@ -108,17 +110,19 @@ impl Connect for After {
     }
 }
 
-const AT_ONCE: After = After(Duration::ZERO);
+const AT_ONCE: DelayedConnector = DelayedConnector(Duration::ZERO);
 
 /// Presents a manager's certificate and expects that of a node.
 #[derive(Debug)]
-struct Secured(Keeper);
+struct TlsConnector(IdentityKeeper);
 
-impl Connect for Secured {
+impl Connect for TlsConnector {
     fn connect(&self, peer: &Peer) -> BoxFuture<'static, io::Result<Stream>> {
         let (keeper, address) = (self.0.clone(), peer.address.clone());
         async move {
-            let stream = keeper.dial(&address, Expect::Node(NODE), Alpn::Grpc).await;
+            let stream = keeper
+                .dial(&address, ExpectedPeer::Node(NODE), Alpn::Grpc)
+                .await;
             stream
                 .map(|stream| Box::new(stream) as Stream)
                 .map_err(io::Error::other)
@@ -127,50 +131,50 @@ impl Connect for Secured {
     }
 }
 
-fn keeper(authority: &Authority) -> Keeper {
+fn keeper(authority: &Authority) -> IdentityKeeper {
     let part = CertifiedRole::Manager(RaftId(1));
     let credentials =
         Credentials::issue(authority, NODE, part, WallClock.now(), NODE_VALIDITY).unwrap();
-    Keeper::new(credentials).unwrap()
+    IdentityKeeper::new(credentials).unwrap()
 }
 
 fn authority() -> Authority {
     Authority::create(CLUSTER, WallClock.now()).unwrap()
 }
 
-/// The answer to a vote request. None: there is never an answer.
+/// The response to a vote request. None: there is never a response.
 #[derive(Debug)]
-struct Answers(Option<Result<(), Status>>);
+struct StubRaft(Option<Result<(), Status>>);
 
 #[tonic::async_trait]
-impl Raft for Answers {
+impl Raft for StubRaft {
     async fn vote(&self, _: Request<RaftRequest>) -> Result<Response<RaftResponse>, Status> {
         match self.0.clone() {
-            Some(answer) => answer.map(|()| Response::new(RaftResponse::default())),
+            Some(response) => response.map(|()| Response::new(RaftResponse::default())),
             None => pending().await,
         }
     }
 
     async fn append(&self, _: Request<RaftRequest>) -> Result<Response<RaftResponse>, Status> {
-        unreachable!("nobody is ended by the question")
+        unreachable!("nobody is stopped by the query")
     }
 
     async fn elect(&self, _: Request<RaftRequest>) -> Result<Response<RaftResponse>, Status> {
-        unreachable!("nobody is ended by the question")
+        unreachable!("nobody is stopped by the query")
     }
 
     async fn install_snapshot(
         &self,
         _: Request<Streaming<SnapshotPiece>>,
     ) -> Result<Response<RaftResponse>, Status> {
-        unreachable!("nobody is ended by the question")
+        unreachable!("nobody is stopped by the query")
     }
 }
 
-/// Starts a server with this answer and returns its address.
-async fn serve(answer: Option<Result<(), Status>>) -> String {
+/// Starts a server with this response and returns its address.
+async fn serve(response: Option<Result<(), Status>>) -> String {
     let (listener, address) = listen().await;
-    let server = Server::builder().add_service(RaftServer::new(Answers(answer)));
+    let server = Server::builder().add_service(RaftServer::new(StubRaft(response)));
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     address
 }
@@ -181,15 +185,15 @@ async fn an_address_that_refuses_connections_has_no_manager() {
     drop(listener);
     assert_eq!(
         found_at(&closed, AT_ONCE, HostNetwork).await,
-        Found::default()
+        ProbeReport::default()
     );
 }
 
 /// Behaves like a host without power.
 #[derive(Debug)]
-struct Silence;
+struct SilentHost;
 
-impl Network for Silence {
+impl Network for SilentHost {
     fn connect(&self, _address: &str) -> BoxFuture<'static, io::Result<Stream>> {
         pending().boxed()
     }
@@ -199,16 +203,16 @@ impl Network for Silence {
 async fn a_silent_host_has_no_manager() {
     let begun = Instant::now();
     assert_eq!(
-        found_at("10.0.0.1:7377", AT_ONCE, Silence).await,
-        Found::default()
+        found_at("10.0.0.1:7377", AT_ONCE, SilentHost).await,
+        ProbeReport::default()
     );
-    assert!(begun.elapsed() <= ANSWER_MAX + PAUSE);
+    assert!(begun.elapsed() <= RESPONSE_TIMEOUT + RETRY_DELAY);
 }
 
 #[tokio::test]
 async fn a_slow_manager_is_found() {
     let address = serve(Some(Ok(()))).await;
-    let slow = After(Duration::from_secs(1));
+    let slow = DelayedConnector(Duration::from_secs(1));
     assert_eq!(
         found_at(&address, slow, HostNetwork).await,
         running(&address)
@@ -221,33 +225,33 @@ async fn a_node_that_does_not_know_the_call_is_no_manager() {
     no_manager
         .metadata_mut()
         .insert(NO_MANAGER_METADATA, MetadataValue::from_static("1"));
-    for answer in [Status::unimplemented("what"), no_manager] {
-        let address = serve(Some(Err(answer))).await;
+    for response in [Status::unimplemented("what"), no_manager] {
+        let address = serve(Some(Err(response))).await;
         assert_eq!(
             found_at(&address, AT_ONCE, HostNetwork).await,
-            Found::default()
+            ProbeReport::default()
         );
     }
 }
 
 #[tokio::test]
-async fn a_host_that_accepts_connections_without_a_clear_answer_is_reported() {
+async fn a_host_that_accepts_connections_without_a_clear_response_is_reported() {
     let address = serve(None).await;
     assert_eq!(
         found_at(&address, AT_ONCE, HostNetwork).await,
-        unclear(&address, Unclear::Silent)
+        unclear(&address, ProbeError::Silent)
     );
     let address = serve(Some(Err(Status::unavailable("it stops")))).await;
-    let said = Unclear::Said("it stops".to_owned());
+    let said = ProbeError::Said("it stops".to_owned());
     assert_eq!(
         found_at(&address, AT_ONCE, HostNetwork).await,
         unclear(&address, said)
     );
     let (_never_accepts, address) = listen().await;
-    let secured = Secured(keeper(&authority()));
+    let secured = TlsConnector(keeper(&authority()));
     assert_eq!(
         found_at(&address, secured, HostNetwork).await,
-        unclear(&address, Unclear::Silent)
+        unclear(&address, ProbeError::Silent)
     );
 }
 
@@ -265,9 +269,9 @@ async fn a_host_with_another_root_certificate_is_reported() {
             );
         }
     });
-    let secured = Secured(keeper(&authority()));
+    let secured = TlsConnector(keeper(&authority()));
     assert_eq!(
         found_at(&address, secured, HostNetwork).await,
-        unclear(&address, Unclear::Unproven)
+        unclear(&address, ProbeError::Unproven)
     );
 }

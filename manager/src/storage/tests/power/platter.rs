@@ -11,10 +11,10 @@ const SECTOR_BYTES: usize = 512;
 pub(super) type Files = BTreeMap<PathBuf, Vec<u8>>;
 type Inode = u64;
 
-/// The log's folder at one moment.
+/// The log's directory at one moment.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Moment {
-    /// Names that the disk is certain to have: those at the last sync of the folder.
+pub(super) struct DiskImage {
+    /// Names that the disk is certain to have: those at the last sync of the directory.
     names: BTreeMap<PathBuf, Inode>,
     /// Contents that the disk is certain to have: those of each file at its own last sync.
     bytes: BTreeMap<Inode, Vec<u8>>,
@@ -23,20 +23,20 @@ pub(super) struct Moment {
 
 /// Tracks what the journal's real syncs leave on the disk.
 #[derive(Debug, Default)]
-pub(super) struct Platter {
-    sure: Moment,
-    /// The folder before each sync, until the test takes these moments.
-    pub(super) moments: Vec<Moment>,
+pub(super) struct SyncTracker {
+    sure: DiskImage,
+    /// The directory before each sync, until the test takes these moments.
+    pub(super) moments: Vec<DiskImage>,
     /// Number of syncs that succeed before one fails.
     pub(super) good: Option<usize>,
     /// Files whose sync has failed. Their unwritten data stays unwritten, whatever a later sync
     /// reports.
     failed: Vec<Inode>,
-    /// Keeps all files open, so that no other file gets the inode number of one that was seen.
+    /// Keeps all files open so that no other file gets the inode number of one that was seen.
     open: BTreeMap<Inode, fs::File>,
 }
 
-pub(super) type Shared = Rc<RefCell<Platter>>;
+pub(super) type SharedTracker = Rc<RefCell<SyncTracker>>;
 
 fn read_log(log: &Path) -> BTreeMap<PathBuf, (Inode, Vec<u8>)> {
     let Ok(entries) = fs::read_dir(log) else {
@@ -53,17 +53,17 @@ fn read_log(log: &Path) -> BTreeMap<PathBuf, (Inode, Vec<u8>)> {
         .collect()
 }
 
-impl Platter {
-    /// Watches a folder whose contents are on the disk. Every later sync is recorded.
-    pub(super) fn of(folder: &Folder) -> Shared {
-        let log = folder.path().join("log");
+impl SyncTracker {
+    /// Watches a directory whose contents are on the disk. Every later sync is recorded.
+    pub(super) fn of(dir: &TestDir) -> SharedTracker {
+        let log = dir.path().join("log");
         let now = read_log(&log);
         let names = now
             .iter()
             .map(|(path, (inode, _))| (path.clone(), *inode))
             .collect();
         let bytes = now.into_values().collect();
-        let sure = Moment {
+        let sure = DiskImage {
             names,
             bytes,
             now: BTreeMap::new(),
@@ -77,8 +77,8 @@ impl Platter {
         platter
     }
 
-    pub(super) fn moment(&self, log: &Path) -> Moment {
-        Moment {
+    pub(super) fn moment(&self, log: &Path) -> DiskImage {
+        DiskImage {
             now: read_log(log),
             ..self.sure.clone()
         }
@@ -108,7 +108,7 @@ impl Platter {
                     self.sure.bytes.insert(about.ino(), bytes);
                 }
             }
-            Sync::Folder(folder) if *folder == log && !fails => {
+            Sync::Dir(dir) if *dir == log && !fails => {
                 self.sure.names = moment
                     .now
                     .iter()
@@ -117,7 +117,7 @@ impl Platter {
                 let kept: Vec<Inode> = moment.now.values().map(|(inode, _)| *inode).collect();
                 self.sure.bytes.retain(|inode, _| kept.contains(inode));
             }
-            Sync::Folder(_) => {}
+            Sync::Dir(_) => {}
         }
         self.moments.push(moment);
         if fails {
@@ -128,7 +128,7 @@ impl Platter {
     }
 }
 
-impl Moment {
+impl DiskImage {
     /// Returns a possible result of a power loss. Anything that is not certain may be there or not:
     /// parts of files, names, and files that were removed.
     pub(super) fn torn(&self, random: &mut StdRng) -> Files {

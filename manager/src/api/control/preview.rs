@@ -1,0 +1,188 @@
+//! Dry runs of changes to services and nodes. A request passes the same checks as the real call.
+//! Its commands then go to a [`Simulation`] in place of the log.
+
+use muster_core::{
+    command::{COMPATIBILITY, Command, VOLUMES, VolumeCommand},
+    plan,
+    preview::Simulation,
+    rejection::Rejection,
+    state::State,
+    volumes,
+};
+use muster_proto::v1::{self, service_request};
+use muster_types::{canary::AnalysisState, quorum, rollout::PauseReason, service::Service};
+use tonic::{Request, Response, Status};
+
+use super::{
+    Control, RpcResult, lookup,
+    nodes::{self, RoleDue},
+    request::{Repetition, RequestContext},
+    services::AdmittedChange,
+};
+use crate::status;
+
+/// Maximum number of services in one dry run. Each one may wait for a registry.
+const REQUESTS_MAX: usize = 1_000;
+
+impl Control {
+    pub(super) async fn simulate_services(
+        &self,
+        requests: Vec<v1::ServiceRequest>,
+    ) -> RpcResult<v1::PreviewResponse> {
+        if requests.len() > REQUESTS_MAX {
+            return Err(Status::invalid_argument(format!(
+                "a dry run takes at most {REQUESTS_MAX} services; name fewer"
+            )));
+        }
+        self.up_to_date().await?;
+        let (mut services, mut commands, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
+        for request in requests {
+            let mut change = self.admit_dry_run(request).await?;
+            let replica = &self.handle.replica;
+            let first = replica.read(|state| prerequisites(state, &change.command));
+            for command in first.into_iter().chain([change.command]) {
+                let readable = replica.readable_by_all(&command);
+                readable.map_err(|error| status::unproposed(&error))?;
+                commands.push(command);
+            }
+            services.push(change.id);
+            warnings.append(&mut change.warnings);
+        }
+        self.simulate(move |mut simulation| {
+            for command in commands {
+                simulation.apply(command)?;
+            }
+            let changed = services.iter().map(|id| simulation.state().service(*id));
+            let specs = changed.flatten().map(|one| (&one.spec).into()).collect();
+            simulation.settle();
+            let changed = services.iter().map(|id| simulation.state().service(*id));
+            let unfinished: Vec<String> = changed.flatten().filter_map(rollout_warning).collect();
+            let preview = simulation.finish();
+            if !preview.is_partial {
+                warnings.extend(unfinished);
+            }
+            Ok(v1::PreviewResponse {
+                preview: Some((&preview).into()),
+                warnings,
+                specs,
+            })
+        })
+        .await
+    }
+
+    pub(super) async fn simulate_node(
+        &self,
+        request: v1::UpdateNodeRequest,
+    ) -> RpcResult<v1::PreviewResponse> {
+        let keeps_volumes = request.keeps_volumes;
+        let (id, read, change) = self.read_node_change(request).await?;
+        let (context, mut warnings) = (self.new_context()?, Vec::new());
+        let role = match change.role {
+            Some(role) => match self.role_due(context, id, role, &mut warnings).await? {
+                RoleDue::Other { role, .. } => Some(role),
+                RoleDue::Same | RoleDue::Done(_) => None,
+            },
+            None => None,
+        };
+        let update = self.handle.replica.read(|state| {
+            lookup::member(state, id)
+                .map(|node| nodes::spec_command(state, node, read, change, keeps_volumes))
+        })?;
+        self.simulate(move |mut simulation| {
+            let version = match update {
+                Some(command) => simulation.apply(command)?,
+                None => read,
+            };
+            if let Some(role) = role {
+                simulation.apply(Command::ChangeRole { id, version, role })?;
+                warnings.extend(quorum::advice(simulation.state().managers().count()));
+            }
+            simulation.settle();
+            warnings.extend(simulation.stuck_volumes(id));
+            Ok(v1::PreviewResponse {
+                preview: Some((&simulation.finish()).into()),
+                warnings,
+                specs: Vec::new(),
+            })
+        })
+        .await
+    }
+
+    async fn admit_dry_run(&self, request: v1::ServiceRequest) -> Result<AdmittedChange, Status> {
+        use service_request::Request::{Create, Rollback, Update};
+        let context = self.new_context()?;
+        let change = match request.request {
+            Some(Create(request)) => self.admit_create(context, request, true).await?,
+            Some(Update(request)) => self.admit_update(context, request, true).await?,
+            Some(Rollback(request)) => self.admit_rollback(context, request).await?,
+            None => {
+                return Err(Status::invalid_argument(
+                    "the request names no change that this version knows; send a create, an update or a rollback",
+                ));
+            }
+        };
+        match change {
+            Repetition::New(change) => Ok(change),
+            Repetition::Done(_) => Err(Status::aborted(
+                "another request had the same id; repeat the command",
+            )),
+        }
+    }
+
+    /// Returns a context with a random id. A dry run never repeats an earlier request.
+    fn new_context(&self) -> Result<RequestContext, Status> {
+        self.context(&Request::new(()))
+    }
+
+    /// Runs a simulation of the present state on another thread.
+    async fn simulate(
+        &self,
+        run: impl FnOnce(Simulation) -> Result<v1::PreviewResponse, Rejection> + Send + 'static,
+    ) -> RpcResult<v1::PreviewResponse> {
+        let state = self.handle.replica.read(State::clone);
+        let liveness = self.handle.leases.liveness();
+        let now = self.handle.platform.clock.now();
+        let work = move || run(Simulation::new(state, &liveness, now));
+        let outcome = tokio::task::spawn_blocking(work).await.map_err(|_| {
+            Status::internal("the dry run failed, and nothing was changed; check the leader's log")
+        })?;
+        outcome
+            .map(Response::new)
+            .map_err(|rejection| status::rejected(&rejection))
+    }
+}
+
+/// Returns the commands that a real admission proposes before `command`.
+fn prerequisites(state: &State, command: &Command) -> Vec<Command> {
+    let (Command::CreateService { id, spec } | Command::UpdateService { id, spec, .. }) = command
+    else {
+        return Vec::new();
+    };
+    let mut commands = Vec::new();
+    let may_begin = !state.uses_volumes() && state.log_format() >= VOLUMES;
+    if may_begin && volumes::pins(&spec.template(), spec.mode) {
+        commands.push(Command::Volumes(VolumeCommand::Begin));
+    }
+    if !state.uses_compatibility() && plan::needs_shared_names(state, *id, spec) {
+        commands.push(Command::AdoptFormat(COMPATIBILITY));
+    }
+    commands
+}
+
+/// Explains why the simulated rollout has not reached all tasks.
+fn rollout_warning(service: &Service) -> Option<String> {
+    let (name, rollout) = (&service.spec.name, service.rollout.as_deref()?);
+    if let Some(AnalysisState::Running { .. }) = rollout.analysis {
+        Some(format!(
+            "the update of {name} would continue after its canaries only if their requests succeed"
+        ))
+    } else if rollout.state.is_moving() {
+        Some(format!(
+            "the rollout of {name} would not finish; check what its tasks wait for"
+        ))
+    } else {
+        (rollout.hold == Some(PauseReason::Canary)).then(|| {
+            format!("the update of {name} would pause after its canaries, until `muster service promote {name}`")
+        })
+    }
+}

@@ -1,0 +1,80 @@
+//! Collects what the leader has in memory, and responds with the problems that the core finds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_core::{
+    problems::{self, LeaderFacts, ManagerHealth},
+    state::State,
+};
+use muster_proto::v1;
+use muster_types::{id::NodeId, node::Availability, service::STACK_LABEL};
+use tonic::Response;
+
+use super::{Control, RpcResult};
+use crate::names::NodeNames;
+
+impl Control {
+    pub(super) async fn all_problems(&self) -> RpcResult<v1::ListProblemsResponse> {
+        // The check visits every task, so it reads a copy and does not delay the log.
+        let state = self.handle.state().await?;
+        let names = NodeNames::new(&state);
+        let node_names = state
+            .nodes()
+            .map(|node| (node.id, names.of(node)))
+            .collect();
+        let facts = LeaderFacts {
+            now: self.handle.platform.clock.now(),
+            liveness: &self.handle.leases.liveness(),
+            voters: &self.voter_health(),
+            closed_ports: &self.handle.closed_ports(),
+            node_names: &node_names,
+            routes: &self.handle.route_table(&state),
+        };
+        Ok(Response::new(v1::ListProblemsResponse {
+            problems: problems::list(&state, &facts)
+                .iter()
+                .map(Into::into)
+                .collect(),
+            checked: Some(counts(&state)),
+        }))
+    }
+
+    fn voter_health(&self) -> BTreeMap<NodeId, ManagerHealth> {
+        let mut full = self.handle.members.full_disks();
+        if self.handle.replica.is_disk_full() {
+            full.insert(self.handle.members.me());
+        } else {
+            full.remove(&self.handle.members.me());
+        }
+        let voters = self
+            .handle
+            .managers()
+            .into_iter()
+            .filter(|(_, manager)| manager.voter);
+        let health = voters.map(|(node, manager)| {
+            match (manager.reachable, full.contains(&manager.raft_id.0)) {
+                (false, _) => (node, ManagerHealth::Unreachable),
+                (true, true) => (node, ManagerHealth::DiskFull),
+                (true, false) => (node, ManagerHealth::Working),
+            }
+        });
+        health.collect()
+    }
+}
+
+fn counts(state: &State) -> v1::ObjectCounts {
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let drained = state
+        .nodes()
+        .filter(|node| node.spec.availability == Availability::Drain);
+    let stacks = state
+        .services()
+        .filter_map(|service| service.spec.labels.get(STACK_LABEL));
+    v1::ObjectCounts {
+        nodes: count(state.nodes().count()),
+        drained_nodes: count(drained.count()),
+        stacks: count(stacks.collect::<BTreeSet<_>>().len()),
+        services: count(state.services().count()),
+        volumes: count(state.volumes().pinned().count()),
+    }
+}

@@ -1,0 +1,401 @@
+//! The service `Routes`, and the checks of a spec's routes for which the state is not enough.
+
+mod settings;
+
+use std::collections::BTreeMap;
+
+use muster_core::{
+    assign,
+    command::RoutingCommand,
+    routing::{
+        self,
+        certificates::{self, CertificateStatus},
+    },
+    state::{CertificateIssuer, State},
+};
+use muster_proto::v1::{self, certificate_info::Issuer, routes_server};
+use muster_types::{
+    endpoint::Protocol,
+    parse,
+    route::{
+        TlsMode, htpasswd,
+        table::{Middleware, RouteTable, RoutedService},
+    },
+    service::{Service, ServiceSpec},
+    time::Timestamp,
+};
+use tonic::{Request, Response, Status};
+
+use super::{Control, RpcResult, lookup, request::RequestContext};
+use crate::{ca, leader, platform::preflight::Preflight, status};
+
+impl Control {
+    pub(super) fn check_passwords(&self, state: &State, spec: &ServiceSpec) -> Result<(), Status> {
+        let mut secrets = spec
+            .endpoint
+            .routes
+            .iter()
+            .filter_map(|route| route.basic_auth.as_ref());
+        secrets.try_for_each(|secret| {
+            self.handle
+                .route_tables
+                .users(state, secret)
+                .map(drop)
+                .map_err(Status::failed_precondition)
+        })
+    }
+
+    /// Returns a warning if a host can get no certificate.
+    pub(super) async fn admit_routes(
+        &self,
+        spec: &ServiceSpec,
+        current: Option<&Service>,
+        host: &dyn Preflight,
+    ) -> Result<Option<String>, Status> {
+        let (routes, before) = (
+            &spec.endpoint.routes,
+            current.map_or(&[][..], |service| &service.spec.endpoint.routes),
+        );
+        if routes.is_empty() || routes == before {
+            return Ok(None);
+        }
+        if before.is_empty() {
+            self.check_nodes_serve_routes()?;
+            self.check_route_ports(
+                host,
+                &self
+                    .handle
+                    .replica
+                    .read(|state| state.routing().settings.proxy.ports()),
+            )
+            .await?;
+        }
+        let service = RoutedService {
+            name: spec.name.clone(),
+            rules: routes.iter().map(Into::into).collect(),
+            split: None,
+        };
+        let table = RouteTable {
+            services: [(muster_types::id::ServiceId::from_bits(0), service.into())].into(),
+            ..RouteTable::default()
+        };
+        let statuses = self
+            .handle
+            .replica
+            .read(|state| certificates::statuses(state, &table, state.stamped()));
+        Ok(statuses
+            .into_iter()
+            .find_map(|status| status.problem)
+            .map(|problem| <[String; 2]>::from(problem.reason_and_next_step()).join("; ")))
+    }
+
+    /// An older node would reject the requests that other nodes have for its tasks.
+    fn check_nodes_serve_routes(&self) -> Result<(), Status> {
+        let older = self
+            .handle
+            .sessions
+            .route_reports()
+            .into_iter()
+            .find(|(_, report)| report.is_none());
+        let name = older.and_then(|(node, _)| {
+            self.handle
+                .replica
+                .read(|state| Some(lookup::name(state, state.node(node)?)))
+        });
+        name.map_or(Ok(()), |name| {
+            Err(Status::failed_precondition(format!(
+                "node {name} runs a version of muster without routes; upgrade it first"
+            )))
+        })
+    }
+
+    /// Skips the ports of services, about which `apply` decides.
+    async fn check_route_ports(&self, host: &dyn Preflight, ports: &[u16]) -> Result<(), Status> {
+        for &port in ports {
+            let is_published = || {
+                self.handle.replica.read(|state| {
+                    state
+                        .services()
+                        .flat_map(|service| &service.ports)
+                        .any(|own| own.published == port)
+                })
+            };
+            if host.check_ingress_port(Protocol::Tcp, port).await.is_err() && !is_published() {
+                return Err(Status::failed_precondition(format!(
+                    "routes need port {port}, which the leader's host cannot open; stop the process that uses it, or move the routes with \
+                     `muster cluster update --http-port PORT --https-port PORT`"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn change_routing(
+        &self,
+        context: RequestContext,
+        command: RoutingCommand,
+    ) -> RpcResult<v1::RoutingChanged> {
+        let command = command.into();
+        self.check_first(&command)?;
+        Ok(Response::new(v1::RoutingChanged {
+            version: self.propose(context.first(), command).await?.0,
+        }))
+    }
+
+    fn certificates(&self, state: &State) -> Vec<CertificateStatus> {
+        certificates::statuses(
+            state,
+            &self.handle.route_table(state),
+            self.handle.platform.clock.now(),
+        )
+    }
+
+    fn certificate_info(&self, status: &CertificateStatus) -> v1::CertificateInfo {
+        let issuer = match status.issuer {
+            CertificateIssuer::Acme { .. } => Issuer::Acme,
+            CertificateIssuer::Local => Issuer::Local,
+            CertificateIssuer::Own => Issuer::Own,
+        };
+        v1::CertificateInfo {
+            names: status.names.clone(),
+            issuer: issuer.into(),
+            expires_at: status.expires_at.map(Timestamp::millis),
+            next_attempt_at: status.next_attempt_at.map(Timestamp::millis),
+            is_ordering: status
+                .next_attempt_at
+                .is_some_and(|at| at <= self.handle.platform.clock.now()),
+            is_used: !status.hosts.is_empty(),
+            addresses: status.addresses.clone(),
+            problem: status.problem.as_ref().map(Into::into),
+        }
+    }
+}
+
+/// Rejects content that would close a route of these specs.
+pub(super) fn check_secret<'a>(
+    specs: impl Iterator<Item = &'a ServiceSpec>,
+    name: &str,
+    content: &[u8],
+) -> Result<(), Status> {
+    let Some(route) = specs
+        .flat_map(|spec| &spec.endpoint.routes)
+        .find(|route| route.basic_auth.as_deref() == Some(name))
+    else {
+        return Ok(());
+    };
+    htpasswd::parse(content).map(drop).map_err(|why| {
+        Status::invalid_argument(format!(
+            "secret {name} protects the route {}, but {why}",
+            route.name()
+        ))
+    })
+}
+
+fn name_in(request: &Request<v1::CertificateRequest>) -> Result<String, Status> {
+    parse::route_host(&request.get_ref().name).map_err(|error| status::malformed(&error))
+}
+
+#[tonic::async_trait]
+impl routes_server::Routes for Control {
+    async fn list_routes(
+        &self,
+        _: Request<v1::ListRoutesRequest>,
+    ) -> RpcResult<v1::ListRoutesResponse> {
+        let (state, down) = (self.handle.state().await?, self.handle.leases.down_now());
+        let (statuses, reports) = (
+            self.certificates(&state),
+            self.handle.sessions.route_reports(),
+        );
+        let by_host: BTreeMap<_, _> = statuses
+            .iter()
+            .flat_map(|status| status.hosts.iter().map(move |host| (host, status)))
+            .collect();
+        let (table, mut routes) = (self.handle.route_table(&state), Vec::new());
+        for listed in assign::ingress(&state, &down) {
+            let Some(service) = table.services.get(&listed.service_id) else {
+                continue;
+            };
+            let ready = listed
+                .backends
+                .iter()
+                .filter(|backend| !down.contains(&backend.node_id))
+                .count();
+            for rule in &service.rules {
+                let mut counts = muster_types::route::report::RequestCounts::default();
+                reports
+                    .values()
+                    .flatten()
+                    .filter_map(|report| report.routes.get(&rule.name()))
+                    .for_each(|one| counts.add(one));
+                routes.push(v1::RouteInfo {
+                    host: rule.host.clone(),
+                    path: rule.path.clone(),
+                    service: service.name.clone(),
+                    port: rule.port.into(),
+                    redirect: if let Some(Middleware::Redirect(target)) = rule.middlewares.last() {
+                        target.clone()
+                    } else {
+                        String::new()
+                    },
+                    ready_tasks: u32::try_from(ready).unwrap_or(u32::MAX),
+                    certificate: by_host
+                        .get(&rule.host)
+                        .filter(|_| rule.tls != TlsMode::Off)
+                        .map(|status| self.certificate_info(status)),
+                    requests: counts.requests(),
+                    errors: counts.errors,
+                    problem: routing::problem_of(&state, &service.name, rule)
+                        .as_ref()
+                        .map(Into::into),
+                });
+            }
+        }
+        routes.sort_by(|one, other| (&one.host, &one.path).cmp(&(&other.host, &other.path)));
+        Ok(Response::new(v1::ListRoutesResponse { routes }))
+    }
+
+    async fn get_routing_settings(
+        &self,
+        _: Request<v1::GetRoutingSettingsRequest>,
+    ) -> RpcResult<v1::RoutingSettings> {
+        self.up_to_date().await?;
+        Ok(Response::new(self.handle.replica.read(|state| {
+            settings::to_wire(&state.routing().settings)
+        })))
+    }
+
+    async fn update_routing_settings(
+        &self,
+        request: Request<v1::RoutingSettings>,
+    ) -> RpcResult<v1::RoutingChanged> {
+        let (context, state) = (self.context(&request)?, self.handle.state().await?);
+        let (before, version) = (&state.routing().settings, state.routing().settings_version);
+        let settings = settings::changed(
+            before.clone(),
+            request.into_inner(),
+            &self.handle.config.cluster_key,
+        )
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if settings == *before {
+            return Ok(Response::new(v1::RoutingChanged { version: version.0 }));
+        }
+        if settings.traefik_labels && !before.traefik_labels {
+            self.check_nodes_serve_routes()?;
+        }
+        let new_ports: Vec<u16> = settings
+            .proxy
+            .ports()
+            .into_iter()
+            .filter(|port| !before.proxy.ports().contains(port))
+            .collect();
+        self.check_route_ports(&*self.handle.config.preflight, &new_ports)
+            .await?;
+        self.change_routing(context, RoutingCommand::Configure { version, settings })
+            .await
+    }
+
+    async fn list_certificates(
+        &self,
+        _: Request<v1::ListCertificatesRequest>,
+    ) -> RpcResult<v1::ListCertificatesResponse> {
+        let certificates = self
+            .certificates(&*self.handle.state().await?)
+            .iter()
+            .map(|status| self.certificate_info(status))
+            .collect();
+        Ok(Response::new(v1::ListCertificatesResponse { certificates }))
+    }
+
+    async fn add_certificate(
+        &self,
+        request: Request<v1::AddCertificateRequest>,
+    ) -> RpcResult<v1::CertificateInfo> {
+        let (context, now) = (self.context(&request)?, self.handle.platform.clock.now());
+        let bundle = request.into_inner().bundle.unwrap_or_default().bytes;
+        let certificate = ca::routes::read(
+            &self.handle.config.cluster_key,
+            &String::from_utf8_lossy(&bundle),
+            CertificateIssuer::Own,
+            now,
+        )
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if certificate.names.is_empty() {
+            return Err(Status::invalid_argument(
+                "the certificate has no subject alternative name, which clients require; request one with it",
+            ));
+        }
+        if now < certificate.not_before {
+            return Err(Status::invalid_argument(format!(
+                "the certificate is not valid before {}; add it then",
+                certificate.not_before
+            )));
+        }
+        let info = self.certificate_info(&(&certificate).into());
+        self.change_routing(context, RoutingCommand::AddOwn(certificate))
+            .await
+            .map(|_| Response::new(info))
+    }
+
+    async fn remove_certificate(
+        &self,
+        request: Request<v1::CertificateRequest>,
+    ) -> RpcResult<v1::RoutingChanged> {
+        self.up_to_date().await?;
+        self.change_routing(
+            self.context(&request)?,
+            RoutingCommand::RemoveOwn {
+                name: name_in(&request)?,
+            },
+        )
+        .await
+    }
+
+    async fn renew_certificate(
+        &self,
+        request: Request<v1::CertificateRequest>,
+    ) -> RpcResult<v1::RoutingChanged> {
+        let (context, host) = (self.context(&request)?, name_in(&request)?);
+        let status = self
+            .certificates(&*self.handle.state().await?)
+            .into_iter()
+            .find(|status| status.hosts.contains(&host))
+            .ok_or_else(|| {
+                Status::not_found(format!(
+                    "no route with TLS has the host {host}; `muster route ls` lists them"
+                ))
+            })?;
+        if status.next_attempt_at.is_none() {
+            let added = || {
+                format!(
+                    "the certificate of {host} was added by hand; replace it with `muster cert add`"
+                )
+            };
+            return Err(Status::failed_precondition(
+                status
+                    .problem
+                    .map_or_else(added, |problem| problem.to_string()),
+            ));
+        }
+        self.change_routing(context, RoutingCommand::Renew { host })
+            .await
+    }
+
+    async fn get_local_root(
+        &self,
+        _: Request<v1::GetLocalRootRequest>,
+    ) -> RpcResult<v1::GetLocalRootResponse> {
+        self.up_to_date().await?;
+        let root = leader::routes::local_root(
+            &self.handle.replica,
+            &self.handle.config.cluster_key,
+            &self.handle.platform,
+        )
+        .await;
+        Ok(Response::new(v1::GetLocalRootResponse {
+            pem: root
+                .map_err(|error| Status::failed_precondition(error.to_string()))?
+                .chain
+                .clone(),
+        }))
+    }
+}

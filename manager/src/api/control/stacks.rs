@@ -1,0 +1,295 @@
+//! The service for stacks. A deployment is admitted, planned, and begun with one command. The leader's
+//! loop does the rest.
+
+mod admission;
+mod show;
+
+use std::{sync::Arc, time::Duration};
+
+use muster_core::{
+    command::{BeginDeployment, Command, ReleaseSource, STACKS, StackCommand},
+    rejection::Rejection,
+    stack::{self, ClusterView, Conflict, DeployRequest, StackPlan},
+    state::State,
+};
+use muster_proto::v1::{self, deploy_stack_request::Target, stacks_server::Stacks};
+use muster_types::{id::RequestId, stack::Stack, version::Version};
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+
+use super::{
+    Control, RpcResult, Streamed, lookup,
+    request::{Repetition, RequestContext},
+    watch::Watch,
+};
+use crate::{leader::ids::RandomIds, raft::proposer, raft_types, status};
+
+/// Size of the parts of a release in one command. The rest of the command is far smaller.
+const UPLOAD_BYTES_MAX: usize = proposer::COMMAND_BYTES_MAX - (8 << 10);
+/// Maximum number of conflicts in an error. gRPC carries the message in a header of limited size.
+const CONFLICTS_SHOWN_MAX: usize = 12;
+/// Time in which a manager that was just upgraded reports its log format.
+const UPGRADE_WAIT: Duration = Duration::from_secs(5);
+
+/// What a request deploys, after admission.
+#[derive(Debug)]
+enum DeployTarget {
+    Spec(Box<DeployRequest>),
+    Rollback(Option<u64>),
+}
+
+#[tonic::async_trait]
+impl Stacks for Control {
+    async fn plan_stack(
+        &self,
+        request: Request<v1::DeployStackRequest>,
+    ) -> RpcResult<v1::StackPlan> {
+        self.up_to_date().await?;
+        let (plan, warnings) = self.planned(request.into_inner(), true).await?;
+        Ok(Response::new(show::plan(&plan, warnings)))
+    }
+
+    async fn deploy_stack(
+        &self,
+        request: Request<v1::DeployStackRequest>,
+    ) -> RpcResult<v1::DeployStackResponse> {
+        let context = self.context(&request)?;
+        let request = request.into_inner();
+        let (stack, is_rollback) = (
+            request.stack.clone(),
+            matches!(request.target, Some(Target::RollbackTo(_))),
+        );
+        self.up_to_date().await?;
+        let check = |state: &State| match state.stack(&stack) {
+            Some(row) if row.is_active() && !is_rollback => {
+                Err(status::rejected(&Rejection::StackDeploying(stack.clone())))
+            }
+            Some(_) | None => Ok(()),
+        };
+        let (plan, version) = match self.inspect(context.first(), check)? {
+            Repetition::Done(version) => (None, Some(version)),
+            Repetition::New(()) => {
+                let (mut plan, warnings) = self.planned(request, false).await?;
+                let version = match plan.begin.take() {
+                    Some(begin) => Some(self.begin(context, begin).await?),
+                    None => None,
+                };
+                (Some(show::plan(&plan, warnings)), version)
+            }
+        };
+        let revision = self.handle.replica.read(|state| {
+            let mut newest_first = state.stack(&stack)?.revisions.iter().rev();
+            let revision =
+                newest_first.find(|one| version.is_none_or(|version| one.version == version));
+            revision.map(|revision| revision.number)
+        });
+        Ok(Response::new(v1::DeployStackResponse {
+            plan,
+            revision: revision.ok_or_else(|| status::rejected(&Rejection::StackChanged(stack)))?,
+            unchanged: version.is_none(),
+        }))
+    }
+
+    async fn list_stacks(
+        &self,
+        request: Request<v1::ListStacksRequest>,
+    ) -> RpcResult<v1::ListStacksResponse> {
+        self.up_to_date().await?;
+        let name = request.into_inner().stack;
+        let stacks = self.handle.replica.read(|state| {
+            if name.is_empty() {
+                state.stacks().map(|stack| show::stack(stack, 1)).collect()
+            } else {
+                Vec::from_iter(
+                    state
+                        .stack(&name)
+                        .map(|stack| show::stack(stack, usize::MAX)),
+                )
+            }
+        });
+        Ok(Response::new(v1::ListStacksResponse { stacks }))
+    }
+
+    type WatchStackStream = Streamed<v1::WatchStackResponse>;
+
+    async fn watch_stack(
+        &self,
+        request: Request<v1::WatchStackRequest>,
+    ) -> RpcResult<Self::WatchStackStream> {
+        self.up_to_date().await?;
+        let v1::WatchStackRequest {
+            stack,
+            mut revision,
+        } = request.into_inner();
+        if revision == 0 {
+            let latest = |state: &State| Some(state.stack(&stack).and_then(Stack::latest)?.number);
+            revision = self.handle.replica.read(latest).unwrap_or_default();
+        }
+        let place = self.handle.streams.admit()?;
+        Ok(Response::new(Watch::stream(
+            &self.handle,
+            place,
+            |touched| touched.stacks || !touched.services.is_empty(),
+            show::is_finished,
+            Box::new(move |state, _, down, _| Some(show::progress(state, down, &stack, revision))),
+        )))
+    }
+
+    async fn forget_stack(
+        &self,
+        request: Request<v1::ForgetStackRequest>,
+    ) -> RpcResult<v1::ForgetStackResponse> {
+        let context = self.context(&request)?;
+        let stack = request.into_inner().stack;
+        self.up_to_date().await?;
+        let exists = |state: &State| Ok(state.stack(&stack).is_some());
+        let existed = match self.inspect(context.first(), exists)? {
+            Repetition::Done(_) => true,
+            Repetition::New(false) => false,
+            Repetition::New(true) => {
+                self.propose(
+                    context.first(),
+                    Command::Stack(StackCommand::Forget { stack }),
+                )
+                .await?;
+                true
+            }
+        };
+        Ok(Response::new(v1::ForgetStackResponse { existed }))
+    }
+}
+
+impl Control {
+    /// Returns the plan with the warnings of the admission.
+    async fn planned(
+        &self,
+        request: v1::DeployStackRequest,
+        is_dry_run: bool,
+    ) -> Result<(StackPlan, Vec<String>), Status> {
+        let v1::DeployStackRequest { stack, target } = request;
+        admission::check_name(&stack)?;
+        if !is_dry_run {
+            self.check_managers().await?;
+        }
+        let (mut warnings, basis) = (
+            Vec::new(),
+            self.handle.replica.read(|state| state.applied().index),
+        );
+        let goal = match target {
+            None => {
+                return Err(Status::invalid_argument(
+                    "the request has neither a spec nor a revision; send one",
+                ));
+            }
+            Some(Target::RollbackTo(number)) => {
+                DeployTarget::Rollback(Some(number).filter(|number| *number != 0))
+            }
+            Some(Target::Spec(spec)) => DeployTarget::Spec(Box::new(
+                self.admit_stack(&stack, spec, is_dry_run, &mut warnings)
+                    .await?,
+            )),
+        };
+        let state = self.handle.replica.read(State::clone);
+        let (liveness, now) = (
+            self.handle.leases.liveness(),
+            self.handle.platform.clock.now(),
+        );
+        let mut ids = RandomIds(Arc::clone(&self.handle.platform.random));
+        let planning = tokio::task::spawn_blocking(move || {
+            let view = ClusterView {
+                state: &state,
+                liveness: &liveness,
+                now,
+            };
+            match goal {
+                DeployTarget::Spec(request) => stack::plan_deploy(view, &request, &mut ids),
+                DeployTarget::Rollback(number) => {
+                    stack::plan_rollback(view, &stack, number, &mut ids)
+                }
+            }
+        });
+        let planned = planning
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?;
+        let mut plan = planned.map_err(|conflicts| rejected(&conflicts))?;
+        if let Some(begin) = &mut plan.begin {
+            // The admission has chosen the revisions of new content from this earlier state.
+            begin.basis = Version(basis);
+            if !begin.schedule.networks.is_empty() {
+                warnings.extend(self.handle.replica.read(super::networks::warnings));
+            }
+        }
+        Ok((plan, warnings))
+    }
+
+    /// Rejects a deployment while a manager could not continue it. That manager's own command line still deploys.
+    async fn check_managers(&self) -> Result<(), Status> {
+        let replica = &self.handle.replica;
+        let mut changes = replica.changes();
+        let upgraded = async {
+            while replica.read(State::log_format) < STACKS && changes.changed().await.is_ok() {}
+        };
+        let _timed_out = timeout(UPGRADE_WAIT, upgraded).await;
+        let older = replica.read(|state| {
+            let oldest = state
+                .oldest_manager()
+                .filter(|oldest| oldest.log_format < STACKS)?;
+            Some(lookup::name(state, oldest))
+        });
+        older.map_or(Ok(()), |name| {
+            Err(Status::failed_precondition(format!(
+                "nothing was changed: manager {name} runs an older muster, which does not know the deployments of this \
+                 version; upgrade it, or run the command on that host"
+            )))
+        })
+    }
+
+    /// Proposes the command, after those parts of its release that do not fit into it.
+    async fn begin(
+        &self,
+        context: RequestContext,
+        mut begin: BeginDeployment,
+    ) -> Result<Version, Status> {
+        // The log format of stacks includes those of networks and volumes, whose first use needs preparation.
+        self.describe_hosts(None).await?;
+        self.begin_volumes().await?;
+        let fits = raft_types::encoded_len(&begin) <= UPLOAD_BYTES_MAX;
+        if let (ReleaseSource::New { upload, parts, .. }, false) = (&mut begin.source, fits) {
+            let id = RequestId::from_bits(self.handle.platform.random.wide_bits());
+            *upload = Some((id, parts.len()));
+            let mut rest = std::mem::take(parts).into_iter().peekable();
+            while let Some(first) = rest.next() {
+                let mut bytes = raft_types::encoded_len(&first);
+                let mut parts = vec![first];
+                parts.extend(std::iter::from_fn(|| {
+                    rest.next_if(|part| {
+                        bytes += raft_types::encoded_len(part);
+                        bytes <= UPLOAD_BYTES_MAX
+                    })
+                }));
+                let command = Command::Stack(StackCommand::Upload { upload: id, parts });
+                let outcome = self.handle.replica.propose(command).await;
+                status::accepted(outcome.map_err(|error| status::unproposed(&error))?)?;
+            }
+        }
+        let command = Command::Stack(StackCommand::Begin(Box::new(begin)));
+        let begun = self.propose(context.first(), command).await;
+        self.handle.deployments.notify_one();
+        begun
+    }
+}
+
+fn rejected(conflicts: &[Conflict]) -> Status {
+    let mut lines: Vec<String> = conflicts
+        .iter()
+        .take(CONFLICTS_SHOWN_MAX)
+        .map(ToString::to_string)
+        .collect();
+    if conflicts.len() > lines.len() {
+        lines.push(format!("and {} more", conflicts.len() - lines.len()));
+    }
+    Status::failed_precondition(match lines.as_slice() {
+        [only] => format!("nothing was changed: {only}"),
+        _ => format!("nothing was changed:\n  {}", lines.join("\n  ")),
+    })
+}

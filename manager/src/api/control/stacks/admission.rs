@@ -1,0 +1,321 @@
+//! Validates the spec of a stack, admits its services as single ones are admitted, and encrypts new content.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use async_trait::async_trait;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use muster_core::stack::{DeployRequest, next_pin};
+use muster_proto::v1::{self, stack_spec::ResolveImages};
+use muster_types::{
+    endpoint::Protocol,
+    file::FileSpec,
+    id::{FileId, ServiceId},
+    network::NetworkSpec,
+    parse::QuotedInput,
+    pin::{Resolution, ResolveError},
+    registry::{CredentialsError, RegistryCredentials},
+    service::{Mode, STACK_LABEL},
+    stack::{self, OnFailure, ReleaseFile, ReleaseService, SERVICES_MAX},
+    validate,
+};
+use tokio::sync::{Mutex, OnceCell};
+use tonic::Status;
+
+use super::super::{
+    Control,
+    admission::{self, Candidate, ResolvePolicy},
+    files,
+};
+use crate::{ca, platform::preflight::Preflight, status};
+
+/// Number of services that are admitted at a time. Each may wait for a registry.
+const CONCURRENT_MAX: usize = 16;
+
+pub(super) fn check_name(name: &str) -> Result<(), Status> {
+    if stack::is_valid_name(name) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "a stack cannot be called {}; use letters, digits, - and _, with a letter or digit at the start",
+        QuotedInput(name)
+    )))
+}
+
+fn invalid(problem: &str) -> Status {
+    Status::invalid_argument(format!("nothing was changed: {problem}"))
+}
+
+/// Adds the object to an error about it.
+fn about(object: &str, error: &Status) -> Status {
+    Status::new(
+        error.code(),
+        format!("nothing was changed: {object}: {}", error.message()),
+    )
+}
+
+fn check_unique<'a>(
+    what: &str,
+    names: impl Iterator<Item = &'a str>,
+) -> Result<BTreeSet<&'a str>, Status> {
+    let mut unique = BTreeSet::new();
+    for name in names {
+        if !unique.insert(name) {
+            return Err(invalid(&format!(
+                "the stack has two {what}s named {name}; rename one"
+            )));
+        }
+    }
+    Ok(unique)
+}
+
+impl Control {
+    pub(super) async fn admit_stack(
+        &self,
+        stack: &str,
+        spec: v1::StackSpec,
+        is_dry_run: bool,
+        warnings: &mut Vec<String>,
+    ) -> Result<DeployRequest, Status> {
+        let resolve = match spec.resolve_images() {
+            ResolveImages::Changed => ResolvePolicy::IfChanged,
+            ResolveImages::Always => ResolvePolicy::Always,
+            ResolveImages::Never => ResolvePolicy::Never,
+        };
+        let mut request = DeployRequest {
+            stack: stack.to_owned(),
+            on_failure: if spec.pause_on_failure {
+                OnFailure::Pause
+            } else {
+                OnFailure::Rollback
+            },
+            prunes: spec.prune,
+            ..DeployRequest::default()
+        };
+        let services = read_services(stack, spec.services)?;
+        for mut network in spec.networks {
+            network
+                .labels
+                .insert(STACK_LABEL.to_owned(), stack.to_owned());
+            let network =
+                NetworkSpec::try_from(network).map_err(|error| status::malformed(&error))?;
+            validate::network_spec(&network).map_err(|error| status::malformed(&error))?;
+            if !is_dry_run {
+                self.describe_hosts(network.subnet).await?;
+            }
+            request.networks.push(network);
+        }
+        for file in spec.files {
+            if let (Some(named), Some(content)) = (&file.spec, &file.content)
+                && named.kind() == v1::FileKind::Secret
+            {
+                super::super::routes::check_secret(
+                    services.iter().map(|(service, _)| &service.spec),
+                    &named.name,
+                    &content.bytes,
+                )?;
+            }
+            self.admit_file(file, &mut request)?;
+        }
+        let preflight = SharedResolutions {
+            host: Arc::clone(&self.handle.config.preflight),
+            known: Mutex::default(),
+        };
+        let admissions: Vec<_> = services
+            .into_iter()
+            .map(|(service, login)| {
+                self.admit_service(service, login, resolve, &preflight, is_dry_run)
+            })
+            .collect();
+        let admitted: Vec<_> = stream::iter(admissions)
+            .buffered(CONCURRENT_MAX)
+            .try_collect()
+            .await?;
+        let mut reported = BTreeSet::new();
+        for (service, of_service) in admitted {
+            request.services.push(service);
+            warnings.extend(
+                of_service
+                    .into_iter()
+                    .filter(|warning| reported.insert(warning.clone())),
+            );
+        }
+        Ok(request)
+    }
+
+    async fn admit_service(
+        &self,
+        mut service: ReleaseService,
+        login: Option<v1::Login>,
+        resolve: ResolvePolicy,
+        preflight: &dyn Preflight,
+        is_dry_run: bool,
+    ) -> Result<(ReleaseService, Vec<String>), Status> {
+        let name = service.spec.name.clone();
+        let current = self
+            .handle
+            .replica
+            .read(|state| state.service_named(&name).cloned());
+        if let (Some(mode @ Mode::Replicated { .. }), Mode::Replicated { .. }, true) = (
+            current.as_ref().map(|one| one.spec.mode),
+            service.spec.mode,
+            service.keeps_scale,
+        ) {
+            service.spec.mode = mode;
+        }
+        let candidate = Candidate {
+            id: current
+                .as_ref()
+                .map_or(ServiceId::from_bits(0), |current| current.id),
+            spec: service.spec,
+            current: current.as_ref(),
+            login,
+            resolve,
+            preflight,
+            is_dry_run,
+        };
+        let admitted = self.admit(candidate).await;
+        let admitted = admitted.map_err(|error| about(&format!("service {name}"), &error))?;
+        service.spec = admitted.spec;
+        Ok((service, admitted.warnings))
+    }
+
+    /// Content that equals the newest revision keeps that revision.
+    fn admit_file(&self, file: v1::StackFile, request: &mut DeployRequest) -> Result<(), Status> {
+        let spec = file
+            .spec
+            .ok_or_else(|| invalid("a secret or config has no spec; send one"))?;
+        let mut spec = FileSpec::try_from(spec).map_err(|error| status::malformed(&error))?;
+        let Some(content) = file.content else {
+            request.external_files.push((spec.kind, spec.name));
+            return Ok(());
+        };
+        spec.labels
+            .insert(STACK_LABEL.to_owned(), request.stack.clone());
+        let object = format!("{} {}", spec.kind, spec.name);
+        files::checked(&spec, Some(&content)).map_err(|error| about(&object, &error))?;
+        if request
+            .files
+            .iter()
+            .any(|other| other.key() == (spec.kind, &spec.name))
+        {
+            return Err(invalid(&format!(
+                "the stack has {object} twice; rename one"
+            )));
+        }
+        let fresh = FileId::from_bits(self.handle.platform.random.wide_bits());
+        let (existing, next) = self.handle.replica.read(|state| {
+            let existing = state.file_named(spec.kind, &spec.name).cloned();
+            (existing, next_pin(state, &request.stack, &spec, fresh))
+        });
+        let pin = match existing {
+            Some(existing) if self.opened(&existing)? == content.bytes => existing.newest_pin(),
+            Some(_) | None => {
+                let sealed = ca::files::seal(&self.handle.config.cluster_key, next, &content.bytes);
+                request
+                    .new_contents
+                    .push((next, sealed.map_err(|error| files::broken(&error))?));
+                next
+            }
+        };
+        request.files.push(ReleaseFile { spec, pin });
+        Ok(())
+    }
+}
+
+fn read_services(
+    stack: &str,
+    services: Vec<v1::StackService>,
+) -> Result<Vec<(ReleaseService, Option<v1::Login>)>, Status> {
+    if services.len() > SERVICES_MAX {
+        let count = services.len();
+        return Err(invalid(&format!(
+            "the stack has {count} services, and {SERVICES_MAX} are allowed; split it"
+        )));
+    }
+    let mut read = Vec::new();
+    for mut service in services {
+        let mut object = "a service".to_owned();
+        if let Some(spec) = &mut service.spec {
+            spec.labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
+            object = format!("service {}", spec.name.escape_debug());
+        }
+        let spec = admission::read_spec(service.spec).map_err(|error| about(&object, &error))?;
+        let released = ReleaseService {
+            spec,
+            depends_on: service.depends_on,
+            keeps_scale: service.keep_scale,
+            is_unfinished: false,
+        };
+        read.push((released, service.login));
+    }
+    let names = check_unique(
+        "service",
+        read.iter().map(|(one, _)| one.spec.name.as_str()),
+    )?;
+    for (service, _) in &read {
+        if let Some(missing) = service
+            .depends_on
+            .iter()
+            .find(|on| !names.contains(on.as_str()))
+        {
+            return Err(invalid(&format!(
+                "service {} depends on {}, which the stack lacks; add it, or remove the dependency",
+                service.spec.name,
+                QuotedInput(missing)
+            )));
+        }
+    }
+    Ok(read)
+}
+
+type ResolutionCell = Arc<OnceCell<Result<Resolution, ResolveError>>>;
+/// The resolutions of one image, by the credentials that were tried.
+type Attempts = Vec<(Option<RegistryCredentials>, ResolutionCell)>;
+
+/// Resolves each image once, so all services with one tag get one digest.
+#[derive(Debug)]
+struct SharedResolutions {
+    host: Arc<dyn Preflight>,
+    known: Mutex<BTreeMap<String, Attempts>>,
+}
+
+#[async_trait]
+impl Preflight for SharedResolutions {
+    async fn resolve_image(
+        &self,
+        image: &str,
+        credentials: Option<&RegistryCredentials>,
+    ) -> Result<Resolution, ResolveError> {
+        let cell = {
+            let mut known = self.known.lock().await;
+            let attempts = known.entry(image.to_owned()).or_default();
+            let earlier = attempts
+                .iter()
+                .find(|(with, _)| with.as_ref() == credentials);
+            earlier
+                .map(|(_, cell)| Arc::clone(cell))
+                .unwrap_or_else(|| {
+                    let cell = ResolutionCell::default();
+                    attempts.push((credentials.cloned(), Arc::clone(&cell)));
+                    cell
+                })
+        };
+        cell.get_or_init(|| self.host.resolve_image(image, credentials))
+            .await
+            .clone()
+    }
+
+    async fn check_login(
+        &self,
+        credentials: &RegistryCredentials,
+    ) -> Result<Option<String>, CredentialsError> {
+        self.host.check_login(credentials).await
+    }
+
+    async fn check_ingress_port(&self, protocol: Protocol, port: u16) -> Result<(), String> {
+        self.host.check_ingress_port(protocol, port).await
+    }
+}

@@ -1,0 +1,378 @@
+//! Backup stores, the backups in them, and the labels that refer to them. The leader's host reads a store itself.
+
+use std::time::Duration;
+
+use muster_core::{
+    command::{OPERATIONS, OperationCommand},
+    operations::{
+        OperationError,
+        backups::{self, Policies},
+    },
+    state::{BackupStore, BackupSubject, State},
+};
+use muster_proto::v1::{self, volume_job::Action, volume_job_status::State as JobState};
+use muster_types::{
+    backup::{self, BackupPolicy, Retention, StoreLocation},
+    mount::MountSource,
+    parse::QuotedInput,
+    schedule::{Schedule, TIME_ZONE_DEFAULT},
+    service::{Service, ServiceSpec},
+    validate,
+    volume::Pinning,
+};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::{Control, name_of, rejected};
+use crate::{
+    api::control::request::{Repetition, RequestContext},
+    ca::backup_stores,
+    status,
+};
+
+/// Defaults for the backups of the cluster's state.
+const SCHEDULE_DEFAULT: &str = "0 * * * *";
+const KEEP_DEFAULT: &str = "hourly=24,daily=7,weekly=4";
+
+/// Maximum time for a store to serve a request. A person waits for the response.
+const ACCESS_MAX: Duration = Duration::from_secs(90);
+
+/// Bounds of a password's length in characters.
+const PASSWORD_CHARS: std::ops::RangeInclusive<usize> = 12..=1_024;
+
+impl Control {
+    pub(super) async fn put_store(
+        &self,
+        context: RequestContext,
+        request: v1::PutBackupStoreRequest,
+    ) -> Result<v1::PutBackupStoreResponse, Status> {
+        let is_update = request.is_update;
+        let mut warnings = Vec::new();
+        if let Repetition::New(store) = self.inspect(context.first(), |state| {
+            self.requested_store(state, request)
+        })? {
+            if self
+                .access(&store, None, Action::Prepare, "")
+                .await?
+                .is_local
+            {
+                warnings.push(format!(
+                    "{} is on a disk of the leader's host, and is lost with it; use S3, or a network file system that every node mounts",
+                    store.url
+                ));
+            }
+            self.propose_operation(context, OperationCommand::PutStore { store, is_update })
+                .await?;
+        }
+        Ok(v1::PutBackupStoreResponse { warnings })
+    }
+
+    fn requested_store(
+        &self,
+        state: &State,
+        request: v1::PutBackupStoreRequest,
+    ) -> Result<BackupStore, Status> {
+        let name = request.name;
+        if validate::service_name(&name).is_err() {
+            return Err(Status::invalid_argument(format!(
+                "a store cannot be called {}; use up to 63 letters, digits, - and _",
+                QuotedInput(&name)
+            )));
+        }
+        if state.log_format() < OPERATIONS {
+            return Err(Status::failed_precondition(
+                "a manager runs an older muster, which does not know backup stores; upgrade all managers first",
+            ));
+        }
+        let before = match (state.operations().stores.get(&name), request.is_update) {
+            (Some(_), false) => return Err(rejected(OperationError::StoreExists(name))),
+            (None, true) => return Err(rejected(OperationError::NoStore(name))),
+            (before, _) => before,
+        };
+        let url = request
+            .url
+            .or_else(|| Some(before?.url.clone()))
+            .unwrap_or_default();
+        let location = StoreLocation::parse(&url).map_err(Status::invalid_argument)?;
+        let mut others = state
+            .operations()
+            .stores
+            .values()
+            .filter(|other| other.name != name);
+        if let Some(other) =
+            others.find(|other| StoreLocation::parse(&other.url).as_ref() == Ok(&location))
+        {
+            return Err(Status::already_exists(format!(
+                "store {} has this URL already; use that store, or choose another directory",
+                other.name
+            )));
+        }
+        let credentials = match (location, request.credentials) {
+            (StoreLocation::Directory(_), None) => None,
+            (StoreLocation::Directory(_), Some(_)) => return Err(Status::invalid_argument("a directory needs no credentials; leave out --credentials")),
+            (StoreLocation::S3 { .. }, given) => Some(given.or_else(|| before?.credentials.clone()).ok_or_else(|| {
+                Status::invalid_argument("S3 needs credentials; give --credentials with a secret that has AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…")
+            })?),
+        };
+        let password = match (request.secrets, before) {
+            (None, Some(before)) => before.password.clone(),
+            (Some(secrets), _) if PASSWORD_CHARS.contains(&secrets.password.chars().count()) => {
+                backup_stores::seal(&self.handle.config.cluster_key, secrets.password.as_bytes())
+                    .map_err(Status::internal)?
+            }
+            (_, _) => {
+                return Err(Status::invalid_argument(
+                    "the password is too short or too long; use 12 to 1,024 characters",
+                ));
+            }
+        };
+        let cron = request
+            .schedule
+            .as_deref()
+            .unwrap_or(before.map_or(SCHEDULE_DEFAULT, |store| &store.schedule.cron));
+        let zone = request
+            .time_zone
+            .as_deref()
+            .unwrap_or(before.map_or(TIME_ZONE_DEFAULT, |store| &store.schedule.time_zone));
+        let keep = request.keep.or_else(|| Some(before?.keep.to_string()));
+        Ok(BackupStore {
+            name,
+            url,
+            credentials,
+            password,
+            schedule: Schedule::new(cron, zone).map_err(|error| status::malformed(&error))?,
+            keep: Retention::parse(keep.as_deref().unwrap_or(KEEP_DEFAULT))
+                .map_err(|error| status::malformed(&error))?,
+        })
+    }
+
+    pub(super) async fn remove_store(
+        &self,
+        context: RequestContext,
+        request: v1::DeleteBackupStoreRequest,
+    ) -> Result<v1::DeleteBackupStoreResponse, Status> {
+        self.propose_operation(
+            context,
+            OperationCommand::RemoveStore { name: request.name },
+        )
+        .await?;
+        Ok(v1::DeleteBackupStoreResponse {})
+    }
+
+    pub(super) fn stores(&self) -> v1::ListBackupStoresResponse {
+        self.handle.replica.read(|state| {
+            let policies = backups::policies(state);
+            let stores = state.operations().stores.values().map(|store| {
+                v1::list_backup_stores_response::Store {
+                    name: store.name.clone(),
+                    url: store.url.clone(),
+                    credentials: store.credentials.clone().unwrap_or_default(),
+                    state: status(state, &policies, &BackupSubject::State(store.name.clone())),
+                }
+            });
+            v1::ListBackupStoresResponse {
+                stores: stores.collect(),
+            }
+        })
+    }
+
+    pub(super) async fn backups(
+        &self,
+        request: v1::ListBackupsRequest,
+    ) -> Result<v1::ListBackupsResponse, Status> {
+        let name = self
+            .handle
+            .replica
+            .read(|state| name_of(state, request.name));
+        let (store, listed) = self.read_repository(&name, &request.store, "").await?;
+        if listed.backups.is_empty()
+            && self
+                .handle
+                .replica
+                .read(|state| state.volumes().get(&name).is_none())
+        {
+            return Err(Status::not_found(format!(
+                "there is no pinned volume {name}, and store {} has no backup of one; `muster volume ls` lists the volumes",
+                store.name
+            )));
+        }
+
+        let repository = StoreLocation::parse(&store.url)
+            .map_err(Status::internal)?
+            .for_restic(&format!("volumes/{name}"));
+        Ok(v1::ListBackupsResponse {
+            backups: listed.backups,
+            repository,
+        })
+    }
+
+    /// Lists the backups of a volume, which need not exist. With an id, it lists that one.
+    pub(super) async fn read_repository(
+        &self,
+        volume: &str,
+        store: &str,
+        backup_id: &str,
+    ) -> Result<(BackupStore, v1::VolumeJobStatus), Status> {
+        validate::named_volume(volume, &Default::default())
+            .map_err(|error| status::malformed(&error))?;
+        let subject = BackupSubject::Volume(volume.to_owned());
+        let store = self
+            .handle
+            .replica
+            .read(|state| chosen(state, &subject, store).cloned())?;
+        let listed = self
+            .access(&store, Some(volume), Action::List, backup_id)
+            .await?;
+        Ok((store, listed))
+    }
+
+    async fn access(
+        &self,
+        store: &BackupStore,
+        volume: Option<&str>,
+        action: Action,
+        backup_id: &str,
+    ) -> Result<v1::VolumeJobStatus, Status> {
+        let config = &self.handle.config;
+        let repository = self.handle.replica.read(|state| {
+            backup_stores::repository(state, &config.cluster_key, store, volume, None)
+        });
+        let job = v1::VolumeJob {
+            action: action.into(),
+            repository: Some(repository.map_err(Status::failed_precondition)?),
+            backup_id: backup_id.to_owned(),
+            ..v1::VolumeJob::default()
+        };
+        match timeout(ACCESS_MAX, config.preflight.access_store(job, Vec::new())).await {
+            Ok(status) if status.state() == JobState::Done => Ok(status),
+            Ok(status) if status.is_wrong_password && volume.is_none() => {
+                Err(Status::failed_precondition(format!(
+                    "{} has backups with another password; give it with --password-file, or choose an empty place",
+                    store.url
+                )))
+            }
+            Ok(status) => Err(Status::failed_precondition(status.error)),
+            Err(_elapsed) => Err(Status::failed_precondition(format!(
+                "{} does not respond in time; check it from the leader's host",
+                store.url
+            ))),
+        }
+    }
+}
+
+/// Returns the named store, or else that of the policy, that of the last backup, or the only one.
+pub(super) fn chosen<'a>(
+    state: &'a State,
+    subject: &BackupSubject,
+    named: &str,
+) -> Result<&'a BackupStore, Status> {
+    let (operations, stores) = (state.operations(), &state.operations().stores);
+    let name = Some(named.to_owned())
+        .filter(|name| !name.is_empty())
+        .or_else(|| Some(backups::policies(state).remove(subject)?.0.store))
+        .or_else(|| Some(operations.record(subject)?.success.clone()?.1));
+    match (name, stores.values().next()) {
+        (Some(name), _) => stores
+            .get(&name)
+            .ok_or_else(|| rejected(OperationError::NoStore(name))),
+        (None, Some(only)) if stores.len() == 1 => Ok(only),
+        (None, Some(_)) => Err(Status::failed_precondition(
+            "the cluster has several backup stores; choose one with --store",
+        )),
+        (None, None) => Err(Status::failed_precondition(
+            "the cluster has no backup store; add one with `muster backup-store add`",
+        )),
+    }
+}
+
+pub(super) fn status(
+    state: &State,
+    policies: &Policies<'_>,
+    subject: &BackupSubject,
+) -> Option<v1::BackupStatus> {
+    let policy = policies.get(subject).map(|(policy, _)| policy);
+    let record = state
+        .operations()
+        .record(subject)
+        .cloned()
+        .unwrap_or_default();
+    Some(v1::BackupStatus {
+        store: policy.map(|policy| policy.store.clone()).or(record
+            .attempt
+            .or(record.success.clone())
+            .map(|(_, store)| store))?,
+        schedule: policy
+            .and_then(|policy| policy.schedule.as_ref())
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+        keep: policy
+            .map(|policy| policy.keep.to_string())
+            .unwrap_or_default(),
+        method: policy
+            .map(|policy| policy.method.name())
+            .unwrap_or_default()
+            .to_owned(),
+        next_at: record.cursor.map(|cursor| cursor.next.millis()),
+        succeeded_at: record.success.map(|(at, _)| at.millis()),
+        error: record
+            .failure
+            .map(|failure| failure.to_string())
+            .unwrap_or_default(),
+        is_overdue: record.is_overdue,
+    })
+}
+
+/// Rejects labels that would lead to no backup. An update is not rejected for what is wrong already.
+pub(super) fn check_labels(
+    state: &State,
+    spec: &ServiceSpec,
+    current: Option<&Service>,
+) -> Result<(), Status> {
+    match label_error(state, spec) {
+        Some(error)
+            if current
+                .and_then(|current| label_error(state, &current.spec))
+                .as_ref()
+                != Some(&error) =>
+        {
+            Err(Status::failed_precondition(error))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn label_error(state: &State, spec: &ServiceSpec) -> Option<String> {
+    let mut known = Vec::new();
+    for mount in &spec.task.container.mounts {
+        let MountSource::Volume { name, .. } = &mount.source else {
+            continue;
+        };
+        known.extend(backup::LABEL_KEYS.map(|key| backup::label(name, key)));
+        let is_pinned = match Pinning::of(mount, spec.mode) {
+            Some(Pinning::Always) => true,
+            Some(Pinning::IfPinned) => state.volumes().get(name).is_some(),
+            Some(Pinning::Never) | None => false,
+        };
+        let error = match BackupPolicy::from_labels(&spec.labels, name) {
+            Err(error) => error,
+            Ok(Some(_)) if !is_pinned => {
+                "it is not pinned; give it the scope cluster and no driver, or remove its backup"
+                    .to_owned()
+            }
+            Ok(Some(policy)) if !state.operations().stores.contains_key(&policy.store) => {
+                OperationError::NoStore(policy.store).to_string()
+            }
+            Ok(Some(_) | None) => continue,
+        };
+        return Some(format!("volume {name} cannot be backed up: {error}"));
+    }
+    let unknown = spec
+        .labels
+        .keys()
+        .find(|key| key.starts_with(backup::LABEL_PREFIX) && !known.contains(key))?;
+    Some(format!(
+        "the label {} names no volume of the service, or no setting; write muster.backup.VOLUME.KEY with one of {}",
+        QuotedInput(unknown),
+        backup::LABEL_KEYS.join(", ")
+    ))
+}

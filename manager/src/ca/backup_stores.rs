@@ -1,0 +1,61 @@
+//! The secrets of backup stores. The password opens every repository of a store and stays on the managers. A node
+//! gets the key of one repository.
+
+use muster_core::state::{BackupStore, State};
+use muster_proto::v1;
+use muster_types::{
+    backup::STATE_REPOSITORY,
+    file::{FileKind, SealedContent},
+};
+
+use super::{ClusterKey, files};
+
+const ABOUT: &[u8] = b"muster backup store, 1";
+
+/// Encrypts a password or the key of a repository.
+pub(crate) fn seal(cluster_key: &ClusterKey, secret: &[u8]) -> Result<SealedContent, String> {
+    cluster_key
+        .seal(secret, ABOUT)
+        .map(SealedContent::new)
+        .map_err(|error| error.to_string())
+}
+
+/// Returns the repository of a volume or of the cluster's state. It has the password only without `key`.
+pub(crate) fn repository(
+    state: &State,
+    cluster_key: &ClusterKey,
+    store: &BackupStore,
+    volume: Option<&str>,
+    key: Option<&SealedContent>,
+) -> Result<v1::BackupRepository, String> {
+    let open = |sealed: &SealedContent| {
+        cluster_key
+            .open(sealed.bytes(), ABOUT)
+            .map_err(|error| error.to_string())
+    };
+    let mut secrets = v1::StoreSecrets::default();
+    match key {
+        Some(key) => secrets.key = open(key)?,
+        None => secrets.password = String::from_utf8_lossy(&open(&store.password)?).into_owned(),
+    }
+    if let Some(name) = &store.credentials {
+        let file = state.file_named(FileKind::Secret, name);
+        let (pin, content) = file
+            .and_then(|file| Some((file.newest_pin(), file.revisions.get(&file.newest())?)))
+            .ok_or_else(|| {
+                format!(
+                    "there is no secret {name}; create it with `muster secret create {name} FILE`"
+                )
+            })?;
+        secrets.credentials =
+            files::open(cluster_key, pin, content).map_err(|error| error.to_string())?;
+    }
+    Ok(v1::BackupRepository {
+        url: store.url.clone(),
+        path: volume.map_or_else(
+            || STATE_REPOSITORY.to_owned(),
+            |name| format!("volumes/{name}"),
+        ),
+        secrets: Some(secrets),
+    })
+}

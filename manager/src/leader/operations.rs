@@ -1,0 +1,341 @@
+//! Carries out moves, backups and restores: sends each node its jobs, and proposes the commands that
+//! [`muster_core::operations`] decides on.
+//!
+//! Jobs of nodes outlive a leader. The next one sends the same jobs, and receives their statuses.
+
+pub(crate) mod jobs;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use muster_core::{
+    command::OperationCommand,
+    operations::{
+        OperationFailure, VolumeOperation, backups,
+        driver::{self, JobReport},
+        moves,
+    },
+    stack::ClusterView,
+    state::{LeftCopy, State},
+};
+use muster_proto::v1::{self, volume_request::Request};
+use muster_types::id::{NodeId, OperationId};
+use tokio::{
+    sync::Notify,
+    task::{AbortHandle, JoinSet},
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{ids::RandomIds, leases::Leases};
+use crate::{
+    ca::ClusterKey,
+    dispatcher::sessions::Sessions,
+    platform::{self, Platform, preflight::Preflight},
+    replica::Replica,
+    storage::backup,
+};
+
+/// Interval between two rounds while operations are in progress.
+const ACTIVE_INTERVAL: Duration = Duration::from_millis(40);
+/// Interval between two checks of schedules and drains.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between two attempts to remove the copies that moves have left behind.
+const EXPIRY_INTERVAL: Duration = Duration::from_mins(10);
+
+#[derive(Debug)]
+pub(crate) struct OperationRunner {
+    pub(crate) replica: Replica,
+    pub(crate) leases: Leases,
+    pub(crate) sessions: Sessions,
+    pub(crate) platform: Platform,
+    pub(crate) host: Arc<dyn Preflight>,
+    pub(crate) cluster_key: ClusterKey,
+    /// Notified when there is new work.
+    pub(crate) wake: Arc<Notify>,
+}
+
+/// The host of a job. `None` stands for the leader's own process.
+type JobHost = Option<NodeId>;
+
+/// What the leader keeps during one term.
+#[derive(Default)]
+struct Round {
+    requests: JoinSet<(JobHost, Vec<v1::VolumeJobStatus>)>,
+    /// Nodes that have yet to respond. Each gets one request at a time, which keeps them in order.
+    awaited: BTreeSet<NodeId>,
+    own_jobs: BTreeMap<OperationId, AbortHandle>,
+    reports: BTreeMap<(OperationId, JobHost), JobReport>,
+}
+
+impl OperationRunner {
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        let mut leadership = self.replica.leadership();
+        let leading = async {
+            while leadership
+                .wait_for(|now| now.leading().is_some())
+                .await
+                .is_ok()
+            {
+                // An outdated state would cancel jobs.
+                let term = self.replica.leading();
+                if !self.replica.read(|state| state.operations().is_empty())
+                    && self.replica.barrier().await.is_ok()
+                {
+                    self.lead(term).await;
+                }
+                let _timed_out = timeout(IDLE_INTERVAL, self.wake.notified()).await;
+            }
+        };
+        stop.run_until_cancelled(leading).await;
+    }
+
+    async fn lead(&self, term: Option<muster_types::version::Term>) {
+        let mut ids = RandomIds(Arc::clone(&self.platform.random));
+        let (mut round, mut check_at, mut expire_at) = (
+            Round::default(),
+            Instant::now(),
+            Instant::now() + EXPIRY_INTERVAL,
+        );
+        while term.is_some() && self.replica.leading() == term {
+            let (liveness, now) = (self.leases.liveness(), self.platform.clock.now());
+            let commands = self.replica.read(|state| {
+                let view = ClusterView {
+                    state,
+                    liveness: &liveness,
+                    now,
+                };
+                self.collect(state, &mut round);
+                let mut commands: Vec<_> = state
+                    .operations()
+                    .active
+                    .iter()
+                    .filter_map(|row| round.next(view, row))
+                    .collect();
+                if check_at <= Instant::now() {
+                    check_at = Instant::now() + IDLE_INTERVAL;
+                    commands.extend(backups::due(view, &mut ids));
+                    commands
+                        .extend(moves::next_of_drains(view, &mut ids).map(OperationCommand::Begin));
+                }
+                if expire_at <= Instant::now() {
+                    expire_at = Instant::now() + EXPIRY_INTERVAL;
+                    driver::expired(view).for_each(|copy| self.expire(state, copy, &mut round));
+                }
+                commands
+            });
+            for command in commands {
+                if let Err(error) = self.replica.propose(command.into()).await {
+                    tracing::warn!(%error, "a step of a move or a backup could not be saved; trying again");
+                    sleep(IDLE_INTERVAL).await;
+                    break;
+                }
+            }
+            let is_active = self.replica.read(|state| {
+                self.start_own_jobs(state, &mut round);
+                self.send_jobs(state, &mut round);
+                !state.operations().active.is_empty()
+            });
+            let interval = if is_active {
+                ACTIVE_INTERVAL
+            } else {
+                IDLE_INTERVAL
+            };
+            if timeout(interval, self.wake.notified()).await.is_ok() {
+                check_at = Instant::now();
+            }
+        }
+    }
+
+    fn collect(&self, state: &State, round: &mut Round) {
+        while let Some(finished) = round.requests.try_join_next() {
+            let Ok((host, statuses)) = finished else {
+                continue;
+            };
+            round.awaited.retain(|node| Some(*node) != host);
+            for status in statuses {
+                if let Ok(id) = status.id.parse() {
+                    round.reports.insert(
+                        (id, host),
+                        jobs::report(state, &self.cluster_key, host, status),
+                    );
+                }
+            }
+        }
+        let row = |id: OperationId| {
+            state
+                .operations()
+                .active
+                .iter()
+                .find(|row| row.spec.id == id)
+        };
+        round.reports.retain(|(id, _), _| row(*id).is_some());
+        round.own_jobs.retain(|id, job| {
+            let is_wanted = row(*id).is_some_and(VolumeOperation::runs_on_leader);
+            if !is_wanted {
+                job.abort();
+            }
+            is_wanted
+        });
+    }
+
+    fn start_own_jobs(&self, state: &State, round: &mut Round) {
+        for row in state
+            .operations()
+            .active
+            .iter()
+            .filter(|row| row.runs_on_leader())
+        {
+            if round.own_jobs.contains_key(&row.spec.id) {
+                continue;
+            }
+            let Some(job) = self.job(state, row, None, round) else {
+                continue;
+            };
+            let (host, key, now) = (
+                Arc::clone(&self.host),
+                self.cluster_key.clone(),
+                self.platform.clock.now(),
+            );
+            let state = row.spec.volumes.is_empty().then(|| state.clone());
+            let work = async move {
+                let encode = move || {
+                    let mut bytes = Vec::new();
+                    if let Some(state) = state {
+                        backup::write(&mut bytes, &state, &key, now).ok()?;
+                    }
+                    Some(bytes)
+                };
+                let id = job.id.clone();
+                let status = match tokio::task::spawn_blocking(encode).await {
+                    Ok(Some(input)) => host.access_store(job, input).await,
+                    Ok(None) | Err(_) => jobs::failed(
+                        &id,
+                        "the cluster's state could not be encoded; check the leader's log",
+                    ),
+                };
+                (None, vec![v1::VolumeJobStatus { id, ..status }])
+            };
+            round
+                .own_jobs
+                .insert(row.spec.id, round.requests.spawn(platform::inherit(work)));
+        }
+    }
+
+    /// A job that cannot be made counts as failed.
+    fn job(
+        &self,
+        state: &State,
+        row: &VolumeOperation,
+        host: JobHost,
+        round: &mut Round,
+    ) -> Option<v1::VolumeJob> {
+        jobs::of(state, &self.cluster_key, row, host).unwrap_or_else(|error| {
+            let failure = Some(OperationFailure::Job(error));
+            round.reports.insert(
+                (row.spec.id, host),
+                JobReport {
+                    failure,
+                    ..JobReport::default()
+                },
+            );
+            None
+        })
+    }
+
+    fn send_jobs(&self, state: &State, round: &mut Round) {
+        let operations = state.operations();
+        for session in self.sessions.volumes().into_values().flatten() {
+            let node = session.node;
+            if round.awaited.contains(&node) {
+                continue;
+            }
+            let is_there = |row: &&VolumeOperation| {
+                row.reader() == Some(node) || row.spec.target() == Some(node)
+            };
+            let jobs: Vec<_> = operations
+                .active
+                .iter()
+                .filter(is_there)
+                .filter_map(|row| self.job(state, row, Some(node), round))
+                .collect();
+            let known = session.latest().settled;
+            let news: Vec<_> = operations
+                .finished
+                .iter()
+                .rev()
+                .filter(is_there)
+                .take_while(|row| Some(row.spec.id) != known)
+                .collect();
+            if jobs.is_empty() && news.is_empty() {
+                continue;
+            }
+            let settled = news.first().map(|row| row.spec.id).or(known);
+            let abandoned = news
+                .into_iter()
+                .filter(|row| row.failure.is_some())
+                .map(jobs::bare)
+                .collect();
+            let ids: Vec<String> = jobs.iter().map(|job| job.id.clone()).collect();
+            round.awaited.insert(node);
+            round.requests.spawn(platform::inherit(async move {
+                let request = Request::Jobs(v1::volume_request::Jobs { jobs, abandoned });
+                let response = session.exchange(request).await.unwrap_or_default();
+                session.latest().settled = settled;
+                let statuses = match response.error {
+                    Some(error) => ids.iter().map(|id| jobs::failed(id, &error)).collect(),
+                    None => response.jobs,
+                };
+                (Some(node), statuses)
+            }));
+        }
+        // Agents from before pinned volumes take no requests at all.
+        for (node, _) in self
+            .sessions
+            .volumes()
+            .into_iter()
+            .filter(|(_, session)| session.is_none())
+        {
+            for row in &operations.active {
+                let status = jobs::failed("", "its muster is too old for this; upgrade it");
+                round.reports.insert(
+                    (row.spec.id, Some(node)),
+                    jobs::report(state, &self.cluster_key, Some(node), status),
+                );
+            }
+        }
+    }
+
+    fn expire(&self, state: &State, copy: &LeftCopy, round: &mut Round) {
+        let session = self.sessions.volumes().remove(&copy.node).flatten();
+        let (request, is_member) = (jobs::expiry(state, copy), state.node(copy.node).is_some());
+        let (replica, copy) = (self.replica.clone(), copy.clone());
+        round.requests.spawn(platform::inherit(async move {
+            let is_gone = match session {
+                Some(session) => session.call(request).await.is_ok(),
+                None => !is_member,
+            };
+            if is_gone && let Err(error) = replica.propose(OperationCommand::ForgetCopy(copy).into()).await {
+                tracing::debug!(%error, "the removal of a former copy could not be saved; trying again");
+            }
+            (None, Vec::new())
+        }));
+    }
+}
+
+impl Round {
+    fn next(&self, view: ClusterView<'_>, row: &VolumeOperation) -> Option<OperationCommand> {
+        let silent = JobReport::default();
+        let of = |host: JobHost| self.reports.get(&(row.spec.id, host)).unwrap_or(&silent);
+        let of_node = |node: Option<NodeId>| node.map_or(&silent, |node| of(Some(node)));
+        let reader = if row.runs_on_leader() {
+            of(None)
+        } else {
+            of_node(row.reader())
+        };
+        driver::next(view, row, reader, of_node(row.spec.target()))
+    }
+}

@@ -1,0 +1,201 @@
+//! The leader's work for routes: it keeps their certificates valid, and judges canaries by the nodes' reports.
+//!
+//! Each step of an order is in the replicated state, and each write names the version of the row that it has read.
+
+mod acme_http;
+mod order;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::FutureExt;
+use muster_core::{
+    command::RoutingCommand,
+    routing::{
+        canary,
+        certificates::{self, CertificateWork},
+    },
+    state::{ManagedCertificate, State, StoredCertificate},
+};
+use muster_types::version::Version;
+use tokio::{
+    task::{AbortHandle, JoinSet},
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    ca::{self, ClusterKey, routes::CertificateError},
+    dispatcher::{route_table::RouteTables, sessions::Sessions},
+    leases::Leases,
+    platform::Platform,
+    replica::Replica,
+    status,
+};
+
+/// Bounds of the time between two passes.
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// Time in which the nodes report their counts to a new leader.
+const REPORTS_WAIT: Duration = Duration::from_secs(5);
+/// Maximum number of jobs at a time, and of those that talk to the authority.
+const JOBS_MAX: usize = 128;
+const ACME_JOBS_MAX: usize = 4;
+
+#[derive(Debug)]
+pub(crate) struct RouteKeeper {
+    pub(crate) replica: Replica,
+    pub(crate) leases: Leases,
+    pub(crate) sessions: Sessions,
+    pub(crate) platform: Platform,
+    pub(crate) tables: Arc<RouteTables>,
+    /// Only one job registers the account.
+    pub(crate) account_turn: tokio::sync::Mutex<()>,
+}
+
+async fn propose(replica: &Replica, command: RoutingCommand) -> Result<Version, CertificateError> {
+    Ok(status::accepted(replica.propose(command.into()).await?)
+        .map_err(|status| status.message().to_owned())?)
+}
+
+/// Returns the root of the local authority, which is created at its first use.
+pub(crate) async fn local_root(
+    replica: &Replica,
+    cluster_key: &ClusterKey,
+    platform: &Platform,
+) -> Result<Arc<StoredCertificate>, CertificateError> {
+    let stored = || replica.read(|state| state.routing().local_root.clone());
+    if let (None, Some(cluster)) = (
+        stored(),
+        replica.read(|state| state.cluster().map(|cluster| cluster.id)),
+    ) {
+        propose(
+            replica,
+            RoutingCommand::CreateRoot(ca::routes::create_root(
+                cluster_key,
+                cluster,
+                platform.clock.now(),
+            )?),
+        )
+        .await?;
+    }
+    Ok(stored().ok_or(muster_core::rejection::Rejection::NoCluster)?)
+}
+
+impl RouteKeeper {
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        let keeper = Arc::new(self);
+        let terms = async {
+            loop {
+                keeper.tables.in_use.notified().await;
+                keeper.lead().await;
+            }
+        };
+        stop.run_until_cancelled(terms).await;
+    }
+
+    /// Returns when this manager no longer leads, and aborts its jobs.
+    async fn lead(self: &Arc<Self>) {
+        let (began, mut jobs) = (Instant::now(), JoinSet::new());
+        let mut running: BTreeMap<String, (bool, AbortHandle)> = BTreeMap::new();
+        while self.replica.leading().is_some() {
+            while jobs.try_join_next().is_some() {}
+            running.retain(|_, (_, job)| !job.is_finished());
+            let (state, now) = (self.replica.read(State::clone), self.platform.clock.now());
+            let mut acme_jobs = running.values().filter(|(is_acme, _)| *is_acme).count();
+            for (work, host, row) in
+                certificates::due(state.routing(), &self.tables.of(&state), now)
+            {
+                let is_acme =
+                    matches!(work, CertificateWork::Order | CertificateWork::CheckRenewal);
+                if running.len() < JOBS_MAX
+                    && !running.contains_key(&host)
+                    && (!is_acme || acme_jobs < ACME_JOBS_MAX)
+                {
+                    acme_jobs += usize::from(is_acme);
+                    let job = self
+                        .clone()
+                        .carry_out(work, host.clone(), Arc::unwrap_or_clone(row));
+                    running.insert(host, (is_acme, jobs.spawn(self.platform.run(job.boxed()))));
+                }
+            }
+            let counts: Vec<_> = self
+                .sessions
+                .route_reports()
+                .into_values()
+                .flatten()
+                .flat_map(|report| report.splits.clone())
+                .collect();
+            let verdicts = if began.elapsed() < REPORTS_WAIT {
+                Vec::new()
+            } else {
+                canary::verdicts(&state, &counts, now)
+            };
+            // A copy that is kept makes each write copy a table.
+            drop(state);
+            for verdict in verdicts {
+                if let Err(error) = propose(&self.replica, verdict).await {
+                    tracing::debug!(%error, "a verdict on canaries was not saved");
+                }
+            }
+            sleep(INTERVAL_MIN).await;
+            let _timed_out = timeout(INTERVAL_MAX, self.tables.in_use.notified()).await;
+        }
+    }
+
+    async fn carry_out(
+        self: Arc<Self>,
+        work: CertificateWork,
+        host: String,
+        mut row: ManagedCertificate,
+    ) {
+        let result = async {
+            let cluster_key = &self.tables.cluster_key;
+            match work {
+                CertificateWork::Forget => {
+                    return propose(
+                        &self.replica,
+                        RoutingCommand::ForgetManaged {
+                            host: host.clone(),
+                            version: row.version,
+                        },
+                    )
+                    .await
+                    .map(drop);
+                }
+                CertificateWork::SignLocally => {
+                    let (root, now) = (
+                        local_root(&self.replica, cluster_key, &self.platform).await?,
+                        self.platform.clock.now(),
+                    );
+                    row.succeed(
+                        ca::routes::sign_locally(cluster_key, &root, &host, now)?,
+                        now,
+                    );
+                }
+                CertificateWork::Order => order::AcmeJob::new(&self, &host, &mut row).order().await,
+                CertificateWork::CheckRenewal => {
+                    order::AcmeJob::new(&self, &host, &mut row)
+                        .check_renewal()
+                        .await
+                }
+            }
+            self.save(&host, &mut row).await
+        };
+        if let Err(error) = result.await {
+            tracing::warn!(host, %error, "the state of a certificate was not saved; trying again");
+            sleep(INTERVAL_MAX).await;
+        }
+    }
+
+    async fn save(&self, host: &str, row: &mut ManagedCertificate) -> Result<(), CertificateError> {
+        row.version = propose(
+            &self.replica,
+            RoutingCommand::PutManaged {
+                host: host.to_owned(),
+                row: Box::new(row.clone()),
+            },
+        )
+        .await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,116 @@
+//! The HTTP client for an ACME authority. It keeps `Retry-After`, which the library's errors lack.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
+use http::{Request, Response, header};
+use http_body_util::{BodyExt, Limited};
+use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use muster_types::lock::MutexExt;
+
+use crate::ca::routes::{CertificateError, certificates_in};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// The longest limits of Let's Encrypt last a week.
+const RETRY_AFTER_MAX: Duration = Duration::from_hours(7 * 24);
+
+#[derive(Clone, Debug)]
+pub(super) struct AcmeClient {
+    client: reqwest::Client,
+    retry_after: Arc<Mutex<Duration>>,
+}
+
+impl AcmeClient {
+    /// `retry_after` gets the value of each response.
+    pub(super) fn new(
+        further_roots: &str,
+        retry_after: Arc<Mutex<Duration>>,
+    ) -> Result<Self, CertificateError> {
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        roots.add_parsable_certificates(certificates_in(further_roots).unwrap_or_default());
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let tls = rustls::ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let client = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
+            .timeout(REQUEST_TIMEOUT)
+            .user_agent("muster")
+            .build()?;
+        Ok(Self {
+            client,
+            retry_after,
+        })
+    }
+
+    async fn send(
+        self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Result<BytesResponse, CertificateError> {
+        let (head, body) = request.into_parts();
+        let request = Request::from_parts(head, body.collect().await?.to_bytes());
+        let response = self
+            .client
+            .execute(request.try_into()?)
+            .await
+            .map_err(|error| {
+                let cause =
+                    std::iter::successors(Some(&error as &dyn std::error::Error), |&error| {
+                        error.source()
+                    })
+                    .last();
+                format!(
+                    "the authority cannot be reached ({})",
+                    cause.unwrap_or(&error)
+                )
+            })?;
+        let (mut parts, body) = Response::<reqwest::Body>::from(response).into_parts();
+        let field = |name| parts.headers.get(name)?.to_str().ok();
+        let date = |name| httpdate::parse_http_date(field(name)?).ok();
+        let seconds = field(header::RETRY_AFTER)
+            .and_then(|seconds| seconds.parse().ok())
+            .map(Duration::from_secs);
+        let delay = seconds
+            .or_else(|| {
+                date(header::RETRY_AFTER)?
+                    .duration_since(date(header::DATE)?)
+                    .ok()
+            })
+            .unwrap_or_default()
+            .min(RETRY_AFTER_MAX);
+        *self.retry_after.locked() = delay;
+        // The library rejects renewal information without it.
+        parts
+            .headers
+            .insert(header::RETRY_AFTER, delay.as_secs().max(1).into());
+        let body = Limited::new(body, RESPONSE_BYTES_MAX)
+            .collect()
+            .await?
+            .to_bytes();
+        if parts.status.is_server_error()
+            || !parts.status.is_success() && !body.trim_ascii().starts_with(b"{")
+        {
+            return Err(format!("the authority responds with {}", parts.status).into());
+        }
+        Ok(BytesResponse {
+            parts,
+            body: Box::new(body),
+        })
+    }
+}
+
+impl HttpClient for AcmeClient {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> BoxFuture<'static, Result<BytesResponse, Error>> {
+        self.clone().send(request).map_err(Error::Other).boxed()
+    }
+}

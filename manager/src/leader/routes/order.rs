@@ -1,0 +1,429 @@
+//! One attempt to get a host's certificate from the ACME authority (RFC 8555). It continues an order in any state.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use instant_acme::{
+    Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error,
+    ExternalAccountKey, Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem,
+};
+use muster_core::{
+    command::RoutingCommand,
+    state::{AcmeAccount, AcmeOrder, CertificateIssuer, ManagedCertificate, StoredCertificate},
+};
+use muster_types::{
+    lock::MutexExt, route::settings::AcmeSettings, time::Timestamp, version::Version,
+};
+use rcgen::{CustomExtension, KeyPair};
+use tokio::time::{sleep, timeout};
+
+use super::{RouteKeeper, acme_http::AcmeClient, propose};
+use crate::ca::{
+    ClusterKey,
+    routes::{self as ca, CertificateError},
+};
+
+type Result<T> = std::result::Result<T, CertificateError>;
+
+const ATTEMPT_TIMEOUT: Duration = Duration::from_mins(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum wait for the nodes to serve a challenge.
+const DISTRIBUTION_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_hours(12);
+/// Limits for what the state keeps of an attempt.
+const ERROR_CHARS_MAX: usize = 500;
+const ADDRESSES_MAX: usize = 8;
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct ValidationFailure(String);
+
+pub(super) struct AcmeJob<'a> {
+    keeper: &'a RouteKeeper,
+    cluster_key: &'a ClusterKey,
+    host: &'a str,
+    row: &'a mut ManagedCertificate,
+    settings: AcmeSettings,
+    settings_version: Version,
+    retry_after: Arc<Mutex<Duration>>,
+}
+
+fn kind_of(problem: &Problem) -> &str {
+    problem
+        .r#type
+        .as_deref()
+        .and_then(|kind| kind.rsplit(':').next())
+        .unwrap_or("an error")
+}
+
+fn describe(problem: &Problem) -> String {
+    format!(
+        "the authority reports {} ({})",
+        kind_of(problem),
+        problem.detail.as_deref().unwrap_or("no details")
+    )
+}
+
+impl<'a> AcmeJob<'a> {
+    pub(super) fn new(
+        keeper: &'a RouteKeeper,
+        host: &'a str,
+        row: &'a mut ManagedCertificate,
+    ) -> Self {
+        let (settings, settings_version) = keeper.replica.read(|state| {
+            (
+                state.routing().settings.acme.clone(),
+                state.routing().settings_version,
+            )
+        });
+        Self {
+            keeper,
+            cluster_key: &keeper.tables.cluster_key,
+            host,
+            row,
+            settings,
+            settings_version,
+            retry_after: Arc::default(),
+        }
+    }
+
+    fn now(&self) -> Timestamp {
+        self.keeper.platform.clock.now()
+    }
+
+    fn issuer(&self) -> CertificateIssuer {
+        CertificateIssuer::Acme {
+            directory: self.settings.directory.clone(),
+        }
+    }
+
+    /// Leaves the result in the row. An order stays unless the authority has rejected it.
+    pub(super) async fn order(mut self) {
+        // The result only explains a failure, because the authority may see other addresses.
+        let found = timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((self.host, 0))).await;
+        self.row.addresses = found
+            .into_iter()
+            .flatten()
+            .flatten()
+            .take(ADDRESSES_MAX)
+            .map(|address| address.ip().to_string())
+            .collect();
+        let error = match timeout(ATTEMPT_TIMEOUT, self.obtain()).await {
+            Ok(Ok(issued)) => return self.row.succeed(issued, self.keeper.platform.clock.now()),
+            Ok(Err(error)) => error,
+            Err(_elapsed) => "the authority has not finished the order in time".into(),
+        };
+        let (is_validation, mut message) = (error.is::<ValidationFailure>(), error.to_string());
+        match error.downcast_ref() {
+            Some(Error::Api(problem)) => {
+                message = describe(problem);
+                self.row
+                    .order
+                    .take_if(|_| kind_of(problem) != "rateLimited");
+                if kind_of(problem) == "accountDoesNotExist" {
+                    // If this fails, the next attempt comes here again.
+                    drop(self.set_account(None).await);
+                }
+            }
+            Some(Error::Json(_)) => {
+                message = format!(
+                    "{} does not respond like an ACME directory",
+                    self.settings.directory
+                )
+            }
+            _ => {}
+        }
+        message = message
+            .chars()
+            .filter(|c| !c.is_control())
+            .take(ERROR_CHARS_MAX)
+            .collect();
+        if is_validation {
+            self.row.order = None;
+            let addresses = if self.row.addresses.is_empty() {
+                "no address".to_owned()
+            } else {
+                self.row.addresses.join(", ")
+            };
+            message = format!(
+                "{message}; the name resolves to {addresses}, and has to lead to ports 80 and 443 of a node"
+            );
+        }
+        let (retry_after, now) = (
+            if is_validation {
+                Duration::ZERO
+            } else {
+                *self.retry_after.locked()
+            },
+            self.now(),
+        );
+        self.row.fail(message, is_validation, retry_after, now);
+    }
+
+    /// Moves the renewal into the window that the authority suggests, if it does (RFC 9773).
+    pub(super) async fn check_renewal(self) {
+        let window = async {
+            Some(
+                self.account()
+                    .await
+                    .ok()?
+                    .renewal_info(&self.replaced()?)
+                    .await
+                    .ok()?
+                    .0
+                    .suggested_window,
+            )
+        }
+        .await;
+        if let Some((window, issued)) = window.zip(self.row.issued.as_ref()) {
+            let [start, end] = [window.start, window.end].map(|time| {
+                u64::try_from(time.unix_timestamp())
+                    .unwrap_or_default()
+                    .saturating_mul(1_000)
+            });
+            let offset = self.keeper.platform.random.wide_bits()
+                % u128::from(end.saturating_sub(start).max(1));
+            let chosen = Timestamp::from_millis(start + u64::try_from(offset).unwrap_or_default());
+            // A window that is always in the past, or after the expiry, must do no harm.
+            let lifetime = issued.not_after.since(issued.not_before);
+            self.row.renew_at = chosen
+                .min(issued.not_before + lifetime / 10 * 9)
+                .max(self.row.check_at + (lifetime / 10).min(Duration::from_hours(1)));
+        }
+        self.row.check_at = self.now() + RENEWAL_CHECK_INTERVAL;
+    }
+
+    fn replaced(&self) -> Option<CertificateIdentifier<'static>> {
+        let issued = self
+            .row
+            .issued
+            .as_ref()
+            .filter(|issued| issued.issuer == self.issuer())?;
+        Some(
+            CertificateIdentifier::try_from(ca::certificates_in(&issued.chain).ok()?.first()?)
+                .ok()?
+                .into_owned(),
+        )
+    }
+
+    async fn set_account(&self, account: Option<AcmeAccount>) -> Result<Version> {
+        propose(
+            &self.keeper.replica,
+            RoutingCommand::SetAccount {
+                version: self.settings_version,
+                account,
+            },
+        )
+        .await
+    }
+
+    async fn account(&self) -> Result<Account> {
+        let _turn = self.keeper.account_turn.lock().await;
+        let builder = Account::builder_with_http(Box::new(AcmeClient::new(
+            &self.settings.roots,
+            self.retry_after.clone(),
+        )?));
+        let (email, contact) = (
+            self.settings.email.clone(),
+            format!("mailto:{}", self.settings.email),
+        );
+        if let Some(stored) = self
+            .keeper
+            .replica
+            .read(|state| state.routing().account.clone())
+        {
+            let account = builder
+                .from_credentials(serde_json::from_str(&ca::open(
+                    self.cluster_key,
+                    &stored.credentials,
+                )?)?)
+                .await?;
+            if stored.email != email {
+                account.update_contacts(&[&contact]).await?;
+                self.set_account(Some(AcmeAccount { email, ..stored }))
+                    .await?;
+            }
+            return Ok(account);
+        }
+        let binding = match &self.settings.binding {
+            Some((id, key)) => Some(ExternalAccountKey::new(
+                id.clone(),
+                &BASE64_URL_SAFE_NO_PAD.decode(ca::open(self.cluster_key, key)?)?,
+            )),
+            None => None,
+        };
+        let request = NewAccount {
+            contact: &[&contact],
+            terms_of_service_agreed: true,
+            only_return_existing: false,
+        };
+        let (account, credentials) = builder
+            .create(&request, self.settings.directory.clone(), binding.as_ref())
+            .await?;
+        let credentials = ca::seal(self.cluster_key, &serde_json::to_string(&credentials)?)?;
+        self.set_account(Some(AcmeAccount { email, credentials }))
+            .await?;
+        Ok(account)
+    }
+
+    async fn open_order(&mut self) -> Result<(Order, KeyPair)> {
+        let account = self.account().await?;
+        if let Some(stored) = &self.row.order {
+            let key = KeyPair::from_pem(&ca::open(self.cluster_key, &stored.key)?)?;
+            return Ok((account.order(stored.url.clone()).await?, key));
+        }
+        let identifiers = [self
+            .host
+            .parse()
+            .map_or_else(|_| Identifier::Dns(self.host.to_owned()), Identifier::Ip)];
+        let renewal = match self.replaced() {
+            Some(replaced) => {
+                account
+                    .new_order(&NewOrder::new(&identifiers).replaces(replaced))
+                    .await
+            }
+            None => Err(Error::Unsupported("there is no certificate to replace")),
+        };
+        let order = match renewal {
+            Err(Error::Api(problem)) if kind_of(&problem) == "rateLimited" => {
+                return Err(Error::Api(problem).into());
+            }
+            Err(_) => account.new_order(&NewOrder::new(&identifiers)).await?,
+            Ok(order) => order,
+        };
+        let key = KeyPair::generate()?;
+        self.row.order = Some(AcmeOrder {
+            url: order.url().to_owned(),
+            key: ca::seal(self.cluster_key, &key.serialize_pem())?,
+            key_authorization: None,
+            challenge_certificate: None,
+        });
+        self.keeper.save(self.host, self.row).await?;
+        Ok((order, key))
+    }
+
+    async fn obtain(&mut self) -> Result<StoredCertificate> {
+        let (mut order, key) = self.open_order().await?;
+        if order.state().status == OrderStatus::Pending {
+            self.start_validation(&mut order, &key).await?;
+        }
+        let mut delay = POLL_INTERVAL;
+        loop {
+            match order.refresh().await?.status {
+                OrderStatus::Pending | OrderStatus::Processing => {}
+                OrderStatus::Ready => {
+                    let request = ca::params_for(self.host)?.serialize_request(&key)?;
+                    order.finalize_csr(request.der()).await?;
+                }
+                OrderStatus::Valid => {
+                    let chain = order.certificate().await?.unwrap_or_default();
+                    self.row.order = None;
+                    return ca::read(
+                        self.cluster_key,
+                        &format!("{chain}\n{}", key.serialize_pem()),
+                        self.issuer(),
+                        self.now(),
+                    );
+                }
+                OrderStatus::Invalid => {
+                    let mut problem = order.state().error.clone();
+                    if let Some(Ok(mut authorization)) = order.authorizations().next().await
+                        && let Ok(state) = authorization.refresh().await
+                    {
+                        problem = state
+                            .challenges
+                            .iter()
+                            .find_map(|challenge| challenge.error.clone())
+                            .or(problem);
+                    }
+                    return Err(ValidationFailure(
+                        problem
+                            .as_ref()
+                            .map_or_else(|| "the order has expired".to_owned(), describe),
+                    )
+                    .into());
+                }
+            }
+            let requested = *self.retry_after.locked();
+            sleep(delay.max(requested)).await;
+            delay += POLL_INTERVAL;
+        }
+    }
+
+    async fn start_validation(&mut self, order: &mut Order, key: &KeyPair) -> Result<()> {
+        let mut authorizations = order.authorizations();
+        let Some(mut authorization) = authorizations
+            .next()
+            .await
+            .transpose()?
+            .filter(|one| one.status == AuthorizationStatus::Pending)
+        else {
+            return Ok(());
+        };
+        let offers = |kind| {
+            authorization
+                .challenges
+                .iter()
+                .any(|challenge| challenge.r#type == kind)
+        };
+        let is_alpn = offers(ChallengeType::TlsAlpn01)
+            && (self.row.prefers_alpn || !offers(ChallengeType::Http01));
+        let mut challenge = authorization
+            .challenge(if is_alpn {
+                ChallengeType::TlsAlpn01
+            } else {
+                ChallengeType::Http01
+            })
+            .ok_or("the authority offers neither HTTP-01 nor TLS-ALPN-01")?;
+        let response = challenge.key_authorization();
+        if let Some(stored) = self
+            .row
+            .order
+            .as_mut()
+            .filter(|stored| stored.key_authorization.is_none())
+        {
+            stored.key_authorization = Some(response.as_str().to_owned());
+            if is_alpn {
+                let mut params = ca::params_for(self.host)?;
+                params
+                    .custom_extensions
+                    .push(CustomExtension::new_acme_identifier(
+                        response.digest().as_ref(),
+                    ));
+                stored.challenge_certificate = Some(params.self_signed(key)?.pem());
+            }
+            self.keeper.save(self.host, self.row).await?;
+        }
+        let is_served = || {
+            let reports = self.keeper.sessions.route_reports();
+            let serves = |node| {
+                reports.get(&node).is_some_and(|report| {
+                    report
+                        .as_ref()
+                        .is_none_or(|report| report.challenges.contains(response.as_str()))
+                })
+            };
+            let down = self.keeper.leases.down_now();
+            self.keeper.replica.read(|state| {
+                state
+                    .nodes()
+                    .all(|node| serves(node.id) || down.contains(&node.id))
+            })
+        };
+        let distributed = async {
+            while !is_served() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        // The name may not lead to the node that lags.
+        let _timed_out = timeout(DISTRIBUTION_TIMEOUT, distributed).await;
+        if challenge.status == ChallengeStatus::Pending {
+            challenge.set_ready().await?;
+        }
+        Ok(())
+    }
+}

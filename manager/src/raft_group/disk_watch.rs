@@ -1,0 +1,76 @@
+//! Watches the free space on this manager's disk, and hands over leadership while the disk is nearly
+//! full. [`crate::storage::disk_space`] decides when it is.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::watch,
+    time::{Instant, MissedTickBehavior, interval},
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    platform::disk::Disk,
+    raft_group::Succession,
+    storage::disk_space::{DiskSpace, DiskState, judge},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Interval between attempts to hand over.
+const HAND_OVER: Duration = Duration::from_secs(2);
+
+pub(crate) struct Service {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    verdict: watch::Sender<DiskState>,
+}
+
+pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> (DiskSpace, Service) {
+    let (verdict, state) = watch::channel(DiskState::Enough);
+    (DiskSpace(state), Service { disk, dir, verdict })
+}
+
+impl Service {
+    pub(crate) async fn run(self, succession: Succession, stop: CancellationToken) {
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = self.watch(&succession) => {}
+        }
+    }
+
+    async fn watch(&self, succession: &Succession) {
+        let mut ticks = interval(POLL_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut handed_over: Option<Instant> = None;
+        loop {
+            ticks.tick().await;
+            let before = *self.verdict.borrow();
+            // If the free space cannot be read, the last verdict stays. The next write to the disk
+            // will show the error.
+            let now = self
+                .disk
+                .space(&self.dir)
+                .map_or(before, |space| judge(before, space));
+            if now != before {
+                match now {
+                    DiskState::Full => tracing::error!(
+                        "the disk of {} is nearly full; this manager takes no changes until there is room",
+                        self.dir.display()
+                    ),
+                    DiskState::Enough => {
+                        tracing::info!("the disk has room again; this manager goes on")
+                    }
+                }
+                self.verdict.send_replace(now);
+            }
+            let due = handed_over.is_none_or(|at| at.elapsed() >= HAND_OVER);
+            if now == DiskState::Full && due {
+                handed_over = Some(Instant::now());
+                // If no other manager can take over, this one continues to lead, and reports why
+                // nothing can be changed.
+                let _ = succession.hand_over().await;
+            }
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Openraft's type configuration and the entries of the log, which [`crate::storage`] stores and
+//! [`crate::raft`] replicates.
+
+pub(crate) mod batch;
+pub(crate) mod entry;
+pub(crate) mod runtime;
+
+use std::{
+    io,
+    ops::{Bound, RangeBounds},
+    path::PathBuf,
+};
+
+use muster_core::command::CommandOutcome;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::batch::Batch;
+use crate::platform::Peer;
+
+/// The outcomes of a [`Batch`], in its order. Empty for entries that openraft makes itself.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Outcomes(pub(crate) Vec<CommandOutcome>);
+
+/// A snapshot's file: saved here, or being received from another manager.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SnapshotFile {
+    pub(crate) path: PathBuf,
+}
+
+openraft::declare_raft_types!(
+    pub(crate) TypeConfig:
+        D = Batch,
+        R = Outcomes,
+        NodeId = u64,
+        Node = Peer,
+        Entry = openraft::Entry<TypeConfig>,
+        SnapshotData = SnapshotFile,
+        AsyncRuntime = runtime::Runtime,
+);
+
+pub(crate) type Raft = openraft::Raft<TypeConfig>;
+pub(crate) type LogId = openraft::LogId<u64>;
+pub(crate) type Vote = openraft::Vote<u64>;
+pub(crate) type StoredMembership = openraft::StoredMembership<u64, Peer>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, Peer>;
+pub(crate) type StorageError = openraft::StorageError<u64>;
+pub(crate) type Metrics = openraft::RaftMetrics<u64, Peer>;
+
+/// Returns the first index of a range of entries, and the index after its last one.
+pub(crate) fn bounds_of(range: &impl RangeBounds<u64>) -> (u64, u64) {
+    let from = match range.start_bound() {
+        Bound::Included(from) => *from,
+        Bound::Excluded(before) => before + 1,
+        Bound::Unbounded => 0,
+    };
+    let to = match range.end_bound() {
+        Bound::Included(last) => last + 1,
+        Bound::Excluded(to) => *to,
+        Bound::Unbounded => u64::MAX,
+    };
+    (from, to)
+}
+
+/// Returns the size of a value in the encoding of the log.
+pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
+    struct Counter(usize);
+    impl io::Write for Counter {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0 += bytes.len();
+            Ok(bytes.len())
+        }
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+    let mut counter = Counter(0);
+    match rmp_serde::encode::write_named(&mut counter, value) {
+        Ok(()) => counter.0,
+        // A value that cannot be encoded is treated as too large.
+        Err(_) => usize::MAX,
+    }
+}
