@@ -1,12 +1,13 @@
-//! The files beside the data of a volume. They are never inside it, because `initdb` and its like refuse a
+//! The files beside the data of a volume. They are never inside it, because `initdb` and its like reject a
 //! directory that is not empty. The engine removes them with the volume.
 //!
 //! | Name | Content |
 //! |---|---|
 //! | `muster.json` | the marker |
-//! | `upload-ID` | an archive that is being unpacked, or has been |
+//! | `upload-ID` | an archive that is being unpacked or has been, or the complete copy of a move or a restore |
+//! | `upload-ID.ATTEMPT` | the staging directory of a job |
 //! | `next-ID-GENERATION` | data that takes the place of the present data once the marker names it |
-//! | `former-TIME` | data that was set aside |
+//! | `former-TIME[-ID-GENERATION]` | data that was set aside, and its marker if that is known |
 //!
 //! The write of the marker commits a replacement. Every claim completes the renames that follow it, so a crash
 //! at any step loses nothing. Everything here blocks.
@@ -21,7 +22,7 @@ use std::{
 
 use muster_types::{
     id::UploadId,
-    volume::{Claim, Content, Marker, VolumeCopy},
+    volume::{Claim, ExpectedContent, Marker, VolumeCopy},
 };
 
 const MARKER: &str = "muster.json";
@@ -32,14 +33,14 @@ const FORMER: &str = "former-";
 const UPLOAD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Debug)]
-pub(super) enum Refusal {
+pub(super) enum VolumeRejection {
     /// The data is gone, or other data has its place.
     Missing,
     Newer,
     Disk(io::Error),
 }
 
-impl From<io::Error> for Refusal {
+impl From<io::Error> for VolumeRejection {
     fn from(error: io::Error) -> Self {
         Self::Disk(error)
     }
@@ -70,54 +71,101 @@ impl VolumeDirectory {
     }
 
     /// Makes sure that the data is that of the claim. `is_new` is true if the engine has just created the volume.
-    pub(super) fn claim(&self, claim: &Claim, is_new: bool) -> Result<(), Refusal> {
+    pub(super) fn claim(&self, claim: &Claim, is_new: bool) -> Result<(), VolumeRejection> {
         match self.claim_with_marker(claim, is_new) {
             // A daemon without access to the engine's directory relies on the engine's word that the volume exists.
-            Err(Refusal::Disk(error)) if has_no_access(&error) => match claim.content {
-                Content::New | Content::Existing | Content::Marked => Ok(()),
-                Content::Reset if is_new => Ok(()),
-                Content::Reset | Content::Imported(_) => Err(Refusal::Disk(error)),
+            Err(VolumeRejection::Disk(error)) if has_no_access(&error) => match claim.content {
+                ExpectedContent::New | ExpectedContent::Existing | ExpectedContent::Marked => {
+                    Ok(())
+                }
+                ExpectedContent::Reset if is_new => Ok(()),
+                ExpectedContent::Reset | ExpectedContent::Imported(_) => {
+                    Err(VolumeRejection::Disk(error))
+                }
             },
             claimed => claimed,
         }
     }
 
-    fn claim_with_marker(&self, claim: &Claim, is_new: bool) -> Result<(), Refusal> {
+    fn claim_with_marker(&self, claim: &Claim, is_new: bool) -> Result<(), VolumeRejection> {
         let (found, next) = (self.marker()?, self.next(claim.marker));
         if found.is_some_and(|found| {
             found.id == claim.marker.id && found.generation > claim.marker.generation
         }) {
-            return Err(Refusal::Newer);
+            return Err(VolumeRejection::Newer);
         }
         if found != Some(claim.marker) {
             match claim.content {
-                Content::Marked => return Err(Refusal::Missing),
-                Content::Existing if !self.data.is_dir() => return Err(Refusal::Missing),
-                Content::Existing => {}
-                Content::Reset if !is_new => create_directory(&next)?,
-                Content::New | Content::Reset => create_directory(&self.data)?,
-                Content::Imported(_) if next.is_dir() => {}
-                Content::Imported(upload) if self.upload(upload).is_dir() => {
+                ExpectedContent::Marked => return Err(VolumeRejection::Missing),
+                ExpectedContent::Existing if !self.data.is_dir() => {
+                    return Err(VolumeRejection::Missing);
+                }
+                ExpectedContent::Existing => {}
+                ExpectedContent::Reset if !is_new => create_directory(&next)?,
+                ExpectedContent::New | ExpectedContent::Reset => create_directory(&self.data)?,
+                ExpectedContent::Imported(_) if next.is_dir() => {}
+                ExpectedContent::Imported(upload) if self.upload(upload).is_dir() => {
                     fs::rename(self.upload(upload), &next)?
                 }
-                Content::Imported(_) => return Err(Refusal::Missing),
+                ExpectedContent::Imported(_) => return Err(VolumeRejection::Missing),
             }
             self.write_marker(claim.marker)?;
         }
         if next.is_dir() {
-            self.set_aside()?;
+            self.set_aside(found.filter(|found| *found != claim.marker))?;
             fs::rename(next, &self.data)?;
             File::open(&self.parent)?.sync_all()?;
         }
         if self.data.is_dir() {
             Ok(())
         } else {
-            Err(Refusal::Missing)
+            Err(VolumeRejection::Missing)
         }
     }
 
     pub(super) fn upload(&self, id: UploadId) -> PathBuf {
         self.parent.join(format!("{UPLOAD}{id}"))
+    }
+
+    pub(super) fn staging(&self, id: UploadId, attempt: u32) -> PathBuf {
+        self.upload(id).with_extension(attempt.to_string())
+    }
+
+    /// Makes a staging directory one that a claim can put in place.
+    pub(super) fn complete(&self, id: UploadId, attempt: u32) -> io::Result<()> {
+        fs::rename(self.staging(id, attempt), self.upload(id))?;
+        File::open(&self.parent)?.sync_all()
+    }
+
+    fn beside(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+        let entries = fs::read_dir(&self.parent).into_iter().flatten().flatten();
+        entries
+            .filter(|entry| is_wanted(&entry.file_name().to_string_lossy()))
+            .map(|entry| entry.path())
+            .collect()
+    }
+
+    /// Returns the staging directories of a job, and its complete copy.
+    pub(super) fn written_by(&self, id: UploadId) -> Vec<PathBuf> {
+        self.beside(|name| name.starts_with(&format!("{UPLOAD}{id}")))
+    }
+
+    pub(super) fn remove_other_attempts(&self, id: UploadId, attempt: u32) -> io::Result<()> {
+        let kept = [self.staging(id, attempt), self.upload(id)];
+        self.written_by(id)
+            .iter()
+            .filter(|path| !kept.contains(path))
+            .try_for_each(fs::remove_dir_all)
+    }
+
+    /// Sets the data aside if it has this marker. Returns all directories with that generation.
+    pub(super) fn expire(&self, marker: Marker) -> io::Result<Vec<PathBuf>> {
+        if self.marker()? == Some(marker) {
+            fs::remove_file(self.parent.join(MARKER))?;
+            self.set_aside(Some(marker))?;
+            create_directory(&self.data)?;
+        }
+        Ok(self.beside(|name| name.starts_with(FORMER) && name.ends_with(&suffix(marker))))
     }
 
     /// Returns the directories with data of earlier generations, and those of abandoned uploads.
@@ -143,26 +191,27 @@ impl VolumeDirectory {
         former
     }
 
-    /// Returns whether the volume has no marker, no files and no upload.
+    /// Returns whether the volume has no marker, no files, and no other data beside them.
     pub(super) fn is_unused(&self) -> bool {
-        let names = |directory| {
-            fs::read_dir(directory)
-                .into_iter()
-                .flatten()
-                .flatten()
-                .map(|entry| entry.file_name())
+        let is_ours = |name: &str| {
+            [MARKER, UPLOAD, FORMER, "next-"]
+                .iter()
+                .any(|start| name.starts_with(start))
         };
-        let is_ours =
-            |name: std::ffi::OsString| name == MARKER || name.to_string_lossy().starts_with(UPLOAD);
-        names(&self.data).next().is_none() && !names(&self.parent).any(is_ours)
+        fs::read_dir(&self.data)
+            .into_iter()
+            .flatten()
+            .next()
+            .is_none()
+            && self.beside(is_ours).is_empty()
     }
 
     pub(super) fn remove_former(&self) -> io::Result<()> {
         self.former().iter().try_for_each(fs::remove_dir_all)
     }
 
-    fn next(&self, Marker { id, generation }: Marker) -> PathBuf {
-        self.parent.join(format!("next-{id}-{generation}"))
+    fn next(&self, marker: Marker) -> PathBuf {
+        self.parent.join(format!("next{}", suffix(marker)))
     }
 
     /// A damaged marker counts as none. Fails if this process does not see the engine's directory.
@@ -189,7 +238,7 @@ impl VolumeDirectory {
         File::open(&self.parent)?.sync_all()
     }
 
-    fn set_aside(&self) -> io::Result<()> {
+    fn set_aside(&self, marker: Option<Marker>) -> io::Result<()> {
         match fs::remove_dir(&self.data) {
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
                 let now = SystemTime::now()
@@ -197,13 +246,21 @@ impl VolumeDirectory {
                     .unwrap_or_default();
                 fs::rename(
                     &self.data,
-                    self.parent.join(format!("{FORMER}{}", now.as_millis())),
+                    self.parent.join(format!(
+                        "{FORMER}{}{}",
+                        now.as_millis(),
+                        marker.map(suffix).unwrap_or_default()
+                    )),
                 )
             }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed,
         }
     }
+}
+
+fn suffix(Marker { id, generation }: Marker) -> String {
+    format!("-{id}-{generation}")
 }
 
 /// Creates a directory with the mode that the engines give to a new volume.

@@ -1,4 +1,4 @@
-//! Sizes of volumes. They are measured only when somebody asks, on threads of their own, and the request does not
+//! Sizes of volumes. They are measured only on request, on threads of their own, and the request does not
 //! wait for a large volume. It gets the result of an earlier measurement, or none.
 
 use std::{
@@ -6,10 +6,11 @@ use std::{
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
+use muster_types::lock::MutexExt;
 use tokio::{sync::oneshot, time::timeout};
 
 /// Maximum wait of a request for new measurements.
@@ -73,7 +74,7 @@ impl Sizes {
             if !paths.is_empty() {
                 // On Linux, this changes the calling thread only.
                 let _ = rustix::process::setpriority_process(None, NICENESS);
-                let _turn = sizes.large.lock().unwrap_or_else(PoisonError::into_inner);
+                let _turn = sizes.large.locked();
                 paths
                     .iter()
                     .for_each(|path| _ = sizes.measure(path, usize::MAX));
@@ -102,7 +103,7 @@ impl Sizes {
     }
 
     fn known(&self) -> MutexGuard<'_, HashMap<PathBuf, Measurement>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.locked()
     }
 }
 

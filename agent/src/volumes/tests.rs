@@ -4,18 +4,18 @@ use std::{fs, path::PathBuf};
 
 use muster_types::{
     id::{UploadId, VolumeId},
-    volume::{Claim, Content, Marker, VolumeCopy},
+    volume::{Claim, ExpectedContent, Marker, VolumeCopy},
 };
 use tempfile::TempDir;
 
 use super::{
-    directory::{Refusal, VolumeDirectory},
+    directory::{VolumeDirectory, VolumeRejection},
     measure,
 };
 
 const UPLOAD: UploadId = UploadId::from_bits(7);
 
-fn claim(generation: u64, content: Content) -> Claim {
+fn claim(generation: u64, content: ExpectedContent) -> Claim {
     Claim {
         name: "db".to_owned(),
         marker: Marker {
@@ -32,7 +32,7 @@ fn used() -> (TempDir, PathBuf, VolumeDirectory) {
     let data = scratch.path().join("db/files");
     let directory = VolumeDirectory::new(data.clone());
     directory
-        .claim(&claim(1, Content::New), true)
+        .claim(&claim(1, ExpectedContent::New), true)
         .expect("claimed");
     assert_eq!(
         fs::read_dir(&data).expect("there").count(),
@@ -52,7 +52,7 @@ fn former_rows(directory: &VolumeDirectory) -> Vec<String> {
 }
 
 #[test]
-fn data_that_was_removed_or_created_again_is_refused() {
+fn data_that_was_removed_or_created_again_is_rejected() {
     for removed in ["db", "db/files", "db/muster.json"] {
         let (scratch, _, directory) = used();
         let path = scratch.path().join(removed);
@@ -61,14 +61,14 @@ fn data_that_was_removed_or_created_again_is_refused() {
             .expect("removed");
         assert!(
             matches!(
-                directory.claim(&claim(1, Content::Marked), false),
-                Err(Refusal::Missing)
+                directory.claim(&claim(1, ExpectedContent::Marked), false),
+                Err(VolumeRejection::Missing)
             ),
             "{removed}"
         );
         assert_ne!(
             directory.copy(),
-            Some(VolumeCopy::Marked(claim(1, Content::Marked).marker))
+            Some(VolumeCopy::Marked(claim(1, ExpectedContent::Marked).marker))
         );
     }
 }
@@ -77,21 +77,21 @@ fn data_that_was_removed_or_created_again_is_refused() {
 fn another_generation_is_never_mounted() {
     let (_scratch, _, directory) = used();
     assert!(matches!(
-        directory.claim(&claim(2, Content::Marked), false),
-        Err(Refusal::Missing)
+        directory.claim(&claim(2, ExpectedContent::Marked), false),
+        Err(VolumeRejection::Missing)
     ));
     directory
-        .claim(&claim(2, Content::Existing), false)
+        .claim(&claim(2, ExpectedContent::Existing), false)
         .expect("adopted");
     for content in [
-        Content::New,
-        Content::Reset,
-        Content::Existing,
-        Content::Marked,
+        ExpectedContent::New,
+        ExpectedContent::Reset,
+        ExpectedContent::Existing,
+        ExpectedContent::Marked,
     ] {
         assert!(matches!(
             directory.claim(&claim(1, content), false),
-            Err(Refusal::Newer)
+            Err(VolumeRejection::Newer)
         ));
     }
 }
@@ -100,12 +100,12 @@ fn another_generation_is_never_mounted() {
 fn a_reset_sets_the_data_aside_once() {
     let (_scratch, data, directory) = used();
     directory
-        .claim(&claim(2, Content::Reset), false)
+        .claim(&claim(2, ExpectedContent::Reset), false)
         .expect("claimed");
     assert!(!data.join("rows").exists());
     fs::write(data.join("rows"), "second").expect("written");
     directory
-        .claim(&claim(2, Content::Reset), false)
+        .claim(&claim(2, ExpectedContent::Reset), false)
         .expect("claimed again");
     assert_eq!(
         fs::read_to_string(data.join("rows")).expect("there"),
@@ -122,7 +122,7 @@ fn an_import_is_completed_after_a_crash_at_any_step() {
         let (scratch, data, directory) = used();
         let (parent, wanted) = (
             scratch.path().join("db"),
-            claim(2, Content::Imported(UPLOAD)),
+            claim(2, ExpectedContent::Imported(UPLOAD)),
         );
         fs::create_dir(directory.upload(UPLOAD)).expect("created");
         fs::write(directory.upload(UPLOAD).join("rows"), "imported").expect("written");
@@ -145,7 +145,7 @@ fn an_import_is_completed_after_a_crash_at_any_step() {
         }
         // The managers may have seen the marker.
         let content = if steps >= 2 {
-            Content::Marked
+            ExpectedContent::Marked
         } else {
             wanted.content
         };
@@ -165,4 +165,33 @@ fn a_file_with_two_names_counts_once_and_links_are_not_followed() {
     std::os::unix::fs::symlink("/", data.join("root")).expect("linked");
     assert_eq!(measure(&data, 3).map(|size| size.bytes), Some(6));
     assert_eq!(measure(&data, 2), None);
+}
+
+#[test]
+fn only_the_generation_that_a_move_has_left_behind_expires() {
+    let (_scratch, data, directory) = used();
+    let marker = |generation| claim(generation, ExpectedContent::Marked).marker;
+    fs::create_dir(directory.staging(UPLOAD, 1)).expect("a directory");
+    fs::write(directory.staging(UPLOAD, 1).join("rows"), "third").expect("written");
+    let returned = claim(3, ExpectedContent::Imported(UPLOAD));
+    assert!(
+        directory.claim(&returned, false).is_err(),
+        "the copy is incomplete"
+    );
+    directory.complete(UPLOAD, 1).expect("renamed");
+    directory.claim(&returned, false).expect("claimed");
+    let expired = |generation| -> Vec<String> {
+        let paths = directory.expire(marker(generation)).expect("set aside");
+        paths
+            .iter()
+            .map(|path| fs::read_to_string(path.join("rows")).expect("there"))
+            .collect()
+    };
+    assert!(expired(2).is_empty());
+    assert_eq!(expired(1), ["first"]);
+    assert!(data.join("rows").exists());
+    assert_eq!(expired(3), ["third"]);
+    assert!(!directory.is_unused());
+    directory.remove_former().expect("removed");
+    assert!(directory.is_unused());
 }

@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Volumes, blocking, directory::VolumeDirectory, of_disk};
 use crate::{
-    containers::{Containers, refused},
+    containers::{Containers, rejected},
     executor::volumes::VolumeStore,
 };
 
@@ -50,7 +50,7 @@ impl NodeVolumeData for VolumeData {
             .store(&name)?
             .find(&name)
             .await
-            .map_err(|error| refused(&error))?;
+            .map_err(|error| rejected(&error))?;
         let found = found.ok_or_else(|| {
             Status::not_found(format!("the node has no volume {name}; `muster volume inspect --pretty {name}` shows where it is"))
         })?;
@@ -83,6 +83,11 @@ impl NodeVolumeData for VolumeData {
 }
 
 impl VolumeData {
+    /// Takes the connection of a move from another node.
+    pub fn accept(&self, node: muster_types::id::NodeId, connection: crate::dial::Stream) {
+        tokio::spawn(self.volumes.expected.clone().accept(node, connection));
+    }
+
     fn store(&self, name: &str) -> Result<&dyn VolumeStore, Status> {
         validate::named_volume(name, &Default::default())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -103,12 +108,12 @@ impl VolumeData {
         let existed = store
             .find(&name)
             .await
-            .map_err(|error| refused(&error))?
+            .map_err(|error| rejected(&error))?
             .is_some();
         let volume = store
             .create(&name, &VolumeOptions::default())
             .await
-            .map_err(|error| refused(&error))?;
+            .map_err(|error| rejected(&error))?;
         let directory = VolumeDirectory::new(volume.data.ok_or_else(|| is_remote(&name))?);
         let id = UploadId::from_bits(rand::random());
 
@@ -119,7 +124,7 @@ impl VolumeData {
         };
         let target = directory.upload(id);
         let mut unpacked = std::pin::pin!(blocking(move || unpack(input, &target)));
-        // A broken connection ends the archive early, which fails the upload.
+        // A broken connection truncates the archive, which fails the upload.
         let forwarded = async move {
             while let Ok(Some(message)) = messages.message().await
                 && chunks.send(message.bytes).await.is_ok()
@@ -129,7 +134,7 @@ impl VolumeData {
             unpacked = &mut unpacked => unpacked,
             () = forwarded => unpacked.await,
         };
-        let Err(error) = unpacked.map_err(|error| refused(&error))? else {
+        let Err(error) = unpacked.map_err(|error| rejected(&error))? else {
             return Ok(v1::UploadVolumeResponse {
                 upload_id: id.to_string(),
             });

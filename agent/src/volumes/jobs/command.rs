@@ -1,0 +1,121 @@
+//! The method `command`: runs a command in a task, and passes its output to the volume process.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use futures_util::StreamExt;
+use tokio::{
+    io::AsyncWriteExt,
+    net::UnixStream,
+    time::{MissedTickBehavior, interval},
+};
+
+use crate::executor::{
+    ContainerId, Executor, ExecutorError,
+    command::{AttachedCommand, CommandOutput, CommandProcess, CommandSpec},
+};
+
+/// The end of the command's standard error that a failure shows.
+const ERROR_BYTES_MAX: usize = 400;
+/// Maximum output that is kept in memory after the exit. The buffers of the engines have a few MiB.
+const TAIL_BYTES_MAX: usize = 32 << 20;
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Stops a command whose backup is cancelled. A dump may hold locks.
+struct StopOnDrop(Option<Box<dyn CommandProcess>>);
+
+impl StopOnDrop {
+    /// The signal has no effect on a process that runs.
+    fn has_exited(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_none_or(|process| process.signal(nix::libc::SIGCONT).is_err())
+    }
+}
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        if let Some(process) = &self.0 {
+            let _ = process.signal(nix::libc::SIGTERM);
+        }
+    }
+}
+
+/// Succeeds once the command has succeeded, and all its output is passed on.
+pub(super) async fn feed(
+    executor: &dyn Executor,
+    container: Option<ContainerId>,
+    argv: &[String],
+    mut data: UnixStream,
+) -> Result<(), String> {
+    let container = container.ok_or("no task runs with the volume, so its command cannot; start the service, or choose another method")?;
+    let of_engine = |error: ExecutorError| {
+        format!("the command could not run to its end ({error}); check it with `muster exec`")
+    };
+    let spec = CommandSpec {
+        argv: argv.to_vec(),
+        ..CommandSpec::default()
+    };
+    let AttachedCommand::Streams {
+        mut output,
+        process,
+        input: _input,
+    } = executor.attach(&container, spec).await.map_err(of_engine)?
+    else {
+        return Err(of_engine(ExecutorError::Gone));
+    };
+    let (mut running, mut errors, mut is_empty) = (StopOnDrop(Some(process)), Vec::new(), true);
+    let (mut backlog, mut backlog_max) = (BytesMut::new(), 0);
+    let mut checks = interval(EXIT_CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while let Some(part) = output.next().await {
+        match part.map_err(of_engine)? {
+            CommandOutput::Stdout(bytes) => {
+                is_empty &= bytes.is_empty();
+                backlog.extend_from_slice(&bytes);
+                while backlog.len() > backlog_max {
+                    tokio::select! {
+                        () = pass_on(&mut backlog, &mut data) => {}
+                        // Docker Engine drops output that is still unread two seconds after the exit.
+                        _ = checks.tick() => if running.has_exited() {
+                            backlog_max = TAIL_BYTES_MAX;
+                        },
+                    }
+                }
+            }
+            CommandOutput::Stderr(bytes) => {
+                errors.extend(bytes);
+                errors.drain(..errors.len().saturating_sub(ERROR_BYTES_MAX));
+            }
+        }
+    }
+    let process = running
+        .0
+        .take()
+        .ok_or_else(|| of_engine(ExecutorError::Gone))?;
+    let errors = String::from_utf8_lossy(&errors);
+    let errors = if errors.trim().is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", errors.trim())
+    };
+    match process.exit_code().await.map_err(of_engine)? {
+        0 if is_empty => Err(format!(
+            "the command wrote nothing{errors}; let it write the backup to its standard output"
+        )),
+        0 => {
+            pass_on(&mut backlog, &mut data).await;
+            Ok(())
+        }
+        code => Err(format!(
+            "the command exited with code {code}{errors}; check it with `muster exec`"
+        )),
+    }
+}
+
+/// Cancel-safe. If the volume process has exited, it reports why.
+async fn pass_on(backlog: &mut BytesMut, data: &mut UnixStream) {
+    if data.write_all_buf(backlog).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}

@@ -1,0 +1,149 @@
+//! The connection of a move. The sender opens it and names the operation. The receiver takes it only if the
+//! leader has announced that operation from that node.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use muster_proto::v1;
+use muster_types::{
+    id::{NodeId, UploadId},
+    lock::MutexExt,
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::UnixStream,
+    sync::oneshot,
+    time::timeout,
+};
+
+use crate::dial::{Dial, Stream};
+
+/// Maximum wait for the sender, which gets its job after the receiver, perhaps from another leader.
+const SENDER_TIMEOUT: Duration = Duration::from_mins(2);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+const BUFFER_BYTES: usize = 256 << 10;
+
+type Receivers = BTreeMap<(UploadId, String), oneshot::Sender<Stream>>;
+
+/// The receivers that wait, by operation and id of the sending node.
+#[derive(Clone, Default)]
+pub(crate) struct ExpectedPeers(Arc<Mutex<Receivers>>);
+
+impl std::fmt::Debug for ExpectedPeers {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("ExpectedPeers").finish_non_exhaustive()
+    }
+}
+
+impl ExpectedPeers {
+    pub(super) fn expect(
+        &self,
+        id: UploadId,
+        node: &str,
+    ) -> impl Future<Output = Result<Stream, String>> + use<> {
+        let ((sender, connection), mut waiting) = (oneshot::channel(), self.0.locked());
+        waiting.retain(|_, sender| !sender.is_closed());
+        waiting.insert((id, node.to_owned()), sender);
+        async {
+            let connection = timeout(SENDER_TIMEOUT, connection)
+                .await
+                .ok()
+                .and_then(Result::ok);
+            connection.ok_or_else(|| {
+                "the other node has not connected; check both with `muster doctor`".to_owned()
+            })
+        }
+    }
+
+    pub(crate) async fn accept(self, node: NodeId, mut connection: Stream) {
+        if let Ok(Ok(id)) = timeout(GREETING_TIMEOUT, connection.read_u128()).await
+            && let Some(receiver) = self
+                .0
+                .locked()
+                .remove(&(UploadId::from_bits(id), node.to_string()))
+        {
+            let _ = receiver.send(connection);
+        }
+    }
+}
+
+pub(super) async fn connect(
+    dial: &dyn Dial,
+    id: UploadId,
+    job: &v1::VolumeJob,
+) -> Result<Stream, String> {
+    let connect = async {
+        let mut connection = dial
+            .volume(
+                job.peer_id.parse().map_err(io::Error::other)?,
+                &job.peer_address,
+            )
+            .await?;
+        connection.write_u128(id.bits()).await?;
+        connection.flush().await.map(|()| connection)
+    };
+    connect.await.map_err(|error| {
+        format!("the target cannot be reached ({error}); check both nodes with `muster doctor`")
+    })
+}
+
+/// Passes bytes between the other node and the process. Succeeds once the process has exited, and everything that it
+/// wrote is sent.
+pub(super) async fn carry(connection: &mut Stream, mut process: UnixStream) -> Result<(), String> {
+    let ((from_peer, to_peer), (from_process, to_process)) =
+        (tokio::io::split(connection), process.split());
+    let has_exited = tokio::select! {
+        Side::Reader = copy(from_peer, to_process) => false,
+        side = copy(from_process, to_peer) => matches!(side, Side::Reader),
+    };
+    has_exited.then_some(()).ok_or_else(|| {
+        "the connection to the other node was lost; check that host, and try again".to_owned()
+    })
+}
+
+enum Side {
+    Reader,
+    Writer,
+}
+
+/// Returns the side that has closed or failed.
+async fn copy(mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite + Unpin) -> Side {
+    use futures_util::FutureExt;
+    let mut buffer = vec![0; BUFFER_BYTES];
+    while let Ok(mut filled @ 1..) = reader.read(&mut buffer).await {
+        // TLS yields one record at a time.
+        while let Some(Ok(more @ 1..)) = reader.read(&mut buffer[filled..]).now_or_never() {
+            filled += more;
+        }
+        if writer.write_all(&buffer[..filled]).await.is_err() || writer.flush().await.is_err() {
+            return Side::Writer;
+        }
+        // Heartbeats share the thread.
+        tokio::task::yield_now().await;
+    }
+    Side::Reader
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_announced_node_and_operation_are_accepted() {
+        for (node, id, is_accepted) in [(1, 7, true), (2, 7, false), (1, 8, false)] {
+            let (peers, (mut near, far)) = (ExpectedPeers::default(), tokio::io::duplex(64));
+            let connection =
+                peers.expect(UploadId::from_bits(7), &NodeId::from_bits(1).to_string());
+            near.write_u128(id).await.unwrap();
+            peers
+                .clone()
+                .accept(NodeId::from_bits(node), Box::new(far))
+                .await;
+            assert_eq!(connection.await.is_ok(), is_accepted);
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! One job, from the preparation of its directories to its last status.
+
+use std::{future::pending, path::PathBuf};
+
+use futures_util::FutureExt;
+use muster_proto::v1::{
+    self, volume_job::Action, volume_job_status::State, volume_operation::Step,
+};
+use muster_types::{assignment::Assignment, id::UploadId, mount::VolumeOptions, volume::Claim};
+use tokio::sync::watch;
+
+use super::{JobHost, command, peer};
+use crate::{
+    dial::Stream,
+    executor::{ContainerId, volumes::VolumeStore},
+    volumes::{
+        blocking,
+        directory::VolumeDirectory,
+        of_disk, options_of,
+        process::{VolumeProcess, failed, is_final},
+    },
+};
+
+struct Job {
+    host: JobHost,
+    id: UploadId,
+    /// Distinguishes the staging directories from those of an earlier run of the same job.
+    attempt: u32,
+    orders: watch::Receiver<v1::VolumeJob>,
+    status: watch::Sender<v1::VolumeJobStatus>,
+    /// Stays open after a failure, so the other node does not report a lost connection in place of the cause.
+    connection: Option<Stream>,
+    process: Option<VolumeProcess>,
+}
+
+pub(super) async fn run(
+    host: JobHost,
+    id: UploadId,
+    mut orders: watch::Receiver<v1::VolumeJob>,
+    status: watch::Sender<v1::VolumeJobStatus>,
+) {
+    let (spec, attempt) = (orders.borrow().clone(), rand::random());
+    let mut job = Job {
+        host,
+        id,
+        attempt,
+        orders: orders.clone(),
+        status,
+        connection: None,
+        process: None,
+    };
+    let mut cancelled = async || while orders.changed().await.is_ok() {};
+    let last = tokio::select! {
+        result = job.work(spec.clone()) => result.unwrap_or_else(failed),
+        () = cancelled() => failed("it was cancelled"),
+    };
+    job.status.send_replace(last);
+    if let Some(process) = job.process.take() {
+        process.stop().await;
+    }
+    job.host
+        .discard(&spec.volumes, move |directory| {
+            vec![directory.staging(id, attempt)]
+        })
+        .await;
+    cancelled().await;
+}
+
+fn with_state(state: State) -> v1::VolumeJobStatus {
+    v1::VolumeJobStatus {
+        state: state.into(),
+        ..v1::VolumeJobStatus::default()
+    }
+}
+
+impl Job {
+    async fn work(&mut self, mut spec: v1::VolumeJob) -> Result<v1::VolumeJobStatus, String> {
+        let (action, executor) = (spec.action(), self.host.volumes.executor.clone());
+        let first_step = match action {
+            Action::Receive => Some(Step::Prepare),
+            Action::Send | Action::BackUpStopped => Some(Step::Copy),
+            // These can begin again at any step.
+            Action::BackUpFrozen | Action::BackUpLive | Action::BackUpInput | Action::Restore => {
+                None
+            }
+            Action::Unspecified | Action::Prepare | Action::List | Action::Dump => {
+                return Err("its muster is too old for this; upgrade it".to_owned());
+            }
+        };
+        if first_step.is_some_and(|step| step != spec.step()) {
+            return Err("the daemon has restarted; try again".to_owned());
+        }
+        let Some(store) = executor.volumes() else {
+            // Simulated containers have no data to move.
+            let is_move = matches!(action, Action::Send | Action::Receive);
+            return is_move.then(|| with_state(State::Done)).ok_or_else(|| {
+                "containers are simulated and have no data; choose another node".to_owned()
+            });
+        };
+        let writes = matches!(action, Action::Receive | Action::Restore);
+        let directories = self.prepare(store, &mut spec, writes).await?;
+        if writes
+            && directories
+                .iter()
+                .all(|directory| directory.upload(self.id).is_dir())
+        {
+            return Ok(with_state(State::Done));
+        }
+        if action == Action::Receive {
+            let connection = self.host.volumes.expected.expect(self.id, &spec.peer_id);
+            self.status.send_replace(with_state(State::Ready));
+            self.connection = Some(connection.await?);
+        } else if action == Action::Send {
+            self.connection = Some(peer::connect(&*self.host.dial, self.id, &spec).await?);
+        }
+        let last = self.supervise(&spec).await?;
+        if writes && last.state() == State::Done {
+            let (id, attempt) = (self.id, self.attempt);
+            on_disk(move || {
+                directories
+                    .iter()
+                    .try_for_each(|directory| directory.complete(id, attempt))
+            })
+            .await?;
+        }
+        Ok(last)
+    }
+
+    /// Checks or creates the volumes, and adds their paths to the spec.
+    async fn prepare(
+        &mut self,
+        store: &dyn VolumeStore,
+        spec: &mut v1::VolumeJob,
+        writes: bool,
+    ) -> Result<Vec<VolumeDirectory>, String> {
+        let volumes = &self.host.volumes;
+        let tasks: Result<Vec<Assignment>, _> =
+            spec.moving_tasks.drain(..).map(TryInto::try_into).collect();
+        let tasks = tasks.map_err(|error| error.to_string())?;
+        for task in &tasks {
+            self.host
+                .images
+                .fetch(task, &|_| {})
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+        if !writes && spec.claims.len() != spec.volumes.len() {
+            return Err("the volume has changed meanwhile; try again".to_owned());
+        }
+        for claim in spec.claims.drain(..) {
+            let claim = Claim::try_from(claim).map_err(|error| error.to_string())?;
+            volumes
+                .claim(&claim, &VolumeOptions::default())
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+        let stages =
+            writes || matches!(spec.action(), Action::BackUpFrozen | Action::BackUpStopped);
+        let (mut directories, id, attempt) = (Vec::new(), self.id, self.attempt);
+        let string = |path: PathBuf| path.to_string_lossy().into_owned();
+        for name in &spec.volumes {
+            let claiming = volumes.claiming.lock().await;
+            let options = tasks
+                .iter()
+                .find_map(|task| options_of(task, name))
+                .unwrap_or_default();
+            let volume = if writes {
+                store.create(name, &options).await.map(Some)
+            } else {
+                store.find(name).await
+            };
+            let data = volume
+                .map_err(|error| error.to_string())?
+                .and_then(|volume| volume.data);
+            let data = data.ok_or_else(|| format!("volume {name} is missing or has a driver; check it with `muster volume inspect --pretty {name}`"))?;
+            let directory = VolumeDirectory::new(data.clone());
+            spec.data_paths.push(string(data));
+            if stages {
+                let (own, staging) = (directory.clone(), directory.staging(id, attempt));
+                spec.staging_paths.push(string(staging.clone()));
+                on_disk(move || std::fs::create_dir(staging)).await?;
+                drop(claiming);
+                on_disk(move || own.remove_other_attempts(id, attempt)).await?;
+            }
+            directories.push(directory);
+        }
+        Ok(directories)
+    }
+
+    /// Runs the process, feeds it, and releases it when its time has come.
+    async fn supervise(&mut self, spec: &v1::VolumeJob) -> Result<v1::VolumeJobStatus, String> {
+        let (host, action, mut orders) = (&self.host, spec.action(), self.orders.clone());
+        let containers = || -> Vec<ContainerId> {
+            self.orders
+                .borrow()
+                .task_ids
+                .iter()
+                .filter_map(|task| host.volumes.containers.get(task.parse().ok()?))
+                .collect()
+        };
+        let (process, data) = VolumeProcess::start(spec).await?;
+        let (process, executor) = (self.process.insert(process), &*host.volumes.executor);
+        let mut feed = match &mut self.connection {
+            Some(connection) => peer::carry(connection, data).boxed(),
+            None if action == Action::BackUpInput => command::feed(
+                executor,
+                containers().into_iter().next(),
+                &spec.command,
+                data,
+            )
+            .boxed(),
+            None => pending().boxed(),
+        };
+        let (mut freeze, mut is_released, mut is_fed) = (None, false, false);
+        loop {
+            tokio::select! {
+                biased;
+                status = process.status() => {
+                    // The sender waits for the receiver's last response.
+                    if action == Action::Receive && status.state() == State::Done && !is_fed {
+                        feed.as_mut().await?;
+                    }
+                    if is_final(&status) {
+                        return Ok(status);
+                    }
+                    if status.state() == State::Ready && action == Action::BackUpFrozen && !is_released {
+                        let prepared = host.volumes.freezes.prepare(executor, containers(), &host.agent_dir).await;
+                        let prepared = prepared.map_err(|error| format!("a container cannot be frozen ({error}); use the method stop or command"))?;
+                        process.release(freeze.insert(prepared).freezers.clone()).await;
+                        is_released = true;
+                    }
+                    freeze.take_if(|_| status.state() == State::Copied);
+                    self.status.send_replace(status);
+                }
+                fed = &mut feed, if !is_fed => {
+                    fed?;
+                    is_fed = true;
+                    process.release(Vec::new()).await;
+                }
+                true = orders.wait_for(|order| order.step() == Step::FinalCopy).map(|order| order.is_ok()), if !is_released => {
+                    process.release(Vec::new()).await;
+                    is_released = true;
+                }
+            }
+        }
+    }
+}
+
+async fn on_disk(
+    work: impl FnOnce() -> std::io::Result<()> + Send + 'static,
+) -> Result<(), String> {
+    blocking(work)
+        .await
+        .and_then(|result| result.map_err(|error| of_disk(&error)))
+        .map_err(|error| error.to_string())
+}

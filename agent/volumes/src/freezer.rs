@@ -1,0 +1,94 @@
+//! Freezes the cgroups of containers. They are thawed after [`FREEZE_MAX`], and when the daemon dies. If this
+//! process dies, the daemon thaws them.
+
+use std::{
+    fs, io,
+    path::Path,
+    sync::{Mutex, MutexGuard, mpsc},
+    thread,
+    time::{Duration, Instant},
+};
+
+use muster_proto::volume_process::{FREEZE_MAX, freezer_value};
+use muster_types::lock::MutexExt;
+
+use crate::{JobError, control::Control};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Control files of the cgroups that this process has frozen.
+static FROZEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// Nothing is frozen while the result is held.
+pub(crate) fn thaw() -> MutexGuard<'static, Vec<String>> {
+    let mut frozen = FROZEN.locked();
+    for file in frozen.drain(..) {
+        // The container may be gone.
+        let _ = fs::write(&file, freezer_value(&file, false));
+    }
+    frozen
+}
+
+pub(crate) fn while_frozen(
+    files: &[String],
+    control: &Control,
+    work: impl FnOnce() -> io::Result<()>,
+) -> io::Result<()> {
+    if files.is_empty() {
+        return work();
+    }
+    let (began, watchdog, (finished, timer)) =
+        (Instant::now(), control.clone(), mpsc::channel::<()>());
+    thread::spawn(move || {
+        if timer.recv_timeout(FREEZE_MAX) == Err(mpsc::RecvTimeoutError::Timeout) {
+            watchdog.finish(Err(JobError::Other(format!(
+                "the last changes were not copied within the {} s for which tasks may be frozen; use the method command or \
+                 stop, or a file system that can clone files, such as XFS",
+                FREEZE_MAX.as_secs()
+            ))));
+        }
+    });
+    let result = files
+        .iter()
+        .try_for_each(|file| freeze(file))
+        .and_then(|()| work());
+    drop((thaw(), finished));
+    control.report(|status| {
+        status.frozen_ms = u64::try_from(began.elapsed().as_millis())
+            .unwrap_or(u64::MAX)
+            .max(1)
+    });
+    result
+}
+
+fn freeze(file: &str) -> io::Result<()> {
+    let (path, value) = (Path::new(file), freezer_value(file, true));
+    FROZEN.locked().push(file.to_owned());
+    loop {
+        // Cgroup v1 can miss a process that forks, until the state is written again.
+        let written = {
+            let _frozen = FROZEN.locked();
+            fs::write(path, value)
+        };
+        let state = written.and_then(|()| {
+            fs::read_to_string(path.with_file_name("cgroup.events"))
+                .or_else(|_| fs::read_to_string(path))
+        });
+        match state {
+            Ok(state)
+                if state
+                    .lines()
+                    .any(|line| line == "frozen 1" || line == "FROZEN") =>
+            {
+                return Ok(());
+            }
+            Ok(_) => thread::sleep(POLL_INTERVAL),
+            Err(_) if !path.exists() => return Ok(()),
+            Err(error) => {
+                return Err(io::Error::other(format!(
+                    "a container cannot be frozen ({error}); use the method stop or command"
+                )));
+            }
+        }
+    }
+}

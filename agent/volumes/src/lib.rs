@@ -1,0 +1,90 @@
+//! The volume process: one host's part of a move, a backup or a restore.
+//!
+//! The daemon starts a process for each job ([`muster_proto::volume_process`]). The work blocks, cannot be cancelled
+//! and needs memory for each file, so it stays out of the daemon. The process knows directories and repositories.
+//! It knows neither tasks nor generations, and never writes to the data of a volume.
+
+mod backup;
+mod control;
+mod destination;
+mod files;
+mod freezer;
+mod repository;
+mod restore;
+mod source;
+mod staging;
+mod store;
+#[cfg(test)]
+mod tests;
+mod transfer;
+
+use std::{io, process::ExitCode};
+
+use muster_proto::v1::{self, volume_job::Action};
+pub use muster_proto::volume_process::PROCESS;
+use rustix::process::{Resource, Rlimit, setrlimit};
+
+use self::control::Control;
+
+/// Limit of the process's memory. It is enough for about five million files.
+const MEMORY_MAX: u64 = 4 << 30;
+/// The daemon and the tasks go first when the CPU is short.
+const NICENESS: i32 = 5;
+
+/// An error with its next step.
+#[derive(Clone, Debug)]
+enum JobError {
+    WrongPassword(String),
+    Damaged(String),
+    Other(String),
+}
+
+type Result<T> = std::result::Result<T, JobError>;
+
+impl From<io::Error> for JobError {
+    fn from(error: io::Error) -> Self {
+        Self::Other(match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                format!("{error}; make room on the node's disk")
+            }
+            // Errors of this crate have their next step already.
+            io::ErrorKind::Other => error.to_string(),
+            _ => format!("{error}; check that file and the node's disk"),
+        })
+    }
+}
+
+#[must_use]
+pub fn main() -> ExitCode {
+    // The limits are a precaution, and the job also works without them.
+    let _ = setrlimit(
+        Resource::Data,
+        Rlimit {
+            current: Some(MEMORY_MAX),
+            maximum: Some(MEMORY_MAX),
+        },
+    );
+    let _ = rustix::process::nice(NICENESS);
+    let _ = std::fs::write("/proc/self/oom_score_adj", "500");
+    let Ok((control, job)) = Control::connect() else {
+        return ExitCode::FAILURE;
+    };
+    control.finish(run(&job, &control))
+}
+
+fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
+    match job.action() {
+        Action::Send => transfer::send(job, control, control::data_socket()?),
+        Action::Receive => transfer::receive(job, control::data_socket()?),
+        Action::BackUpFrozen | Action::BackUpStopped | Action::BackUpLive | Action::BackUpInput => {
+            backup::run(job, control)
+        }
+        Action::Restore => restore::run(job, control),
+        Action::Dump => restore::dump(job, control, control::data_socket()?),
+        Action::Prepare => repository::prepare(job, control),
+        Action::List => repository::list(job, control),
+        Action::Unspecified => Err(JobError::Other(
+            "its muster is too old for this; upgrade it".to_owned(),
+        )),
+    }
+}

@@ -1,0 +1,146 @@
+//! A store in a directory.
+
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind, Read, Seek, SeekFrom, Write},
+    ops::Range,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use rustic_core::BytesList;
+
+use super::Objects;
+use crate::{JobError, Result, source::present};
+
+/// Ending of a file that is being written, and the age at which its writer counts as dead.
+const PARTIAL: &str = "partial";
+const PARTIAL_AGE_MAX: Duration = Duration::from_hours(24);
+
+pub(super) struct Directory(PathBuf);
+
+/// Returns false for NFS, SMB, Ceph, 9P and FUSE.
+pub(super) fn is_local(path: &str) -> bool {
+    const REMOTE: [i128; 6] = [
+        0x6969,
+        0xFF53_4D42,
+        0xFE53_4D42,
+        0x00C3_6400,
+        0x0102_1997,
+        0x6573_5546,
+    ];
+    rustix::fs::statfs(path).is_ok_and(|disk| !REMOTE.contains(&disk.f_type.into()))
+}
+
+impl Directory {
+    pub(super) fn new(path: &str) -> Result<Self> {
+        let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        let mut private = mounts
+            .lines()
+            .filter(|mount| mount.contains("/systemd-private-"))
+            .filter_map(|mount| mount.split(' ').nth(4));
+        if private.any(|mount| Path::new(path).starts_with(mount)) {
+            return Err(JobError::Other(format!(
+                "systemd deletes {path} when the daemon stops; choose a directory outside of /tmp and /var/tmp"
+            )));
+        }
+        Ok(Self(path.into()))
+    }
+
+    fn failed(&self, error: &io::Error) -> JobError {
+        let path = self.0.display();
+        JobError::Other(match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                format!("the store {path} is full; make room there")
+            }
+            ErrorKind::ReadOnlyFilesystem => {
+                format!(
+                    "the store {path} is read-only; mount it writable, and add it to ReadWritePaths= of muster.service"
+                )
+            }
+            _ => format!(
+                "the store {path} cannot be used: {error}; check the directory and its permissions"
+            ),
+        })
+    }
+}
+
+fn list(directory: &Path, found: &mut Vec<(String, u64)>) -> io::Result<()> {
+    for entry in present(fs::read_dir(directory))?.into_iter().flatten() {
+        let entry = entry?;
+        let (path, Some(stat)) = (entry.path(), present(entry.metadata())?) else {
+            continue;
+        };
+        if stat.is_dir() {
+            list(&path, found)?;
+        } else if path.extension().is_none_or(|ending| ending != PARTIAL) {
+            found.push((entry.file_name().to_string_lossy().into_owned(), stat.len()));
+        } else if stat
+            .modified()?
+            .elapsed()
+            .is_ok_and(|age| age > PARTIAL_AGE_MAX)
+        {
+            let _ = fs::remove_file(path);
+        }
+    }
+    Ok(())
+}
+
+fn create_durably(directory: &Path) -> io::Result<()> {
+    let Some(parent) = directory.parent().filter(|_| !directory.is_dir()) else {
+        return Ok(());
+    };
+    create_durably(parent)?;
+    fs::create_dir_all(directory)?;
+    File::open(parent)?.sync_all()
+}
+
+impl Objects for Directory {
+    fn list(&self, directory: &str) -> Result<Vec<(String, u64)>> {
+        let mut found = Vec::new();
+        list(&self.0.join(directory), &mut found).map_err(|error| self.failed(&error))?;
+        Ok(found)
+    }
+
+    fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
+        let path = self.0.join(path);
+        let read = || {
+            let Some(range) = range else {
+                return fs::read(path);
+            };
+            let (mut file, length) = (File::open(path)?, range.end - range.start);
+            let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default());
+            file.seek(SeekFrom::Start(range.start))?;
+            file.take(length).read_to_end(&mut bytes).map(|_| bytes)
+        };
+        present(read().map(Bytes::from)).map_err(|error| self.failed(&error))
+    }
+
+    fn write(&self, path: &str, content: BytesList) -> Result<()> {
+        let path = self.0.join(path);
+        let partial = path.with_extension(format!("{:x}.{PARTIAL}", rand::random::<u32>()));
+        let write = || {
+            let directory = path.parent().unwrap_or(&self.0);
+            create_durably(directory)?;
+            let mut file = File::create_new(&partial)?;
+            content
+                .slice()
+                .iter()
+                .try_for_each(|bytes| file.write_all(bytes))?;
+            file.sync_all()?;
+            fs::rename(&partial, &path)?;
+            File::open(directory)?.sync_all()
+        };
+        write().map_err(|error| {
+            let _ = fs::remove_file(&partial);
+            self.failed(&error)
+        })
+    }
+
+    fn remove(&self, path: &str) -> Result<()> {
+        present(fs::remove_file(self.0.join(path)))
+            .map(drop)
+            .map_err(|error| self.failed(&error))
+    }
+}

@@ -1,0 +1,214 @@
+//! Passes over directories that change, and what a receiver does with bad messages. The end-to-end tests cover
+//! repositories, with restic as the judge.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::Cursor,
+    os::{
+        fd::OwnedFd,
+        unix::{
+            fs::{FileExt, MetadataExt, PermissionsExt, symlink},
+            net::UnixStream,
+        },
+    },
+    path::{Path, PathBuf},
+    thread::{self, JoinHandle},
+};
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::{
+    files::FileMetadata,
+    source::{Entry, EntryChange, Mirror, Source},
+    transfer::{Message, Sender},
+};
+
+const PATHS: [&str; 6] = ["a", "b", "c", "a/a", "a/b", "c/a"];
+
+fn job_for(to: &Path) -> v1::VolumeJob {
+    v1::VolumeJob {
+        staging_paths: vec![to.display().to_string()],
+        ..v1::VolumeJob::default()
+    }
+}
+
+fn connect(to: &Path) -> (Sender, JoinHandle<Result<()>>) {
+    let ((near, far), job) = (UnixStream::pair().unwrap(), job_for(to));
+    (
+        Sender::new(OwnedFd::from(near).into()),
+        thread::spawn(move || transfer::receive(&job, far)),
+    )
+}
+
+/// In memory, because each pass syncs the file system.
+fn directory() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm").unwrap()
+}
+
+/// Returns the metadata, the hash of the content and the first name of each file.
+fn describe(root: &Path) -> BTreeMap<PathBuf, (FileMetadata, u128, PathBuf)> {
+    let (mut found, mut names, mut pending) =
+        (BTreeMap::new(), BTreeMap::new(), vec![PathBuf::new()]);
+    while let Some(path) = pending.pop() {
+        let handle = files::handle_below(&File::open(root).unwrap(), &path).unwrap();
+        let stat = handle.metadata().unwrap();
+        if stat.is_dir() {
+            pending.extend(
+                fs::read_dir(root.join(&path))
+                    .unwrap()
+                    .map(|entry| path.join(entry.unwrap().file_name())),
+            );
+            pending.sort();
+        }
+        let hash = xxhash_rust::xxh3::xxh3_128(&fs::read(root.join(&path)).unwrap_or_default());
+        let first = names
+            .entry(stat.ino())
+            .or_insert_with(|| path.clone())
+            .clone();
+        found.insert(
+            path,
+            (FileMetadata::read(&handle, &stat).unwrap(), hash, first),
+        );
+    }
+    found
+}
+
+fn edit(path: &Path, other: &Path, kind: u8, number: u64) -> io::Result<()> {
+    let open = || {
+        File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path)
+    };
+    match kind {
+        0 | 1 => open()?.write_all_at(&number.to_be_bytes().repeat(9_000), number),
+        2 => open()?.set_len(number),
+        3 => files::punch_hole(&open()?, number / 2, 300_000),
+        4 => fs::create_dir(path),
+        5 => fs::remove_file(path).or_else(|_| fs::remove_dir_all(path)),
+        6 => fs::rename(path, other),
+        7 | 8 => fs::hard_link(path, other),
+        9 => symlink(format!("missing/{number}"), path),
+        _ => fs::set_permissions(
+            path,
+            PermissionsExt::from_mode(u32::try_from(number).unwrap() & 0o7777 | 0o700),
+        ),
+    }
+}
+
+proptest! {
+    #[test]
+    fn the_copy_equals_its_source_whatever_changes_between_passes(
+        rounds in prop::collection::vec(prop::collection::vec((0..6usize, 0..6usize, 0..11u8, 0..600_000u64), 0..14), 1..5),
+    ) {
+        let (from, to, control) = (directory(), directory(), Control::default());
+        let ((mut sender, receiver), mut source) = (connect(to.path()), Source::open(from.path(), Entry::default())?);
+        for edits in rounds {
+            source.pass(&mut sender, &control)?;
+            for (path, other, kind, number) in edits {
+                let _impossible = edit(&from.path().join(PATHS[path]), &from.path().join(PATHS[other]), kind, number);
+            }
+        }
+        source.last_pass(&mut sender, &control)?;
+        sender.sync(true)?;
+        receiver.join().unwrap().unwrap();
+        prop_assert_eq!(describe(from.path()), describe(to.path()));
+    }
+
+    #[test]
+    fn a_damaged_message_fails_the_move(at in 0..40usize, byte: u8) {
+        let mut bytes = rmp_serde::to_vec(&Message::Create("a".into(), FileMetadata::default())).unwrap();
+        bytes.splice(..0, u32::try_from(bytes.len()).unwrap().to_be_bytes());
+        let at = at % bytes.len();
+        bytes[at] = byte;
+        prop_assert!(transfer::receive(&job_for(directory().path()), Cursor::new(bytes)).is_err());
+    }
+}
+
+#[test]
+fn no_message_reaches_outside_of_the_destination() {
+    let outside = directory();
+    fs::write(outside.path().join("file"), "mine").unwrap();
+    let before = describe(outside.path());
+    let link = |to: &str| FileMetadata {
+        mode: 0o120_777,
+        link_target: outside.path().join(to).into(),
+        ..FileMetadata::default()
+    };
+    let file = FileMetadata {
+        mode: 0o100_777,
+        ..FileMetadata::default()
+    };
+    let above = Path::new("..").join(outside.path().file_name().unwrap());
+    for message in [
+        Message::Create("to-directory/new".into(), file.clone()),
+        Message::Create(above.join("new").into(), file.clone()),
+        Message::Create(outside.path().join("new").into(), file.clone()),
+        Message::Open {
+            path: "to-file".into(),
+            size: 1,
+        },
+        Message::SetMetadata("to-file".into(), file.clone()),
+        Message::Remove("to-directory/file".into()),
+        Message::Remove("to-directory".into()),
+    ] {
+        let to = directory();
+        let (mut sender, receiver) = connect(to.path());
+        sender
+            .send(&Message::Create("to-directory".into(), link("")))
+            .unwrap();
+        sender
+            .send(&Message::Create("to-file".into(), link("file")))
+            .unwrap();
+        sender.send(&message).unwrap();
+        drop((sender.sync(true), receiver.join().unwrap()));
+        assert_eq!(describe(outside.path()), before, "{message:?}");
+    }
+}
+
+/// Writes to each file that the pass reads.
+struct Writer(PathBuf);
+
+impl Mirror for Writer {
+    const KEEPS_LINKS: bool = false;
+
+    fn reserve(&mut self, _: u64) -> io::Result<()> {
+        Ok(())
+    }
+    fn write(&mut self, _: u64, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+    fn punch(&mut self, _: u64, _: usize) -> io::Result<()> {
+        Ok(())
+    }
+    fn change(&mut self, _: &Path, _: EntryChange<'_>) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn open(&mut self, path: &Path, _: &Entry, content: &File) -> io::Result<bool> {
+        let now = std::time::SystemTime::now();
+        while content.metadata()?.modified()? <= now {
+            fs::write(self.0.join(path), "later")?;
+        }
+        Ok(true)
+    }
+}
+
+#[test]
+fn a_write_during_the_last_pass_fails_it() {
+    let (from, control) = (directory(), Control::default());
+    fs::write(from.path().join("file"), "first").unwrap();
+    let (mut source, mut writer) = (
+        Source::open(from.path(), Entry::default()).unwrap(),
+        Writer(from.path().to_owned()),
+    );
+    source.pass(&mut writer, &control).unwrap();
+    let error = source.last_pass(&mut writer, &control).unwrap_err();
+    assert!(
+        error.to_string().starts_with("\"/file\" has changed"),
+        "{error}"
+    );
+}
