@@ -1,0 +1,265 @@
+//! The agent's interface to the ingress. It edits the view, which the supervisor sends to the proxies,
+//! and waits for their statuses.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    os::fd::OwnedFd,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+};
+
+use muster_types::{
+    assignment::IngressService,
+    endpoint::{ClosedPort, Protocol},
+    id::{NodeId, ServiceId, TaskId},
+    lock::MutexExt,
+    route::{report::RouteReport, table::RouteTable},
+};
+use tokio::{
+    net::TcpStream,
+    sync::{mpsc, watch},
+};
+
+use super::{
+    health::Health,
+    port::Port,
+    ports,
+    process::{self, Slot},
+    proxy::Proxy,
+    traffic::PortTraffic,
+    view::{LocalBackend, Status, View},
+};
+
+/// Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Handle(pub(super) Arc<Inner>);
+
+#[derive(Debug)]
+pub(super) struct Inner {
+    pub(super) node: NodeId,
+    pub(super) ip: IpAddr,
+    pub(super) location: ProxyLocation,
+    pub(super) state: watch::Sender<State>,
+    pub(super) closed_ports: watch::Sender<Vec<ClosedPort>>,
+    pub(super) open_ports: Mutex<BTreeSet<Port>>,
+    /// The queue of the ingress process that accepts new clients.
+    pub(super) hops: Mutex<Option<mpsc::Sender<OwnedFd>>>,
+}
+
+/// The place where proxies run.
+#[derive(Debug)]
+pub(super) enum ProxyLocation {
+    Daemon(Proxy),
+    /// In ingress processes, whose control sockets are in this directory.
+    Processes(PathBuf),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) view: View,
+    /// Offers of the previous daemon. They count until this one has adopted its containers.
+    pub(super) inherited_offers: BTreeMap<TaskId, LocalBackend>,
+    /// Sources of the bind mounts of each task that has not exited.
+    pub(super) mounts: BTreeMap<TaskId, Vec<PathBuf>>,
+    /// The latest status of each proxy. `None` until it has applied an order.
+    pub(super) statuses: BTreeMap<Slot, Option<Status>>,
+    /// The proxy of this version.
+    pub(super) current: Option<Slot>,
+}
+
+impl State {
+    /// Returns the number of connections to a draining task, or `None` if a proxy may still open new ones.
+    fn connections_to(&self, task: TaskId) -> Option<usize> {
+        let of = |status: &Option<Status>| status.as_ref()?.draining.get(&task).copied();
+        self.statuses.values().map(of).sum()
+    }
+}
+
+impl Handle {
+    /// Changes the state, and completes the drains that no longer have a connection.
+    pub(super) fn update(&self, change: impl FnOnce(&mut State)) {
+        self.0.state.send_modify(|state| {
+            change(state);
+            let mut draining = std::mem::take(&mut state.view.draining);
+            draining.retain(|task| state.connections_to(*task) != Some(0));
+            state.view.draining = draining;
+        });
+    }
+
+    fn until<F: Fn(&State) -> bool + Send>(
+        &self,
+        condition: F,
+    ) -> impl Future<Output = ()> + Send + use<F> {
+        let mut state = self.0.state.subscribe();
+        async move { drop(state.wait_for(condition).await) }
+    }
+
+    /// Applies the managers' complete list. Opens and closes ports accordingly. Tasks that are
+    /// missing from the list leave the rotation.
+    pub fn set(&self, services: Vec<IngressService>) {
+        self.update(|state| state.view.services = Arc::new(services));
+    }
+
+    /// Replaces the routes. No connection is closed for it.
+    pub fn set_routes(&self, routes: Arc<RouteTable>) {
+        self.update(|state| state.view.routes = routes);
+    }
+
+    /// Returns the counts of all proxies, and the challenges of the one that accepts clients.
+    #[must_use]
+    pub fn route_report(&self) -> RouteReport {
+        let (state, mut sum) = (self.0.state.borrow(), RouteReport::default());
+        for (slot, status) in &state.statuses {
+            let Some(Status { routes: report, .. }) = status else {
+                continue;
+            };
+            for (name, counts) in &report.routes {
+                sum.routes.entry(name.clone()).or_default().add(counts);
+            }
+            sum.splits.extend_from_slice(&report.splits);
+            if state.current == Some(*slot) {
+                sum.challenges.clone_from(&report.challenges);
+            }
+        }
+        sum
+    }
+
+    /// Closes the published ports for good. Requests that have arrived are still served.
+    pub fn close(&self) {
+        self.update(|state| state.view.is_closing = true);
+    }
+
+    /// Announces that a task of this node accepts connections at `address`. Clients of other nodes
+    /// can reach it from then on, and clients of this node once the managers' list contains it too.
+    pub fn offer(&self, task: TaskId, service_id: ServiceId, address: IpAddr) {
+        let offer = LocalBackend {
+            service_id,
+            address,
+        };
+        self.update(|state| {
+            state.view.offers.insert(task, offer);
+        });
+    }
+
+    /// Sets the health of a task. Tasks are healthy by default. An unhealthy task gets connections
+    /// only if all tasks are unhealthy.
+    pub fn set_health(&self, task: TaskId, health: Health) {
+        self.0.state.send_if_modified(|state| match health {
+            Health::Healthy => state.view.unhealthy.remove(&task),
+            Health::Unhealthy => state.view.unhealthy.insert(task),
+        });
+    }
+
+    /// Takes the task out of rotation, for clients of this node and of other nodes. The future resolves
+    /// once no connection to the task remains. The task stays out of rotation if the future is dropped.
+    pub fn drain(&self, task: TaskId) -> impl Future<Output = ()> + Send + use<> {
+        self.update(|state| {
+            state.inherited_offers.remove(&task);
+            state.view.offers.remove(&task);
+            state.view.unhealthy.remove(&task);
+            state.view.draining.insert(task);
+        });
+        self.until(move |state| !state.view.draining.contains(&task))
+    }
+
+    /// Resolves once no proxy opens a new connection to the draining task.
+    pub async fn out_of_rotation(&self, task: TaskId) {
+        self.until(move |state| {
+            !state.view.draining.contains(&task) || state.connections_to(task).is_some()
+        })
+        .await;
+    }
+
+    /// Returns whether the service has a backend other than this task.
+    pub fn has_other_backend(&self, task: TaskId, service: ServiceId) -> bool {
+        let state = self.0.state.borrow();
+        (state.view.services.iter())
+            .filter(|listed| listed.service_id == service)
+            .flat_map(|listed| &listed.backends)
+            .any(|backend| backend.task_id != task)
+    }
+
+    /// Records the sources of a task's bind mounts. Those that are sockets of the daemon outlive it.
+    pub fn set_mounts(&self, task: TaskId, sources: Vec<PathBuf>) {
+        self.0.state.send_if_modified(|state| {
+            if sources.is_empty() {
+                return state.mounts.remove(&task).is_some();
+            }
+            state.mounts.insert(task, sources);
+            true
+        });
+    }
+
+    /// Returns the proxy if it runs in the daemon.
+    #[must_use]
+    pub fn proxy(&self) -> Option<&Proxy> {
+        match &self.0.location {
+            ProxyLocation::Daemon(proxy) => Some(proxy),
+            ProxyLocation::Processes(_) => None,
+        }
+    }
+
+    /// Passes a hop to the ingress process, before its TLS handshake. Without a process the connection is
+    /// closed, and the other node retries.
+    pub fn pass_hop(&self, stream: TcpStream) {
+        if let (Some(hops), Ok(stream)) = (&*self.0.hops.locked(), stream.into_std()) {
+            drop(hops.try_send(stream.into()));
+        }
+    }
+
+    /// Stops the ingress processes and removes their nftables rules. For a node that leaves its cluster.
+    pub async fn clean_up(&self) {
+        self.update(|state| {
+            state.view = View::default();
+            state.mounts.clear();
+        });
+        if let ProxyLocation::Processes(directory) = &self.0.location {
+            let directory = directory.clone();
+            drop(tokio::task::spawn_blocking(move || process::stop_all(&directory)).await);
+            super::clients::remove_rules(self.0.node).await;
+        }
+    }
+
+    /// Returns the published ports that could not be opened on this host. The ingress tries each of
+    /// them again until it succeeds.
+    #[must_use]
+    pub fn closed_ports(&self) -> watch::Receiver<Vec<ClosedPort>> {
+        self.0.closed_ports.subscribe()
+    }
+
+    /// Returns the counters of each published port since the current proxy started. Open connections
+    /// include those of replaced proxies.
+    #[must_use]
+    pub fn traffic(&self) -> Vec<PortTraffic> {
+        let state = self.0.state.borrow();
+        let current = state.current.and_then(|slot| state.statuses.get(&slot));
+        let mut ports = (current.into_iter().flatten())
+            .flat_map(|status| status.traffic.clone())
+            .collect::<Vec<_>>();
+        for port in &mut ports {
+            let all = state.statuses.values().flatten();
+            port.open = (all.flat_map(|status| &status.traffic))
+                .filter(|other| (other.port, other.protocol) == (port.port, port.protocol))
+                .map(|other| other.open)
+                .sum();
+        }
+        ports
+    }
+
+    /// Checks that the port is free or already open in this ingress. The error is a sentence that
+    /// names the obstacle.
+    #[allow(
+        clippy::unused_async,
+        reason = "binding is quick today; callers must not come to depend on it"
+    )]
+    pub async fn check_port(&self, protocol: Protocol, port: u16) -> Result<(), String> {
+        let port = (protocol, port);
+        if self.0.open_ports.locked().contains(&port) {
+            return Ok(());
+        }
+        ports::bind(self.0.ip, port)
+            .map(drop)
+            .map_err(|closed| closed.to_string())
+    }
+}

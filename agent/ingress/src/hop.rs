@@ -1,0 +1,210 @@
+//! The handshake between two agents before one relays a connection to the other. A header names the
+//! task, and the response accepts or rejects the connection. The bytes of the connection follow a
+//! positive response.
+//!
+//! A header consists of a version, which also identifies the protocol, the length of the rest (at most 255 bytes), the task's id, the
+//! port inside the task's container, and the client's address and port. Agents skip fields that a
+//! later version appends. The version therefore increases only if an older agent would do something
+//! wrong. Agents of the first release send no client, and reject version 2. After a header of version 2,
+//! the stream carries datagrams.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+};
+
+use muster_types::{endpoint::Protocol, id::TaskId};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+const TCP_VERSION: u8 = 1;
+const UDP_VERSION: u8 = 2;
+const BODY_BYTES: u8 = 36;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct HopHeader {
+    pub(super) protocol: Protocol,
+    pub(super) task_id: TaskId,
+    /// The port inside the container.
+    pub(super) target: u16,
+    /// The client, as the other node sees it.
+    pub(super) client: Option<SocketAddr>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HopResult {
+    /// All following bytes belong to the connection.
+    Connected,
+    /// The task is not on this node, has left it, or is draining. No byte was forwarded, so the
+    /// other node can try another task.
+    NotHere,
+    /// The task is on this node but accepts no connection.
+    Unreachable,
+    /// This node accepts no more connections.
+    Full,
+    /// This node does not know the version of the header.
+    OtherVersion,
+}
+
+impl HopResult {
+    const ALL: [Self; 5] = [
+        Self::Connected,
+        Self::NotHere,
+        Self::Unreachable,
+        Self::Full,
+        Self::OtherVersion,
+    ];
+
+    fn code(self) -> u8 {
+        match self {
+            Self::Connected => 0,
+            Self::NotHere => 1,
+            Self::Unreachable => 2,
+            Self::Full => 3,
+            Self::OtherVersion => 4,
+        }
+    }
+
+    /// Decodes a response. An unknown code is a rejection that a later version has added.
+    fn of_code(code: u8) -> Self {
+        Self::ALL
+            .into_iter()
+            .find(|response| response.code() == code)
+            .unwrap_or(Self::Unreachable)
+    }
+}
+
+fn invalid(why: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
+}
+
+/// Sends the header and returns the response.
+pub(super) async fn request(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    header: HopHeader,
+) -> io::Result<HopResult> {
+    let version = match header.protocol {
+        Protocol::Tcp => TCP_VERSION,
+        Protocol::Udp => UDP_VERSION,
+    };
+    let mut bytes = vec![version, BODY_BYTES];
+    bytes.extend_from_slice(&header.task_id.bits().to_be_bytes());
+    bytes.extend_from_slice(&header.target.to_be_bytes());
+    // The unspecified address stands for no client.
+    let (ip, port) = header.client.map_or((Ipv6Addr::UNSPECIFIED, 0), |client| {
+        let ip = match client.ip() {
+            IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+            IpAddr::V6(ip) => ip,
+        };
+        (ip, client.port())
+    });
+    bytes.extend_from_slice(&ip.octets());
+    bytes.extend_from_slice(&port.to_be_bytes());
+    stream.write_all(&bytes).await?;
+    stream.flush().await?;
+    stream.read_u8().await.map(HopResult::of_code)
+}
+
+/// Reads a header. Returns None if its version is unknown.
+pub(super) async fn receive(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<Option<HopHeader>> {
+    let version = stream.read_u8().await?;
+    let length = stream.read_u8().await?;
+    let mut body = vec![0; usize::from(length)];
+    stream.read_exact(&mut body).await?;
+    let protocol = match version {
+        TCP_VERSION => Protocol::Tcp,
+        UDP_VERSION => Protocol::Udp,
+        _ => return Ok(None),
+    };
+    let (id, rest) = body
+        .split_first_chunk()
+        .ok_or_else(|| invalid("a header without a task"))?;
+    let (target, rest) = rest
+        .split_first_chunk()
+        .ok_or_else(|| invalid("a header without a port"))?;
+    Ok(Some(HopHeader {
+        protocol,
+        task_id: TaskId::from_bits(u128::from_be_bytes(*id)),
+        target: u16::from_be_bytes(*target),
+        client: client(rest),
+    }))
+}
+
+fn client(bytes: &[u8]) -> Option<SocketAddr> {
+    let (ip, rest) = bytes.split_first_chunk::<16>()?;
+    let ip = IpAddr::from(*ip).to_canonical();
+    let port = u16::from_be_bytes(*rest.first_chunk()?);
+    (!ip.is_unspecified()).then_some(SocketAddr::new(ip, port))
+}
+
+pub(super) async fn respond(
+    stream: &mut (impl AsyncWrite + Unpin),
+    response: HopResult,
+) -> io::Result<()> {
+    stream.write_all(&[response.code()]).await?;
+    stream.flush().await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    const HEADER: HopHeader = HopHeader {
+        protocol: Protocol::Udp,
+        task_id: TaskId::from_bits(u128::MAX / 3),
+        target: 8080,
+        client: Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 99)),
+    };
+
+    #[tokio::test]
+    async fn a_header_arrives_as_it_was_sent_and_so_does_every_response() {
+        for said in HopResult::ALL {
+            let (mut here, mut there) = tokio::io::duplex(64);
+            let received = async {
+                assert_eq!(receive(&mut there).await.unwrap(), Some(HEADER));
+                respond(&mut there, said).await.unwrap();
+            };
+            let (exchange, ()) = tokio::join!(request(&mut here, HEADER), received);
+            assert_eq!(exchange.unwrap(), said);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_header_of_the_first_release_names_no_client() {
+        let mut bytes = vec![TCP_VERSION, 18];
+        bytes.extend([7; 18]);
+        let header = read(&bytes).await.unwrap().expect("the same version");
+        assert_eq!((header.target, header.client), (0x0707, None));
+    }
+
+    async fn read(bytes: &[u8]) -> io::Result<Option<HopHeader>> {
+        receive(&mut &*bytes).await
+    }
+
+    #[tokio::test]
+    async fn other_versions_and_partial_headers_are_distinguished() {
+        let mut bytes = vec![TCP_VERSION, BODY_BYTES + 2];
+        bytes.extend([7; BODY_BYTES as usize + 2]);
+        assert!(
+            read(&bytes).await.unwrap().is_some(),
+            "what a later version adds is passed over"
+        );
+        bytes[0] = 3;
+        assert_eq!(read(&bytes).await.unwrap(), None);
+        bytes[0] = TCP_VERSION;
+        assert_eq!(
+            read(&bytes[..10]).await.unwrap_err().kind(),
+            io::ErrorKind::UnexpectedEof
+        );
+        assert_eq!(
+            read(&[TCP_VERSION, 4, 0, 0, 0, 0])
+                .await
+                .unwrap_err()
+                .kind(),
+            io::ErrorKind::InvalidData
+        );
+    }
+}

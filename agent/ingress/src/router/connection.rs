@@ -1,0 +1,301 @@
+//! One client's connection: its handshakes, its time limits and its end. No limit applies to the duration of a request.
+
+use std::{
+    convert::Infallible,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use hyper::{
+    Request, Response,
+    body::{Body, Incoming},
+    server::conn::{http1, http2},
+};
+use hyper_util::rt::TokioIo;
+use muster_types::{lock::MutexExt, route::AddressRange};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    sync::{OwnedSemaphorePermit, mpsc},
+    time::{Instant, sleep, timeout},
+};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    Scheme,
+    client::{ClientActivity, ClientInfo, ClientStream},
+    exchange::{Exchange, ResponseBody},
+    proxy_protocol, request, tls,
+};
+use crate::{nodes::Stream, shared::ProxyState, traffic::ClientGuard};
+
+/// Maximum time for the handshakes, and for the head of a request.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+const HEAD_BYTES_MAX: u32 = 64 << 10;
+/// Maximum time between two requests. It is longer than clients keep idle connections, so they close first.
+const IDLE_MAX: Duration = Duration::from_mins(5);
+/// Maximum time without a byte in either direction during a request.
+const STALL_MAX: Duration = Duration::from_hours(1);
+/// Time for which a replaced proxy still takes HTTP/2 requests. Not every client repeats those that cross a GOAWAY.
+const RETIREMENT_MAX: Duration = Duration::from_hours(1);
+/// Time in which a busy HTTP/1 client gets `Connection: close` before a shutdown closes idle connections.
+const CLOSE_NOTICE: Duration = Duration::from_millis(500);
+/// Time for which unread input is discarded. A close would reset the connection, and destroy the last response.
+const LINGER_MAX: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const STREAMS_MAX: u32 = 250;
+
+/// `retired` is cancelled when this proxy accepts no further clients at the port.
+pub(crate) async fn serve(
+    socket: TcpStream,
+    scheme: Scheme,
+    shared: Arc<ProxyState>,
+    retired: CancellationToken,
+    guards: (ClientGuard, OwnedSemaphorePermit),
+) {
+    // The boxes keep an idle connection from holding the memory of the other phases.
+    let opened = Box::pin(timeout(
+        HEAD_TIMEOUT,
+        shared
+            .stopping
+            .run_until_cancelled(open(socket, scheme, &shared, guards)),
+    ))
+    .await;
+    let Ok(Some(Some(mut stream))) = opened else {
+        return;
+    };
+    let client = stream.client.clone();
+    // The set polls its futures only when they are woken, and not for each request.
+    let mut alarms: FuturesUnordered<_> = [
+        watch_limits(&client).boxed(),
+        watch_shutdown(&client, retired).boxed(),
+    ]
+    .into_iter()
+    .collect();
+    if stream.is_http2 {
+        return Box::pin(serve_http2(stream, alarms)).await;
+    }
+    // An idle connection is parked without hyper's buffers.
+    while let Some(parked) = Box::pin(serve_http1(stream, &mut alarms)).await {
+        stream = parked;
+        shared.router.released.fetch_add(1, Relaxed);
+        tokio::select! {
+            byte = timeout(IDLE_MAX, stream.stream.read_u8()) => stream.peeked = byte.ok().and_then(Result::ok),
+            _ = alarms.next() => {}
+        }
+        if stream.peeked.is_none() {
+            return;
+        }
+        alarms.push(watch_limits(&client).boxed());
+    }
+}
+
+async fn open(
+    mut socket: TcpStream,
+    scheme: Scheme,
+    shared: &Arc<ProxyState>,
+    guards: (ClientGuard, OwnedSemaphorePermit),
+) -> Option<ClientStream> {
+    let (mut peer, local, router) = (
+        socket.peer_addr().ok()?.ip().to_canonical(),
+        socket.local_addr().ok()?,
+        &shared.router,
+    );
+    let table = router.index().table.clone();
+    if table.settings.proxy_protocol
+        && AddressRange::any_contains(&table.settings.trusted_proxies, peer)
+    {
+        peer = proxy_protocol::read(&mut socket, peer).await?;
+    }
+    let (is_http2, server_name, stream): (_, _, Stream) = if scheme == Scheme::Https {
+        let config = router
+            .tls
+            .get_or_init(|| tls::config(router.index.clone()))
+            .clone()
+            .ok()?;
+        let stream = tls::LOCAL_ADDRESS
+            .scope(
+                local.ip().to_canonical(),
+                TlsAcceptor::from(config).accept(socket),
+            )
+            .await
+            .ok()?;
+        let session = stream.get_ref().1;
+        if session.alpn_protocol() == Some(tls::ACME_ALPN) {
+            return None;
+        }
+        (
+            session.alpn_protocol() == Some(b"h2"),
+            session.server_name().map(str::to_owned),
+            Box::new(stream),
+        )
+    } else {
+        let mut first = [0; 4];
+        socket.peek(&mut first).await.ok()?;
+        (&first == b"PRI ", None, Box::new(socket))
+    };
+    let client = ClientInfo {
+        shared: shared.clone(),
+        scheme,
+        peer,
+        peer_header: peer.to_string().try_into().ok()?,
+        port_header: local.port().into(),
+        server_name,
+        activity: ClientActivity::default(),
+        _guards: guards,
+    };
+    router.clients.fetch_add(1, Relaxed);
+    Some(ClientStream {
+        stream,
+        client: Arc::new(client),
+        peeked: None,
+        is_http2,
+    })
+}
+
+struct RequestHandler(Arc<ClientInfo>);
+
+impl hyper::service::Service<Request<Incoming>> for RequestHandler {
+    type Response = Response<ResponseBody>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn call(&self, request: Request<Incoming>) -> Self::Future {
+        self.0.activity.may_park.store(
+            request.version() != hyper::Version::HTTP_2 && request.body().is_end_stream(),
+            Relaxed,
+        );
+        request::handle(Exchange::begin(self.0.clone(), request.version()), request)
+            .map(Ok)
+            .boxed()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Alarm {
+    /// Open requests may finish.
+    Finish,
+    Park,
+    SlowHead,
+    Abort,
+}
+
+type Alarms<'a> = FuturesUnordered<BoxFuture<'a, Alarm>>;
+
+/// Returns the stream if it is idle.
+async fn serve_http1(stream: ClientStream, alarms: &mut Alarms<'_>) -> Option<ClientStream> {
+    let handler = RequestHandler(stream.client.clone());
+    let mut connection = http1::Builder::new()
+        .max_buf_size(HEAD_BYTES_MAX as usize)
+        .header_read_timeout(None)
+        .serve_connection(TokioIo::new(stream), handler)
+        .with_upgrades();
+    let last_words: &[u8] = loop {
+        tokio::select! {
+            biased;
+            Some(alarm) = alarms.next() => match alarm {
+                Alarm::Finish => std::pin::Pin::new(&mut connection).graceful_shutdown(),
+                Alarm::SlowHead => break b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
+                Alarm::Park => return connection.into_parts().filter(|parts| parts.read_buf.is_empty()).map(|parts| parts.io.into_inner()),
+                Alarm::Abort => return None,
+            },
+            result = &mut connection => match result {
+                Err(error) if !error.is_parse() => return None,
+                _ => break b"",
+            },
+        }
+    };
+    if let Some(mut stream) = connection.into_parts().map(|parts| parts.io.into_inner()) {
+        let linger = async {
+            stream.write_all(last_words).await?;
+            stream.shutdown().await?;
+            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+        };
+        drop(timeout(LINGER_MAX, linger).await);
+    }
+    None
+}
+
+/// Leaves the streams to the tokio task of their connection, which then sends several responses in one write.
+/// [`STREAMS_MAX`] and the limit of resets bound the queue.
+#[derive(Clone)]
+struct StreamExecutor(mpsc::UnboundedSender<BoxFuture<'static, ()>>);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
+    fn execute(&self, stream: F) {
+        drop(self.0.send(stream.boxed()));
+    }
+}
+
+async fn serve_http2(stream: ClientStream, mut alarms: Alarms<'_>) {
+    let handler = RequestHandler(stream.client.clone());
+    let ((executor, mut opened), mut streams) =
+        (mpsc::unbounded_channel(), FuturesUnordered::new());
+    let mut connection = http2::Builder::new(StreamExecutor(executor))
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(HEAD_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), handler);
+    loop {
+        tokio::select! {
+            biased;
+            Some(alarm) = alarms.next() => match alarm {
+                Alarm::Finish => std::pin::Pin::new(&mut connection).graceful_shutdown(),
+                Alarm::Park | Alarm::SlowHead | Alarm::Abort => return,
+            },
+            Some(stream) = opened.recv() => streams.push(stream),
+            Some(()) = streams.next() => {}
+            _ = &mut connection => return,
+        }
+    }
+}
+
+async fn watch_limits(client: &ClientInfo) -> Alarm {
+    let activity = &client.activity;
+    let (mut moved_at, mut head) = (Instant::now(), None);
+    loop {
+        tokio::select! {
+            () = client.shared.abort.cancelled() => return Alarm::Abort,
+            () = activity.flooded.notified() => return Alarm::Abort,
+            () = sleep(CHECK_INTERVAL) => activity.requests_cancelled.store(0, Relaxed),
+        }
+        if activity.has_moved.swap(false, Relaxed) {
+            moved_at = Instant::now();
+        } else if activity.may_park.load(Relaxed)
+            && activity.requests_open.load(Relaxed) == 0
+            && !activity.is_in_head.load(Relaxed)
+            && !activity.is_blocked.load(Relaxed)
+        {
+            return Alarm::Park;
+        }
+        let number = activity.requests_begun.load(Relaxed);
+        head.take_if(|(of, _)| *of != number);
+        if (number == 0 || activity.is_in_head.load(Relaxed))
+            && head.get_or_insert((number, Instant::now())).1.elapsed() >= HEAD_TIMEOUT
+        {
+            return Alarm::SlowHead;
+        }
+        if moved_at.elapsed()
+            >= if activity.requests_open.load(Relaxed) == 0 {
+                IDLE_MAX
+            } else {
+                STALL_MAX
+            }
+        {
+            return Alarm::Abort;
+        }
+    }
+}
+
+async fn watch_shutdown(client: &ClientInfo, retired: CancellationToken) -> Alarm {
+    retired.cancelled().await;
+    client.activity.is_last.store(true, Relaxed);
+    let closing = client.shared.closing.locked().clone();
+    tokio::select! {
+        () = closing.cancelled() => sleep(CLOSE_NOTICE).await,
+        () = client.shared.stopping.cancelled() => {}
+        () = sleep(RETIREMENT_MAX) => {}
+    }
+    Alarm::Finish
+}

@@ -1,0 +1,261 @@
+//! Chooses a task for a request, and sends it there.
+//!
+//! A request is repeated only if no byte of it was sent, or if it is idempotent, has no body and got no response.
+
+use std::future::pending;
+
+use bytes::Bytes;
+use http_body_util::{Either, Empty};
+use hyper::{
+    HeaderMap, Request, Response, StatusCode,
+    body::{Body, Incoming},
+    header::{self, HeaderValue},
+    upgrade::{self, OnUpgrade},
+};
+use hyper_util::rt::TokioIo;
+use muster_types::{canary::Percent, id::TaskId, route::BackendProtocol};
+use tokio::io::copy_bidirectional;
+
+use super::{
+    Scheme,
+    backend::{BackendConnection, BackendRequest},
+    exchange::{Exchange, ResponseContent},
+    headers,
+    index::IndexedRule,
+    request::text,
+};
+use crate::{
+    dial::{self, BackendConnector, DialFailure, RoundResult, Upstream},
+    rotation::{BackendChoice, Destination},
+    shared::ProxyState,
+};
+
+const ATTEMPTS_MAX: usize = 3;
+/// Holds a random number below [`Percent::ALL`]. The canaries get the numbers below their weight.
+const CANARY_COOKIE: &str = "muster_canary";
+
+struct TaskChooser<'a> {
+    shared: &'a ProxyState,
+    rule: &'a IndexedRule,
+    sticky_task: Option<TaskId>,
+    bucket: Percent,
+    is_new_bucket: bool,
+    failed: Vec<TaskId>,
+}
+
+fn sticky_cookie(rule: &IndexedRule) -> String {
+    format!("muster_task_{}", rule.service_id)
+}
+
+impl<'a> TaskChooser<'a> {
+    fn new(shared: &'a ProxyState, rule: &'a IndexedRule, headers: &HeaderMap) -> Self {
+        let bucket = if rule.service.split.is_some() {
+            headers::cookie(headers, CANARY_COOKIE)
+        } else {
+            Some(0)
+        };
+        Self {
+            shared,
+            rule,
+            sticky_task: rule
+                .sticky
+                .then(|| headers::cookie(headers, &sticky_cookie(rule)))
+                .flatten(),
+            bucket: Percent(bucket.unwrap_or_else(|| rand::random_range(0..Percent::ALL.0))),
+            is_new_bucket: bucket.is_none(),
+            failed: Vec::new(),
+        }
+    }
+
+    async fn connect(&self) -> Option<Upstream<Box<BackendConnection>>> {
+        let destination = Destination::Routed(self.rule.service_id, self.rule.port);
+        match dial::round(self.shared, destination, self).await {
+            RoundResult::Connected(upstream) => Some(upstream),
+            // A client that leaves drops this future.
+            RoundResult::NoRoute | RoundResult::InVain(_) => {
+                Box::pin(dial::wait_for_backend(
+                    self.shared,
+                    destination,
+                    self,
+                    pending(),
+                ))
+                .await
+            }
+        }
+    }
+
+    /// Counts a failed attempt against the task's version, although another task may serve the request.
+    fn blame(&self, task: TaskId) {
+        if let Some(counters) = self.rule.counters_of(task) {
+            counters.add_response(StatusCode::BAD_GATEWAY, std::time::Duration::ZERO);
+            counters.add_error();
+        }
+    }
+
+    fn set_cookies(&self, task: TaskId, scheme: Scheme, headers: &mut HeaderMap) {
+        let sticky = (self.rule.sticky && self.sticky_task != Some(task))
+            .then(|| format!("{}={task}", sticky_cookie(self.rule)));
+        for cookie in sticky.into_iter().chain(
+            self.is_new_bucket
+                .then(|| format!("{CANARY_COOKIE}={}", self.bucket.0)),
+        ) {
+            let secure = if scheme == Scheme::Https {
+                "; Secure"
+            } else {
+                ""
+            };
+            if let Ok(value) =
+                HeaderValue::try_from(format!("{cookie}; Path=/; HttpOnly; SameSite=Lax{secure}"))
+            {
+                headers.append(header::SET_COOKIE, value);
+            }
+        }
+    }
+}
+
+impl BackendConnector for TaskChooser<'_> {
+    type Link = Box<BackendConnection>;
+
+    fn penalty(&self, task: TaskId) -> u8 {
+        let split = self.rule.service.split.as_ref();
+        let other_version =
+            split.filter(|split| split.canaries.contains(&task) != (self.bucket < split.weight));
+        if self.failed.contains(&task)
+            || other_version.is_some_and(|split| split.weight == Percent(0))
+        {
+            3
+        } else if self.sticky_task == Some(task) {
+            0
+        } else {
+            1 + u8::from(other_version.is_some())
+        }
+    }
+
+    async fn reach(&self, choice: &BackendChoice) -> Result<Self::Link, DialFailure> {
+        let key = (
+            choice.task_id,
+            self.rule.port,
+            self.rule.protocol == BackendProtocol::H2c,
+        );
+        if let Some(connection) = self.shared.router.pool.take(key) {
+            return Ok(connection);
+        }
+        Box::pin(async {
+            // Many clients share the connection, so it has the address of none.
+            let link = dial::Connection {
+                shared: self.shared,
+                client: None,
+            }
+            .reach(choice)
+            .await
+            .inspect_err(|failure| {
+                if let DialFailure::Task(_) = failure {
+                    self.blame(choice.task_id);
+                }
+            })?;
+            BackendConnection::open(link, key, self.rule.protocol)
+                .await
+                .map_err(DialFailure::Task)
+        })
+        .await
+    }
+}
+
+fn copy_for_retry(request: &BackendRequest) -> Option<BackendRequest> {
+    (request.method().is_idempotent() && request.body().is_end_stream()).then(|| {
+        let mut copy = Request::new(Either::Right(Empty::new()));
+        (*copy.method_mut(), *copy.uri_mut(), *copy.version_mut()) = (
+            request.method().clone(),
+            request.uri().clone(),
+            request.version(),
+        );
+        copy.headers_mut().clone_from(request.headers());
+        copy
+    })
+}
+
+pub(super) async fn to_task(
+    exchange: &mut Exchange,
+    rule: &IndexedRule,
+    mut request: Request<Incoming>,
+) -> Response<ResponseContent> {
+    let shared = &*exchange.client.shared;
+    let upgrade = request
+        .headers()
+        .contains_key(header::UPGRADE)
+        .then(|| upgrade::on(&mut request));
+    let mut chooser = TaskChooser::new(shared, rule, request.headers());
+    let mut request = request.map(Either::Left);
+    loop {
+        let Some(mut upstream) = chooser.connect().await else {
+            return text(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "no task of the service accepts requests\n",
+            );
+        };
+        let (copy, task) = (copy_for_retry(&request), upstream.link.key.0);
+        exchange.task = Some(task);
+        let mut error = match upstream.link.send(request).await {
+            Ok(mut response) => {
+                chooser.set_cookies(task, exchange.client.scheme, response.headers_mut());
+                if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                    return switch_protocols(shared, upgrade, response, upstream);
+                }
+                headers::remove_hop_by_hop(response.headers_mut());
+                return response.map(|body| ResponseContent::Forwarded(body, upstream));
+            }
+            Err(error) => error,
+        };
+        tracing::debug!(%task, error = ?error.error(), "a request to a task failed");
+        // The cause of such an error is that of the client's body.
+        if error.error().is_user()
+            && std::error::Error::source(error.error())
+                .is_some_and(|cause| cause.is::<hyper::Error>())
+        {
+            return text(
+                StatusCode::BAD_REQUEST,
+                "the request's body is incomplete\n",
+            );
+        }
+        shared.router.pool.forget(upstream.link.key);
+        chooser.failed.push(task);
+        let again = error
+            .take_message()
+            .or(copy.filter(|_| !error.error().is_parse()));
+        let Some(again) = again.filter(|_| chooser.failed.len() < ATTEMPTS_MAX) else {
+            return text(StatusCode::BAD_GATEWAY, "the task did not respond\n");
+        };
+        // A task may close a kept connection at any time. On a new one, the failure counts against its version.
+        if upstream.link.expires_at.is_none() {
+            chooser.blame(task);
+        }
+        (request, exchange.task) = (again, None);
+    }
+}
+
+fn switch_protocols(
+    shared: &ProxyState,
+    client: Option<OnUpgrade>,
+    mut response: Response<Incoming>,
+    upstream: Upstream<Box<BackendConnection>>,
+) -> Response<ResponseContent> {
+    let Some(client) = client else {
+        return text(
+            StatusCode::BAD_GATEWAY,
+            "the task switched protocols without a request\n",
+        );
+    };
+    let task = upgrade::on(&mut response);
+    shared
+        .connections
+        .spawn(shared.abort.clone().run_until_cancelled_owned(async move {
+            let Upstream {
+                mut link,
+                lease: _lease,
+            } = upstream;
+            if let (Ok(task), Ok(client)) = (link.wait(task).await, client.await) {
+                drop(copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(task)).await);
+            }
+        }));
+    response.map(|_| ResponseContent::Own(Bytes::new()))
+}

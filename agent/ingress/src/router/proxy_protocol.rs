@@ -1,0 +1,38 @@
+//! Reads the header of the PROXY protocol, in version 1 or 2, and no byte after it.
+
+use std::net::IpAddr;
+
+use ppp::{v1, v2};
+use tokio::{io::AsyncReadExt, net::TcpStream};
+
+const V1_BYTES_MAX: usize = 107;
+
+/// Returns the client's address, or `None` for an invalid header. The proxy's own connections have the address `peer`.
+pub(super) async fn read(stream: &mut TcpStream, peer: IpAddr) -> Option<IpAddr> {
+    // Version 2 has its length after these bytes, and version 1 is longer.
+    let mut header = vec![0; 14];
+    stream.read_exact(&mut header).await.ok()?;
+    if header.starts_with(v2::PROTOCOL_PREFIX) {
+        let length = stream.read_u16().await.ok()?;
+        header.extend(length.to_be_bytes());
+        stream
+            .take(length.into())
+            .read_to_end(&mut header)
+            .await
+            .ok()?;
+        let header = v2::Header::try_from(&header[..]).ok()?;
+        return Some(match (header.command, header.addresses) {
+            (v2::Command::Proxy, v2::Addresses::IPv4(pair)) => pair.source_address.into(),
+            (v2::Command::Proxy, v2::Addresses::IPv6(pair)) => pair.source_address.to_canonical(),
+            (_, _) => peer,
+        });
+    }
+    while !header.ends_with(b"\n") && header.len() < V1_BYTES_MAX {
+        header.push(stream.read_u8().await.ok()?);
+    }
+    Some(match v1::Header::try_from(&header[..]).ok()?.addresses {
+        v1::Addresses::Tcp4(pair) => pair.source_address.into(),
+        v1::Addresses::Tcp6(pair) => pair.source_address.to_canonical(),
+        v1::Addresses::Unknown => peer,
+    })
+}

@@ -1,7 +1,0 @@
-//! The health of a task, as the agent tells it to the ingress.
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
-    Healthy,
-    Unhealthy,
-}
