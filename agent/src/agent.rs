@@ -1,7 +1,7 @@
 //! The agent as a whole: its parts, and the order in which they start and stop. The parts know each
 //! other only through the connections made here.
 //!
-//! Stopping the agent leaves every container as it is. The next agent over the same folder adopts
+//! Stopping the agent leaves every container as it is. The next agent over the same directory adopts
 //! them.
 
 mod handle;
@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use muster_types::route::table::SecretString;
 use tokio::{
     sync::{mpsc, watch},
     task::{JoinError, JoinSet},
@@ -25,18 +26,19 @@ use crate::{
     cleanup::ImageLedger,
     clock::{self, Clock, SystemClock},
     containers::Containers,
-    description::Describer,
+    description::NodeDescriber,
     dial::Dial,
-    executor::{Executor, Found, Identity},
+    executor::{Executor, FoundContainer, Identity},
     files::Files,
     ingress::{self, Ingress},
     isolation::{
         Isolation,
         sentinel::{GuardCommand, Sentinel},
-        stamp::Stamp,
+        stamp::LeaseStamp,
     },
     networks::{self, NetworkList, Networks},
     roster::{self, Roster},
+    route_table::{NodeRoutes, StoredRouteTable},
     routes::IngressList,
     session::{
         Sessions,
@@ -45,24 +47,28 @@ use crate::{
     shutdown::HostShutdown,
     store::{
         self, Record, StoreError,
-        kept::{self, Keeper, Kept},
+        kept::{self, PersistedValue, ValueWriter},
     },
     task::Context,
+    volumes::VolumeJobs,
 };
 
 /// Maximum number of changes of assignments that wait for the roster. The session merges further
 /// ones, which costs the roster less than each of them would.
 const DELTAS_MAX: usize = 4;
 
-/// Files in the agent's folder.
+/// Files in the agent's directory.
 const KNOWN_FILE: &str = "managers.json";
 pub(crate) const ROUTES_FILE: &str = "ingress.json";
+const ROUTE_TABLE_FILE: &str = "routes.json";
 const NETWORKS_FILE: &str = "networks.json";
 const IMAGES_FILE: &str = "images.json";
 
 #[derive(Debug)]
 pub struct Config {
     pub identity: Identity,
+    /// The node's private key. It protects the keys of the routes on disk.
+    pub node_key: SecretString,
     pub data_dir: PathBuf,
     /// Addresses as `host:port`. These managers name others.
     pub managers: Vec<String>,
@@ -75,7 +81,7 @@ pub struct Config {
     /// Command for the process that carries this node's networks. `None` if its containers are
     /// simulated.
     pub network: Option<muster_network::Command>,
-    /// Folder in memory for secrets and configs. See [`crate::files_folder`].
+    /// Directory in memory for secrets and configs. See [`crate::files_dir`].
     pub files: PathBuf,
     pub api_sockets: ApiSockets,
     /// IP address on which published ports are opened.
@@ -103,7 +109,7 @@ pub struct OpenError {
 pub struct RunError(#[source] Box<dyn std::error::Error + Send + Sync>);
 
 /// Returns the addresses of the managers, `host:port` each, as last announced to the agent over
-/// this folder. For callers that run no agent. Empty if the addresses were never written or cannot
+/// this directory. For callers that run no agent. Empty if the addresses were never written or cannot
 /// be read. Blocking.
 #[must_use]
 pub fn known_managers(data_dir: &Path) -> Vec<String> {
@@ -121,50 +127,53 @@ pub struct Agent {
     executor: Arc<dyn Executor>,
     handle: Handle,
     ingress: Ingress,
-    writers: Writers,
+    writers: StoreWriters,
     network_process: Option<muster_network::Client>,
-    network_support: networks::Support,
+    network_support: networks::NetworkSupport,
     sentinel: Sentinel,
-    describer: Describer,
-    census: watch::Sender<Option<Arc<Vec<Found>>>>,
+    describer: NodeDescriber,
+    census: watch::Sender<Option<Arc<Vec<FoundContainer>>>>,
     sessions: Sessions,
     roster: Roster,
 }
 
 /// The parts that write the agent's files.
 #[derive(Debug)]
-struct Writers {
+struct StoreWriters {
     tasks: store::Writer,
-    known: Keeper<StoredManagers>,
-    routes: Keeper<IngressList>,
-    networks: Keeper<NetworkList>,
-    images: Keeper<ImageLedger>,
+    known: ValueWriter<StoredManagers>,
+    routes: ValueWriter<IngressList>,
+    route_table: ValueWriter<StoredRouteTable>,
+    networks: ValueWriter<NetworkList>,
+    images: ValueWriter<ImageLedger>,
 }
 
-/// Data from an earlier agent over the same folder.
-struct Remembered {
+/// Data from an earlier agent over the same directory.
+struct RestoredState {
     store: store::Store,
     records: Vec<Record>,
-    known: Kept<StoredManagers>,
-    routes: Kept<IngressList>,
-    networks: Kept<NetworkList>,
-    images: Kept<ImageLedger>,
-    writers: Writers,
-    /// End of the node's lease, as time since boot. `None` if it is unknown or from another boot of
+    known: PersistedValue<StoredManagers>,
+    routes: PersistedValue<IngressList>,
+    route_table: PersistedValue<StoredRouteTable>,
+    networks: PersistedValue<NetworkList>,
+    images: PersistedValue<ImageLedger>,
+    writers: StoreWriters,
+    /// Expiry of the node's lease, as time since boot. `None` if it is unknown or from another boot of
     /// the host.
     until: Option<Duration>,
 }
 
-impl Remembered {
+impl RestoredState {
     async fn read(data_dir: PathBuf) -> Result<Self, OpenError> {
         let read = move || {
             let (store, writer, records) = store::open(&data_dir)?;
             let (known, known_keeper) = kept::open(&data_dir, KNOWN_FILE)?;
             let (routes, routes_keeper) = kept::open(&data_dir, ROUTES_FILE)?;
+            let (route_table, route_table_keeper) = kept::open(&data_dir, ROUTE_TABLE_FILE)?;
             let (networks, networks_keeper) = kept::open(&data_dir, NETWORKS_FILE)?;
             let (images, images_keeper) = kept::open(&data_dir, IMAGES_FILE)?;
             let boot_id = clock::boot_id();
-            let until = Stamp::read(&data_dir)
+            let until = LeaseStamp::read(&data_dir)
                 .filter(|stamp| stamp.boot_id == boot_id)
                 .map(|stamp| stamp.until);
             Ok(Self {
@@ -172,12 +181,14 @@ impl Remembered {
                 records,
                 known,
                 routes,
+                route_table,
                 networks,
                 images,
-                writers: Writers {
+                writers: StoreWriters {
                     tasks: writer,
                     known: known_keeper,
                     routes: routes_keeper,
+                    route_table: route_table_keeper,
                     networks: networks_keeper,
                     images: images_keeper,
                 },
@@ -210,8 +221,9 @@ impl Agent {
     }
 
     /// Opens the agent with the given clock, which sets the times in statuses. For tests.
+    #[expect(clippy::too_many_lines, reason = "connects all parts of the agent")]
     pub async fn open_with_clock(config: Config, clock: Arc<dyn Clock>) -> Result<Self, OpenError> {
-        let stored = Remembered::read(config.data_dir.clone()).await?;
+        let stored = RestoredState::read(config.data_dir.clone()).await?;
         let (routes, kept_networks) = (stored.routes, stored.networks);
         let known_managers = KnownManagers::new(stored.known);
         let ingress = Ingress::open(ingress::Config {
@@ -228,13 +240,16 @@ impl Agent {
         let (store_problem, store_problem_seen) = watch::channel(None);
         let ((deltas, deltas_in), (leaves, leaves_in)) =
             (mpsc::channel(DELTAS_MAX), mpsc::channel(1));
-        let (trouble, trouble_seen) = watch::channel(None);
-        let mut network_support = networks::Support::begin(config.network.is_none()).await;
-        let process = (config.network, config.data_dir.as_path());
-        let (networks, network_process) =
-            Networks::open(config.identity.node_id, kept_networks.get(), process);
+        let (session_problem, session_problem_seen) = watch::channel(None);
+        let mut network_support = networks::NetworkSupport::begin(config.network.is_none()).await;
+        let (networks, network_process) = Networks::open(
+            config.identity.node_id,
+            kept_networks.get(),
+            config.network,
+            &config.data_dir,
+        );
         network_support.follow(networks.wanted());
-        let describer = Describer::begin(
+        let describer = NodeDescriber::begin(
             config.executor.clone(),
             config.hostname,
             config.muster_version,
@@ -258,7 +273,7 @@ impl Agent {
         let handle = Handle::new(
             config.data_dir.clone(),
             (ingress.handle(), Containers::new(&context, &known_managers)),
-            (leaves, trouble_seen, describer.watch()),
+            (leaves, session_problem_seen, describer.watch()),
             (&known_managers, networks),
             HostShutdown {
                 state: context.shutdown.clone(),
@@ -268,6 +283,13 @@ impl Agent {
             },
         );
         let sessions = Sessions {
+            routes: NodeRoutes::restore(ingress.handle(), stored.route_table, config.node_key),
+            volume_jobs: VolumeJobs::new(
+                context.volumes.clone(),
+                context.cleanup.clone(),
+                config.dial.clone(),
+                config.data_dir.clone(),
+            ),
             identity: config.identity,
             managers: config.managers,
             advertise_addr: config.advertise_addr,
@@ -279,7 +301,7 @@ impl Agent {
             closed_ports: ingress.handle().closed_ports(),
             deltas,
             known_managers,
-            trouble,
+            session_problem,
             isolation: isolation.clone(),
             files: context.files.clone(),
             volumes: context.volumes.clone(),
@@ -288,7 +310,8 @@ impl Agent {
         let roster = Roster::new(
             Arc::new(context),
             stored.records,
-            (routes, kept_networks),
+            routes,
+            kept_networks,
             store_problem,
             deltas_in,
             leaves_in,
@@ -332,6 +355,7 @@ impl Agent {
         parts.spawn(self.sessions.run(stop.clone()));
         parts.spawn(self.writers.known.run(stop.clone()));
         parts.spawn(self.writers.routes.run(stop.clone()));
+        parts.spawn(self.writers.route_table.run(stop.clone()));
         parts.spawn(self.writers.networks.run(stop.clone()));
         parts.spawn(self.writers.images.run(stop.clone()));
         parts.spawn(self.handle.containers.cleanup.clone().run(stop.clone()));
@@ -342,34 +366,34 @@ impl Agent {
             parts.spawn(process.run(stop.clone()));
         }
         parts.spawn(self.sentinel.run(stop.clone()));
-        // The writer ends when the last task that could still write something has ended.
+        // The writer exits when the last task that could still write something has exited.
         parts.spawn(self.writers.tasks.run());
         let mut broken = None;
         {
             let mut roster = std::pin::pin!(self.roster.run(stop.clone()));
             loop {
                 tokio::select! {
-                    ended = &mut roster => {
-                        broken = broken.or(ended.err().map(|error| RunError(error.into())));
+                    exited = &mut roster => {
+                        broken = broken.or(exited.err().map(|error| RunError(error.into())));
                         break;
                     }
-                    Some(ended) = parts.join_next() => {
-                        note(&mut broken, ended, &stop);
+                    Some(exited) = parts.join_next() => {
+                        note(&mut broken, exited, &stop);
                     }
                 }
             }
         }
         stop.cancel();
-        while let Some(ended) = parts.join_next().await {
-            note(&mut broken, ended, &stop);
+        while let Some(exited) = parts.join_next().await {
+            note(&mut broken, exited, &stop);
         }
         broken.map_or(Ok(()), Err)
     }
 }
 
 /// Stops all parts if one of them panicked.
-fn note(broken: &mut Option<RunError>, ended: Result<(), JoinError>, stop: &CancellationToken) {
-    if let Err(error) = ended {
+fn note(broken: &mut Option<RunError>, exited: Result<(), JoinError>, stop: &CancellationToken) {
+    if let Err(error) = exited {
         stop.cancel();
         broken.get_or_insert_with(|| RunError(error.into()));
     }

@@ -1,7 +1,7 @@
 //! Removes the containers of old tasks and the images that no spec needs, periodically and on a manager's request.
 //!
 //! Each pass begins with a request to the leader, which knows the specs and the tasks. A node without a leader
-//! removes nothing. Tasks get their images through [`Cleanup::fetch`], which records them in the [`ledger`].
+//! removes nothing. Tasks get their images through [`ImageCleanup::fetch`], which records them in the [`ledger`].
 
 mod ledger;
 
@@ -18,15 +18,15 @@ use tonic::Code;
 use tracing::{debug, info, warn};
 
 pub(crate) use self::ledger::ImageLedger;
-use self::ledger::Rule;
+use self::ledger::RemovalRule;
 use crate::{
     executor::{
         self, ContainerState, Executor, ExecutorError,
         images::{ImageStore, ImageSummary, Progress, is_nearly_full},
     },
     files::Files,
-    store::kept::Kept,
-    task::Directory,
+    store::kept::PersistedValue,
+    task::ContainerDirectory,
 };
 
 /// Interval between two periodic passes.
@@ -52,40 +52,40 @@ pub(crate) enum CleanupError {
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Cleanup(Arc<Inner>);
+pub(crate) struct ImageCleanup(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     executor: Arc<dyn Executor>,
-    directory: Arc<Directory>,
+    directory: Arc<ContainerDirectory>,
     /// Has the channel of the present session.
     files: Files,
     /// Held while an image is removed, so a task either prevents the removal or sees its result.
-    images: Mutex<Images>,
+    images: Mutex<CleanupState>,
     /// Held during a pass.
     passing: Mutex<()>,
 }
 
 #[derive(Debug)]
-struct Images {
-    ledger: Kept<ImageLedger>,
+struct CleanupState {
+    ledger: PersistedValue<ImageLedger>,
     /// Ids that tasks have used since the latest pass began. The leader's response may predate these tasks.
     fresh: BTreeSet<String>,
 }
 
-impl Cleanup {
+impl ImageCleanup {
     pub(crate) fn new(
         executor: Arc<dyn Executor>,
-        directory: Arc<Directory>,
+        directory: Arc<ContainerDirectory>,
         files: Files,
-        ledger: Kept<ImageLedger>,
+        ledger: PersistedValue<ImageLedger>,
     ) -> Self {
         let fresh = BTreeSet::new();
         Self(Arc::new(Inner {
             executor,
             directory,
             files,
-            images: Mutex::new(Images { ledger, fresh }),
+            images: Mutex::new(CleanupState { ledger, fresh }),
             passing: Mutex::default(),
         }))
     }
@@ -97,14 +97,14 @@ impl Cleanup {
         progress: Progress<'_>,
     ) -> executor::Result<()> {
         let (executor, spec) = (&self.0.executor, &assignment.template.spec.container);
-        let logins = self.0.files.logins(assignment.task_id);
+        let credentials = self.0.files.credentials(assignment.task_id);
         let Some(store) = executor.images() else {
-            return executor.fetch(assignment, &logins, progress).await;
+            return executor.fetch(assignment, &credentials, progress).await;
         };
         let mut held = store.held(spec).await?;
         let is_pulled = held.is_none();
         if is_pulled {
-            executor.fetch(assignment, &logins, progress).await?;
+            executor.fetch(assignment, &credentials, progress).await?;
             held = store.held(spec).await?;
         }
         if let Some(id) = held {
@@ -122,7 +122,7 @@ impl Cleanup {
         let passes = async {
             loop {
                 sleep(INTERVAL).await;
-                let rule = Rule {
+                let rule = RemovalRule {
                     unneeded_min: self.retention().await,
                     includes_unpulled: false,
                 };
@@ -141,7 +141,7 @@ impl Cleanup {
 
     /// Makes a pass without any retention.
     pub(crate) async fn now(&self, includes_unpulled: bool) -> Result<v1::CleanedUp, CleanupError> {
-        let rule = Rule {
+        let rule = RemovalRule {
             unneeded_min: Duration::ZERO,
             includes_unpulled,
         };
@@ -161,7 +161,11 @@ impl Cleanup {
         }
     }
 
-    async fn pass(&self, elapsed: Duration, rule: Rule) -> Result<v1::CleanedUp, CleanupError> {
+    async fn pass(
+        &self,
+        elapsed: Duration,
+        rule: RemovalRule,
+    ) -> Result<v1::CleanedUp, CleanupError> {
         let _passing = self.0.passing.lock().await;
         self.0.images.lock().await.fresh.clear();
         let orders = self.orders(rule.unneeded_min).await?;
@@ -225,7 +229,7 @@ impl Cleanup {
         store: &dyn ImageStore,
         mut needed: BTreeSet<String>,
         elapsed: Duration,
-        rule: Rule,
+        rule: RemovalRule,
     ) -> executor::Result<Vec<ImageSummary>> {
         if self.0.images.lock().await.ledger.get().is_empty() {
             return Ok(Vec::new());

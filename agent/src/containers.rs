@@ -7,7 +7,7 @@ use crate::volumes::{VolumeData, Volumes};
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use futures_util::{
@@ -17,23 +17,24 @@ use futures_util::{
 use muster_proto::v1::{self, exec_output, node_containers_server::NodeContainers};
 use muster_types::{
     id::{NodeId, TaskId},
+    lock::MutexExt,
     node::NodeOrders,
 };
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    cleanup::Cleanup,
+    cleanup::ImageCleanup,
     clock::{Clock, SystemClock},
     executor::{ContainerId, Executor, ExecutorError, command::EXIT_MISSING},
     session::known_managers::KnownManagers,
-    task::{ContainerCounts, Context, Directory},
-    usage::{Kernel, Usage},
+    task::{ContainerCounts, ContainerDirectory, Context},
+    usage::{KernelPaths, Usage},
 };
 
 /// Maximum tasks in a question for their use. Nodes run far fewer.
 const TASKS_MAX: usize = 10_000;
-/// Tasks whose processes the engine is asked for at the same time.
+/// Tasks whose processes are queried from the engine at the same time.
 const AT_ONCE: usize = 8;
 
 /// Node that makes a call. The port adds it to the request, from the caller's certificate.
@@ -48,10 +49,10 @@ type Orders = watch::Receiver<Option<NodeOrders>>;
 pub struct Containers {
     orders: Orders,
     executor: Arc<dyn Executor>,
-    directory: Arc<Directory>,
+    directory: Arc<ContainerDirectory>,
     volumes: Volumes,
-    pub(crate) cleanup: Cleanup,
-    /// Processes that the executor has named, so that it is not asked again each second.
+    pub(crate) cleanup: ImageCleanup,
+    /// Processes that the executor has reported, so it is not queried again each second.
     processes: Arc<Mutex<BTreeMap<ContainerId, u32>>>,
 }
 
@@ -112,7 +113,7 @@ impl Containers {
     async fn usage(&self, container: &ContainerId) -> Result<Option<Usage>, ExecutorError> {
         let held = self.held(container);
         if let Some(process) = held
-            && let Ok(usage) = Kernel::default().usage(container, process)
+            && let Ok(usage) = KernelPaths::default().usage(container, process)
         {
             return Ok(Some(usage));
         }
@@ -121,39 +122,30 @@ impl Containers {
             Err(ExecutorError::Gone | ExecutorError::Failed(_)) => return Ok(None),
             Err(error) => return Err(error),
         };
-        let usage = Kernel::default().usage(container, process).ok();
-        let mut processes = self
-            .processes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let usage = KernelPaths::default().usage(container, process).ok();
+        let mut processes = self.processes.locked();
         processes.insert(container.clone(), process);
         Ok(usage)
     }
 
     fn held(&self, container: &ContainerId) -> Option<u32> {
-        let processes = self
-            .processes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let processes = self.processes.locked();
         processes.get(container).copied()
     }
 
-    /// Forgets the processes of containers that nobody has asked for.
-    fn keep(&self, asked: &[(String, ContainerId)]) {
-        let mut processes = self
-            .processes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if processes.len() > 2 * asked.len() {
-            processes.retain(|held, _| asked.iter().any(|(_, container)| container == held));
+    /// Forgets the processes of containers that nobody has requested.
+    fn keep(&self, requested: &[(String, ContainerId)]) {
+        let mut processes = self.processes.locked();
+        if processes.len() > 2 * requested.len() {
+            processes.retain(|held, _| requested.iter().any(|(_, container)| container == held));
         }
     }
 }
 
-/// Answers to the caller of a command.
+/// Responses to the caller of a command.
 pub type ExecStream = BoxStream<'static, Result<v1::ExecOutput, Status>>;
 
-/// Runs a command. `container` finds the container that the first message names. The command ends with a
+/// Runs a command. `container` finds the container that the first message names. The command stops with a
 /// hangup once its caller is gone or `dismissed`.
 pub async fn run_command(
     executor: &Arc<dyn Executor>,
@@ -165,22 +157,22 @@ pub async fn run_command(
     let container = container(&begin.task_id)?;
     let command = exec::command(begin)?;
     let (is_detached, has_terminal) = (command.is_detached, command.terminal.is_some());
-    // This call's future is dropped if the caller leaves. The task goes on until the command has begun, so
+    // This call's future is dropped if the caller leaves. The task goes on until the command has begun so
     // that it can get its hangup.
     let executor = Arc::clone(executor);
     let attached = tokio::spawn(async move {
         let attached = executor.attach(&container, command).await;
-        attached.map(exec::Running::new)
+        attached.map(exec::RunningCommand::new)
     });
     let attached = attached.await.map_err(|error| {
         Status::internal(format!(
             "this node's daemon could not start the command: {error}"
         ))
     })?;
-    if let Err(ExecutorError::Refused(why)) = &attached
+    if let Err(ExecutorError::Rejected(why)) = &attached
         && !is_detached
     {
-        // As if a shell had tried to run it, and as Docker Engine answers.
+        // As if a shell had tried to run it, and as Docker Engine reports it.
         let end = if has_terminal { "\r\n" } else { "\n" };
         let said = exec_output::Message::Stderr(format!("{why}{end}").into_bytes());
         let messages = [said, exec_output::Message::Exited(EXIT_MISSING)];
@@ -191,7 +183,7 @@ pub async fn run_command(
         });
         return Ok(stream::iter(output).boxed());
     }
-    Ok(match attached.map_err(|error| refused(&error))? {
+    Ok(match attached.map_err(|error| rejected(&error))? {
         None => stream::empty().boxed(),
         Some(running) => running.follow(messages, dismissed).boxed(),
     })
@@ -203,12 +195,12 @@ pub async fn usage(
     container: &ContainerId,
 ) -> Result<v1::TaskUsage, Status> {
     let process = executor.process(container).await;
-    let process = process.map_err(|error| refused(&error))?;
-    let usage = Kernel::default().usage(container, process);
+    let process = process.map_err(|error| rejected(&error))?;
+    let usage = KernelPaths::default().usage(container, process);
     let usage = usage.map_err(|error| {
         Status::failed_precondition(format!("the container's use cannot be read: {error}"))
     })?;
-    Ok(told(container.to_string(), usage))
+    Ok(to_proto(container.to_string(), usage))
 }
 
 #[tonic::async_trait]
@@ -227,8 +219,8 @@ impl NodeContainers for Containers {
             drop(orders.wait_for(is_dismissed).await);
         };
         let container = |task: &str| self.container(task);
-        let answers = run_command(&self.executor, request.into_inner(), container, dismissed);
-        Ok(Response::new(answers.await?))
+        let responses = run_command(&self.executor, request.into_inner(), container, dismissed);
+        Ok(Response::new(responses.await?))
     }
 
     async fn stats(
@@ -242,21 +234,23 @@ impl NodeContainers for Containers {
                 "a question names at most {TASKS_MAX} tasks"
             )));
         }
-        // A task that has ended in the meantime is left out.
+        // A task that has exited in the meantime is left out.
         let known = |task: String| Some((task.clone(), self.container(&task).ok()?));
         let containers: Vec<_> = task_ids.into_iter().filter_map(known).collect();
         self.keep(&containers);
         let read = stream::iter(containers)
             .map(|(task, container)| async move { (task, self.usage(&container).await) })
             .buffered(AT_ONCE);
-        let mut answer = v1::StatsResponse::default();
+        let mut response = v1::StatsResponse::default();
         for (task, usage) in read.collect::<Vec<_>>().await {
             match usage {
-                Ok(usage) => answer.tasks.extend(usage.map(|usage| told(task, usage))),
-                Err(error) => return Err(refused(&error)),
+                Ok(usage) => response
+                    .tasks
+                    .extend(usage.map(|usage| to_proto(task, usage))),
+                Err(error) => return Err(rejected(&error)),
             }
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn clean_up(
@@ -275,7 +269,7 @@ fn is_manager(orders: Option<&NodeOrders>, node: NodeId) -> bool {
     orders.is_some_and(|orders| orders.manager_ids.contains(&node))
 }
 
-fn told(task_id: String, usage: Usage) -> v1::TaskUsage {
+fn to_proto(task_id: String, usage: Usage) -> v1::TaskUsage {
     let read_at_nanos = SystemClock.since_boot().as_nanos();
     v1::TaskUsage {
         task_id,
@@ -291,13 +285,13 @@ fn told(task_id: String, usage: Usage) -> v1::TaskUsage {
     }
 }
 
-pub(crate) fn refused(error: &ExecutorError) -> Status {
+pub(crate) fn rejected(error: &ExecutorError) -> Status {
     match error {
         ExecutorError::Unavailable(_) => Status::unavailable(error.to_string()),
         ExecutorError::Gone => Status::not_found(
             "the task's container is gone; `muster service ps` shows the task that replaces it",
         ),
-        ExecutorError::Refused(_) | ExecutorError::Failed(_) => {
+        ExecutorError::Rejected(_) | ExecutorError::Failed(_) => {
             Status::failed_precondition(error.to_string())
         }
     }

@@ -1,5 +1,5 @@
 //! This node's description of itself. It is collected apart from the heartbeats, because an engine
-//! that does not answer must not make the node look dead.
+//! that does not respond must not make the node look dead.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use muster_types::{
     endpoint::ClosedPort,
     network::Networking,
     node::{EngineHealth, NodeDescription},
-    task::Settings,
+    task::SettingsLevel,
 };
 use tokio::{
     sync::watch,
@@ -17,22 +17,19 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::{
-    executor::{EngineDescription, Executor},
-    ingress,
-};
+use crate::executor::{EngineDescription, Executor};
 
 /// Time between two checks of a healthy engine. It limits how long a node with a dead engine is
 /// still given tasks.
-const LOOK_PAUSE: Duration = Duration::from_secs(5);
-/// Time between two checks of an unavailable engine. It is short, so that the engine is soon used
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Time between two checks of an unavailable engine. It is short so that the engine is soon used
 /// again.
-const LOOK_PAUSE_UNWELL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL_UNAVAILABLE: Duration = Duration::from_secs(1);
 /// Maximum number of problems of networks in a description. One cause often concerns all networks.
 const NETWORK_PROBLEMS_MAX: usize = 4;
 
 #[derive(Debug)]
-pub(crate) struct Describer {
+pub(crate) struct NodeDescriber {
     executor: Arc<dyn Executor>,
     hostname: String,
     muster_version: String,
@@ -46,7 +43,7 @@ pub(crate) struct Describer {
     described: watch::Sender<NodeDescription>,
 }
 
-impl Describer {
+impl NodeDescriber {
     /// Checks the engine once before it returns.
     pub(crate) async fn begin(
         executor: Arc<dyn Executor>,
@@ -98,16 +95,16 @@ impl Describer {
     }
 
     async fn follow(&mut self, shutdown: CancellationToken) {
-        let mut look_at = Instant::now() + self.pause();
+        let mut next_check = Instant::now() + self.delay();
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = sleep_until(look_at) => {
+                () = sleep_until(next_check) => {
                     tokio::select! {
                         () = shutdown.cancelled() => return,
-                        () = self.look() => {}
+                        () = self.check() => {}
                     }
-                    look_at = Instant::now() + self.pause();
+                    next_check = Instant::now() + self.delay();
                 }
                 Ok(()) = self.closed_ports.changed() => {}
                 Ok(()) = self.store_problem.changed() => {}
@@ -118,7 +115,7 @@ impl Describer {
                 .closed_ports
                 .borrow_and_update()
                 .iter()
-                .map(ingress::problem)
+                .map(ToString::to_string)
                 .collect();
             let store = self.store_problem.borrow_and_update().clone();
             let problems = self
@@ -145,14 +142,14 @@ impl Describer {
         problems.take(NETWORK_PROBLEMS_MAX).cloned().collect()
     }
 
-    fn pause(&self) -> Duration {
+    fn delay(&self) -> Duration {
         match self.described.borrow().engine_health {
-            EngineHealth::Ok => LOOK_PAUSE,
-            EngineHealth::Unavailable(_) => LOOK_PAUSE_UNWELL,
+            EngineHealth::Ok => CHECK_INTERVAL,
+            EngineHealth::Unavailable(_) => CHECK_INTERVAL_UNAVAILABLE,
         }
     }
 
-    async fn look(&mut self) {
+    async fn check(&mut self) {
         let engine = self.executor.describe().await;
         let before = self.described.borrow().engine_health.clone();
         match (&before, &engine.health) {
@@ -198,6 +195,6 @@ fn describe(engine: EngineDescription, hostname: &str, version: &str) -> NodeDes
         muster_version: version.to_owned(),
         networking: Networking::default(),
         takes_files: true,
-        settings: Settings::NEWEST,
+        settings: SettingsLevel::NEWEST,
     }
 }

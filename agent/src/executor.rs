@@ -3,7 +3,7 @@
 //!
 //! Calls can be repeated: a call for a state that already holds succeeds. An executor never touches
 //! a container that does not carry this node's labels, except to connect it to a network when a user
-//! asks for this.
+//! requests this.
 
 pub mod command;
 pub mod docker;
@@ -33,13 +33,13 @@ use muster_types::{
     isolation::OnIsolation,
     network::{AssignedNetwork, ForeignContainer},
     node::EngineHealth,
-    pin::{Resolution, Unresolved},
-    registry::{Login, Registry, Unconfirmed},
+    pin::{Resolution, ResolveError},
+    registry::{CredentialsError, Registry, RegistryCredentials},
     resources::Resources,
     version::Fence,
 };
 
-use self::command::{Attached, CommandSpec};
+use self::command::{AttachedCommand, CommandSpec};
 
 /// The cluster and the node that own the containers. An executor labels the containers that it
 /// creates with this identity and sees no others.
@@ -72,7 +72,7 @@ impl fmt::Display for ContainerId {
     }
 }
 
-/// The end of a container.
+/// The exit status of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exit {
     pub code: i32,
@@ -81,7 +81,7 @@ pub struct Exit {
     pub oom_killed: bool,
     /// The engine's error message, if it reports one.
     pub error: Option<String>,
-    /// The engine stopped or restarted after the container had started. This ends the container,
+    /// The engine stopped or restarted after the container had started. This stops the container,
     /// whatever its exit code.
     pub by_engine: bool,
 }
@@ -107,7 +107,7 @@ pub enum ContainerState {
 
 /// A container of this node, found by its labels.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct FoundContainer {
     pub container: ContainerId,
     pub task_id: TaskId,
     pub fence: Fence,
@@ -141,7 +141,7 @@ pub(crate) fn check(assignment: &Assignment) -> Result<()> {
     }
     // The manager checks host names when a service is created, but does not know the values that
     // placeholders get on this node.
-    Err(ExecutorError::Refused(format!(
+    Err(ExecutorError::Rejected(format!(
         "the host name {hostname} is longer than {HOSTNAME_BYTES_MAX} characters; shorten it with `muster service update \
          --hostname`"
     )))
@@ -158,7 +158,7 @@ pub(crate) fn environment(assignment: &Assignment) -> Vec<String> {
 
 /// A container that was started without Muster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Foreign {
+pub struct UnmanagedContainer {
     /// Without aliases.
     pub container: ForeignContainer,
     /// The container's first process, while it runs.
@@ -166,20 +166,20 @@ pub struct Foreign {
     /// Addresses that the engine gives to the container in networks of clusters.
     pub addresses: BTreeMap<NetworkId, Ipv4Addr>,
     /// Reason why the container cannot join a network, with the next step.
-    pub refusal: Option<String>,
+    pub rejection: Option<String>,
 }
 
 /// A network and the engine's id of a container that was started without Muster.
 pub type Connection = (NetworkId, String);
 
 fn no_foreign() -> ExecutorError {
-    ExecutorError::Refused(
+    ExecutorError::Rejected(
         "this host simulates its containers; run the daemon with Docker Engine".to_owned(),
     )
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Prepared {
+pub struct PreparedContainer {
     pub container: ContainerId,
     /// The image's own health check, for services that leave the check to the image.
     pub image_health: Option<HealthCheck>,
@@ -217,7 +217,7 @@ pub struct LogOptions {
 pub struct LogRecord {
     pub stderr: bool,
     pub text: Vec<u8>,
-    /// The engine's timestamp, RFC 3339 in UTC. All timestamps of one engine have the same length,
+    /// The engine's timestamp, RFC 3339 in UTC. All timestamps of one engine have the same length
     /// so that sorting them as text sorts them by time.
     pub timestamp: String,
 }
@@ -236,13 +236,13 @@ pub enum ExecutorError {
     /// The task can never run here as specified. For example, the image does not exist, or it lacks
     /// the command.
     #[error("{0}")]
-    Refused(String),
-    /// The engine does not answer, so the state of the container is unknown. A retry may succeed.
+    Rejected(String),
+    /// The engine does not respond, so the state of the container is unknown. A retry may succeed.
     #[error("engine unavailable: {0}")]
     Unavailable(String),
     #[error("no such container")]
     Gone,
-    /// The engine answered with an error that a retry may avoid.
+    /// The engine responded with an error that a retry may avoid.
     #[error("{0}")]
     Failed(String),
 }
@@ -253,7 +253,7 @@ impl ExecutorError {
     pub fn into_reason(self) -> String {
         match self {
             ExecutorError::Unavailable(why) => why,
-            ExecutorError::Refused(_) | ExecutorError::Gone | ExecutorError::Failed(_) => {
+            ExecutorError::Rejected(_) | ExecutorError::Gone | ExecutorError::Failed(_) => {
                 self.to_string()
             }
         }
@@ -262,71 +262,73 @@ impl ExecutorError {
 
 pub type Result<T> = std::result::Result<T, ExecutorError>;
 
-/// Source of the login for the registry of a task's image. It is asked only if the image has to be
+/// Source of the credentials for the registry of a task's image. It is called only if the image has to be
 /// pulled.
 #[async_trait]
-pub trait Logins: fmt::Debug + Send + Sync {
+pub trait CredentialSource: fmt::Debug + Send + Sync {
     /// Returns the credentials for the image, in the order in which to try them. The error says why they
     /// are unknown.
-    async fn logins(&self) -> std::result::Result<Vec<Login>, String>;
+    async fn load(&self) -> std::result::Result<Vec<RegistryCredentials>, String>;
 }
 
 /// The credentials for one request to a registry.
 #[derive(Clone, Copy, Debug)]
-enum Access<'a> {
+enum RegistryAccess<'a> {
     Anonymous,
-    As(&'a Login),
-    /// The credentials are not known here. The text says why.
+    As(&'a RegistryCredentials),
+    /// The credentials are not known here. The message says why.
     Unknown(&'a str),
 }
 
-impl<'a> Access<'a> {
+impl<'a> RegistryAccess<'a> {
     /// Returns the attempts of a pull. The last one has no credentials, because a public image must not fail
     /// for an expired token.
-    fn attempts(logins: &'a std::result::Result<Vec<Login>, String>) -> Vec<Self> {
-        match logins {
-            Ok(logins) => logins
+    fn attempts(
+        credentials: &'a std::result::Result<Vec<RegistryCredentials>, String>,
+    ) -> Vec<Self> {
+        match credentials {
+            Ok(credentials) => credentials
                 .iter()
-                .map(Access::As)
-                .chain([Access::Anonymous])
+                .map(RegistryAccess::As)
+                .chain([RegistryAccess::Anonymous])
                 .collect(),
-            Err(why) => vec![Access::Unknown(why)],
+            Err(why) => vec![RegistryAccess::Unknown(why)],
         }
     }
 
-    fn login(self) -> Option<&'a Login> {
+    fn login(self) -> Option<&'a RegistryCredentials> {
         match self {
-            Access::As(login) => Some(login),
-            Access::Anonymous | Access::Unknown(_) => None,
+            RegistryAccess::As(login) => Some(login),
+            RegistryAccess::Anonymous | RegistryAccess::Unknown(_) => None,
         }
     }
 
-    /// Converts the refusal of a registry. Registries also refuse images that they do not have.
+    /// Converts the rejection of a registry. Registries also reject images that they do not have.
     fn denied(self, image: &str, said: &str) -> ExecutorError {
         let registry = Registry::of_image(image);
         let next = match self {
-            Access::Anonymous => {
+            RegistryAccess::Anonymous => {
                 format!(
                     "log in with `muster registry login {registry}`, and check the image's name"
                 )
             }
-            Access::As(login) => format!(
+            RegistryAccess::As(login) => format!(
                 "check the image's name and the rights of {}, or log in again with `muster registry login {registry}`",
                 login.user()
             ),
-            Access::Unknown(why) => {
+            RegistryAccess::Unknown(why) => {
                 return ExecutorError::Failed(format!(
-                    "image {image} could not be pulled: {said}; the login for {registry} is unknown here, because {why}"
+                    "image {image} could not be pulled: {said}; the credentials for {registry} are unknown here, because {why}"
                 ));
             }
         };
-        ExecutorError::Refused(format!("image {image} cannot be pulled: {said}; {next}"))
+        ExecutorError::Rejected(format!("image {image} cannot be pulled: {said}; {next}"))
     }
 }
 
 #[async_trait]
 pub trait Executor: fmt::Debug + Send + Sync + 'static {
-    /// Describes the engine. Never fails: an engine that does not answer is described as
+    /// Describes the engine. Never fails: an engine that does not respond is described as
     /// unavailable.
     async fn describe(&self) -> EngineDescription;
 
@@ -349,29 +351,32 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
     async fn resolve(
         &self,
         image: &str,
-        login: Option<&Login>,
-    ) -> std::result::Result<Resolution, Unresolved>;
+        login: Option<&RegistryCredentials>,
+    ) -> std::result::Result<Resolution, ResolveError>;
 
-    /// Asks the registry whether it accepts the login. Returns the token that some registries issue
+    /// Checks whether the registry accepts the credentials. Returns the token that some registries issue
     /// in place of the password.
-    async fn check_login(&self, login: &Login) -> std::result::Result<Option<String>, Unconfirmed>;
+    async fn check_login(
+        &self,
+        login: &RegistryCredentials,
+    ) -> std::result::Result<Option<String>, CredentialsError>;
 
     /// Pulls the image if this host does not have it, however long that takes. `progress` receives
     /// short status messages.
     async fn fetch(
         &self,
         assignment: &Assignment,
-        logins: &dyn Logins,
+        credentials: &dyn CredentialSource,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<()>;
 
     /// Creates the container, or finds the one that an earlier call created. Pulls the image without
-    /// a login if it was not fetched. `progress` receives short status messages.
+    /// credentials if it was not fetched. `progress` receives short status messages.
     async fn prepare(
         &self,
         assignment: &Assignment,
         progress: &(dyn Fn(String) + Send + Sync),
-    ) -> Result<Prepared>;
+    ) -> Result<PreparedContainer>;
 
     /// Starts the container. Returns once its process runs, with the address at which this host
     /// reaches it. After any error except [`ExecutorError::Unavailable`] the process has not run.
@@ -379,7 +384,7 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
 
     async fn inspect(&self, container: &ContainerId) -> Result<ContainerState>;
 
-    /// Returns when the container has ended. Fails with [`ExecutorError::Unavailable`] if the
+    /// Returns when the container has exited. Fails with [`ExecutorError::Unavailable`] if the
     /// engine goes away in the meantime, and with [`ExecutorError::Failed`] if the container was
     /// never started.
     async fn wait(&self, container: &ContainerId) -> Result<Exit>;
@@ -409,7 +414,7 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Describes a container of this host, which may be nobody's task.
-    async fn foreign(&self, _container: &str) -> Result<Foreign> {
+    async fn foreign(&self, _container: &str) -> Result<UnmanagedContainer> {
         Err(no_foreign())
     }
 
@@ -424,7 +429,7 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
 
     /// Lists all containers of this node, running or not. The list includes containers whose
     /// preparation was cancelled before this call.
-    async fn list(&self) -> Result<Vec<Found>>;
+    async fn list(&self) -> Result<Vec<FoundContainer>>;
 
     /// Runs a command in the container.
     async fn exec(
@@ -434,8 +439,12 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
         timeout: Duration,
     ) -> Result<ExecOutput>;
 
-    /// Starts a command in the container for a person or another program.
-    async fn attach(&self, container: &ContainerId, command: CommandSpec) -> Result<Attached>;
+    /// Starts a command in the container for a user or another client.
+    async fn attach(
+        &self,
+        container: &ContainerId,
+        command: CommandSpec,
+    ) -> Result<AttachedCommand>;
 
     /// Returns the id of the container's first process on this host.
     async fn process(&self, container: &ContainerId) -> Result<u32>;

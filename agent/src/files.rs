@@ -11,7 +11,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -21,17 +21,18 @@ use muster_types::{
     assignment::Assignment,
     file::FileMount,
     id::{NodeId, TaskId},
-    registry::Login,
+    lock::MutexExt,
+    registry::RegistryCredentials,
 };
 use tokio::{sync::watch, time::timeout};
 use tonic::transport::Channel;
 use tracing::warn;
 
-use crate::{executor::Logins, logins};
+use crate::{credentials, executor::CredentialSource};
 
-/// Maximum time for one file. Files are small, and a manager that does not answer is soon replaced.
+/// Maximum time for one file. Files are small, and a manager that does not respond is soon replaced.
 const FETCH_MAX: Duration = Duration::from_secs(10);
-/// Pause before a manager is asked again.
+/// Delay before a manager is queried again.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The tmpfs of run-muster.secrets.mount.
@@ -41,7 +42,7 @@ const SHARED_MOUNT: &str = "/dev/shm";
 
 /// Returns the directory for the files of a node.
 #[must_use]
-pub fn folder(node: NodeId) -> PathBuf {
+pub fn dir(node: NodeId) -> PathBuf {
     choose_directory(Path::new(OWN_MOUNT), Path::new(SHARED_MOUNT), node)
 }
 
@@ -57,8 +58,8 @@ fn choose_directory(own: &Path, shared: &Path, node: NodeId) -> PathBuf {
 }
 
 /// Returns the path on this host of a file that the task's container mounts.
-pub(crate) fn source(folder: &Path, task: TaskId, file: &FileMount) -> PathBuf {
-    folder.join(name(task, file))
+pub(crate) fn source(dir: &Path, task: TaskId, file: &FileMount) -> PathBuf {
+    dir.join(name(task, file))
 }
 
 fn name(task: TaskId, file: &FileMount) -> String {
@@ -67,9 +68,10 @@ fn name(task: TaskId, file: &FileMount) -> String {
         format!("{}.{}", pin.file_id, pin.revision)
     });
     // With placeholders, each task has its own content.
-    match file.has_placeholders {
-        true => format!("{pin}.{uid}.{gid}.{mode:o}.{task}"),
-        false => format!("{pin}.{uid}.{gid}.{mode:o}"),
+    if file.has_placeholders {
+        format!("{pin}.{uid}.{gid}.{mode:o}.{task}")
+    } else {
+        format!("{pin}.{uid}.{gid}.{mode:o}")
     }
 }
 
@@ -79,35 +81,37 @@ pub(crate) struct Files(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    folder: PathBuf,
+    dir: PathBuf,
     /// Names of the files that each task needs. Files are created and removed under this lock.
     needed: Mutex<BTreeMap<TaskId, BTreeSet<String>>>,
     /// `None` while there is no session.
     manager: watch::Sender<Option<DispatcherClient<Channel>>>,
-    /// One file is fetched at a time, so that tasks with the same secret fetch it once.
+    /// One file is fetched at a time, so tasks with the same secret fetch it once.
     turn: tokio::sync::Mutex<()>,
 }
 
-/// Asks the manager of the session that is present when the login is needed. A pull can wait minutes for
+/// Queries the manager of the session that is current when credentials are needed. A pull can wait minutes for
 /// its turn.
 #[derive(Debug)]
-pub(crate) struct LoginOfTask {
+pub(crate) struct TaskCredentials {
     files: Files,
     task: TaskId,
 }
 
 #[async_trait]
-impl Logins for LoginOfTask {
-    async fn logins(&self) -> Result<Vec<Login>, String> {
+impl CredentialSource for TaskCredentials {
+    async fn load(&self) -> Result<Vec<RegistryCredentials>, String> {
         let (task, manager) = (self.task, self.files.manager());
-        logins::OfTask { task, manager }.logins().await
+        credentials::CredentialFetcher { task, manager }
+            .load()
+            .await
     }
 }
 
 impl Files {
-    pub(crate) fn new(folder: PathBuf) -> Self {
+    pub(crate) fn new(dir: PathBuf) -> Self {
         Self(Arc::new(Inner {
-            folder,
+            dir,
             needed: Mutex::default(),
             manager: watch::Sender::new(None),
             turn: tokio::sync::Mutex::default(),
@@ -115,11 +119,11 @@ impl Files {
     }
 
     fn locked(&self) -> MutexGuard<'_, BTreeMap<TaskId, BTreeSet<String>>> {
-        self.0.needed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.needed.locked()
     }
 
-    /// Notes the manager to ask. `None` stands for the end of the session.
-    pub(crate) fn ask(&self, manager: Option<Channel>) {
+    /// Sets the manager to query. `None` means that the session has closed.
+    pub(crate) fn set_manager(&self, manager: Option<Channel>) {
         self.0
             .manager
             .send_replace(manager.map(DispatcherClient::new));
@@ -130,13 +134,13 @@ impl Files {
         self.0.manager.borrow().clone()
     }
 
-    /// Returns the source of the login for the task's image.
-    pub(crate) fn logins(&self, task: TaskId) -> LoginOfTask {
+    /// Returns the source of the credentials for the task's image.
+    pub(crate) fn credentials(&self, task: TaskId) -> TaskCredentials {
         let files = self.clone();
-        LoginOfTask { files, task }
+        TaskCredentials { files, task }
     }
 
-    /// Keeps the files of a task until its end.
+    /// Keeps the files of a task until it finishes.
     pub(crate) fn attach(&self, assignment: &Assignment) {
         let files = &assignment.template.spec.container.files;
         if !files.is_empty() {
@@ -158,12 +162,12 @@ impl Files {
     /// Returns when another attempt makes sense.
     pub(crate) async fn retry(&self) {
         let mut manager = self.0.manager.subscribe();
-        // The end of the pause is as good as another manager.
+        // An elapsed delay is as good as another manager.
         let _ = timeout(RETRY, manager.changed()).await;
     }
 
     async fn fetch(&self, task: TaskId, file: &FileMount) -> Result<(), String> {
-        let path = source(&self.0.folder, task, file);
+        let path = source(&self.0.dir, task, file);
         if path.exists() {
             return Ok(());
         }
@@ -181,23 +185,23 @@ impl Files {
             task_id: task.to_string(),
             pin: file.pin.as_ref().map(Into::into),
         };
-        let answer = async {
+        let response = async {
             tokio::select! {
-                answer = manager.fetch_file(request) => Some(answer),
+                response = manager.fetch_file(request) => Some(response),
                 _ = session.changed() => None,
             }
         };
-        let answer = timeout(FETCH_MAX, answer).await.ok().flatten();
-        let answer = answer.ok_or("the manager does not answer")?;
-        let answer =
-            answer.map_err(|status| format!("the manager answers: {}", status.message()))?;
-        let content = answer.into_inner().content.unwrap_or_default();
+        let response = timeout(FETCH_MAX, response).await.ok().flatten();
+        let response = response.ok_or("the manager does not respond")?;
+        let response =
+            response.map_err(|status| format!("the manager responded: {}", status.message()))?;
+        let content = response.into_inner().content.unwrap_or_default();
         let _lock = self.locked();
         memory::write(&path, &content.bytes, file)
-            .map_err(|error| format!("cannot write it to {}: {error}", self.0.folder.display()))
+            .map_err(|error| format!("cannot write it to {}: {error}", self.0.dir.display()))
     }
 
-    /// Removes the files that only this task used. Its container has ended.
+    /// Removes the files that only this task used. Its container has exited.
     pub(crate) fn release(&self, task: TaskId) {
         let mut needed = self.locked();
         if needed.remove(&task).is_some() {
@@ -214,15 +218,15 @@ impl Files {
     pub(crate) fn clear(&self) {
         self.locked().clear();
         self.clean_up();
-        // Fails if there is no folder, or if something else is in it.
-        let _ = std::fs::remove_dir(&self.0.folder);
+        // Fails if there is no directory, or if something else is in it.
+        let _ = std::fs::remove_dir(&self.0.dir);
     }
 
     fn remove_others(&self, needed: &BTreeMap<TaskId, BTreeSet<String>>) {
         let is_needed = |name: &str| needed.values().any(|names| names.contains(name));
-        match memory::retain(&self.0.folder, is_needed) {
+        match memory::retain(&self.0.dir, is_needed) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                warn!(%error, folder = %self.0.folder.display(), "cannot remove secrets that no task uses");
+                warn!(%error, dir = %self.0.dir.display(), "cannot remove secrets that no task uses");
             }
             Ok(()) | Err(_) => {}
         }
@@ -275,17 +279,17 @@ mod tests {
     #[tokio::test]
     async fn a_file_stays_as_long_as_a_task_needs_it() {
         let memory = tempfile::tempdir_in("/dev/shm").unwrap();
-        let folder = memory.path().join("files");
+        let dir = memory.path().join("files");
         let (shared, other) = (secret(1), secret(2));
-        let source = |file: &FileMount| source(&folder, TaskId::from_bits(1), file);
+        let source = |file: &FileMount| source(&dir, TaskId::from_bits(1), file);
         for file in [&shared, &other] {
             memory::write(&source(file), b"hunter2", file).unwrap();
         }
         let path = source(&shared);
         assert_eq!(std::fs::metadata(&path).unwrap().mode() & 0o777, 0o400);
-        assert_eq!(std::fs::metadata(&folder).unwrap().mode() & 0o777, 0o700);
+        assert_eq!(std::fs::metadata(&dir).unwrap().mode() & 0o777, 0o700);
 
-        let files = Files::new(folder.clone());
+        let files = Files::new(dir.clone());
         for number in 1..=2 {
             files.attach(&task(number, &shared));
         }
@@ -299,7 +303,7 @@ mod tests {
         let missing = files.provide(&task(3, &shared)).await.unwrap_err();
         assert!(missing.starts_with("waits for secret db: "), "{missing}");
         files.clear();
-        assert!(!folder.exists());
+        assert!(!dir.exists());
     }
 
     #[test]
@@ -314,19 +318,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_login_comes_from_the_manager_of_the_present_session() {
+    async fn credentials_come_from_the_manager_of_the_current_session() {
         let files = Files::new(PathBuf::new());
-        let logins = files.logins(TaskId::from_bits(1));
-        let none = logins.logins().await.unwrap_err();
+        let credentials = files.credentials(TaskId::from_bits(1));
+        let none = credentials.load().await.unwrap_err();
         assert_eq!(none, "no manager can be reached");
         // Stands for a manager that has just gone away.
         let connector = tower::service_fn(|_: tonic::transport::Uri| async {
             Err::<hyper_util::rt::TokioIo<tokio::io::DuplexStream>, _>(io::Error::other("away"))
         });
         let manager = tonic::transport::Endpoint::from_static("http://manager");
-        files.ask(Some(manager.connect_with_connector_lazy(connector)));
-        let asked = logins.logins().await.unwrap_err();
-        assert!(asked.starts_with("the manager answers: "), "{asked}");
+        files.set_manager(Some(manager.connect_with_connector_lazy(connector)));
+        let error = credentials.load().await.unwrap_err();
+        assert!(error.starts_with("the manager responded: "), "{error}");
     }
 
     #[test]

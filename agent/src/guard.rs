@@ -2,10 +2,10 @@
 //! daemon does not.
 //!
 //! The daemon starts a guard before it starts such a task ([`crate::isolation`]). One guard is
-//! enough for a data folder, so it holds a lock there. The guard relies only on the daemon's stamp.
-//! Once the lease is over and the daemon shows no sign of being awake, the guard asks the executor
+//! enough for a data directory, so it holds a lock there. The guard relies only on the daemon's stamp.
+//! Once the lease is over and the daemon shows no sign of being awake, the guard calls the executor
 //! for this node's containers. It stops those that are marked for it, each with the rest of its
-//! grace period. The guard knows no managers, tasks or assignments, and ends when there is nothing
+//! grace period. The guard knows no managers, tasks or assignments, and exits when there is nothing
 //! to guard.
 
 use std::{
@@ -25,8 +25,8 @@ use tracing::warn;
 
 use crate::{
     clock::{self, Clock},
-    executor::{ContainerId, ContainerState, Executor, Found},
-    isolation::stamp::{self, Stamp},
+    executor::{ContainerId, ContainerState, Executor, FoundContainer},
+    isolation::stamp::{self, LeaseStamp},
 };
 
 /// Time between two reads of the stamp.
@@ -34,16 +34,16 @@ const TICK: Duration = Duration::from_millis(100);
 /// A daemon that was awake this recently stops its tasks itself, after draining them.
 const AWAKE_MAX: Duration = Duration::from_millis(700);
 /// Time between two checks for anything left to guard, once the daemon is silent.
-const IDLE_LOOK: Duration = Duration::from_secs(5);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two searches for containers to stop.
-const STOP_LOOK: Duration = Duration::from_millis(500);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A daemon that is silent for longer has no task that must not run in isolation, or is gone.
 const SILENT_MAX: Duration = Duration::from_secs(30);
 
-/// Maximum number of attempts to become the only guard, and the pause between them. A daemon checks
+/// Maximum number of attempts to become the only guard, and the delay between them. A daemon checks
 /// the lock ten times a second and holds it only briefly.
 const CLAIMS_MAX: u32 = 10;
-const CLAIM_PAUSE: Duration = Duration::from_millis(30);
+const CLAIM_RETRY_DELAY: Duration = Duration::from_millis(30);
 
 const LOCK_FILE: &str = "guard.lock";
 
@@ -67,11 +67,11 @@ pub(crate) fn is_at_work(data_dir: &Path) -> io::Result<bool> {
 /// Takes the guard's lock. Returns `None` if another guard is at work. A process that only checks
 /// for a guard also holds the lock for an instant, so several attempts are needed.
 async fn claim(data_dir: &Path) -> io::Result<Option<File>> {
-    for _look in 1..CLAIMS_MAX {
+    for _poll in 1..CLAIMS_MAX {
         if let Some(claimed) = lock(data_dir)? {
             return Ok(Some(claimed));
         }
-        sleep(CLAIM_PAUSE).await;
+        sleep(CLAIM_RETRY_DELAY).await;
     }
     lock(data_dir)
 }
@@ -79,15 +79,15 @@ async fn claim(data_dir: &Path) -> io::Result<Option<File>> {
 /// The action that a stamp calls for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum GuardAction {
-    /// The lease holds, or the daemon handles its end.
+    /// The lease holds, or the daemon handles its expiry.
     Wait,
     /// The daemon has been silent for long, so check whether anything is left to guard.
     Idle,
-    /// The lease ended at `since`, and the daemon does not act.
+    /// The lease expired at `since`, and the daemon does not act.
     Stop { since: Duration },
 }
 
-fn decide(stamp: &Stamp, boot_id: &str, now: Duration) -> GuardAction {
+fn decide(stamp: &LeaseStamp, boot_id: &str, now: Duration) -> GuardAction {
     let silent = now.saturating_sub(stamp.awake_at);
     if stamp.boot_id != boot_id || stamp.until > now {
         return if silent > SILENT_MAX {
@@ -104,7 +104,7 @@ fn decide(stamp: &Stamp, boot_id: &str, now: Duration) -> GuardAction {
 }
 
 /// Runs until there is nothing to guard. Returns immediately if another guard is at work.
-/// `data_dir` is the agent's folder.
+/// `data_dir` is the agent's directory.
 pub async fn run(
     data_dir: &Path,
     executor: Arc<dyn Executor>,
@@ -116,27 +116,27 @@ pub async fn run(
     let boot_id = clock::boot_id();
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut idle_look, mut stop_look) = (Instant::now(), None::<Instant>);
-    let (mut stopping, mut is_told) = (BTreeSet::new(), false);
+    let (mut idle_poll, mut stop_poll) = (Instant::now(), None::<Instant>);
+    let (mut stopping, mut is_logged) = (BTreeSet::new(), false);
     let mut stops = JoinSet::new();
     loop {
         ticks.tick().await;
-        while let Some(ended) = stops.try_join_next() {
-            let container: ContainerId = ended.map_err(io::Error::other)?;
+        while let Some(finished) = stops.try_join_next() {
+            let container: ContainerId = finished.map_err(io::Error::other)?;
             stopping.remove(&container);
         }
         if !stamp::path(data_dir).exists() {
             // The node has left its cluster and removed its containers.
             return Ok(());
         }
-        let Some(stamp) = Stamp::read(data_dir) else {
+        let Some(stamp) = LeaseStamp::read(data_dir) else {
             continue;
         };
         match decide(&stamp, &boot_id, clock.since_boot()) {
             GuardAction::Wait => {}
-            GuardAction::Idle if idle_look.elapsed() < IDLE_LOOK => {}
+            GuardAction::Idle if idle_poll.elapsed() < IDLE_POLL_INTERVAL => {}
             GuardAction::Idle => {
-                idle_look = Instant::now();
+                idle_poll = Instant::now();
                 if executor
                     .list()
                     .await
@@ -145,30 +145,31 @@ pub async fn run(
                     return Ok(());
                 }
             }
-            GuardAction::Stop { .. } if stop_look.is_some_and(|at| at.elapsed() < STOP_LOOK) => {}
+            GuardAction::Stop { .. }
+                if stop_poll.is_some_and(|at| at.elapsed() < STOP_POLL_INTERVAL) => {}
             GuardAction::Stop { since } => {
-                stop_look = Some(Instant::now());
+                stop_poll = Some(Instant::now());
                 let found = match executor.list().await {
                     Ok(found) => found,
-                    // The containers may be running even if the engine does not answer.
-                    Err(_same) if is_told => continue,
+                    // The containers may be running even if the engine does not respond.
+                    Err(_same) if is_logged => continue,
                     Err(error) => {
                         warn!(%error, "cannot list the containers to stop; trying again");
-                        is_told = true;
+                        is_logged = true;
                         continue;
                     }
                 };
                 if !found.iter().any(may_run)
                     && stopping.is_empty()
-                    && idle_look.elapsed() > IDLE_LOOK
+                    && idle_poll.elapsed() > IDLE_POLL_INTERVAL
                 {
                     return Ok(());
                 }
                 for found in found.into_iter().filter(is_guarded) {
                     if stopping.insert(found.container.clone()) {
                         warn!(task = %found.task_id, "the node's lease is over and its daemon is silent; stopping");
-                        let end = since + found.isolation_grace.unwrap_or_default();
-                        let left = end.saturating_sub(clock.since_boot());
+                        let deadline = since + found.isolation_grace.unwrap_or_default();
+                        let left = deadline.saturating_sub(clock.since_boot());
                         stops.spawn(stop(executor.clone(), found.container, left));
                     }
                 }
@@ -179,11 +180,11 @@ pub async fn run(
 
 /// Includes a container whose start the daemon requested before it went silent and the engine has
 /// not carried out yet.
-fn may_run(found: &Found) -> bool {
+fn may_run(found: &FoundContainer) -> bool {
     found.isolation_grace.is_some() && !matches!(found.state, ContainerState::Exited(_))
 }
 
-fn is_guarded(found: &Found) -> bool {
+fn is_guarded(found: &FoundContainer) -> bool {
     found.isolation_grace.is_some() && matches!(found.state, ContainerState::Running { .. })
 }
 
@@ -206,7 +207,7 @@ mod tests {
     use crate::{
         executor::{
             Identity,
-            sim::{Engine, Sim},
+            sim::{EngineState, Sim},
         },
         task::fixture,
     };
@@ -216,7 +217,7 @@ mod tests {
     }
 
     fn decided(until: u64, awake_at: u64, now: u64) -> GuardAction {
-        let stamp = Stamp {
+        let stamp = LeaseStamp {
             boot_id: "this".to_owned(),
             until: s(until),
             awake_at: s(awake_at),
@@ -240,7 +241,7 @@ mod tests {
         assert_eq!(decided(10, 9, 10), GuardAction::Stop { since: s(10) });
         assert_eq!(decided(10, 8, 99), GuardAction::Stop { since: s(10) });
         assert_eq!(decided(99, 9, 50), GuardAction::Idle);
-        let other_boot = Stamp {
+        let other_boot = LeaseStamp {
             boot_id: "other".to_owned(),
             until: s(1),
             awake_at: s(1),
@@ -248,15 +249,15 @@ mod tests {
         assert_eq!(
             decide(&other_boot, "this", s(5)),
             GuardAction::Wait,
-            "its containers ended with that boot"
+            "its containers stopped with that boot"
         );
     }
 
     /// Boot clock of a host that follows tokio's time.
     #[derive(Debug)]
-    struct Paused(Instant);
+    struct PausedClock(Instant);
 
-    impl Clock for Paused {
+    impl Clock for PausedClock {
         fn now(&self) -> muster_types::time::Timestamp {
             muster_types::time::Timestamp::EPOCH
         }
@@ -281,9 +282,9 @@ mod tests {
         }))
     }
 
-    /// Starts a guard for a daemon that has been silent since its lease ended.
+    /// Starts a guard for a daemon that has been silent since its lease expired.
     fn begin(dir: &Path, sim: &Arc<Sim>) -> tokio::task::JoinHandle<io::Result<()>> {
-        Stamp {
+        LeaseStamp {
             boot_id: clock::boot_id(),
             until: s(0),
             awake_at: s(0),
@@ -291,7 +292,9 @@ mod tests {
         .write(dir)
         .unwrap();
         let (path, executor) = (dir.to_owned(), sim.clone());
-        tokio::spawn(async move { run(&path, executor, Arc::new(Paused(Instant::now()))).await })
+        tokio::spawn(
+            async move { run(&path, executor, Arc::new(PausedClock(Instant::now()))).await },
+        )
     }
 
     #[tokio::test(start_paused = true)]
@@ -299,7 +302,7 @@ mod tests {
         let (dir, sim) = (tempfile::tempdir().unwrap(), sim());
         let container = prepared(&sim).await;
         let guard = begin(dir.path(), &sim);
-        tokio::time::sleep(IDLE_LOOK * 3).await;
+        tokio::time::sleep(IDLE_POLL_INTERVAL * 3).await;
         assert!(
             !guard.is_finished(),
             "what the engine may yet start was left to itself"
@@ -310,15 +313,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_engine_that_cannot_be_asked_is_asked_again() {
+    async fn failed_engine_query_is_retried() {
         let (dir, sim) = (tempfile::tempdir().unwrap(), sim());
         let container = prepared(&sim).await;
         sim.start(&container).await.unwrap();
-        sim.set_engine(Engine::Away);
+        sim.set_engine(EngineState::Away);
         let guard = begin(dir.path(), &sim);
-        tokio::time::sleep(IDLE_LOOK * 3).await;
+        tokio::time::sleep(IDLE_POLL_INTERVAL * 3).await;
         assert!(!guard.is_finished(), "what runs was left to itself");
-        sim.set_engine(Engine::Up);
+        sim.set_engine(EngineState::Up);
         guard.await.unwrap().unwrap();
         assert!(!sim.list().await.unwrap().iter().any(is_guarded));
     }

@@ -1,5 +1,5 @@
 //! The node side: a session with the managers, a small state machine for each task, executors that
-//! run containers, health checks, and the ingress that carries traffic to the containers.
+//! run containers, and health checks. [`ingress`] carries traffic to the containers.
 //!
 //! This crate deliberately contains nothing of the manager. The agent knows its assignments and
 //! nothing about services, plans or Raft.
@@ -9,20 +9,20 @@ pub mod clock;
 pub mod dial;
 pub mod executor;
 pub mod guard;
-pub mod ingress;
 mod volumes;
 
 mod api_sockets;
 mod cleanup;
 mod containers;
+mod credentials;
 mod description;
 mod files;
 mod health;
 mod isolation;
-mod logins;
 pub mod metrics;
 mod networks;
 mod roster;
+mod route_table;
 mod routes;
 mod session;
 mod shutdown;
@@ -37,10 +37,11 @@ pub use agent::{
 };
 pub use api_sockets::ApiSockets;
 pub use containers::{Caller, Containers, ExecStream, run_command, usage};
-pub use files::folder as files_folder;
+pub use files::dir as files_dir;
 pub use isolation::sentinel::GuardCommand;
 pub use muster_engine::detach;
+pub use muster_ingress as ingress;
 pub use muster_network::Command as NetworkCommand;
 pub use session::known_managers::LeftBehind;
-pub use shutdown::{Stopped, stop_containers};
-pub use volumes::VolumeData;
+pub use shutdown::{ShutdownResult, stop_containers};
+pub use volumes::{VolumeData, run_volume_job};

@@ -1,4 +1,4 @@
-//! Figures about this node for monitoring. The daemon asks for them through [`Handle::metrics`].
+//! Metrics about this node for monitoring. The daemon reads them through [`Handle::metrics`].
 
 use muster_types::node::EngineHealth;
 
@@ -10,19 +10,20 @@ pub use crate::{
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeMetrics {
-    /// The container engine answers.
+    /// The container engine responds.
     pub is_engine_up: bool,
     /// Containers of this node's tasks.
     pub containers: ContainerCounts,
     pub ports: Vec<PortTraffic>,
+    pub routes: muster_types::route::report::RouteReport,
     /// Published ports that are not open on this host.
     pub closed_ports: usize,
-    /// The agent has a session with a manager, or looks for its first one.
+    /// The agent has a session with a manager, or waits for its first one.
     pub is_connected: bool,
 }
 
 impl Handle {
-    /// Returns the present figures, without asking the engine.
+    /// Returns the current metrics, without querying the engine.
     #[must_use]
     pub fn metrics(&self) -> NodeMetrics {
         let is_engine_up = match self.description.borrow().engine_health {
@@ -33,8 +34,9 @@ impl Handle {
             is_engine_up,
             containers: self.containers.counts(),
             ports: self.ingress.traffic(),
+            routes: self.ingress.route_report(),
             closed_ports: self.ingress.closed_ports().borrow().len(),
-            is_connected: self.trouble().is_none(),
+            is_connected: self.session_problem().is_none(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The networks that this node's tasks are in. Puts the view for the network process together, from
-//! the managers' messages and from the tasks of this node, and tells tasks when their networks are
-//! ready and when their connections have ended.
+//! the managers' messages and from the tasks of this node, and notifies tasks when their networks are
+//! ready and when their connections have closed.
 //!
 //! The roster passes the managers' messages in, and each task's actor announces its task. The
 //! process itself ([`muster_network`]) carries the view out.
@@ -11,26 +11,27 @@ mod support;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use muster_network::{Client, Command, LocalTask, Status, View, Wanted};
+use muster_network::{Client, Command, DesiredView, LocalTask, Status, View};
 use muster_types::{
     assignment::Assignment,
     id::{NetworkId, NodeId, ServiceId, TaskId},
+    lock::MutexExt,
     network::{NetworkAddress, NetworkService, NodeNetwork},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::sleep};
 
-pub(crate) use self::{cleanup::clean_up, support::Support};
+pub(crate) use self::{cleanup::clean_up, support::NetworkSupport};
 use crate::routes::Extent;
 
-/// Usual time until this host has a new network. Users hear of longer waits only.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// Usual time until this host has a new network. Only longer waits are reported.
+const REPORT_DELAY: Duration = Duration::from_millis(500);
 
-/// Time in which the managers learn of a route that is in the way of a network. The task is given back then.
+/// Time in which the managers learn of a route that conflicts with a network. The task is given back then.
 const MISPLACED_AFTER: Duration = Duration::from_secs(3);
 
 /// A change of the managers' part. Complete with [`Extent::Complete`].
@@ -50,25 +51,25 @@ pub(crate) struct NetworkList {
 }
 
 #[derive(Debug, Default)]
-struct Table {
+struct NetworkTable {
     networks: BTreeMap<NetworkId, NodeNetwork>,
     services: BTreeMap<(NetworkId, ServiceId), NetworkService>,
     tasks: BTreeMap<TaskId, LocalTask>,
-    /// Tasks without a running container. They stay as long as the managers list their addresses, so
+    /// Tasks without a running container. They stay as long as the managers list their addresses so
     /// that late connections go on to other tasks.
-    ended: BTreeSet<TaskId>,
+    finished: BTreeSet<TaskId>,
 }
 
-impl Table {
-    fn forget_ended(&mut self) {
-        if self.ended.is_empty() {
+impl NetworkTable {
+    fn forget_finished(&mut self) {
+        if self.finished.is_empty() {
             return;
         }
         let listed = self.services.values().flat_map(|service| &service.tasks);
         let listed: BTreeSet<TaskId> = listed.map(|task| task.task_id).collect();
-        let over: Vec<TaskId> = self.ended.difference(&listed).copied().collect();
+        let over: Vec<TaskId> = self.finished.difference(&listed).copied().collect();
         for task in over {
-            self.ended.remove(&task);
+            self.finished.remove(&task);
             self.tasks.remove(&task);
         }
     }
@@ -78,8 +79,8 @@ impl Table {
 #[derive(Clone, Debug)]
 pub(crate) struct Networks {
     node: NodeId,
-    table: Arc<Mutex<Table>>,
-    wanted: Arc<watch::Sender<Wanted>>,
+    table: Arc<Mutex<NetworkTable>>,
+    wanted: Arc<watch::Sender<DesiredView>>,
     /// `None` if this node's containers are simulated. Their networks are always ready.
     status: Option<watch::Receiver<Option<Status>>>,
 }
@@ -119,7 +120,7 @@ impl Networks {
         let networks = Self {
             node,
             table: Arc::default(),
-            wanted: Arc::new(watch::Sender::new(Wanted {
+            wanted: Arc::new(watch::Sender::new(DesiredView {
                 number: first_number(),
                 view: Arc::new(View::empty(node)),
             })),
@@ -142,20 +143,21 @@ impl Networks {
     pub(crate) fn open(
         node: NodeId,
         known: NetworkList,
-        (command, folder): (Option<Command>, &Path),
+        command: Option<Command>,
+        dir: &Path,
     ) -> (Self, Option<Client>) {
-        let (told, status) = watch::channel(None);
+        let (sender, status) = watch::channel(None);
         let networks = Self::new(node, known, command.as_ref().map(|_| status));
         let client = command.map(|command| Client {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             command,
             wanted: networks.wanted(),
-            status: told,
+            status: sender,
         });
         (networks, client)
     }
 
-    pub(crate) fn wanted(&self) -> watch::Receiver<Wanted> {
+    pub(crate) fn wanted(&self) -> watch::Receiver<DesiredView> {
         self.wanted.subscribe()
     }
 
@@ -164,10 +166,10 @@ impl Networks {
     }
 
     /// Changes the table and publishes the new view.
-    fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+    fn change<T>(&self, change: impl FnOnce(&mut NetworkTable) -> T) -> T {
+        let mut table = self.table.locked();
         let result = change(&mut table);
-        table.forget_ended();
+        table.forget_finished();
         let mut tasks = table.tasks.clone();
         tasks.extend(foreign(table.networks.values()));
         let view = View {
@@ -218,7 +220,7 @@ impl Networks {
         }))
     }
 
-    /// Announces a task that has not ended. Returns the number of the first view with the task.
+    /// Announces a task that has not finished. Returns the number of the first view with the task.
     pub(crate) fn attach(&self, assignment: &Assignment) -> u64 {
         if assignment.networks.is_empty() {
             return 0;
@@ -249,7 +251,7 @@ impl Networks {
             return Ok(());
         };
         let mut misplaced = std::pin::pin!(misplaced(assignment));
-        let mut patience = std::pin::pin!(sleep(PATIENCE));
+        let mut report_delay = std::pin::pin!(sleep(REPORT_DELAY));
         let mut is_long = false;
         loop {
             let networks = assignment.networks.iter();
@@ -265,13 +267,13 @@ impl Networks {
                 changed = status.changed() => if changed.is_err() {
                     return std::future::pending().await;
                 },
-                () = &mut patience, if !is_long => is_long = true,
+                () = &mut report_delay, if !is_long => is_long = true,
             }
         }
     }
 
-    /// Makes the network process look at the host again, because a container was attached.
-    pub(crate) fn look_again(&self) {
+    /// Makes the network process inspect the host again, because a container was attached.
+    pub(crate) fn recheck(&self) {
         self.wanted.send_modify(|wanted| wanted.number += 1);
     }
 
@@ -325,7 +327,7 @@ impl Networks {
     }
 
     pub(crate) fn has_other_ready_task(&self, task: TaskId, service: ServiceId) -> bool {
-        let table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let table = self.table.locked();
         let own = table
             .services
             .values()
@@ -335,24 +337,24 @@ impl Networks {
     }
 
     /// Notes that the task's container does not run any more.
-    pub(crate) fn end(&self, task: TaskId) {
+    pub(crate) fn finish(&self, task: TaskId) {
         if self.has(task) {
-            self.change(|table| table.ended.insert(task));
+            self.change(|table| table.finished.insert(task));
         }
     }
 
     fn has(&self, task: TaskId) -> bool {
-        let table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let table = self.table.locked();
         table.tasks.contains_key(&task)
     }
 
     /// Forgets everything, because the node leaves its cluster.
     pub(crate) fn clear(&self) {
-        self.change(|table| *table = Table::default());
+        self.change(|table| *table = NetworkTable::default());
     }
 }
 
-/// Returns once the host has a route that is in the way of a network of the task.
+/// Returns once the host has a route that conflicts with a network of the task.
 async fn misplaced(assignment: &Assignment) -> String {
     loop {
         sleep(MISPLACED_AFTER).await;

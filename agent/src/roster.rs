@@ -26,63 +26,63 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
 use crate::{
-    executor::{self, Executor, Found},
+    executor::{self, Executor, FoundContainer},
     networks::NetworkList,
     routes::{Extent, IngressList, Routes},
     session::delta::Delta,
-    store::{Record, kept::Kept},
+    store::{Record, kept::PersistedValue},
     task::{
         Context,
-        actor::{Actor, Beginning, Order},
+        actor::{Actor, ActorOrigin, TaskOrder},
     },
 };
-use intake::{Acted, Intake, Written};
+use intake::{CompletedWrite, DeliveryState, Intake};
 
-/// Pause before an engine that did not answer is asked for its containers again.
+/// Delay before an engine that did not respond is queried for its containers again.
 const CENSUS_RETRY: Duration = Duration::from_millis(500);
 
 /// Time between two searches for orphaned containers, which belong to no task. For example, an
-/// engine may create a container long after the daemon that asked for it was killed. Such
+/// engine may create a container long after the daemon that requested it was killed. Such
 /// containers take up a name and some disk space, and run no process.
 const CENSUS_PERIOD: Duration = Duration::from_secs(60);
 
-/// Request to remove every container of this node. The answer is the number of containers.
+/// Request to remove every container of this node. The response is the number of containers.
 pub(crate) type Leave = oneshot::Sender<executor::Result<u32>>;
 
 /// Everything that can wake the roster.
-enum Event {
+enum RosterEvent {
     Shutdown,
     Delta(Delta),
-    Written(Written),
+    Written(CompletedWrite),
     Leave(Leave),
     CensusTaken,
-    ActorEnded(Result<TaskId, JoinError>),
+    ActorExited(Result<TaskId, JoinError>),
     OrphanRemoved(Result<(), JoinError>),
 }
 
 #[derive(Debug)]
 pub(crate) struct Roster {
     context: Arc<Context>,
-    orders: BTreeMap<TaskId, watch::Sender<Order>>,
+    orders: BTreeMap<TaskId, watch::Sender<TaskOrder>>,
     intake: Intake,
     actors: JoinSet<TaskId>,
     routes: Routes,
     /// The ingress list that a restarted agent begins with.
-    kept_routes: Kept<IngressList>,
-    kept_networks: Kept<NetworkList>,
+    kept_routes: PersistedValue<IngressList>,
+    kept_networks: PersistedValue<NetworkList>,
     orphans: Orphans,
     store_problem: watch::Sender<Option<String>>,
     deltas: mpsc::Receiver<Delta>,
     leaves: mpsc::Receiver<Leave>,
 }
 
-/// A part of the agent panicked, which is a bug. The daemon ends, and adopts the running containers
+/// A part of the agent panicked, which is a bug. The daemon exits, and adopts the running containers
 /// when it is started again.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "a task's actor stopped unexpectedly; its container keeps running, and a restarted daemon adopts it"
 )]
-pub(crate) struct Broken(#[source] JoinError);
+pub(crate) struct RosterPanic(#[source] JoinError);
 
 /// Returns whether `new` says anything beyond `known`. Within a fence, the desired state only moves
 /// forward. Older fences are outdated. The template may change within a fence too, in settings that
@@ -99,7 +99,8 @@ impl Roster {
     pub(crate) fn new(
         context: Arc<Context>,
         records: Vec<Record>,
-        (kept_routes, kept_networks): (Kept<IngressList>, Kept<NetworkList>),
+        kept_routes: PersistedValue<IngressList>,
+        kept_networks: PersistedValue<NetworkList>,
         store_problem: watch::Sender<Option<String>>,
         deltas: mpsc::Receiver<Delta>,
         leaves: mpsc::Receiver<Leave>,
@@ -123,20 +124,20 @@ impl Roster {
             image_health,
         } in records
         {
-            let has_ended = status
+            let has_finished = status
                 .as_ref()
                 .is_some_and(|status| status.state.is_final());
-            if !has_ended {
+            if !has_finished {
                 roster.context.networks.attach(&assignment);
                 roster.context.files.attach(&assignment);
             }
             roster.begin(
-                Order {
+                TaskOrder {
                     assignment,
-                    asked_after: None,
+                    ordered_after: None,
                     forget: false,
                 },
-                Beginning::Resumed {
+                ActorOrigin::Resumed {
                     status,
                     image_health,
                 },
@@ -146,30 +147,30 @@ impl Roster {
         roster
     }
 
-    pub(crate) async fn run(mut self, shutdown: CancellationToken) -> Result<(), Broken> {
+    pub(crate) async fn run(mut self, shutdown: CancellationToken) -> Result<(), RosterPanic> {
         let mut census = self.context.census.clone();
         loop {
             let event = tokio::select! {
                 biased;
-                () = shutdown.cancelled() => Event::Shutdown,
-                Some(leave) = self.leaves.recv() => Event::Leave(leave),
-                Some(ended) = self.actors.join_next() => Event::ActorEnded(ended),
-                Some(removed) = self.orphans.removed() => Event::OrphanRemoved(removed),
-                Ok(()) = census.changed() => Event::CensusTaken,
-                written = self.intake.written(&self.context.store) => Event::Written(written),
-                Some(delta) = self.deltas.recv() => Event::Delta(delta),
+                () = shutdown.cancelled() => RosterEvent::Shutdown,
+                Some(leave) = self.leaves.recv() => RosterEvent::Leave(leave),
+                Some(finished) = self.actors.join_next() => RosterEvent::ActorExited(finished),
+                Some(removed) = self.orphans.removed() => RosterEvent::OrphanRemoved(removed),
+                Ok(()) = census.changed() => RosterEvent::CensusTaken,
+                written = self.intake.written(&self.context.store) => RosterEvent::Written(written),
+                Some(delta) = self.deltas.recv() => RosterEvent::Delta(delta),
             };
             match event {
-                Event::Shutdown => break,
-                Event::Delta(delta) => self.take_in(delta).await,
-                Event::Written(written) => self.written(written),
-                Event::Leave(leave) => return self.leave(leave, &shutdown).await,
-                Event::CensusTaken => self.remove_orphans(),
-                Event::ActorEnded(Ok(task)) => self.forget(task).await,
-                Event::ActorEnded(Err(broken)) | Event::OrphanRemoved(Err(broken)) => {
-                    return Err(Broken(broken));
+                RosterEvent::Shutdown => break,
+                RosterEvent::Delta(delta) => self.take_in(delta).await,
+                RosterEvent::Written(written) => self.written(written),
+                RosterEvent::Leave(leave) => return self.leave(leave, &shutdown).await,
+                RosterEvent::CensusTaken => self.remove_orphans(),
+                RosterEvent::ActorExited(Ok(task)) => self.forget(task).await,
+                RosterEvent::ActorExited(Err(broken)) | RosterEvent::OrphanRemoved(Err(broken)) => {
+                    return Err(RosterPanic(broken));
                 }
-                Event::OrphanRemoved(Ok(())) => {}
+                RosterEvent::OrphanRemoved(Ok(())) => {}
             }
         }
         self.actors.shutdown().await;
@@ -177,9 +178,9 @@ impl Roster {
         Ok(())
     }
 
-    fn begin(&mut self, order: Order, beginning: Beginning) {
+    fn begin(&mut self, order: TaskOrder, beginning: ActorOrigin) {
         let task = order.assignment.task_id;
-        if !matches!(&beginning, Beginning::Resumed { status: Some(status), .. } if status.state.is_final())
+        if !matches!(&beginning, ActorOrigin::Resumed { status: Some(status), .. } if status.state.is_final())
         {
             let sources = self.context.api_sockets.bind_sources(&order.assignment);
             self.context.ingress.set_mounts(task, sources);
@@ -200,7 +201,7 @@ impl Roster {
             ingress,
             ingress_gone,
             networks,
-            heard_after,
+            received_after,
         } = delta;
         if let Some(list) = self.context.networks.apply(extent, networks) {
             self.kept_networks.set(list);
@@ -219,11 +220,11 @@ impl Roster {
             .collect();
         for assignment in news {
             let acted = if assignment.desired >= DesiredState::Shutdown {
-                self.order(assignment.clone(), heard_after);
-                Acted::Already
+                self.order(assignment.clone(), received_after);
+                DeliveryState::Already
             } else {
-                Acted::NotYet {
-                    asked_after: heard_after,
+                DeliveryState::NotYet {
+                    ordered_after: received_after,
                 }
             };
             self.intake.put(assignment, acted);
@@ -256,13 +257,13 @@ impl Roster {
         })
     }
 
-    fn written(&mut self, written: Written) {
+    fn written(&mut self, written: CompletedWrite) {
         match &written.result {
             Ok(()) => {
                 self.store_problem
                     .send_if_modified(|problem| problem.take().is_some());
-                for (assignment, asked_after) in self.intake.settle(written.into_batch()) {
-                    self.order(assignment, asked_after);
+                for (assignment, ordered_after) in self.intake.settle(written.into_batch()) {
+                    self.order(assignment, ordered_after);
                 }
             }
             // The assignments that could not be written may no longer be wanted.
@@ -274,10 +275,10 @@ impl Roster {
         }
     }
 
-    fn order(&mut self, assignment: Arc<Assignment>, asked_after: Option<u64>) {
-        let order = Order {
+    fn order(&mut self, assignment: Arc<Assignment>, ordered_after: Option<u64>) {
+        let order = TaskOrder {
             assignment,
-            asked_after,
+            ordered_after,
             forget: false,
         };
         match self.orders.get(&order.assignment.task_id) {
@@ -291,13 +292,13 @@ impl Roster {
         }
     }
 
-    /// A task whose record was lost may have a container. The actor must look for it before it
+    /// A task whose record was lost may have a container. The actor must search for it before it
     /// decides anything.
-    fn beginning_of(&self, task: TaskId) -> Beginning {
+    fn beginning_of(&self, task: TaskId) -> ActorOrigin {
         let census = self.context.census.borrow();
         match census.as_deref() {
-            Some(found) if found.iter().all(|found| found.task_id != task) => Beginning::New,
-            Some(_) | None => Beginning::Resumed {
+            Some(found) if found.iter().all(|found| found.task_id != task) => ActorOrigin::New,
+            Some(_) | None => ActorOrigin::Resumed {
                 status: None,
                 image_health: None,
             },
@@ -330,8 +331,8 @@ impl Roster {
             return;
         };
         if !order.forget {
-            // The task was assigned anew while it came to its end.
-            return self.begin(order, Beginning::New);
+            // The task was assigned anew while it was finishing.
+            return self.begin(order, ActorOrigin::New);
         }
         info!(%task, "task forgotten");
         self.context.store.forget(task).await;
@@ -341,7 +342,7 @@ impl Roster {
     fn remove_orphans(&mut self) {
         if let Some(found) = self.context.census.borrow().clone() {
             let (orders, intake) = (&self.orders, &self.intake);
-            let known = |found: &Found| {
+            let known = |found: &FoundContainer| {
                 orders
                     .get(&found.task_id)
                     .is_some_and(|order| order.borrow().assignment.fence == found.fence)
@@ -354,35 +355,35 @@ impl Roster {
     }
 }
 
-/// Asks the executor for its containers, however long the engine takes to answer, and repeats this
+/// Queries the executor for its containers, however long the engine takes to respond, and repeats this
 /// from time to time.
 pub(crate) async fn take_census(
     executor: Arc<dyn Executor>,
-    census: watch::Sender<Option<Arc<Vec<Found>>>>,
+    census: watch::Sender<Option<Arc<Vec<FoundContainer>>>>,
     shutdown: CancellationToken,
 ) {
-    let mut told = false;
+    let mut is_logged = false;
     loop {
         let listed = tokio::select! {
             () = shutdown.cancelled() => return,
             listed = executor.list() => listed,
         };
-        let pause = match listed {
+        let delay = match listed {
             Ok(found) => {
                 census.send_replace(Some(Arc::new(found)));
-                told = false;
+                is_logged = false;
                 CENSUS_PERIOD
             }
-            Err(error) if !told => {
+            Err(error) if !is_logged => {
                 error!(%error, "cannot list this node's containers; trying again");
-                told = true;
+                is_logged = true;
                 CENSUS_RETRY
             }
             Err(_same) => CENSUS_RETRY,
         };
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = sleep(pause) => {}
+            () = sleep(delay) => {}
         }
     }
 }
@@ -411,8 +412,9 @@ mod tests {
         assert_eq!(first.as_deref(), Some(&Vec::new()));
 
         sim.prepare(&fixture::assignment(1), &|_| {}).await.unwrap();
-        let is_there =
-            |found: &Option<Arc<Vec<Found>>>| found.as_ref().is_some_and(|found| !found.is_empty());
+        let is_there = |found: &Option<Arc<Vec<FoundContainer>>>| {
+            found.as_ref().is_some_and(|found| !found.is_empty())
+        };
         tokio::time::timeout(CENSUS_PERIOD * 2, seen.wait_for(is_there))
             .await
             .expect("seen in time")

@@ -1,7 +1,7 @@
 //! The agent's side of the single stream to the managers. It opens the stream, keeps it and opens
 //! it again.
 //!
-//! [`reach`] asks managers until one serves ([`open`]). [`link`] is one session, a loop over all
+//! [`reach`] tries managers until one serves ([`open`]). [`link`] is one session, a loop over all
 //! events that can happen to it. Assignments go to the roster, reports come from the outbox
 //! ([`reports`]), and log streams are read separately ([`logs`]). Losing a session changes nothing
 //! on this host.
@@ -32,13 +32,13 @@ use crate::{
     executor::{Executor, Identity},
     files::Files,
     isolation::Isolation,
-    shutdown::{ShutdownState, Successors},
-    task::Directory,
+    shutdown::{ShutdownState, SuccessorState},
+    task::ContainerDirectory,
 };
 use candidates::Candidates;
 use delta::Delta;
-use link::{Ended, Link};
-use reach::Words;
+use link::{ClosedSession, SessionLink};
+use reach::RejectionLog;
 use reports::Outbox;
 
 /// Everything that sessions need and that outlives each of them.
@@ -50,17 +50,19 @@ pub(crate) struct Sessions {
     pub(crate) advertise_addr: String,
     pub(crate) dial: Arc<dyn Dial>,
     pub(crate) outbox: Outbox,
-    pub(crate) directory: Arc<Directory>,
+    pub(crate) directory: Arc<ContainerDirectory>,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) closed_ports: watch::Receiver<Vec<ClosedPort>>,
     pub(crate) deltas: mpsc::Sender<Delta>,
     pub(crate) known_managers: KnownManagers,
     /// Reason why there is no session. `None` while there is one.
-    pub(crate) trouble: watch::Sender<Option<String>>,
+    pub(crate) session_problem: watch::Sender<Option<String>>,
     pub(crate) isolation: Isolation,
     pub(crate) files: Files,
+    pub(crate) routes: crate::route_table::NodeRoutes,
     pub(crate) volumes: Volumes,
+    pub(crate) volume_jobs: crate::volumes::VolumeJobs,
     pub(crate) shutdown: Arc<ShutdownState>,
 }
 
@@ -74,26 +76,27 @@ impl Sessions {
 
     async fn one_after_another(&self) -> Infallible {
         let mut candidates = Candidates::new(self.candidates());
-        let mut words = Words::new(self.trouble.clone());
+        let mut rejections = RejectionLog::new(self.session_problem.clone());
         loop {
-            let opened = self.reach(&mut candidates, &mut words).await;
-            words.hush();
+            let opened = self.reach(&mut candidates, &mut rejections).await;
+            rejections.hush();
             let manager = opened.manager.clone();
             info!(%manager, "session begins");
-            self.files.ask(Some(opened.channel.clone()));
+            self.files.set_manager(Some(opened.channel.clone()));
             let successors = &self.shutdown.successors;
-            successors.send_replace(match opened.welcome.handles_shutdown {
-                true => Successors::Awaited,
-                false => Successors::Settled,
+            successors.send_replace(if opened.welcome.handles_shutdown {
+                SuccessorState::Awaited
+            } else {
+                SuccessorState::Settled
             });
-            let Ended { why, was_stable } = Link::serve(self, opened).await;
-            self.files.ask(None);
-            successors.send_replace(Successors::NoSession);
+            let ClosedSession { why, was_stable } = SessionLink::serve(self, opened).await;
+            self.files.set_manager(None);
+            successors.send_replace(SuccessorState::NoSession);
             candidates.learn(self.candidates());
             if was_stable {
-                words.forget();
+                rejections.forget();
             }
-            words.tell(&manager, &why);
+            rejections.record(&manager, &why);
             sleep(candidates.served(was_stable, why.leader, rand::random())).await;
         }
     }

@@ -9,12 +9,12 @@ mod without_daemon;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use futures_util::future::join_all;
-use muster_types::{endpoint::Protocol, id::TaskId, node::EngineHealth};
+use muster_types::{endpoint::Protocol, id::TaskId, lock::MutexExt, node::EngineHealth};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -22,14 +22,14 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use self::stage::Stage;
+use self::stage::ShutdownStage;
 pub use self::without_daemon::stop_containers;
 use crate::{
     executor::Executor,
     ingress::{self, traffic::PortTraffic},
     routes::IngressList,
-    store::kept::Kept,
-    task::{actor::Order, drain::DRAIN_MAX},
+    store::kept::PersistedValue,
+    task::{actor::TaskOrder, drain::DRAIN_MAX},
 };
 
 /// Maximum wait for successors on other nodes. They may have to pull an image and pass a health check.
@@ -46,7 +46,7 @@ const TRAFFIC_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Result of a shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stopped {
+pub struct ShutdownResult {
     pub tasks: u32,
     /// Tasks whose containers may still run.
     pub remaining: u32,
@@ -54,7 +54,7 @@ pub struct Stopped {
 
 /// State of the successors of this node's tasks, according to the session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Successors {
+pub(crate) enum SuccessorState {
     #[default]
     NoSession,
     Awaited,
@@ -66,11 +66,11 @@ pub(crate) enum Successors {
 #[derive(Debug, Default)]
 pub(crate) struct ShutdownState {
     pub(crate) begun: CancellationToken,
-    pub(crate) successors: watch::Sender<Successors>,
+    pub(crate) successors: watch::Sender<SuccessorState>,
     live: Mutex<LiveTasks>,
 }
 
-/// Tasks that have not ended.
+/// Tasks that have not stopped.
 #[derive(Debug, Default)]
 struct LiveTasks {
     tasks: BTreeMap<TaskId, LiveTask>,
@@ -80,36 +80,32 @@ struct LiveTasks {
 
 #[derive(Clone, Debug)]
 struct LiveTask {
-    orders: watch::Receiver<Order>,
+    orders: watch::Receiver<TaskOrder>,
     stop: CancellationToken,
-    ended: CancellationToken,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    finished: CancellationToken,
 }
 
 impl ShutdownState {
     /// Adds a task. The token is cancelled when the task has to stop for the shutdown.
-    pub(crate) fn register(&self, orders: watch::Receiver<Order>) -> CancellationToken {
-        let (stop, ended) = (CancellationToken::new(), CancellationToken::new());
+    pub(crate) fn register(&self, orders: watch::Receiver<TaskOrder>) -> CancellationToken {
+        let (stop, finished) = (CancellationToken::new(), CancellationToken::new());
         let id = orders.borrow().assignment.task_id;
-        let mut live = locked(&self.live);
+        let mut live = self.live.locked();
         if live.is_closed {
             stop.cancel();
         }
         let task = LiveTask {
             orders,
             stop: stop.clone(),
-            ended,
+            finished,
         };
         live.tasks.insert(id, task);
         stop
     }
 
-    pub(crate) fn note_ended(&self, task: TaskId) {
-        if let Some(task) = locked(&self.live).tasks.remove(&task) {
-            task.ended.cancel();
+    pub(crate) fn note_finished(&self, task: TaskId) {
+        if let Some(task) = self.live.locked().tasks.remove(&task) {
+            task.finished.cancel();
         }
     }
 
@@ -119,9 +115,9 @@ impl ShutdownState {
         loop {
             let state = *successors.borrow_and_update();
             let limit = match state {
-                Successors::Settled => return,
-                Successors::Awaited => SUCCESSORS_MAX,
-                Successors::NoSession => SESSION_MAX,
+                SuccessorState::Settled => return,
+                SuccessorState::Awaited => SUCCESSORS_MAX,
+                SuccessorState::NoSession => SESSION_MAX,
             };
             if timeout(limit, successors.changed()).await.is_err() {
                 return;
@@ -129,9 +125,9 @@ impl ShutdownState {
         }
     }
 
-    /// Returns the tasks that have not ended, and makes later ones stop at once.
+    /// Returns the tasks that have not finished, and makes later ones stop at once.
     fn close(&self) -> Vec<LiveTask> {
-        let mut live = locked(&self.live);
+        let mut live = self.live.locked();
         live.is_closed = true;
         live.tasks.values().cloned().collect()
     }
@@ -143,15 +139,15 @@ impl LiveTask {
         let grace = assignment.template.spec.container.stop_grace_period;
         self.stop.cancel();
         let limit = grace.saturating_add(DRAIN_MAX + KILL_MAX);
-        if timeout(limit, self.ended.cancelled()).await.is_err() {
+        if timeout(limit, self.finished.cancelled()).await.is_err() {
             warn!(task = %assignment.task_id, "the task has not stopped in time; the shutdown continues");
         }
     }
 
-    /// Returns once the managers know that the task has ended. Other nodes learn of it at the same time.
+    /// Returns once the managers know that the task has stopped. Other nodes learn of it at the same time.
     async fn confirmed(mut self) {
         // An error means that the task was forgotten.
-        let _ = self.orders.wait_for(Order::is_stop).await;
+        let _ = self.orders.wait_for(TaskOrder::is_stop).await;
     }
 }
 
@@ -160,13 +156,13 @@ pub(crate) struct HostShutdown {
     pub(crate) state: Arc<ShutdownState>,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) ingress: ingress::Handle,
-    pub(crate) routes: Kept<IngressList>,
+    pub(crate) routes: PersistedValue<IngressList>,
 }
 
 impl HostShutdown {
-    pub(crate) async fn run(&self) -> Stopped {
+    pub(crate) async fn run(&self) -> ShutdownResult {
         let state = &self.state;
-        let mut counted = locked(&state.live).tasks.clone();
+        let mut counted = state.live.locked().tasks.clone();
         info!(tasks = counted.len(), "the host is shutting down");
         state.begun.cancel();
         // The next step handles tasks whose successors are late.
@@ -177,20 +173,21 @@ impl HostShutdown {
             EngineHealth::Ok => self.stop_in_stages(&tasks).await,
             EngineHealth::Unavailable(why) => warn!(%why, "cannot stop the tasks"),
         }
-        let ended = tasks.iter().filter(|task| task.ended.is_cancelled());
-        if *state.successors.borrow() != Successors::NoSession {
-            let confirmed = join_all(ended.cloned().map(LiveTask::confirmed));
+        let finished = tasks.iter().filter(|task| task.finished.is_cancelled());
+        if *state.successors.borrow() != SuccessorState::NoSession {
+            let confirmed = join_all(finished.cloned().map(LiveTask::confirmed));
             // The next agent repeats the reports.
             let _ = timeout(CONFIRMATION_MAX, confirmed).await;
         }
         self.close_ports().await;
         let id = |task: &LiveTask| task.orders.borrow().assignment.task_id;
         counted.extend(tasks.into_iter().map(|task| (id(&task), task)));
-        let mut stopped = Stopped::default();
+        let mut stopped = ShutdownResult::default();
         for task in counted.values() {
-            match task.ended.is_cancelled() {
-                true => stopped.tasks += 1,
-                false => stopped.remaining += 1,
+            if task.finished.is_cancelled() {
+                stopped.tasks += 1;
+            } else {
+                stopped.remaining += 1;
             }
         }
         stopped
@@ -198,9 +195,9 @@ impl HostShutdown {
 
     async fn stop_in_stages(&self, tasks: &[LiveTask]) {
         let published = self.routes.get().services;
-        let mut stages = BTreeMap::<Stage, Vec<&LiveTask>>::new();
+        let mut stages = BTreeMap::<ShutdownStage, Vec<&LiveTask>>::new();
         for task in tasks {
-            let stage = Stage::of(&task.orders.borrow().assignment, &published);
+            let stage = ShutdownStage::of(&task.orders.borrow().assignment, &published);
             stages.entry(stage).or_default().push(task);
         }
         for tasks in stages.values() {
@@ -219,7 +216,7 @@ impl HostShutdown {
                 sleep(TRAFFIC_INTERVAL).await;
             }
         };
-        // Longer connections end with the host.
+        // Longer connections close with the host.
         let _ = timeout(FORWARDED_MAX, closed).await;
     }
 }
@@ -237,16 +234,16 @@ mod tests {
         let state = ShutdownState::default();
         let mut wait = Box::pin(state.await_successors());
         for (successors, duration) in [
-            (Successors::Awaited, SESSION_MAX * 2),
-            (Successors::NoSession, SESSION_MAX / 2),
-            (Successors::Awaited, SESSION_MAX * 2),
+            (SuccessorState::Awaited, SESSION_MAX * 2),
+            (SuccessorState::NoSession, SESSION_MAX / 2),
+            (SuccessorState::Awaited, SESSION_MAX * 2),
         ] {
             state.successors.send_replace(successors);
             assert!((&mut wait).now_or_never().is_none());
             advance(duration).await;
             assert!((&mut wait).now_or_never().is_none());
         }
-        state.successors.send_replace(Successors::NoSession);
+        state.successors.send_replace(SuccessorState::NoSession);
         assert!(timeout(SESSION_MAX * 2, wait).await.is_ok());
     }
 
@@ -254,9 +251,9 @@ mod tests {
     fn a_task_that_arrives_after_the_stages_have_begun_never_starts() {
         let state = ShutdownState::default();
         let register = |number| {
-            let (_, orders) = watch::channel(Order {
+            let (_, orders) = watch::channel(TaskOrder {
                 assignment: fixture::assignment(number),
-                asked_after: None,
+                ordered_after: None,
                 forget: false,
             });
             state.register(orders)

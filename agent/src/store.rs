@@ -1,10 +1,10 @@
 //! Assignments of this node and the progress of each task, on disk. A task begins only once its
 //! assignment is durable.
 //!
-//! Each task has its own file, so that damage stays with one task and an operator can read the
+//! Each task has its own file so that damage stays with one task and an operator can read the
 //! content. [`open`] reads all files once. After that, [`Writer::run`] is the only writer. It
 //! gathers the waiting writes into one batch, and makes every file of the batch durable before it
-//! answers any of the senders. This module knows nothing about containers or managers.
+//! responds to any of the senders. This module knows nothing about containers or managers.
 
 mod files;
 pub(crate) mod kept;
@@ -30,7 +30,7 @@ const BATCH_MAX: usize = 256;
 
 /// Everything that is stored for one task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Stored", into = "Stored")]
+#[serde(from = "StoredRecord", into = "StoredRecord")]
 pub(crate) struct Record {
     pub(crate) assignment: Arc<Assignment>,
     /// `None` until the task reaches a state that must outlast the daemon: Running or a final
@@ -42,7 +42,7 @@ pub(crate) struct Record {
 
 /// A record as it is on disk.
 #[derive(Clone, Serialize, Deserialize)]
-struct Stored {
+struct StoredRecord {
     assignment: Arc<Assignment>,
     status: Option<TaskStatus>,
     #[serde(default)]
@@ -52,7 +52,7 @@ struct Stored {
     image_health: Option<HealthCheck>,
 }
 
-impl From<Record> for Stored {
+impl From<Record> for StoredRecord {
     fn from(
         Record {
             assignment,
@@ -69,14 +69,14 @@ impl From<Record> for Stored {
     }
 }
 
-impl From<Stored> for Record {
+impl From<StoredRecord> for Record {
     fn from(
-        Stored {
+        StoredRecord {
             assignment,
             status,
             image_check,
             image_health,
-        }: Stored,
+        }: StoredRecord,
     ) -> Self {
         let docker = |span: Duration, own: Duration, dockers: Duration| {
             if span == own { dockers } else { span }
@@ -105,22 +105,22 @@ pub(crate) struct Progress {
 type Done = oneshot::Sender<Result<(), Arc<StoreError>>>;
 
 #[derive(Debug)]
-enum Write {
+enum WriteRequest {
     Assign(Vec<Arc<Assignment>>, Done),
     Progress(Box<Progress>),
     Forget(TaskId),
 }
 
-/// Sends writes to the writer, which ends when the last clone is dropped. Cheap to clone.
+/// Sends writes to the writer, which exits when the last clone is dropped. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
-    writes: mpsc::Sender<Write>,
+    writes: mpsc::Sender<WriteRequest>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Writer {
     files: Arc<Files>,
-    writes: mpsc::Receiver<Write>,
+    writes: mpsc::Receiver<WriteRequest>,
     records: BTreeMap<TaskId, Record>,
 }
 
@@ -149,16 +149,16 @@ impl Store {
         &self,
         assignments: Vec<Arc<Assignment>>,
     ) -> Result<(), Arc<StoreError>> {
-        let (done, answer) = oneshot::channel();
+        let (done, response) = oneshot::channel();
         if self
             .writes
-            .send(Write::Assign(assignments, done))
+            .send(WriteRequest::Assign(assignments, done))
             .await
             .is_err()
         {
             return Err(Arc::new(StoreError::Closed));
         }
-        answer
+        response
             .await
             .unwrap_or_else(|_gone| Err(Arc::new(StoreError::Closed)))
     }
@@ -166,14 +166,14 @@ impl Store {
     /// Returns before the progress is durable. It can be found out again from the container, though
     /// less exactly.
     pub(crate) async fn progress(&self, progress: Progress) {
-        self.put(Write::Progress(Box::new(progress))).await;
+        self.put(WriteRequest::Progress(Box::new(progress))).await;
     }
 
     pub(crate) async fn forget(&self, task: TaskId) {
-        self.put(Write::Forget(task)).await;
+        self.put(WriteRequest::Forget(task)).await;
     }
 
-    async fn put(&self, write: Write) {
+    async fn put(&self, write: WriteRequest) {
         if self.writes.send(write).await.is_err() {
             error!("the store has stopped; a change to a task is not saved");
         }
@@ -199,13 +199,13 @@ impl Writer {
 
     fn take_in(
         &mut self,
-        batch: impl Iterator<Item = Write>,
+        batch: impl Iterator<Item = WriteRequest>,
         waiting: &mut Vec<Done>,
     ) -> Vec<TaskId> {
         let mut touched = Vec::new();
         for write in batch {
             match write {
-                Write::Assign(assignments, done) => {
+                WriteRequest::Assign(assignments, done) => {
                     for assignment in assignments {
                         touched.push(assignment.task_id);
                         self.records
@@ -219,7 +219,7 @@ impl Writer {
                     }
                     waiting.push(done);
                 }
-                Write::Progress(progress) => {
+                WriteRequest::Progress(progress) => {
                     let Progress {
                         task_id,
                         status,
@@ -232,7 +232,7 @@ impl Writer {
                         touched.push(task_id);
                     }
                 }
-                Write::Forget(task) => {
+                WriteRequest::Forget(task) => {
                     self.records.remove(&task);
                     touched.push(task);
                 }

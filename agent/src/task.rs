@@ -1,22 +1,22 @@
 //! One task of this node, from its assignment to its removal.
 //!
-//! [`machine`] decides the next step, [`verdict`] interprets an executor's error, and [`ending`]
-//! describes the end of a task. All three are pure. [`actor`] carries out the steps. Each task has
+//! [`machine`] decides the next step, [`verdict`] interprets an executor's error, and [`outcome`]
+//! describes how a task finished. All three are pure. [`actor`] carries out the steps. Each task has
 //! one actor, which the roster owns.
 
 pub(crate) mod actor;
 mod after_error;
 pub(crate) mod context;
 pub(crate) mod drain;
-mod ending;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod log_tail;
 mod machine;
+mod outcome;
 mod status_reporter;
 mod steps;
 #[cfg(test)]
 mod tests;
 
 pub use self::context::ContainerCounts;
-pub(crate) use self::context::{Context, Directory};
+pub(crate) use self::context::{ContainerDirectory, Context};

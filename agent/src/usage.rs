@@ -1,5 +1,5 @@
 //! Resources that a container has used, read from the kernel. The executor only names a process of
-//! the container, so that all engines are measured alike.
+//! the container, so all engines are measured alike.
 
 use std::{
     fs, io,
@@ -25,12 +25,12 @@ pub(crate) struct Usage {
 
 /// Mount points of the kernel's files.
 #[derive(Clone, Debug)]
-pub(crate) struct Kernel {
+pub(crate) struct KernelPaths {
     proc: PathBuf,
     cgroup: PathBuf,
 }
 
-impl Default for Kernel {
+impl Default for KernelPaths {
     fn default() -> Self {
         Self {
             proc: "/proc".into(),
@@ -39,8 +39,27 @@ impl Default for Kernel {
     }
 }
 
-impl Kernel {
-    /// Reads the use of the container that the process belongs to. Fails if the process has ended.
+impl KernelPaths {
+    /// Returns the file that freezes the container that the process belongs to.
+    pub(crate) fn freezer(&self, container: &ContainerId, process: u32) -> io::Result<PathBuf> {
+        let groups = fs::read_to_string(self.proc.join(process.to_string()).join("cgroup"))?;
+        let (root, path, file) = match groups.lines().find_map(|line| path_of(line, "freezer")) {
+            Some(path) => (self.cgroup.join("freezer"), Some(path), "freezer.state"),
+            None => (
+                self.cgroup.clone(),
+                groups.lines().find_map(|line| line.strip_prefix("0::")),
+                "cgroup.freeze",
+            ),
+        };
+        // The process may be in a cgroup below that of its container.
+        let above = Path::new(path.unwrap_or_default().trim_start_matches('/')).ancestors();
+        let own = above
+            .filter(|path| path.to_string_lossy().contains(&container.0))
+            .last();
+        Ok(root.join(own.ok_or(io::ErrorKind::NotFound)?).join(file))
+    }
+
+    /// Reads the use of the container that the process belongs to. Fails if the process has exited.
     /// Blocking, but without disk access.
     pub(crate) fn usage(&self, container: &ContainerId, process: u32) -> io::Result<Usage> {
         let process = self.proc.join(process.to_string());
@@ -78,8 +97,8 @@ impl Kernel {
 /// Reads the files of cgroup v1, which has a hierarchy for each controller.
 fn first(memory: &Path, controlled: impl Fn(&str) -> Option<PathBuf>) -> Usage {
     let of = |controller: &str, file: &str| {
-        let folder = controlled(controller).unwrap_or_default();
-        number(&folder.join(file))
+        let dir = controlled(controller).unwrap_or_default();
+        number(&dir.join(file))
     };
     let io = controlled("blkio").unwrap_or_default();
     let io = fs::read_to_string(io.join("blkio.throttle.io_service_bytes_recursive"))
@@ -108,8 +127,8 @@ fn first(memory: &Path, controlled: impl Fn(&str) -> Option<PathBuf>) -> Usage {
 }
 
 /// Reads the files of cgroup v2.
-fn second(folder: &Path) -> Usage {
-    let io = fs::read_to_string(folder.join("io.stat")).unwrap_or_default();
+fn second(dir: &Path) -> Usage {
+    let io = fs::read_to_string(dir.join("io.stat")).unwrap_or_default();
     // Lines are `8:0 rbytes=4096 wbytes=0 rios=1 …`.
     let moved = |key: &str| {
         let words = io.split_whitespace();
@@ -117,14 +136,14 @@ fn second(folder: &Path) -> Usage {
             .filter_map(|word| word.strip_prefix(key)?.parse::<u64>().ok())
             .sum()
     };
-    let used = number(&folder.join("memory.current")).unwrap_or(0);
-    let idle = field(&folder.join("memory.stat"), "inactive_file").unwrap_or(0);
+    let used = number(&dir.join("memory.current")).unwrap_or(0);
+    let idle = field(&dir.join("memory.stat"), "inactive_file").unwrap_or(0);
     Usage {
-        cpu_nanos: field(&folder.join("cpu.stat"), "usage_usec").unwrap_or(0) * 1000,
+        cpu_nanos: field(&dir.join("cpu.stat"), "usage_usec").unwrap_or(0) * 1000,
         memory_bytes: used.saturating_sub(idle),
         // Without a limit, the file has the word `max`.
-        memory_limit_bytes: number(&folder.join("memory.max")).unwrap_or(u64::MAX),
-        processes: number(&folder.join("pids.current")).unwrap_or(0),
+        memory_limit_bytes: number(&dir.join("memory.max")).unwrap_or(u64::MAX),
+        processes: number(&dir.join("pids.current")).unwrap_or(0),
         read_bytes: moved("rbytes="),
         written_bytes: moved("wbytes="),
         ..Usage::default()
@@ -183,23 +202,23 @@ mod tests {
   eth1:50 1 0 0 0 0 0 0 5 1 0 0 0 0 0 0
 ";
 
-    /// Writes the files below a folder of their own.
-    fn host(files: &[(&str, &str)]) -> (TempDir, Kernel) {
-        let folder = tempfile::tempdir().unwrap();
+    /// Writes the files below a directory of their own.
+    fn host(files: &[(&str, &str)]) -> (TempDir, KernelPaths) {
+        let dir = tempfile::tempdir().unwrap();
         let common = [
             ("proc/meminfo", "MemTotal:       1024 kB\nMemFree: 5 kB\n"),
             ("proc/7/net/dev", TRAFFIC),
         ];
         for (path, text) in common.iter().chain(files) {
-            let path = folder.path().join(path);
+            let path = dir.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        let kernel = Kernel {
-            proc: folder.path().join("proc"),
-            cgroup: folder.path().join("cgroup"),
+        let kernel = KernelPaths {
+            proc: dir.path().join("proc"),
+            cgroup: dir.path().join("cgroup"),
         };
-        (folder, kernel)
+        (dir, kernel)
     }
 
     const EXPECTED: Usage = Usage {
@@ -214,9 +233,9 @@ mod tests {
     };
 
     #[test]
-    fn both_versions_of_cgroups_tell_the_same() {
+    fn both_cgroup_versions_report_the_same() {
         let id = ContainerId("c1a2b3".to_owned());
-        let (_folder, first) = host(&[
+        let (_dir, first) = host(&[
             (
                 "proc/7/cgroup",
                 "4:memory:/docker/c1a2b3\n3:cpu,cpuacct:/docker/c1a2b3\n2:pids:/docker/c1a2b3\n1:blkio:/docker/c1a2b3\n0::/\n",
@@ -273,7 +292,7 @@ mod tests {
 
     #[test]
     fn a_container_without_a_limit_may_use_the_whole_host() {
-        let (_folder, kernel) = host(&[
+        let (_dir, kernel) = host(&[
             ("proc/7/cgroup", "0::/c1\n"),
             ("cgroup/c1/memory.max", "max\n"),
         ]);
@@ -283,8 +302,8 @@ mod tests {
 
     #[test]
     fn a_process_of_another_container_is_not_measured() {
-        let (_folder, kernel) = host(&[("proc/7/cgroup", "0::/docker/other\n")]);
-        let refused = kernel.usage(&ContainerId("c1".to_owned()), 7).unwrap_err();
-        assert_eq!(refused.kind(), io::ErrorKind::NotFound);
+        let (_dir, kernel) = host(&[("proc/7/cgroup", "0::/docker/other\n")]);
+        let rejected = kernel.usage(&ContainerId("c1".to_owned()), 7).unwrap_err();
+        assert_eq!(rejected.kind(), io::ErrorKind::NotFound);
     }
 }

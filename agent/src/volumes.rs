@@ -1,6 +1,9 @@
 //! The named volumes of this node as the managers see them: claims of pinned volumes, surveys and removals.
 
 mod directory;
+mod freeze;
+mod jobs;
+mod process;
 mod sizes;
 #[cfg(test)]
 mod tests;
@@ -10,57 +13,53 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use muster_proto::v1::{
     self,
-    volume_request::{Remove, Request, Survey},
+    volume_request::{Expire, Remove, Request, Survey},
 };
 use muster_types::{
     assignment::Assignment,
     mount::{MountSource, VolumeOptions},
-    volume::{Claim, Content, VolumeCopy},
+    volume::{Claim, ExpectedContent, Marker, VolumeCopy},
 };
 use tokio::sync::Mutex;
 
-pub(crate) use self::sizes::measure;
-pub use self::transfer::VolumeData;
 use self::{
-    directory::{Refusal, VolumeDirectory},
+    directory::{VolumeDirectory, VolumeRejection},
     sizes::Sizes,
 };
+pub(crate) use self::{freeze::Freezes, jobs::VolumeJobs, sizes::measure};
+pub use self::{process::run_job as run_volume_job, transfer::VolumeData};
 use crate::{
     executor::{Executor, ExecutorError, Result, volumes::NamedVolume},
-    task::context::Directory,
+    task::context::ContainerDirectory,
 };
 
 #[derive(Clone, Debug)]
 pub(crate) struct Volumes {
     executor: Arc<dyn Executor>,
-    containers: Arc<Directory>,
+    containers: Arc<ContainerDirectory>,
     /// Held during a claim.
     claiming: Arc<Mutex<()>>,
     sizes: Sizes,
+    pub(crate) freezes: Freezes,
+    expected: jobs::ExpectedPeers,
 }
 
 impl Volumes {
-    pub(crate) fn new(executor: Arc<dyn Executor>, containers: Arc<Directory>) -> Self {
+    pub(crate) fn new(executor: Arc<dyn Executor>, containers: Arc<ContainerDirectory>) -> Self {
         Self {
             executor,
             containers,
             claiming: Arc::default(),
             sizes: Sizes::default(),
+            freezes: Freezes::default(),
+            expected: jobs::ExpectedPeers::default(),
         }
     }
 
     /// Makes sure that the engine has the right data for each pinned volume of the task.
     pub(crate) async fn claim_all(&self, assignment: &Assignment) -> Result<()> {
         for claim in &assignment.volumes {
-            let mut mounts = assignment.template.spec.container.mounts.iter();
-            let options = mounts.find_map(|mount| match &mount.source {
-                MountSource::Volume { name, options } if *name == claim.name => {
-                    Some(options.clone())
-                }
-                MountSource::Volume { .. }
-                | MountSource::Bind { .. }
-                | MountSource::Tmpfs { .. } => None,
-            });
+            let options = options_of(assignment, &claim.name);
             self.claim(claim, &options.unwrap_or_default()).await?;
         }
         Ok(())
@@ -73,16 +72,21 @@ impl Volumes {
         let claiming = Arc::clone(&self.claiming).lock_owned().await;
         let (volume, is_new) = match store.find(&claim.name).await? {
             Some(volume) => (volume, false),
-            None if claim.content.has_data() => return Err(refused(claim, Refusal::Missing)),
+            None if claim.content.has_data() => {
+                return Err(rejected(claim, VolumeRejection::Missing));
+            }
             None => (store.create(&claim.name, options).await?, true),
         };
         let Some(data) = volume.data else {
             // A first task may meet a volume that somebody has just created with a driver.
-            let is_first = matches!(claim.content, Content::New | Content::Existing);
+            let is_first = matches!(
+                claim.content,
+                ExpectedContent::New | ExpectedContent::Existing
+            );
             return if is_first {
                 Ok(())
             } else {
-                Err(refused(claim, Refusal::Missing))
+                Err(rejected(claim, VolumeRejection::Missing))
             };
         };
         let wanted = claim.clone();
@@ -90,15 +94,27 @@ impl Volumes {
             let _claiming = claiming;
             VolumeDirectory::new(data).claim(&wanted, is_new)
         });
-        claimed.await?.map_err(|refusal| refused(claim, refusal))
+        claimed
+            .await?
+            .map_err(|rejection| rejected(claim, rejection))
     }
 
     /// Carries out a request of the managers.
-    pub(crate) async fn respond(&self, request: v1::VolumeRequest) -> v1::VolumeResponse {
+    pub(crate) async fn respond(
+        &self,
+        request: v1::VolumeRequest,
+        jobs: &VolumeJobs,
+    ) -> v1::VolumeResponse {
+        let mut statuses = Vec::new();
         let result = match request.request {
+            Some(Request::Jobs(wanted)) => {
+                statuses = jobs.follow(wanted);
+                Ok(Vec::new())
+            }
+            Some(Request::Expire(expire)) => self.expire(expire).await.map(|()| Vec::new()),
             Some(Request::Survey(survey)) => self.survey(survey).await,
             Some(Request::Remove(remove)) => self.remove(remove).await.map(|()| Vec::new()),
-            None => Err(ExecutorError::Refused(
+            None => Err(ExecutorError::Rejected(
                 "its muster is too old for this; upgrade it".to_owned(),
             )),
         };
@@ -106,6 +122,7 @@ impl Volumes {
         v1::VolumeResponse {
             sequence: request.sequence,
             volumes: result.unwrap_or_default(),
+            jobs: statuses,
             error,
         }
     }
@@ -153,6 +170,37 @@ impl Volumes {
         .await
     }
 
+    async fn expire(&self, Expire { remove, marker }: Expire) -> Result<()> {
+        let (Some(store), Some(remove), Some(Ok(marker))) = (
+            self.executor.volumes(),
+            remove,
+            marker.map(Marker::try_from),
+        ) else {
+            return Ok(());
+        };
+        let Some(data) = store
+            .find(&remove.name)
+            .await?
+            .and_then(|volume| volume.data)
+        else {
+            return Ok(());
+        };
+        let (directory, claiming) = (VolumeDirectory::new(data), Arc::clone(&self.claiming));
+        let delete = move || {
+            let expired = {
+                let _claiming = claiming.blocking_lock();
+                directory.expire(marker)?
+            };
+            expired.iter().try_for_each(std::fs::remove_dir_all)?;
+            // No move may begin to write beside the data until the volume is removed.
+            Ok(Some(claiming.blocking_lock_owned()).filter(|_| directory.is_unused()))
+        };
+        match blocking(delete).await?.map_err(|error| of_disk(&error))? {
+            Some(_claiming) => self.remove(remove).await,
+            None => Ok(()),
+        }
+    }
+
     async fn remove(
         &self,
         Remove {
@@ -181,6 +229,14 @@ impl Volumes {
         }
         store.remove(&name).await
     }
+}
+
+fn options_of(assignment: &Assignment, volume: &str) -> Option<VolumeOptions> {
+    let mut mounts = assignment.template.spec.container.mounts.iter();
+    mounts.find_map(|mount| match &mount.source {
+        MountSource::Volume { name, options } if name == volume => Some(options.clone()),
+        MountSource::Volume { .. } | MountSource::Bind { .. } | MountSource::Tmpfs { .. } => None,
+    })
 }
 
 /// Returns `None` for a volume without a data directory.
@@ -213,16 +269,18 @@ fn describe(
     Some(described)
 }
 
-fn refused(Claim { name, .. }: &Claim, refusal: Refusal) -> ExecutorError {
-    ExecutorError::Refused(match refusal {
-        Refusal::Missing => format!(
+fn rejected(Claim { name, .. }: &Claim, rejection: VolumeRejection) -> ExecutorError {
+    ExecutorError::Rejected(match rejection {
+        VolumeRejection::Missing => format!(
             "volume {name} was removed or replaced on this node; load a copy with `muster volume import {name}`, choose one \
              with `muster volume adopt {name}`, or start empty with `muster volume reset {name}`"
         ),
-        Refusal::Newer => format!(
+        VolumeRejection::Newer => format!(
             "this node has a newer generation of volume {name}, which the next task will use"
         ),
-        Refusal::Disk(error) => format!("volume {name} cannot be prepared: {}", of_disk(&error)),
+        VolumeRejection::Disk(error) => {
+            format!("volume {name} cannot be prepared: {}", of_disk(&error))
+        }
     })
 }
 

@@ -1,6 +1,6 @@
 //! Cuts text from containers and engines to the length that a report may carry.
 
-/// Returns at most `bytes_max` bytes. The text is never cut inside a character, and a cut text ends
+/// Returns at most `bytes_max` bytes. The string is never cut inside a character, and a truncated string ends
 /// with an ellipsis.
 pub(crate) fn cut(mut text: String, bytes_max: usize) -> String {
     const ELLIPSIS: &str = "…";

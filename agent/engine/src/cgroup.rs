@@ -17,8 +17,8 @@ pub(crate) const ROOT: &str = "/sys/fs/cgroup";
 /// Parent of the cgroups of all containers of this host.
 pub(crate) const PARENT: &str = "muster";
 
-/// Pause and maximum number of attempts to remove a cgroup whose processes are ending.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Delay and maximum number of attempts to remove a cgroup whose processes are exiting.
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 const ATTEMPTS_MAX: u32 = 200;
 
 /// Returns whether the host has only cgroup v2.
@@ -26,8 +26,8 @@ pub(crate) fn is_unified() -> bool {
     Path::new(ROOT).join("cgroup.controllers").exists()
 }
 
-/// Returns the container's folders: one on v2, one for each controller on v1.
-pub(crate) fn folders(id: &str) -> Vec<PathBuf> {
+/// Returns the container's directories: one on v2, one for each controller on v1.
+pub(crate) fn dirs(id: &str) -> Vec<PathBuf> {
     let own = Path::new(PARENT).join(id);
     if is_unified() {
         return vec![Path::new(ROOT).join(own)];
@@ -36,7 +36,7 @@ pub(crate) fn folders(id: &str) -> Vec<PathBuf> {
     all.filter(|path| path.exists()).collect()
 }
 
-/// Returns the folders of the controllers on v1.
+/// Returns the directories of the controllers on v1.
 pub(crate) fn controllers() -> Vec<PathBuf> {
     let entries = fs::read_dir(ROOT).into_iter().flatten().flatten();
     let mut controllers: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
@@ -75,12 +75,12 @@ pub(crate) fn oom_kills(id: &str) -> u64 {
 
 /// Kills all processes of the container.
 pub(crate) fn kill(id: &str) {
-    for folder in folders(id) {
+    for dir in dirs(id) {
         // Since Linux 5.14 on v2. It also reaches processes that are just being forked.
-        if fs::write(folder.join("cgroup.kill"), "1").is_ok() {
+        if fs::write(dir.join("cgroup.kill"), "1").is_ok() {
             continue;
         }
-        let processes = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
+        let processes = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
         for process in processes.lines().filter_map(|line| line.parse().ok()) {
             let _ = send(Pid::from_raw(process), Signal::SIGKILL);
         }
@@ -91,31 +91,31 @@ pub(crate) fn kill(id: &str) {
 pub(crate) fn remove(id: &str) {
     for _ in 0..ATTEMPTS_MAX {
         kill(id);
-        let folders = folders(id).into_iter().filter(|folder| folder.exists());
-        if folders.filter(|folder| !remove_tree(folder)).count() == 0 {
+        let dirs = dirs(id).into_iter().filter(|dir| dir.exists());
+        if dirs.filter(|dir| !remove_tree(dir)).count() == 0 {
             return;
         }
-        sleep(PAUSE);
+        sleep(RETRY_DELAY);
     }
 }
 
 /// Removes a cgroup with those that the container has made below it. Returns whether it is gone.
-fn remove_tree(folder: &Path) -> bool {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+fn remove_tree(dir: &Path) -> bool {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove_tree(&entry.path());
         }
     }
-    fs::remove_dir(folder).is_ok()
+    fs::remove_dir(dir).is_ok()
 }
 
 /// Removes the parent of all containers' cgroups if it is empty.
 pub fn remove_parent() {
     let unified = Path::new(ROOT).join(PARENT);
     let controllers = controllers().into_iter().map(|path| path.join(PARENT));
-    for folder in controllers.chain([unified]) {
+    for dir in controllers.chain([unified]) {
         // It stays while another node of this host has containers.
-        let _ = fs::remove_dir(folder);
+        let _ = fs::remove_dir(dir);
     }
 }
 

@@ -1,5 +1,5 @@
 //! A command in a container, which a process of its own runs. The daemon gives it the command as a file
-//! in the container's folder, and its input and output as open files.
+//! in the container's directory, and its input and output as open files.
 
 mod supervise;
 
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use self::supervise::Supervisor;
 use crate::{
-    Control, Definition, Error, Order, Result, ShimMessage, Started, containers,
+    Control, ControlRequest, Definition, Error, Result, ShimMessage, StartedContainer, containers,
     init::Reaper,
     shim::{self, OCI},
     spec, stdio, users,
@@ -55,49 +55,49 @@ pub struct Command {
 }
 
 impl Command {
-    /// Writes the command into the container's folder. Returns the arguments of the process that runs
+    /// Writes the command into the container's directory. Returns the arguments of the process that runs
     /// it. Its standard input is a [`Control`].
-    pub fn write(&self, folder: &Path, number: u64) -> std::io::Result<[std::ffi::OsString; 4]> {
-        let file = folder.join(format!("command-{number:016x}"));
+    pub fn write(&self, dir: &Path, number: u64) -> std::io::Result<[std::ffi::OsString; 4]> {
+        let file = dir.join(format!("command-{number:016x}"));
         containers::write_whole(&file, self)?;
         Ok([
             crate::PROCESS.into(),
             crate::COMMAND.into(),
-            folder.into(),
+            dir.into(),
             file.into(),
         ])
     }
 }
 
-pub(crate) fn run(folder: &Path, file: &Path) -> ExitCode {
+pub(crate) fn run(dir: &Path, file: &Path) -> ExitCode {
     nix::sys::stat::umask(shim::UMASK);
     let Ok(control) = std::io::stdin().as_fd().try_clone_to_owned() else {
         return ExitCode::FAILURE;
     };
     let control = Control::new(control);
-    if let Err(error) = execute(folder, file, &control) {
+    if let Err(error) = execute(dir, file, &control) {
         // The daemon may be gone.
         let _ = control.send(&ShimMessage::Failed(error), None);
     }
     ExitCode::SUCCESS
 }
 
-fn execute(folder: &Path, file: &Path, control: &Control) -> Result<()> {
+fn execute(dir: &Path, file: &Path, control: &Control) -> Result<()> {
     let failed = |error: std::io::Error| Error::failed("cannot run the command", error);
     let gone = || Error::Failed("the container does not run".to_owned());
     let command: Command = containers::read(file).map_err(failed)?.ok_or_else(gone)?;
     let _ = fs::remove_file(file);
-    let definition = containers::read(&folder.join("definition.json")).map_err(failed)?;
+    let definition = containers::read(&dir.join("definition.json")).map_err(failed)?;
     let definition: Definition = definition.ok_or_else(gone)?;
-    let started = containers::read(&folder.join("started.json")).map_err(failed)?;
-    let started: Started = started.ok_or_else(gone)?;
-    let Some((Order::Begin, input)) = control.receive().map_err(failed)? else {
+    let started = containers::read(&dir.join("started.json")).map_err(failed)?;
+    let started: StartedContainer = started.ok_or_else(gone)?;
+    let Some((ControlRequest::Begin, input)) = control.receive().map_err(failed)? else {
         return Err(Error::Failed("the daemon gave the command up".to_owned()));
     };
     let output = supervise::hold_output();
     let (exit, writer) = std::io::pipe().map_err(failed)?;
     let reaper = Reaper::Command(Arc::new(writer.into()));
-    let (pid, terminal) = start(folder, (&command, &definition, &started), input, reaper)?;
+    let (pid, terminal) = start(dir, &command, &definition, &started, input, reaper)?;
     let exit = File::from(OwnedFd::from(exit));
     let supervisor = Supervisor::new(control, &command, pid, exit, output).map_err(failed)?;
     let carried = terminal.as_ref().map(|terminal| terminal.as_fd());
@@ -108,8 +108,10 @@ fn execute(folder: &Path, file: &Path, control: &Control) -> Result<()> {
 
 /// Returns the process of the command's reaper, and the command's terminal.
 fn start(
-    folder: &Path,
-    (command, definition, started): (&Command, &Definition, &Started),
+    dir: &Path,
+    command: &Command,
+    definition: &Definition,
+    started: &StartedContainer,
     input: Option<OwnedFd>,
     reaper: Reaper,
 ) -> Result<(Pid, Option<OwnedFd>)> {
@@ -121,7 +123,7 @@ fn start(
         &root,
         command.workdir.as_ref().unwrap_or(&definition.workdir),
     )?;
-    let own = CommandFolder::make(folder, &definition.id).map_err(failed)?;
+    let own = CommandDir::make(dir, &definition.id).map_err(failed)?;
     let file = own.0.join("process.json");
     let process = spec::command(command, definition, &ids);
     containers::write_whole(&file, &process).map_err(failed)?;
@@ -168,7 +170,7 @@ fn start(
     let pid = built.map_err(|error| workload::error(&error))?.as_raw();
     let terminal = console.map(Console::accept).transpose().map_err(failed)?;
     if let Some(terminal) = &terminal {
-        // A quick command may have ended.
+        // A quick command may have exited.
         let _ = stdio::give_terminal(terminal, pid, &ids);
     }
     Ok((Pid::from_raw(pid), terminal))
@@ -190,10 +192,10 @@ fn check_workdir(root: &Path, workdir: &str) -> Result<()> {
         .and_then(open)
         .map_err(|error| error.kind())
     {
-        Err(ErrorKind::NotFound | ErrorKind::NotADirectory) => Err(Error::Refused(format!(
+        Err(ErrorKind::NotFound | ErrorKind::NotADirectory) => Err(Error::Rejected(format!(
             "the container has no directory {workdir} to run the command in"
         ))),
-        _ if !workdir.starts_with('/') => Err(Error::Refused(format!(
+        _ if !workdir.starts_with('/') => Err(Error::Rejected(format!(
             "the working directory {workdir} does not begin with /"
         ))),
         // Below `/proc`, for example, only the container's own process can check this.
@@ -201,17 +203,17 @@ fn check_workdir(root: &Path, workdir: &str) -> Result<()> {
     }
 }
 
-/// A folder for the files of one command. `libcontainer` would leave some of them in the container's own
-/// folder.
-struct CommandFolder(PathBuf);
+/// A directory for the files of one command. `libcontainer` would leave some of them in the container's own
+/// directory.
+struct CommandDir(PathBuf);
 
-impl CommandFolder {
-    fn make(folder: &Path, id: &str) -> std::io::Result<Self> {
-        let own = Self(folder.join(format!("command-{}", getpid())));
+impl CommandDir {
+    fn make(dir: &Path, id: &str) -> std::io::Result<Self> {
+        let own = Self(dir.join(format!("command-{}", getpid())));
         let _ = fs::remove_dir_all(&own.0);
         let state = own.0.join(id);
         fs::create_dir_all(&state)?;
-        for entry in fs::read_dir(folder.join(OCI).join(id))? {
+        for entry in fs::read_dir(dir.join(OCI).join(id))? {
             let entry = entry?;
             if entry.file_type()?.is_file() {
                 fs::copy(entry.path(), state.join(entry.file_name()))?;
@@ -221,7 +223,7 @@ impl CommandFolder {
     }
 }
 
-impl Drop for CommandFolder {
+impl Drop for CommandDir {
     fn drop(&mut self) {
         // It goes with the container otherwise.
         let _ = fs::remove_dir_all(&self.0);
@@ -235,13 +237,13 @@ pub(crate) struct Console {
 }
 
 impl Console {
-    pub(crate) fn listen(folder: &Path) -> std::io::Result<Self> {
-        // The path of a socket is short, and that of the folder may be long.
-        std::env::set_current_dir(folder)?;
+    pub(crate) fn listen(dir: &Path) -> std::io::Result<Self> {
+        // The path of a socket is short, and that of the directory may be long.
+        std::env::set_current_dir(dir)?;
         let name = format!("console-{}", getpid());
         let _ = fs::remove_file(&name);
         let listener = UnixListener::bind(&name)?;
-        let path = folder.join(&name);
+        let path = dir.join(&name);
         std::env::set_current_dir("/")?;
         Ok(Self { listener, path })
     }

@@ -1,16 +1,16 @@
-//! The containers of one node, each a folder:
+//! The containers of one node, each a directory:
 //!
 //! | File | Written by | Meaning |
 //! |---|---|---|
 //! | `definition.json` | daemon | the container exists |
 //! | `lock` | shim | held while the shim lives |
 //! | `started.json` | shim | the container's process is about to run |
-//! | `exit.json` | shim | the process has ended. After a crash of the shim, whoever notices writes it |
+//! | `exit.json` | shim | the process has exited. After a crash of the shim, whoever notices writes it |
 //! | `log` | shim | output |
 //! | `upper`, `work`, `root` | shim | the container's own layer |
 //! | `oci` | `libcontainer` | its state |
 //!
-//! All files appear whole. A folder is made and removed under another name, so that a container
+//! All files appear whole. A directory is made and removed under another name so that a container
 //! either exists or does not.
 
 use std::{
@@ -29,22 +29,22 @@ use std::{
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{Definition, Error, Result, Started, cgroup, shim};
+use crate::{Definition, Error, Result, StartedContainer, cgroup, shim};
 
-/// Prefixes of folders that are no containers yet, or no more.
+/// Prefixes of directories that are no containers yet, or no more.
 const NEW: &str = "new-";
 const GONE: &str = "gone-";
 
-/// Pause and maximum number of looks whether a shim has ended after it was killed.
-const LOOK: Duration = Duration::from_millis(2);
-const LOOKS_MAX: u32 = 5000;
+/// Interval and maximum number of checks whether a shim has exited after it was killed.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const POLLS_MAX: u32 = 5000;
 
 pub(crate) const EXIT: &str = "exit.json";
 
 /// Exit code of a process that was killed with SIGKILL.
 const EXIT_KILLED: i32 = 137;
 
-/// The end of a container.
+/// The exit of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Exit {
@@ -52,14 +52,14 @@ pub struct Exit {
     /// The kernel killed a process of the container for lack of memory.
     pub oom_killed: bool,
     pub error: Option<String>,
-    pub lost: Option<Lost>,
+    pub lost: Option<LossReason>,
     /// The shim received the stop signal: from the daemon, or from the host when it shuts down.
     pub was_stopped: bool,
 }
 
-/// Reason why nobody knows how a container ended.
+/// Reason why nobody knows how a container exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Lost {
+pub enum LossReason {
     HostRestarted,
     ShimKilled,
 }
@@ -69,38 +69,38 @@ pub enum State {
     Created,
     /// The shim prepares the container.
     Starting,
-    Running(Started),
+    Running(StartedContainer),
     Exited(Exit),
 }
 
 /// Times in a container's life, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Times {
+pub struct ContainerTimes {
     pub created: u64,
     pub started: Option<u64>,
-    pub ended: Option<u64>,
+    pub exited: Option<u64>,
 }
 
 /// Cheap to clone. All calls block, but only [`Containers::remove`] for long.
 #[derive(Clone, Debug)]
 pub struct Containers {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Containers {
-    pub fn open(folder: PathBuf) -> io::Result<Self> {
+    pub fn open(dir: PathBuf) -> io::Result<Self> {
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(&folder)?;
+            .create(&dir)?;
         Ok(Self {
-            folder: fs::canonicalize(folder)?,
+            dir: fs::canonicalize(dir)?,
         })
     }
 
     /// Removes what a crash has left. Only the daemon calls this, when it starts.
     pub fn sweep(&self) -> io::Result<()> {
-        for entry in fs::read_dir(&self.folder)? {
+        for entry in fs::read_dir(&self.dir)? {
             let name = entry?.file_name();
             let name = name.to_string_lossy();
             let is_whole = !name.starts_with(NEW)
@@ -108,11 +108,12 @@ impl Containers {
                 && self
                     .definition(&name)?
                     .is_some_and(|definition| definition.id == name);
-            // One bad folder must not keep the others from working.
-            let swept = match is_whole {
-                true => self.state(&name).map(drop),
-                false => fs::remove_dir_all(self.folder.join(&*name))
-                    .map_err(|error| Error::failed("cannot remove a folder", error)),
+            // One bad directory must not keep the others from working.
+            let swept = if is_whole {
+                self.state(&name).map(drop)
+            } else {
+                fs::remove_dir_all(self.dir.join(&*name))
+                    .map_err(|error| Error::failed("cannot remove a directory", error))
             };
             if let Err(error) = swept {
                 tracing::warn!(container = %name, %error, "cannot clean up after a container");
@@ -121,29 +122,29 @@ impl Containers {
         Ok(())
     }
 
-    /// Returns the container's folder.
+    /// Returns the container's directory.
     #[must_use]
-    pub fn folder(&self, id: &str) -> PathBuf {
-        self.folder.join(id)
+    pub fn dir(&self, id: &str) -> PathBuf {
+        self.dir.join(id)
     }
 
     /// Creates a container, unless it exists.
     pub fn create(&self, definition: &Definition) -> io::Result<()> {
-        let folder = self.folder(&definition.id);
-        if folder.exists() {
+        let dir = self.dir(&definition.id);
+        if dir.exists() {
             return Ok(());
         }
-        let new = self.folder.join(format!("{NEW}{}", definition.id));
+        let new = self.dir.join(format!("{NEW}{}", definition.id));
         let _ = fs::remove_dir_all(&new);
         fs::DirBuilder::new().mode(0o700).create(&new)?;
         write_whole(&new.join("definition.json"), definition)?;
-        fs::rename(&new, &folder)
+        fs::rename(&new, &dir)
     }
 
     /// Returns the ids of all containers.
     pub fn ids(&self) -> io::Result<Vec<String>> {
         let mut ids = Vec::new();
-        for entry in fs::read_dir(&self.folder)? {
+        for entry in fs::read_dir(&self.dir)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             if !name.starts_with(NEW) && !name.starts_with(GONE) {
                 ids.push(name);
@@ -155,50 +156,50 @@ impl Containers {
 
     /// Returns `None` if there is no such container.
     pub fn definition(&self, id: &str) -> io::Result<Option<Definition>> {
-        let found: Option<Definition> = read(&self.folder(id).join("definition.json"))?;
+        let found: Option<Definition> = read(&self.dir(id).join("definition.json"))?;
         Ok(found.filter(|definition| !definition.id.is_empty()))
     }
 
     /// Returns when the files of an existing container were written.
     #[must_use]
-    pub fn times(&self, id: &str) -> Times {
-        let file = |name: &str| fs::metadata(self.folder(id).join(name)).ok();
+    pub fn times(&self, id: &str) -> ContainerTimes {
+        let file = |name: &str| fs::metadata(self.dir(id).join(name)).ok();
         let millis = |time: io::Result<SystemTime>| {
             let age = time.ok()?.duration_since(UNIX_EPOCH).ok()?;
             u64::try_from(age.as_millis()).ok()
         };
         let written = |name: &str| millis(file(name)?.modified());
-        // The shim makes the file for the end when it starts, and removes the other one at the end.
+        // The shim creates the exit file when it starts, and removes the other one on exit.
         let reserved = || millis(file(EXIT)?.created());
-        Times {
+        ContainerTimes {
             created: written("definition.json").unwrap_or_default(),
             started: written("started.json").or_else(reserved),
-            ended: written(EXIT),
+            exited: written(EXIT),
         }
     }
 
-    /// Returns the state of an existing container. Records the end of a container whose shim was
+    /// Returns the state of an existing container. Records the exit of a container whose shim was
     /// killed.
     pub fn state(&self, id: &str) -> Result<State> {
-        let folder = self.folder(id);
+        let dir = self.dir(id);
         let failed = |error| Error::failed(format_args!("cannot read the container {id}"), error);
-        if let Some(exit) = exit(&folder).map_err(failed)? {
+        if let Some(exit) = exit(&dir).map_err(failed)? {
             return Ok(State::Exited(exit));
         }
-        let is_alive = is_locked(&folder).map_err(failed)?;
-        let started: Option<Started> = read(&folder.join("started.json")).map_err(failed)?;
+        let is_alive = is_locked(&dir).map_err(failed)?;
+        let started: Option<StartedContainer> = read(&dir.join("started.json")).map_err(failed)?;
         match (is_alive, started) {
             (true, Some(started)) => Ok(State::Running(started)),
             (true, None) => Ok(State::Starting),
             (false, None) => Ok(State::Created),
-            // The shim may have ended between the two looks.
-            (false, Some(started)) => match exit(&folder).map_err(failed)? {
+            // The shim may have exited between the two checks.
+            (false, Some(started)) => match exit(&dir).map_err(failed)? {
                 Some(exit) => Ok(State::Exited(exit)),
                 None => {
                     let exit = lost(&started);
                     cgroup::remove(id);
                     // A full disk does not change what happened.
-                    let _ = write_whole(&folder.join(EXIT), &exit);
+                    let _ = write_whole(&dir.join(EXIT), &exit);
                     Ok(State::Exited(exit))
                 }
             },
@@ -211,18 +212,18 @@ impl Containers {
         [
             crate::PROCESS.into(),
             crate::RUN.into(),
-            self.folder(id).into(),
+            self.dir(id).into(),
         ]
     }
 
     /// Returns the arguments of a process that finds out whether this host can run containers.
     #[must_use]
     pub fn check(&self) -> [std::ffi::OsString; 3] {
-        let folder = self.folder.clone();
-        [crate::PROCESS.into(), crate::CHECK.into(), folder.into()]
+        let dir = self.dir.clone();
+        [crate::PROCESS.into(), crate::CHECK.into(), dir.into()]
     }
 
-    /// Returns the shim's process, whose file descriptor becomes readable when it ends. Returns
+    /// Returns the shim's process, whose file descriptor becomes readable when it exits. Returns
     /// `None` if the shim does not live.
     pub fn process(&self, id: &str) -> Result<Option<OwnedFd>> {
         let State::Running(started) = self.state(id)? else {
@@ -235,7 +236,7 @@ impl Containers {
             return Ok(None);
         };
         // Its id could belong to another process by now, but not while the shim holds its lock.
-        let is_alive = is_locked(&self.folder(id))
+        let is_alive = is_locked(&self.dir(id))
             .map_err(|error| Error::failed("cannot read the container's lock", error))?;
         Ok(is_alive.then_some(process))
     }
@@ -259,30 +260,30 @@ impl Containers {
 
     /// Removes the container, and kills it first if it runs.
     pub fn remove(&self, id: &str) -> Result<()> {
-        let folder = self.folder(id);
-        if !folder.exists() {
+        let dir = self.dir(id);
+        if !dir.exists() {
             return Ok(());
         }
         let failed = |error| Error::failed(format_args!("cannot remove the container {id}"), error);
         let is_killed = self.kill(id).unwrap_or(false);
-        for look in 0..LOOKS_MAX {
-            if !is_locked(&folder).map_err(failed)? {
+        for attempt in 0..POLLS_MAX {
+            if !is_locked(&dir).map_err(failed)? {
                 break;
             }
             // A shim that still creates its container does not follow orders yet.
-            if !is_killed || look > LOOKS_MAX / 10 {
+            if !is_killed || attempt > POLLS_MAX / 10 {
                 cgroup::kill(id);
             }
-            sleep(LOOK);
+            sleep(POLL_INTERVAL);
         }
-        if is_locked(&folder).map_err(failed)? {
+        if is_locked(&dir).map_err(failed)? {
             return Err(Error::Failed(format!(
-                "the process of the container {id} does not end; it may wait for a disk or a network file system"
+                "the process of the container {id} does not exit; it may wait for a disk or a network file system"
             )));
         }
         cgroup::remove(id);
-        let gone = self.folder.join(format!("{GONE}{id}"));
-        match fs::rename(&folder, &gone) {
+        let gone = self.dir.join(format!("{GONE}{id}"));
+        match fs::rename(&dir, &gone) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(failed(error)),
             Ok(()) => fs::remove_dir_all(&gone).map_err(failed),
@@ -290,15 +291,15 @@ impl Containers {
     }
 }
 
-/// Returns the end of a container whose shim has recorded none.
-fn lost(started: &Started) -> Exit {
+/// Returns the exit of a container whose shim has recorded none.
+fn lost(started: &StartedContainer) -> Exit {
     let (lost, error) = if started.boot_id == boot_id() {
         (
-            Lost::ShimKilled,
+            LossReason::ShimKilled,
             "the container's process on this host was killed",
         )
     } else {
-        (Lost::HostRestarted, "the host was restarted")
+        (LossReason::HostRestarted, "the host was restarted")
     };
     Exit {
         code: EXIT_KILLED,
@@ -309,9 +310,9 @@ fn lost(started: &Started) -> Exit {
     }
 }
 
-/// Reads how the container ended. `None` if it has not, or if the record was lost with the host's power.
-fn exit(folder: &Path) -> io::Result<Option<Exit>> {
-    let exit: Option<Option<Exit>> = read(&folder.join(EXIT))?;
+/// Reads how the container exited. `None` if it has not, or if the record was lost with the host's power.
+fn exit(dir: &Path) -> io::Result<Option<Exit>> {
+    let exit: Option<Option<Exit>> = read(&dir.join(EXIT))?;
     Ok(exit.flatten())
 }
 
@@ -321,9 +322,9 @@ pub(crate) fn boot_id() -> String {
     id.trim().to_owned()
 }
 
-/// Returns whether the container's shim lives. The kernel gives its lock back when it ends.
-pub(crate) fn is_locked(folder: &Path) -> io::Result<bool> {
-    let file = match File::open(folder.join("lock")) {
+/// Returns whether the container's shim lives. The kernel releases its lock when it exits.
+pub(crate) fn is_locked(dir: &Path) -> io::Result<bool> {
+    let file = match File::open(dir.join("lock")) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(error),

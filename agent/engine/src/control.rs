@@ -20,7 +20,7 @@ const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
 /// Message of the daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
+pub enum ControlRequest {
     /// The first message. It carries the command's standard input, if it has one.
     Begin,
     /// Sends a signal to the command.
@@ -119,19 +119,21 @@ mod tests {
         let (daemon, process) = Control::pair().unwrap();
         let process = Control::new(process);
         let file = File::open("/proc/self/comm").unwrap();
-        daemon.send(&Order::Begin, Some(file.as_fd())).unwrap();
-        daemon.send(&Order::Signal(15), None).unwrap();
-        let (order, carried) = process.receive::<Order>().unwrap().unwrap();
-        assert_eq!(order, Order::Begin);
+        daemon
+            .send(&ControlRequest::Begin, Some(file.as_fd()))
+            .unwrap();
+        daemon.send(&ControlRequest::Signal(15), None).unwrap();
+        let (order, carried) = process.receive::<ControlRequest>().unwrap().unwrap();
+        assert_eq!(order, ControlRequest::Begin);
         let mut text = String::new();
         File::from(carried.unwrap())
             .read_to_string(&mut text)
             .unwrap();
         assert!(!text.is_empty());
-        let (order, carried) = process.receive::<Order>().unwrap().unwrap();
-        assert_eq!(order, Order::Signal(15));
+        let (order, carried) = process.receive::<ControlRequest>().unwrap().unwrap();
+        assert_eq!(order, ControlRequest::Signal(15));
         assert!(carried.is_none());
         drop(daemon);
-        assert!(process.receive::<Order>().unwrap().is_none());
+        assert!(process.receive::<ControlRequest>().unwrap().is_none());
     }
 }

@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Definition {
-    /// Unique on the host. Names the container's folder and cgroup.
+    /// Unique on the host. Names the container's directory and cgroup.
     pub id: String,
     /// The daemon's notes. The engine does not read them.
     pub labels: BTreeMap<String, String>,
-    /// Parent folder of the layers.
+    /// Parent directory of the layers.
     pub layers_in: PathBuf,
-    /// Names of the layers' folders, topmost first.
+    /// Names of the layers' directories, topmost first.
     pub layers: Vec<String>,
 
     pub args: Vec<String>,
@@ -41,7 +41,7 @@ pub struct Definition {
     pub read_only: bool,
     /// Complete list, such as `CAP_CHOWN`.
     pub capabilities: Vec<String>,
-    /// Setuid programs and file capabilities take effect.
+    /// Setuid executables and file capabilities take effect.
     pub allows_new_privileges: bool,
     pub limits: Limits,
     pub rlimits: Vec<Rlimit>,
@@ -92,9 +92,13 @@ pub enum MountSource {
         propagation: String,
         create: bool,
     },
-    /// A folder of the engine. While it is empty, it gets what the image has at the target, if
+    /// A directory of the engine. While it is empty, it gets what the image has at the target, if
     /// `copies` is set.
-    Volume { folder: PathBuf, copies: bool },
+    Volume {
+        #[serde(rename = "folder")]
+        dir: PathBuf,
+        copies: bool,
+    },
     /// Another file system, which each shim mounts for its container.
     Device {
         kind: String,
@@ -148,7 +152,7 @@ pub enum Protocol {
     Udp,
 }
 
-/// A port of the host that no other program can have while the container runs.
+/// A port of the host that no other process can have while the container runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortReservation {
     pub host_ip: Option<IpAddr>,

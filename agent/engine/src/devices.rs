@@ -101,9 +101,9 @@ pub(crate) fn restrict(cgroup: &Path) -> io::Result<()> {
     load[8..16].copy_from_slice(&(rows.as_ptr().addr() as u64).to_ne_bytes());
     load[16..24].copy_from_slice(&(licence.as_ptr().addr() as u64).to_ne_bytes());
     let program = bpf(PROGRAM_LOAD, &mut load)?;
-    let folder = File::open(cgroup)?;
+    let dir = File::open(cgroup)?;
     let mut attach = [0; 128];
-    let values = [folder.as_raw_fd(), program, ATTACH_CGROUP_DEVICE, 0];
+    let values = [dir.as_raw_fd(), program, ATTACH_CGROUP_DEVICE, 0];
     for (value, place) in values.into_iter().zip(attach.chunks_exact_mut(4)) {
         place.copy_from_slice(&value.to_ne_bytes());
     }

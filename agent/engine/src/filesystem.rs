@@ -27,17 +27,17 @@ use rustix::{
 
 use crate::{Error, Result, containers};
 
-/// Returns the place in the container's folder for what `target` gets.
-pub(crate) fn place(folder: &Path, target: &str) -> PathBuf {
+/// Returns the place in the container's directory for what `target` gets.
+pub(crate) fn place(dir: &Path, target: &str) -> PathBuf {
     // Two targets never have the same name.
     let name = target.replace('%', "%25").replace('/', "%2F");
-    folder.join(format!("mount-{name}"))
+    dir.join(format!("mount-{name}"))
 }
 
 /// Changes to existing mounts (`struct mount_attr`).
 #[derive(Clone, Copy, Debug)]
 #[repr(C)]
-pub(crate) struct Attributes {
+pub(crate) struct MountAttributes {
     set: u64,
     clear: u64,
     propagation: u64,
@@ -46,12 +46,12 @@ pub(crate) struct Attributes {
 
 /// The mounts of a tree that a change applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Depth {
+pub(crate) enum MountDepth {
     Top,
     All,
 }
 
-impl Attributes {
+impl MountAttributes {
     const NONE: Self = Self {
         set: 0,
         clear: 0,
@@ -68,9 +68,9 @@ impl Attributes {
     };
 
     #[allow(unsafe_code)]
-    pub(crate) fn set(self, mount: &impl AsRawFd, depth: Depth) -> io::Result<()> {
+    pub(crate) fn set(self, mount: &impl AsRawFd, depth: MountDepth) -> io::Result<()> {
         let flags = libc::AT_EMPTY_PATH
-            | if depth == Depth::All {
+            | if depth == MountDepth::All {
                 libc::AT_RECURSIVE
             } else {
                 0
@@ -110,12 +110,12 @@ pub(crate) fn mount(place: &Path, kind: &str, device: &str, options: &[String]) 
         // A bind mount ignores these flags. They have the same bits as attributes.
         let restrictions =
             MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-        let attributes = Attributes {
+        let attributes = MountAttributes {
             set: (flags & restrictions).bits(),
-            ..Attributes::NONE
+            ..MountAttributes::NONE
         };
         if flags.contains(MsFlags::MS_BIND) {
-            attributes.set(&File::open(place)?, Depth::All)?;
+            attributes.set(&File::open(place)?, MountDepth::All)?;
         }
         Ok(())
     });
@@ -294,8 +294,8 @@ mod tests {
 
     #[test]
     fn targets_have_different_places() {
-        let folder = Path::new("/c");
-        assert_eq!(place(folder, "/a/b"), Path::new("/c/mount-%2Fa%2Fb"));
-        assert_ne!(place(folder, "/a%2Fb"), place(folder, "/a/b"));
+        let dir = Path::new("/c");
+        assert_eq!(place(dir, "/a/b"), Path::new("/c/mount-%2Fa%2Fb"));
+        assert_ne!(place(dir, "/a%2Fb"), place(dir, "/a/b"));
     }
 }

@@ -31,7 +31,7 @@ pub fn release() -> String {
 #[allow(unsafe_code)]
 fn has_mount_setattr() -> bool {
     let none = ptr::null::<u8>();
-    // SAFETY: the kernel refuses attributes of size 0 before it reads from a pointer.
+    // SAFETY: the kernel rejects attributes of size 0 before it reads from a pointer.
     let result = unsafe { libc::syscall(libc::SYS_mount_setattr, -1, none, 0, none, 0_usize) };
     Errno::result(result) != Err(Errno::ENOSYS)
 }
@@ -65,9 +65,10 @@ pub(crate) fn check_cgroups() -> Result<(), String> {
             cgroup::ROOT
         ));
     }
-    let trial = match is_unified {
-        true => root.join(name),
-        false => root.join("devices").join(name),
+    let trial = if is_unified {
+        root.join(name)
+    } else {
+        root.join("devices").join(name)
     };
     fs::create_dir(&trial).map_err(|error| {
         format!(
@@ -76,9 +77,10 @@ pub(crate) fn check_cgroups() -> Result<(), String> {
             cgroup::ROOT
         )
     })?;
-    let restricted = match is_unified {
-        true => devices::restrict(&trial),
-        false => Ok(()),
+    let restricted = if is_unified {
+        devices::restrict(&trial)
+    } else {
+        Ok(())
     };
     let _ = fs::remove_dir(trial);
     restricted.map_err(|error| {
@@ -190,15 +192,18 @@ mod tests {
     }
 
     #[test]
-    fn a_kernel_without_mount_setattr_is_refused() {
+    fn a_kernel_without_mount_setattr_is_rejected() {
         // The filter applies to this thread only.
         let old_kernel = std::thread::spawn(|| {
             nix::sys::prctl::set_no_new_privs().unwrap();
             seccomp::install(&seccomp::without(libc::SYS_mount_setattr)).unwrap();
             check_kernel()
         });
-        let refusal = old_kernel.join().unwrap().unwrap_err();
-        assert!(refusal.contains("boot Linux 5.12 or newer"), "{refusal}");
+        let rejection = old_kernel.join().unwrap().unwrap_err();
+        assert!(
+            rejection.contains("boot Linux 5.12 or newer"),
+            "{rejection}"
+        );
         assert_eq!(judge_kernel("4.18.0-553.el8", true, true), Ok(()));
         assert!(judge_kernel("6.1.0", true, false).is_err());
     }

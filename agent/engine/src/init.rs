@@ -1,4 +1,4 @@
-//! A process that stays in the container as the parent of a program. It forwards signals to the program,
+//! A process that stays in the container as the parent of its command. It forwards signals to the command,
 //! and reaps its orphans.
 
 use std::{io, mem::MaybeUninit, os::fd::OwnedFd, sync::Arc};
@@ -11,7 +11,7 @@ use nix::{
 
 #[derive(Clone, Debug)]
 pub(crate) enum Reaper {
-    /// The first process of a container with `--init`. It exits with the program.
+    /// The first process of a container with `--init`. It exits with the command.
     Init,
     /// The parent of a command. It writes the exit code to this pipe, and stays until the command's last
     /// descendant has exited. Orphans would otherwise go to the container's first process, and PostgreSQL
@@ -84,7 +84,7 @@ impl Reaper {
         }
     }
 
-    /// Returns whether the program was among the exited children. Exits when nothing is left to do.
+    /// Returns whether the command was among the exited children. Exits when nothing is left to do.
     #[allow(unsafe_code)]
     fn reap(&self, child: Pid) -> bool {
         let mut has_exited = false;

@@ -9,20 +9,20 @@ use rustix::process::{
 use crate::{Containers, Error, Result, State, shim::follow::signal};
 
 fn not_running() -> Error {
-    Error::Refused("the container does not run".to_owned())
+    Error::Rejected("the container does not run".to_owned())
 }
 
 impl Containers {
-    /// Returns the end of the container's standard input that takes bytes, or its terminal. It shares its
+    /// Returns the write end of the container's standard input, or its terminal. It shares its
     /// flags with the shim's own descriptor.
     pub fn input(&self, id: &str) -> Result<OwnedFd> {
         // The state comes first: while the shim lives, nobody else can have its process id.
         let (State::Running(started), Some(shim)) = (self.state(id)?, self.process(id)?) else {
             return Err(not_running());
         };
-        let number = started
-            .input
-            .ok_or_else(|| Error::Refused("the container's standard input is closed".to_owned()))?;
+        let number = started.input.ok_or_else(|| {
+            Error::Rejected("the container's standard input is closed".to_owned())
+        })?;
         pidfd_getfd(shim.as_fd(), number, PidfdGetfdFlags::empty())
             .map_err(|error| Error::failed("cannot open the container's standard input", error))
     }
@@ -35,7 +35,7 @@ impl Containers {
         let process = i32::try_from(started.process).ok().and_then(Pid::from_raw);
         let process = process.and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
         let process = process.ok_or_else(not_running)?;
-        // Another process has the id only if the container has ended by now.
+        // Another process has the id only if the container has exited by now.
         let State::Running(_) = self.state(id)? else {
             return Err(not_running());
         };

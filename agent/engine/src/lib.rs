@@ -1,12 +1,12 @@
 //! The embedded container engine: containers without Docker Engine.
 //!
 //! Each container has a small process of its own, its **shim**, which this crate starts from the
-//! program's own binary. The shim creates the container with `libcontainer`, writes its output into
-//! the log, and records how it ended. Containers therefore keep running while the daemon is stopped,
+//! running process's own binary. The shim creates the container with `libcontainer`, writes its output into
+//! the log, and records how it exited. Containers therefore keep running while the daemon is stopped,
 //! upgraded or dead, and no exit code is lost.
 //!
-//! A container is a folder. [`Definition`] says what it is made of, and the other files say how far it
-//! has come ([`Containers`]). Daemon and shim share nothing else, so that they may have different
+//! A container is a directory. [`Definition`] says what it is made of, and the other files say how far it
+//! has come ([`Containers`]). Daemon and shim share nothing else, so they may have different
 //! versions. The kernel removes mounts, network interfaces and namespaces with their last process.
 //!
 //! Deliberately absent: images, tasks, and anything asynchronous.
@@ -47,8 +47,8 @@ use std::{
 pub use self::{
     cgroup::remove_parent,
     command::{Command, TerminalSize},
-    containers::{Containers, Exit, Lost, State, Times},
-    control::{Control, Order, ShimMessage},
+    containers::{ContainerTimes, Containers, Exit, LossReason, State},
+    control::{Control, ControlRequest, ShimMessage},
     definition::{
         Definition, Interface, Limits, LogLimits, Mount, MountSource, Network, PortReservation,
         Protocol, Rlimit,
@@ -57,7 +57,7 @@ pub use self::{
     log::{Line, Reader},
     own_binary::OwnBinary,
     processes::signal_command,
-    shim::{Report, Started},
+    shim::{ShimReport, StartedContainer},
     spec::capabilities,
 };
 
@@ -73,7 +73,8 @@ const COMMAND: &str = "command";
 pub enum Error {
     /// The container can never run here as it is defined.
     #[error("{0}")]
-    Refused(String),
+    #[serde(rename = "Refused")]
+    Rejected(String),
     /// A retry may succeed.
     #[error("{0}")]
     Failed(String),
@@ -91,11 +92,9 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
     match args.as_slice() {
-        [word, folder] if word == RUN => shim::run(Path::new(folder)),
-        [word, folder] if word == CHECK => shim::check(Path::new(folder)),
-        [word, folder, file] if word == COMMAND => {
-            command::run(Path::new(folder), &PathBuf::from(file))
-        }
+        [word, dir] if word == RUN => shim::run(Path::new(dir)),
+        [word, dir] if word == CHECK => shim::check(Path::new(dir)),
+        [word, dir, file] if word == COMMAND => command::run(Path::new(dir), &PathBuf::from(file)),
         _ => {
             eprintln!("muster {PROCESS} is started by the daemon only");
             ExitCode::FAILURE

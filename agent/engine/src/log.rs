@@ -22,15 +22,15 @@ const NAME: &str = "log";
 /// Names of the streams in records.
 const STREAMS: [&str; 2] = ["out", "err"];
 
-fn path(folder: &Path, age: u32) -> PathBuf {
+fn path(dir: &Path, age: u32) -> PathBuf {
     match age {
-        0 => folder.join(NAME),
-        age => folder.join(format!("{NAME}.{age}")),
+        0 => dir.join(NAME),
+        age => dir.join(format!("{NAME}.{age}")),
     }
 }
 
 pub(crate) struct Writer {
-    folder: PathBuf,
+    dir: PathBuf,
     limits: LogLimits,
     file: Option<File>,
     written: u64,
@@ -39,17 +39,17 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn open(folder: &Path, limits: LogLimits) -> io::Result<Self> {
+    pub(crate) fn open(dir: &Path, limits: LogLimits) -> io::Result<Self> {
         let file = match limits.files {
             0 => None,
-            _ => Some(append(&path(folder, 0))?),
+            _ => Some(append(&path(dir, 0))?),
         };
         let written = match &file {
             Some(file) => file.metadata()?.len(),
             None => 0,
         };
         Ok(Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             limits,
             file,
             written,
@@ -80,7 +80,7 @@ impl Writer {
         self.write(&records);
     }
 
-    /// Writes lines that have no end.
+    /// Writes unterminated lines.
     pub(crate) fn finish(&mut self) {
         for stream in 0..STREAMS.len() {
             let held = std::mem::take(&mut self.held[stream]);
@@ -108,12 +108,12 @@ impl Writer {
 
     fn turn(&mut self) {
         for age in (1..self.limits.files).rev() {
-            let _ = fs::rename(path(&self.folder, age - 1), path(&self.folder, age));
+            let _ = fs::rename(path(&self.dir, age - 1), path(&self.dir, age));
         }
         if self.limits.files == 1 {
-            let _ = fs::remove_file(path(&self.folder, 0));
+            let _ = fs::remove_file(path(&self.dir, 0));
         }
-        if let Ok(file) = append(&path(&self.folder, 0)) {
+        if let Ok(file) = append(&path(&self.dir, 0)) {
             self.file = Some(file);
             self.written = 0;
         }
@@ -128,9 +128,10 @@ fn record(records: &mut Vec<u8>, stream: usize, text: &[u8]) {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
-    let (mark, end) = match text.ends_with(b"\n") {
-        true => ('F', ""),
-        false => ('P', "\n"),
+    let (mark, end) = if text.ends_with(b"\n") {
+        ('F', "")
+    } else {
+        ('P', "\n")
     };
     let (seconds, nanos, stream) = (now.as_secs(), now.subsec_nanos(), STREAMS[stream]);
     // Writing to memory cannot fail.
@@ -143,8 +144,8 @@ fn record(records: &mut Vec<u8>, stream: usize, text: &[u8]) {
 mod tests {
     use super::*;
 
-    fn lines(folder: &Path, tail: Option<usize>) -> Vec<(bool, String, bool)> {
-        let mut reader = Reader::open(folder, tail).unwrap();
+    fn lines(dir: &Path, tail: Option<usize>) -> Vec<(bool, String, bool)> {
+        let mut reader = Reader::open(dir, tail).unwrap();
         std::iter::from_fn(|| reader.next().unwrap())
             .map(|line| {
                 let text = String::from_utf8(line.text).unwrap();
@@ -155,14 +156,14 @@ mod tests {
 
     #[test]
     fn lines_are_whole_and_of_limited_length() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = Writer::open(folder.path(), LogLimits::default()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = Writer::open(dir.path(), LogLimits::default()).unwrap();
         log.take(0, b"one\ntw");
         log.take(1, b"bad\n");
         log.take(0, b"o\n\n");
         log.take(0, "x".repeat(TEXT_BYTES_MAX + 1).as_bytes());
         log.finish();
-        let read = lines(folder.path(), None);
+        let read = lines(dir.path(), None);
         let short = |line: &(bool, String, bool)| (line.0, line.1.len(), line.2);
         let read: Vec<_> = read.iter().map(short).collect();
         assert_eq!(
@@ -180,38 +181,38 @@ mod tests {
 
     #[test]
     fn old_lines_make_room_for_new_ones() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let limits = LogLimits {
             file_bytes: 1000,
             files: 3,
         };
-        let mut log = Writer::open(folder.path(), limits).unwrap();
-        let mut follower = Reader::open(folder.path(), None).unwrap();
+        let mut log = Writer::open(dir.path(), limits).unwrap();
+        let mut follower = Reader::open(dir.path(), None).unwrap();
         let mut followed = Vec::new();
         for number in 0..1000 {
             log.take(0, format!("{number}\n").as_bytes());
             followed.extend(std::iter::from_fn(|| follower.next().unwrap()));
         }
         assert_eq!(followed.len(), 1000, "a follower misses no line");
-        let all = lines(folder.path(), None);
+        let all = lines(dir.path(), None);
         assert!((60..100).contains(&all.len()), "{}", all.len());
         assert_eq!(all.last().unwrap().1, "999");
-        assert_eq!(lines(folder.path(), Some(50)), all[all.len() - 50..]);
-        assert_eq!(lines(folder.path(), Some(0)), []);
-        assert_eq!(lines(folder.path(), Some(5000)), all);
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
+        assert_eq!(lines(dir.path(), Some(50)), all[all.len() - 50..]);
+        assert_eq!(lines(dir.path(), Some(0)), []);
+        assert_eq!(lines(dir.path(), Some(5000)), all);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
     }
 
     #[test]
     fn output_without_a_log_is_thrown_away() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let limits = LogLimits {
             file_bytes: 1000,
             files: 0,
         };
-        let mut log = Writer::open(folder.path(), limits).unwrap();
+        let mut log = Writer::open(dir.path(), limits).unwrap();
         log.take(0, b"text\n");
         log.finish();
-        assert_eq!(lines(folder.path(), None), []);
+        assert_eq!(lines(dir.path(), None), []);
     }
 }

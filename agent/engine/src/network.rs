@@ -44,14 +44,14 @@ pub(crate) fn enter(interfaces: &[Interface], dns_gateway: Option<Ipv4Addr>) -> 
     let bridges: Vec<u32> = bridges.collect::<Result<_>>()?;
     let failed = |error| Error::failed("cannot set up the container's network", error);
     unshare(CloneFlags::CLONE_NEWNET).map_err(|error| failed(error.into()))?;
-    // Networks of the cluster have IPv4 addresses only, and so have their packet rules. The file is
+    // Networks of the cluster have IPv4 addresses only, and so have their nftables rules. The file is
     // missing on hosts without IPv6.
     let _ = std::fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1");
     let inside = socket().map_err(failed)?;
-    ask(&inside, up(LOOPBACK)).map_err(failed)?;
+    send_request(&inside, up(LOOPBACK)).map_err(failed)?;
     for (number, (interface, bridge)) in interfaces.iter().zip(bridges).enumerate() {
         let name = format!("eth{number}");
-        connect(&host, &inside, interface, (bridge, &name)).map_err(|error| {
+        connect(&host, &inside, interface, bridge, &name).map_err(|error| {
             let bridge = &interface.bridge;
             Error::failed(
                 format_args!("cannot connect the container to the bridge {bridge}"),
@@ -72,7 +72,8 @@ pub(crate) fn check() -> Result<()> {
     let mut pair = LinkMessage::default();
     let kind = LinkInfo::Kind(InfoKind::Veth);
     pair.attributes = vec![LinkAttribute::LinkInfo(vec![kind])];
-    let created = socket().and_then(|socket| ask(&socket, RouteNetlinkMessage::NewLink(pair)));
+    let created =
+        socket().and_then(|socket| send_request(&socket, RouteNetlinkMessage::NewLink(pair)));
     created.map_err(|error| {
         Error::Failed(format!(
             "the kernel creates no veth interfaces for containers ({error}); run `modprobe veth`"
@@ -93,17 +94,18 @@ fn route_dns(inside: &Socket, source: Ipv4Addr, gateway: Ipv4Addr) -> io::Result
         RouteAttribute::Destination(RouteAddress::Inet(DOCKER_DNS)),
         RouteAttribute::PrefSource(RouteAddress::Inet(source)),
     ]);
-    ask(inside, RouteNetlinkMessage::NewRoute(message))
+    send_request(inside, RouteNetlinkMessage::NewRoute(message))
 }
 
 fn connect(
     host: &Socket,
     inside: &Socket,
     interface: &Interface,
-    (bridge, name): (u32, &str),
+    bridge: u32,
+    name: &str,
 ) -> io::Result<()> {
     let here = File::open("/proc/self/ns/net")?;
-    let create = || ask(host, pair(interface, (bridge, name), &here));
+    let create = || send_request(host, pair(interface, bridge, name, &here));
     if let Err(error) = create() {
         if error.kind() != io::ErrorKind::AlreadyExists {
             return Err(error);
@@ -111,20 +113,20 @@ fn connect(
         // The kernel removes the interface of an earlier attempt in the background.
         let mut earlier = LinkMessage::default();
         earlier.attributes = vec![LinkAttribute::IfName(interface.port.clone())];
-        let _ = ask(host, RouteNetlinkMessage::DelLink(earlier));
+        let _ = send_request(host, RouteNetlinkMessage::DelLink(earlier));
         create()?;
     }
     let index = if_nametoindex(name)?;
-    ask(inside, address(interface, index))?;
-    ask(inside, up(index))?;
+    send_request(inside, address(interface, index))?;
+    send_request(inside, up(index))?;
     match interface.gateway {
-        Some(gateway) => ask(inside, RouteNetlinkMessage::NewRoute(route(gateway, index))),
+        Some(gateway) => send_request(inside, RouteNetlinkMessage::NewRoute(route(gateway, index))),
         None => Ok(()),
     }
 }
 
 /// Creates a port of the bridge, and its other end in the namespace `here`.
-fn pair(interface: &Interface, (bridge, name): (u32, &str), here: &File) -> RouteNetlinkMessage {
+fn pair(interface: &Interface, bridge: u32, name: &str, here: &File) -> RouteNetlinkMessage {
     let mut peer = LinkMessage::default();
     peer.attributes = vec![
         LinkAttribute::IfName(name.to_owned()),
@@ -191,7 +193,7 @@ fn socket() -> io::Result<Socket> {
     Ok(socket)
 }
 
-fn ask(socket: &Socket, message: RouteNetlinkMessage) -> io::Result<()> {
+fn send_request(socket: &Socket, message: RouteNetlinkMessage) -> io::Result<()> {
     // These bits have other meanings in a deletion.
     let is_deletion = matches!(message, RouteNetlinkMessage::DelLink(_));
     let creation = if is_deletion {
@@ -205,9 +207,9 @@ fn ask(socket: &Socket, message: RouteNetlinkMessage) -> io::Result<()> {
     let mut bytes = vec![0; request.buffer_len()];
     request.serialize(&mut bytes);
     socket.send(&bytes, 0)?;
-    let (answer, _) = socket.recv_from_full()?;
-    let answer = NetlinkMessage::<RouteNetlinkMessage>::deserialize(&answer);
-    match answer.map_err(io::Error::other)?.payload {
+    let (response, _) = socket.recv_from_full()?;
+    let response = NetlinkMessage::<RouteNetlinkMessage>::deserialize(&response);
+    match response.map_err(io::Error::other)?.payload {
         NetlinkPayload::Error(error) if error.code.is_some() => Err(error.to_io()),
         _ => Ok(()),
     }

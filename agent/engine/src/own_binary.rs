@@ -1,8 +1,8 @@
-//! The program file from which the engine's processes are started.
+//! The executable from which the engine's processes are started.
 //!
-//! A container can execute `/proc/self/exe` and thereby get hold of this program's file on the host
+//! A container can execute `/proc/self/exe` and thereby get hold of this executable on the host
 //! (CVE-2019-5736). The processes are therefore started from a file system that nobody can write to: an
-//! overlay without an upper layer, which has no place in the host's tree. Where the kernel refuses it,
+//! overlay without an upper layer, which has no place in the host's tree. Where the kernel rejects it,
 //! they are started from a sealed copy in memory.
 
 use std::{
@@ -31,9 +31,9 @@ pub struct OwnBinary {
 }
 
 impl OwnBinary {
-    /// `folder` can hold an empty folder.
-    pub fn protect(folder: &Path) -> io::Result<Self> {
-        let file = overlay(folder).or_else(|_refused| copy())?;
+    /// `dir` can hold an empty directory.
+    pub fn protect(dir: &Path) -> io::Result<Self> {
+        let file = overlay(dir).or_else(|_rejected| copy())?;
         Ok(Self { file })
     }
 
@@ -45,13 +45,13 @@ impl OwnBinary {
     }
 }
 
-/// Opens the program through an overlay of its folder and an empty one.
-fn overlay(folder: &Path) -> io::Result<OwnedFd> {
-    let program = fs::read_link(SELF)?;
-    let (Some(parent), Some(name)) = (program.parent(), program.file_name()) else {
+/// Opens the executable through an overlay of its directory and an empty one.
+fn overlay(dir: &Path) -> io::Result<OwnedFd> {
+    let executable = fs::read_link(SELF)?;
+    let (Some(parent), Some(name)) = (executable.parent(), executable.file_name()) else {
         return Err(io::ErrorKind::NotFound.into());
     };
-    let empty = folder.join("empty");
+    let empty = dir.join("empty");
     fs::create_dir_all(&empty)?;
     let escaped = |path: &Path| {
         path.to_string_lossy()
@@ -70,9 +70,10 @@ fn overlay(folder: &Path) -> io::Result<OwnedFd> {
     let own = fs::metadata(SELF)?;
     let is_same = found.size() == own.size()
         && (found.mtime(), found.mtime_nsec()) == (own.mtime(), own.mtime_nsec());
-    match is_same {
-        true => Ok(file),
-        false => Err(io::ErrorKind::NotFound.into()),
+    if is_same {
+        Ok(file)
+    } else {
+        Err(io::ErrorKind::NotFound.into())
     }
 }
 
@@ -92,9 +93,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_can_write_to_the_program() {
-        let folder = tempfile::tempdir().unwrap();
-        for file in [overlay(folder.path()).unwrap(), copy().unwrap()] {
+    fn nobody_can_write_to_the_executable() {
+        let dir = tempfile::tempdir().unwrap();
+        for file in [overlay(dir.path()).unwrap(), copy().unwrap()] {
             let binary = OwnBinary { file };
             let output = Command::new(binary.path()).arg("--list").output().unwrap();
             assert!(output.status.success());

@@ -1,5 +1,5 @@
-//! Ports of the host that the shim keeps for its container. Packet rules lead to the container, so
-//! nobody ever connects to these sockets. They make a second program with the same port fail.
+//! Ports of the host that the shim keeps for its container. nftables rules lead to the container, so
+//! nobody ever connects to these sockets. They make a second process with the same port fail.
 
 use std::{
     io,
@@ -27,7 +27,7 @@ pub(crate) fn reserve(wanted: &[PortReservation]) -> Result<(Vec<OwnedFd>, Vec<P
         }
         .map_err(|error| match error.kind() {
             io::ErrorKind::AddrInUse => Error::Failed(format!(
-                "port {address} of this host is in use by another program; stop it, or publish another port"
+                "port {address} of this host is in use by another process; stop it, or publish another port"
             )),
             _ => Error::failed(format_args!("cannot reserve port {address} of this host"), error),
         })?;
@@ -40,10 +40,10 @@ pub(crate) fn reserve(wanted: &[PortReservation]) -> Result<(Vec<OwnedFd>, Vec<P
     Ok((sockets, reserved))
 }
 
-/// Without `listen`, so that the host refuses connections that no packet rule leads on.
+/// Without `listen`, so the host refuses connections that no nftables rule leads on.
 fn tcp(address: SocketAddr) -> io::Result<(OwnedFd, u16)> {
     match bound(address, false) {
-        // Connections of a program that has ended block the port for a minute. Only a socket that
+        // Connections of a process that has exited block the port for a minute. Only a socket that
         // listens can have it then, and keep it from others.
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
             let (socket, port) = bound(address, true)?;
@@ -111,7 +111,7 @@ mod tests {
             let Err(Error::Failed(why)) = reserve(&reserved) else {
                 panic!("the port was reserved twice");
             };
-            assert!(why.contains("in use by another program"), "{why}");
+            assert!(why.contains("in use by another process"), "{why}");
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Limits of the container's processes. `libcontainer` sets them, but does not say which one the kernel
-//! refuses.
+//! rejects.
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
@@ -32,7 +32,10 @@ fn resource(name: &str) -> Option<Resource> {
 pub(crate) fn check(limits: &[Rlimit]) -> Result<()> {
     for limit in limits {
         let Some(resource) = resource(&limit.name) else {
-            return Err(Error::Refused(format!("there is no ulimit {}", limit.name)));
+            return Err(Error::Rejected(format!(
+                "there is no ulimit {}",
+                limit.name
+            )));
         };
         let mut own = getrlimit(resource);
         let wanted = u64::try_from(limit.hard).ok();
@@ -41,8 +44,8 @@ pub(crate) fn check(limits: &[Rlimit]) -> Result<()> {
         }
         let allowed = own.maximum.unwrap_or_default();
         own.maximum = wanted;
-        setrlimit(resource, own).map_err(|_refused| {
-            Error::Refused(format!(
+        setrlimit(resource, own).map_err(|_rejected| {
+            Error::Rejected(format!(
                 "this host allows at most {} for the ulimit {}; lower it, or raise the limit of `muster daemon`",
                 allowed, limit.name
             ))

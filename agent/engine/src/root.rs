@@ -29,8 +29,8 @@ pub(crate) fn enter_namespace() -> Result<()> {
 }
 
 /// Tries the steps that every container needs: system calls, a cgroup, interfaces, and a mount in a new
-/// directory below `folder`.
-pub(crate) fn check(folder: &Path) -> Result<()> {
+/// directory below `dir`.
+pub(crate) fn check(dir: &Path) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         return Err(Error::Failed(
             "containers without Docker Engine need root; run the daemon as root".to_owned(),
@@ -40,11 +40,11 @@ pub(crate) fn check(folder: &Path) -> Result<()> {
     host::check_cgroups().map_err(Error::Failed)?;
     enter_namespace()?;
     network::check()?;
-    let own = folder.join(format!("new-check-{}", std::process::id()));
+    let own = dir.join(format!("new-check-{}", std::process::id()));
     let layers_in = own.join("layers");
     let layers = ["lower".to_owned()];
     let tried = fs::create_dir_all(layers_in.join(&layers[0]))
-        .map_err(|error| Error::failed("cannot use the engine's folder", error))
+        .map_err(|error| Error::failed("cannot use the engine's directory", error))
         .and_then(|()| {
             let definition = Definition {
                 layers_in,
@@ -58,17 +58,17 @@ pub(crate) fn check(folder: &Path) -> Result<()> {
     tried
 }
 
-/// Returns the folder with the container's files.
-pub(crate) fn mount_layers(definition: &Definition, folder: &Path) -> Result<PathBuf> {
+/// Returns the directory with the container's files.
+pub(crate) fn mount_layers(definition: &Definition, dir: &Path) -> Result<PathBuf> {
     let failed =
         |error: std::io::Error| Error::failed("cannot create the container's layer", error);
     for name in ["upper", "work", "root"] {
-        fs::create_dir_all(folder.join(name)).map_err(failed)?;
+        fs::create_dir_all(dir.join(name)).map_err(failed)?;
     }
-    let root = folder.join("root");
+    let root = dir.join("root");
     // Relative names are short enough for the options of an image with many layers.
     env::set_current_dir(&definition.layers_in)
-        .map_err(|error| Error::failed("cannot open the folder of the layers", error))?;
+        .map_err(|error| Error::failed("cannot open the directory of the layers", error))?;
     if let Some(missing) = definition
         .layers
         .iter()
@@ -78,20 +78,20 @@ pub(crate) fn mount_layers(definition: &Definition, folder: &Path) -> Result<Pat
             "the layer {missing} of the image is missing on this host; pull the image again"
         )));
     }
-    // The container's root folder is the one of its own layer.
+    // The container's root directory is the one of its own layer.
     let lower = definition.layers.first().map(fs::metadata).transpose();
     if let Some(lower) = lower.map_err(failed)? {
-        let upper = folder.join("upper");
+        let upper = dir.join("upper");
         chown(&upper, Some(lower.uid()), Some(lower.gid())).map_err(failed)?;
         fs::set_permissions(upper, lower.permissions()).map_err(failed)?;
     }
     let options = format!(
         "lowerdir={},upperdir={1}/upper,workdir={1}/work",
         definition.layers.join(":"),
-        escaped(folder)
+        escaped(dir)
     );
     if options.len() > OPTION_BYTES_MAX {
-        return Err(Error::Refused(format!(
+        return Err(Error::Rejected(format!(
             "the image has too many layers for this host ({}); build it with fewer",
             definition.layers.len()
         )));
@@ -106,7 +106,7 @@ pub(crate) fn mount_layers(definition: &Definition, folder: &Path) -> Result<Pat
     env::set_current_dir("/").map_err(failed)?;
     mounted.map_err(|error| {
         Error::Failed(format!(
-            "cannot mount the image's layers ({error}); the data folder must be on a file system that overlayfs can write \
+            "cannot mount the image's layers ({error}); the data directory must be on a file system that overlayfs can write \
              to, such as ext4 or xfs, and `modprobe overlay` must succeed"
         ))
     })?;

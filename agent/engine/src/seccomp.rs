@@ -1,7 +1,7 @@
-//! The system calls that containers may use, as a filter that the kernel runs. It refuses what Docker's
-//! default profile refuses.
+//! The system calls that containers may use, as a filter that the kernel runs. It rejects what Docker's
+//! default profile rejects.
 //!
-//! Calls that are newer than this table do not exist for a container, so that programs fall back to
+//! Calls that are newer than this table do not exist for a container, so applications fall back to
 //! older ones.
 
 use std::{io, ops::RangeInclusive};
@@ -64,7 +64,7 @@ const NEVER: &[c_long] = &[
     libc::SYS_ustat,
 ];
 
-/// The calls of Linux security modules, which have the same numbers on all processors.
+/// The calls of Linux security modules, which have the same numbers on all architectures.
 const LSM: [c_long; 3] = [459, 460, 461];
 
 /// Calls that containers with one of these capabilities may use.
@@ -141,11 +141,11 @@ const NAMESPACES: u32 = 0x7E02_0000;
 
 /// Socket families that were never separated by namespaces or that had too many faults: DECnet,
 /// Econet, ATM, IrDA, ISDN, CAIF, the kernel's cryptography, virtual machines.
-const REFUSED_FAMILIES: [u32; 9] = [12, 19, 20, 23, 25, 34, 37, 38, 40];
+const REJECTED_FAMILIES: [u32; 9] = [12, 19, 20, 23, 25, 34, 37, 38, 40];
 /// First family that is too new for this table.
 const FAMILIES_END: u32 = 46;
 
-/// Execution domains of Linux programs. The last one asks for the present one.
+/// Execution domains of Linux processes. The last one queries the current one.
 const PERSONALITIES: [u32; 5] = [0, 8, 0x2_0000, 0x2_0008, u32::MAX];
 
 /// Offsets in the description of a call that the filter gets.
@@ -173,7 +173,7 @@ const fn if_any_bit(mask: u32, then: u8, or: u8) -> sock_filter {
     op(0x45, mask, then, or)
 }
 
-const fn answer(action: u32) -> sock_filter {
+const fn return_action(action: u32) -> sock_filter {
     op(0x06, action, 0, 0)
 }
 
@@ -188,39 +188,39 @@ pub(crate) fn filter(capabilities: &[String]) -> Vec<sock_filter> {
         names.any(|name| capabilities.iter().any(|own| own == name))
     };
     let unlocked = WITH_CAPABILITY.iter().filter(|(names, _)| !has(names));
-    let refused = unlocked.flat_map(|(_, calls)| calls.iter());
-    let refused = refused.chain(NEVER).copied().map(number);
+    let rejected = unlocked.flat_map(|(_, calls)| calls.iter());
+    let rejected = rejected.chain(NEVER).copied().map(number);
 
     let mut program = vec![
         load(AT_ARCHITECTURE),
         if_equal(ARCHITECTURE, 1, 0),
-        answer(KILL),
+        return_action(KILL),
         load(AT_NUMBER),
         if_at_least(LAST + 1, 0, 1),
-        answer(MISSING),
+        return_action(MISSING),
     ];
     const { assert!(X32 > LAST, "calls of x32 are missing, too") };
-    for range in ranges(refused.collect()) {
+    for range in ranges(rejected.collect()) {
         program.extend([
             if_at_least(*range.start(), 0, 2),
             if_at_least(range.end() + 1, 1, 0),
-            answer(FORBIDDEN),
+            return_action(FORBIDDEN),
         ]);
     }
     if !has(&["CAP_SYS_ADMIN"]) {
         program.extend([
             if_equal(number(libc::SYS_clone3), 0, 1),
-            answer(MISSING),
+            return_action(MISSING),
             if_equal(number(libc::SYS_clone), 0, 4),
             load(AT_FIRST_ARGUMENT),
             if_any_bit(NAMESPACES, 0, 1),
-            answer(FORBIDDEN),
-            answer(ALLOW),
+            return_action(FORBIDDEN),
+            return_action(ALLOW),
         ]);
     }
     program.extend(sockets());
     program.extend(personalities());
-    program.push(answer(ALLOW));
+    program.push(return_action(ALLOW));
     program
 }
 
@@ -236,7 +236,7 @@ fn ranges(mut numbers: Vec<u32>) -> Vec<RangeInclusive<u32>> {
     ranges
 }
 
-/// Skips the body, which ends with an answer, for all other calls.
+/// Skips the body, which ends with a return, for all other calls.
 fn for_call(call: c_long, body: Vec<sock_filter>) -> Vec<sock_filter> {
     let length = u8::try_from(body.len()).expect("a short body");
     let mut rows = vec![if_equal(number(call), 0, length)];
@@ -248,12 +248,12 @@ fn sockets() -> Vec<sock_filter> {
     let mut body = vec![
         load(AT_FIRST_ARGUMENT),
         if_at_least(FAMILIES_END, 0, 1),
-        answer(FORBIDDEN),
+        return_action(FORBIDDEN),
     ];
-    for family in REFUSED_FAMILIES {
-        body.extend([if_equal(family, 0, 1), answer(FORBIDDEN)]);
+    for family in REJECTED_FAMILIES {
+        body.extend([if_equal(family, 0, 1), return_action(FORBIDDEN)]);
     }
-    body.push(answer(ALLOW));
+    body.push(return_action(ALLOW));
     for_call(libc::SYS_socket, body)
 }
 
@@ -263,17 +263,17 @@ pub(crate) fn without(call: c_long) -> Vec<sock_filter> {
     vec![
         load(0),
         if_equal(number(call), 0, 1),
-        answer(libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs()),
-        answer(libc::SECCOMP_RET_ALLOW),
+        return_action(libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs()),
+        return_action(libc::SECCOMP_RET_ALLOW),
     ]
 }
 
 fn personalities() -> Vec<sock_filter> {
     let mut body = vec![load(AT_FIRST_ARGUMENT)];
     for domain in PERSONALITIES {
-        body.extend([if_equal(domain, 0, 1), answer(ALLOW)]);
+        body.extend([if_equal(domain, 0, 1), return_action(ALLOW)]);
     }
-    body.push(answer(FORBIDDEN));
+    body.push(return_action(FORBIDDEN));
     for_call(libc::SYS_personality, body)
 }
 

@@ -1,8 +1,8 @@
 //! The process beside each container. It creates the container, writes down its output, passes the
-//! daemon's orders on as signals, and records how the container ended.
+//! daemon's requests on as signals, and records how the container exited.
 //!
 //! It has one thread, because it changes its own namespaces. The container is killed with it, since
-//! nobody else could tell its exit code.
+//! nobody else could read its exit code.
 
 mod create;
 pub(crate) mod follow;
@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Definition, Error, PortReservation, Result, cgroup, containers, root};
 
-/// Folder of `libcontainer` in the container's folder.
+/// Directory of `libcontainer` in the container's directory.
 pub(crate) const OCI: &str = "oci";
 
 /// Orders of the daemon. A host that shuts down with containers still running sends the first one too.
@@ -46,7 +46,7 @@ pub(crate) const KILL: Signal = Signal::USR1;
 /// A container whose process runs, or is about to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Started {
+pub struct StartedContainer {
     pub boot_id: String,
     pub shim: u32,
     /// The container's first process, as the host numbers it.
@@ -54,25 +54,25 @@ pub struct Started {
     /// With the ports that the kernel has chosen.
     pub ports: Vec<PortReservation>,
     /// The shim's file descriptor for the container's standard input, if that is open. Earlier versions do
-    /// not tell it.
+    /// not report it.
     pub input: Option<i32>,
 }
 
 /// The shim's only line of output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Report {
+pub enum ShimReport {
     Running,
-    /// The container's program has not run.
+    /// The container's command has not run.
     Failed(Error),
 }
 
-impl Report {
+impl ShimReport {
     /// Reads the line. An empty one means that the shim was killed.
     #[must_use]
     pub fn parse(line: &str) -> Self {
         serde_json::from_str(line).unwrap_or_else(|_| {
-            Report::Failed(Error::Failed(
-                "the container's process ended before the container ran".to_owned(),
+            ShimReport::Failed(Error::Failed(
+                "the container's process exited before the container ran".to_owned(),
             ))
         })
     }
@@ -87,51 +87,51 @@ impl Report {
 /// Usual mask for the rights of new files. The daemon has a stricter one.
 pub(crate) const UMASK: nix::sys::stat::Mode = nix::sys::stat::Mode::from_bits_truncate(0o022);
 
-pub(crate) fn run(folder: &Path) -> ExitCode {
+pub(crate) fn run(dir: &Path) -> ExitCode {
     nix::sys::stat::umask(UMASK);
-    match try_run(folder) {
+    match try_run(dir) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            Report::Failed(error).send();
+            ShimReport::Failed(error).send();
             ExitCode::FAILURE
         }
     }
 }
 
-/// Reports whether this host can run containers whose files are in `folder`.
-pub(crate) fn check(folder: &Path) -> ExitCode {
-    let report = match root::check(folder) {
-        Ok(()) => Report::Running,
-        Err(error) => Report::Failed(error),
+/// Reports whether this host can run containers whose files are in `dir`.
+pub(crate) fn check(dir: &Path) -> ExitCode {
+    let report = match root::check(dir) {
+        Ok(()) => ShimReport::Running,
+        Err(error) => ShimReport::Failed(error),
     };
     report.send();
     ExitCode::SUCCESS
 }
 
-fn try_run(folder: &Path) -> Result<()> {
+fn try_run(dir: &Path) -> Result<()> {
     let failed = |error: io::Error| Error::failed("cannot start the container", error);
     // Orders wait until the container runs.
     let signals = signals().map_err(failed)?;
     crate::detach(c"muster-shim");
     // Fails if this process leads a session already.
     let _ = setsid();
-    let lock = File::create(folder.join("lock")).map_err(failed)?;
+    let lock = File::create(dir.join("lock")).map_err(failed)?;
     hold(&lock).map_err(failed)?;
-    let definition = containers::read(&folder.join("definition.json")).map_err(failed)?;
+    let definition = containers::read(&dir.join("definition.json")).map_err(failed)?;
     let definition: Definition =
         definition.ok_or_else(|| Error::Failed("the container was removed".to_owned()))?;
-    if folder.join(containers::EXIT).exists() {
-        return Err(Error::Failed("the container has ended already".to_owned()));
+    if dir.join(containers::EXIT).exists() {
+        return Err(Error::Failed("the container has already exited".to_owned()));
     }
     // An earlier shim may have been killed halfway.
     cgroup::remove(&definition.id);
-    clean_up(folder);
-    let created = create::create(&definition, folder).inspect_err(|_| {
+    clean_up(dir);
+    let created = create::create(&definition, dir).inspect_err(|_| {
         cgroup::remove(&definition.id);
-        clean_up(folder);
+        clean_up(dir);
     })?;
-    Report::Running.send();
-    follow::follow(&definition, folder, created, &signals).map_err(failed)
+    ShimReport::Running.send();
+    follow::follow(&definition, dir, created, &signals).map_err(failed)
 }
 
 /// Others hold the lock for an instant to see whether a shim lives.
@@ -156,10 +156,10 @@ fn signals() -> io::Result<SignalFd> {
 }
 
 /// Removes what only a running container needs.
-fn clean_up(folder: &Path) {
-    let _ = fs::remove_dir_all(folder.join(OCI));
-    let _ = fs::remove_file(folder.join("config.json"));
-    let _ = fs::remove_file(folder.join("started.json"));
+fn clean_up(dir: &Path) {
+    let _ = fs::remove_dir_all(dir.join(OCI));
+    let _ = fs::remove_file(dir.join("config.json"));
+    let _ = fs::remove_file(dir.join("started.json"));
 }
 
 /// Returns the exit code as shells do.
@@ -167,12 +167,12 @@ pub(crate) fn code(status: WaitStatus) -> i32 {
     match status {
         WaitStatus::Exited(_, code) => code,
         WaitStatus::Signaled(_, signal, _) => 128 + signal as i32,
-        // `waitpid` returns others only if it is asked for them.
+        // `waitpid` returns others only if they are requested.
         _ => 255,
     }
 }
 
-/// Receives the main end of a terminal that `libcontainer` has opened in the container.
+/// Receives the master side of a terminal that `libcontainer` has opened in the container.
 pub(crate) fn receive_terminal(stream: &UnixStream) -> io::Result<OwnedFd> {
     let mut name = [0; 64];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];

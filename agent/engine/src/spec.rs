@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Definition, Limits, Network, Rlimit, cgroup, command::Command, host::Controllers, sysctls,
-    users::Ids,
+    users::UserIds,
 };
 
 /// All capabilities, in the kernel's order.
@@ -56,7 +56,7 @@ const CAPABILITIES: [&str; 41] = [
 
 pub(crate) const SYS_ADMIN: &str = "CAP_SYS_ADMIN";
 
-/// Parts of `/proc` and `/sys` that tell or change something about the host.
+/// Parts of `/proc` and `/sys` that reveal or change something about the host.
 const MASKED: [&str; 12] = [
     "/proc/acpi",
     "/proc/asound",
@@ -81,9 +81,10 @@ const READ_ONLY: [&str; 5] = [
 
 /// On cgroup v1, each controller is a mount of its own, which `libcontainer` makes writable.
 fn read_only_paths() -> Vec<String> {
-    let controllers = match cgroup::is_unified() {
-        true => Vec::new(),
-        false => cgroup::controllers(),
+    let controllers = if cgroup::is_unified() {
+        Vec::new()
+    } else {
+        cgroup::controllers()
     };
     let controllers = controllers.iter().map(|path| path.display().to_string());
     READ_ONLY
@@ -93,7 +94,7 @@ fn read_only_paths() -> Vec<String> {
         .collect()
 }
 
-/// Length of the period in which a container may use its share of the processors, in microseconds.
+/// Length of the period in which a container may use its share of CPU time, in microseconds.
 const CPU_PERIOD: u64 = 100_000;
 
 /// Returns the names of all capabilities.
@@ -125,9 +126,9 @@ fn sets(wanted: &[String], allows_new_privileges: bool) -> Value {
     })
 }
 
-/// Returns the environment with a `HOME` that is not empty. Without one, `libcontainer` asks the C library,
+/// Returns the environment with a `HOME` that is not empty. Without one, `libcontainer` calls the C library,
 /// which loads modules of the image before the container's limits are in place.
-fn environment<'a>(entries: impl Iterator<Item = &'a String>, ids: &Ids) -> Vec<String> {
+fn environment<'a>(entries: impl Iterator<Item = &'a String>, ids: &UserIds) -> Vec<String> {
     let (homes, mut env): (Vec<String>, Vec<String>) = entries
         .cloned()
         .partition(|entry| entry == "HOME" || entry.starts_with("HOME="));
@@ -144,7 +145,7 @@ pub(crate) fn container(
     definition: &Definition,
     root: &Path,
     late: &[LateMount],
-    ids: &Ids,
+    ids: &UserIds,
 ) -> Value {
     let mut namespaces = vec![
         json!({ "type": "mount" }),
@@ -188,7 +189,7 @@ pub(crate) fn container(
 }
 
 /// Returns the process of a command in a container, from the container's own process.
-pub(crate) fn command(command: &Command, definition: &Definition, ids: &Ids) -> Value {
+pub(crate) fn command(command: &Command, definition: &Definition, ids: &UserIds) -> Value {
     let env = definition.env.iter().chain(&command.env);
     let workdir_of = command.workdir.as_ref().unwrap_or(&definition.workdir);
     let rights = if command.is_privileged {
@@ -207,14 +208,14 @@ pub(crate) fn command(command: &Command, definition: &Definition, ids: &Ids) -> 
         "oomScoreAdj": definition.oom_score_adj,
         "rlimits": definition.rlimits.iter().map(rlimit).collect::<Vec<_>>(),
     });
-    // `libcontainer` asks whether the field is there, not what it says.
+    // `libcontainer` checks whether the field is there, not what it says.
     if !command.is_privileged && !definition.allows_new_privileges {
         process["noNewPrivileges"] = json!(true);
     }
     process
 }
 
-fn user(ids: &Ids) -> Value {
+fn user(ids: &UserIds) -> Value {
     json!({ "uid": ids.user, "gid": ids.group, "additionalGids": ids.others })
 }
 
@@ -233,9 +234,10 @@ fn resources(limits: &Limits) -> Value {
     if limits.memory_bytes > 0 {
         let memory = limits.memory_bytes;
         // No additional swap: a container over its limit is killed instead of slowing down the host.
-        resources["memory"] = match counts_swap() {
-            true => json!({ "limit": memory, "swap": memory }),
-            false => json!({ "limit": memory }),
+        resources["memory"] = if counts_swap() {
+            json!({ "limit": memory, "swap": memory })
+        } else {
+            json!({ "limit": memory })
         };
     }
     if limits.processes > 0 {

@@ -1,4 +1,4 @@
-//! Owner of a program's output. Programs that open `/dev/stdout` by its name need the right to do so.
+//! Owner of a process's output. Processes that open `/dev/stdout` by its name need the right to do so.
 
 use std::{
     fs, io,
@@ -10,10 +10,10 @@ use rustix::{
     pty::ptsname,
 };
 
-use crate::users::Ids;
+use crate::users::UserIds;
 
 /// Gives pipes to the user. Other files belong to the host.
-pub(crate) fn give_pipe(pipe: BorrowedFd<'_>, ids: &Ids) -> io::Result<()> {
+pub(crate) fn give_pipe(pipe: BorrowedFd<'_>, ids: &UserIds) -> io::Result<()> {
     let found = fstat(pipe)?;
     if FileType::from_raw_mode(found.st_mode) != FileType::Fifo {
         return Ok(());
@@ -23,7 +23,7 @@ pub(crate) fn give_pipe(pipe: BorrowedFd<'_>, ids: &Ids) -> io::Result<()> {
 }
 
 /// Gives a container's terminal to the user. `process` is in the container.
-pub(crate) fn give_terminal(terminal: &OwnedFd, process: i32, ids: &Ids) -> io::Result<()> {
+pub(crate) fn give_terminal(terminal: &OwnedFd, process: i32, ids: &UserIds) -> io::Result<()> {
     let name = ptsname(terminal.as_fd(), Vec::new())?;
     let path = format!("/proc/{process}/root{}", name.to_string_lossy());
     // The container's root is no place for links of its own.

@@ -1,7 +1,7 @@
 //! Kernel settings of the container's own namespaces.
 //!
 //! The shim is in the container's network namespace before `libcontainer` begins, which therefore takes
-//! it for the host's and refuses settings of networks.
+//! it for the host's and rejects settings of networks.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -33,15 +33,15 @@ pub(crate) fn set_for_network(definition: &Definition) -> Result<()> {
         if !name.starts_with(NETWORK) {
             continue;
         }
-        // A dot would lead out of the folder, and is part of the names of some interfaces only.
+        // A dot would lead out of the directory, and is part of the names of some interfaces only.
         let path = path(name);
         if !Path::new(&path).is_file() || name.contains("..") {
-            return Err(Error::Refused(format!(
+            return Err(Error::Rejected(format!(
                 "containers on this host have no kernel setting {name}"
             )));
         }
         fs::write(path, value).map_err(|error| {
-            Error::Refused(format!(
+            Error::Rejected(format!(
                 "the kernel does not accept {value} for {name}: {error}"
             ))
         })?;

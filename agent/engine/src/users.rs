@@ -10,7 +10,7 @@ use crate::{Error, Result};
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ids {
+pub(crate) struct UserIds {
     pub(crate) user: u32,
     pub(crate) group: u32,
     pub(crate) others: Vec<u32>,
@@ -39,7 +39,7 @@ fn read_within(root: &Path, path: &str) -> String {
 }
 
 /// Finds the ids of `name`, `uid`, `name:group` or `uid:gid`, and of additional groups.
-pub(crate) fn find(root: &Path, user: &str, groups: &[String]) -> Result<Ids> {
+pub(crate) fn find(root: &Path, user: &str, groups: &[String]) -> Result<UserIds> {
     resolve(
         &read_within(root, "etc/passwd"),
         &read_within(root, "etc/group"),
@@ -54,25 +54,25 @@ fn rows(text: &str) -> impl Iterator<Item = Vec<&str>> {
         .filter(|fields| fields.len() > 3)
 }
 
-fn resolve(passwd: &str, group_list: &str, asked: &str, more: &[String]) -> Result<Ids> {
-    let (name, group) = asked.split_once(':').unwrap_or((asked, ""));
+fn resolve(passwd: &str, group_list: &str, requested: &str, more: &[String]) -> Result<UserIds> {
+    let (name, group) = requested.split_once(':').unwrap_or((requested, ""));
     let name = if name.is_empty() { "0" } else { name };
     let row = rows(passwd).find(|fields| fields[0] == name || fields[2] == name);
     let numbers = row
         .as_ref()
         .and_then(|fields| Some((fields[2].parse().ok()?, fields[3].parse().ok()?)));
     let mut ids = match (numbers, name.parse()) {
-        (Some((user, group)), _) => Ids {
+        (Some((user, group)), _) => UserIds {
             user,
             group,
-            ..Ids::default()
+            ..UserIds::default()
         },
-        (None, Ok(user)) => Ids {
+        (None, Ok(user)) => UserIds {
             user,
-            ..Ids::default()
+            ..UserIds::default()
         },
         (None, Err(_)) => {
-            return Err(Error::Refused(format!(
+            return Err(Error::Rejected(format!(
                 "the image has no user {name}; use a user of the image, or a number"
             )));
         }
@@ -84,15 +84,15 @@ fn resolve(passwd: &str, group_list: &str, asked: &str, more: &[String]) -> Resu
         let known = rows(group_list).find(|fields| fields[0] == group);
         let known = known.and_then(|fields| fields[2].parse().ok());
         known.or_else(|| group.parse().ok()).ok_or_else(|| {
-            Error::Refused(format!(
+            Error::Rejected(format!(
                 "the image has no group {group}; use a group of the image, or a number"
             ))
         })
     };
     if group.is_empty() {
-        let login = row.as_ref().map_or(name, |fields| fields[0]);
+        let user_name = row.as_ref().map_or(name, |fields| fields[0]);
         ids.others = rows(group_list)
-            .filter(|fields| fields[3].split(',').any(|member| member == login))
+            .filter(|fields| fields[3].split(',').any(|member| member == user_name))
             .filter_map(|fields| fields[2].parse().ok())
             .collect();
     } else {
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(ids("web:logs", &[]), Ok((101, 200, vec![200])));
         assert_eq!(ids("1000:1000", &[]), Ok((1000, 1000, vec![1000])));
         assert_eq!(ids("1000", &[]), Ok((1000, 0, vec![0])));
-        assert!(matches!(ids("nobody", &[]), Err(Error::Refused(_))));
-        assert!(matches!(ids("web:none", &[]), Err(Error::Refused(_))));
+        assert!(matches!(ids("nobody", &[]), Err(Error::Rejected(_))));
+        assert!(matches!(ids("web:none", &[]), Err(Error::Rejected(_))));
     }
 }

@@ -1,5 +1,5 @@
 //! Fills an empty volume. As with Docker, it gets what the image has at its target, with owner and mode.
-//! Programs that do not run as root could not write to it otherwise.
+//! Processes that do not run as root could not write to it otherwise.
 
 use std::{
     fs::{self, File, Permissions},
@@ -39,7 +39,7 @@ pub(crate) fn fill(volume: &Path, root: &Path, target: &str) -> io::Result<()> {
     let (partial, complete) = (volume.join(own_partial()), volume.join(COMPLETE));
     if is_empty(volume, Some(&partial))? {
         fs::DirBuilder::new().mode(0o700).create(&partial)?;
-        let copied = Opened::exactly(&partial, FileType::Directory)
+        let copied = OpenFile::exactly(&partial, FileType::Directory)
             .and_then(|copy| copy_below(&source.path(), &copy));
         // Another host may have been faster.
         let is_first =
@@ -49,7 +49,7 @@ pub(crate) fn fill(volume: &Path, root: &Path, target: &str) -> io::Result<()> {
         }
         copied?;
     }
-    let Ok(copy) = Opened::exactly(&complete, FileType::Directory) else {
+    let Ok(copy) = OpenFile::exactly(&complete, FileType::Directory) else {
         return Ok(());
     };
     // Another host may move the same entries.
@@ -66,7 +66,7 @@ pub(crate) fn fill(volume: &Path, root: &Path, target: &str) -> io::Result<()> {
         let entry = entry?;
         unless_gone(fs::rename(entry.path(), volume.join(entry.file_name())))?;
     }
-    copy_attributes(&source.path(), &Opened(lock.try_clone()?))?;
+    copy_attributes(&source.path(), &OpenFile(lock.try_clone()?))?;
     unless_gone(fs::remove_dir(&complete))
 }
 
@@ -99,21 +99,21 @@ fn is_empty(volume: &Path, interrupted: Option<&Path>) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Opens the image's folder, whatever links lead to it. Returns a path to the open folder.
-fn source(root: &Path, target: &str) -> io::Result<Option<Opened>> {
+/// Opens the image's directory, whatever links lead to it. Returns a path to the open directory.
+fn source(root: &Path, target: &str) -> io::Result<Option<OpenFile>> {
     let root = File::open(root)?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     match openat2(&root, target, flags, Mode::empty(), resolve) {
-        Ok(folder) => Ok(Some(Opened(folder.into()))),
+        Ok(dir) => Ok(Some(OpenFile(dir.into()))),
         Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
 
-struct Opened(File);
+struct OpenFile(File);
 
-impl Opened {
+impl OpenFile {
     /// Opens the entry itself, and fails unless it is of this kind.
     fn exactly(path: &Path, kind: FileType) -> io::Result<Self> {
         let file = rustix::fs::open(
@@ -140,7 +140,7 @@ impl Opened {
     }
 }
 
-fn copy_below(source: &Path, target: &Opened) -> io::Result<()> {
+fn copy_below(source: &Path, target: &OpenFile) -> io::Result<()> {
     for entry in fs::read_dir(source)? {
         let entry = entry?;
         let (from, to) = (entry.path(), target.path().join(entry.file_name()));
@@ -160,7 +160,7 @@ fn copy_below(source: &Path, target: &Opened) -> io::Result<()> {
             }
             _ => mknodat(CWD, &to, kind, Mode::empty(), found.rdev())?,
         }
-        let copy = Opened::exactly(&to, kind)?;
+        let copy = OpenFile::exactly(&to, kind)?;
         if kind == FileType::Directory {
             copy_below(&from, &copy)?;
         }
@@ -170,7 +170,7 @@ fn copy_below(source: &Path, target: &Opened) -> io::Result<()> {
 }
 
 /// The owner comes first, because a change of owner clears some bits of the mode.
-fn copy_attributes(source: &Path, target: &Opened) -> io::Result<()> {
+fn copy_attributes(source: &Path, target: &OpenFile) -> io::Result<()> {
     let (found, target) = (fs::symlink_metadata(source)?, target.link());
     chown(&target, Some(found.uid()), Some(found.gid()))?;
     fs::set_permissions(&target, Permissions::from_mode(found.mode() & 0o7777))?;
@@ -209,12 +209,12 @@ mod tests {
 
     #[test]
     fn an_empty_volume_gets_the_images_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let (root, volume) = (folder.path().join("root"), folder.path().join("volume"));
+        let dir = tempfile::tempdir().unwrap();
+        let (root, volume) = (dir.path().join("root"), dir.path().join("volume"));
         fs::create_dir_all(root.join("srv/data/below")).unwrap();
         fs::write(root.join("srv/data/file"), "text").unwrap();
         symlink("/etc/passwd", root.join("srv/data/below/link")).unwrap();
-        // An image may name its folders with links, which must not leave the image.
+        // An image may name its directories with links, which must not leave the image.
         symlink("/srv/data", root.join("data")).unwrap();
         let as_root = nix::unistd::geteuid().is_root();
         if as_root {
@@ -255,11 +255,11 @@ mod tests {
         assert!(
             copy_below(
                 &root.join("data"),
-                &Opened::exactly(&volume, FileType::Directory).unwrap()
+                &OpenFile::exactly(&volume, FileType::Directory).unwrap()
             )
             .is_err()
         );
-        assert!(Opened::exactly(&volume.join("below"), FileType::Directory).is_err());
+        assert!(OpenFile::exactly(&volume.join("below"), FileType::Directory).is_err());
         assert_eq!(fs::read_dir(outside).unwrap().count(), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! The last steps in the container's process, right before its program runs.
+//! The last steps in the container's process, right before its command runs.
 
 use std::{
     collections::HashMap,
@@ -33,7 +33,7 @@ use crate::{Definition, Error, TerminalSize, init::Reaper, seccomp, spec};
 /// its own around it.
 const MARK: &str = "muster: ";
 
-/// Exit code of a program that could not be executed, as in shells.
+/// Exit code of a command that could not be executed, as in shells.
 const EXIT_NOT_EXECUTED: i32 = 127;
 
 #[derive(Clone, Default)]
@@ -42,11 +42,11 @@ pub(crate) struct Workload {
     pub(crate) filter: Vec<sock_filter>,
     /// `CAP_SYS_ADMIN` was kept only for the installation of the filter.
     pub(crate) drops_sys_admin: bool,
-    /// Stays in the container as the program's parent.
+    /// Stays in the container as the command's parent.
     pub(crate) reaper: Option<Reaper>,
-    /// The process that the program ends with. `None` for commands in a container.
+    /// The process whose exit kills this one. `None` for commands in a container.
     pub(crate) shim: Option<Arc<OwnedFd>>,
-    /// Size of the terminal that the program has as standard input.
+    /// Size of the terminal that the command has as standard input.
     pub(crate) terminal: Option<TerminalSize>,
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn causes(error: &dyn std::error::Error) -> String {
 pub(crate) fn error(error: &dyn std::error::Error) -> Error {
     let text = causes(error);
     match text.rfind(MARK) {
-        Some(at) => Error::Refused(
+        Some(at) => Error::Rejected(
             text[at + MARK.len()..]
                 .trim_end_matches(['"', ')'])
                 .to_owned(),
@@ -105,8 +105,8 @@ impl Workload {
         Ok(())
     }
 
-    /// Lets the kernel kill this process when its shim ends.
-    fn end_with_shim(&self) -> io::Result<()> {
+    /// Lets the kernel kill this process when its shim exits.
+    fn exit_with_shim(&self) -> io::Result<()> {
         let Some(shim) = &self.shim else {
             return Ok(());
         };
@@ -115,13 +115,13 @@ impl Workload {
         let mut gone = [PollFd::new(shim.as_fd(), PollFlags::POLLIN)];
         match poll(&mut gone, PollTimeout::ZERO)? {
             0 => Ok(()),
-            _ => Err(io::Error::other("the container's shim has ended")),
+            _ => Err(io::Error::other("the container's shim has exited")),
         }
     }
 }
 
-/// Gives the program every signal, with its default effect. The shim blocks some, Rust ignores SIGPIPE,
-/// and both would go on in the program.
+/// Gives the command every signal, with its default effect. The shim blocks some, Rust ignores SIGPIPE,
+/// and both would be inherited by the command.
 #[allow(unsafe_code)]
 fn reset_signals() -> io::Result<()> {
     for number in 1..=64 {
@@ -132,19 +132,20 @@ fn reset_signals() -> io::Result<()> {
     Ok(SigSet::all().thread_unblock()?)
 }
 
-/// Finds the program as `execvp` does.
-fn find(program: &str, paths: &str) -> Result<PathBuf, String> {
-    let candidates: Vec<PathBuf> = if program.contains('/') {
-        vec![program.into()]
+/// Finds the executable as `execvp` does.
+fn find(executable: &str, paths: &str) -> Result<PathBuf, String> {
+    let candidates: Vec<PathBuf> = if executable.contains('/') {
+        vec![executable.into()]
     } else {
         paths
             .split(':')
-            .map(|folder| Path::new(folder).join(program))
+            .map(|dir| Path::new(dir).join(executable))
             .collect()
     };
-    let mut problem = match program.contains('/') {
-        true => format!("the image has no program {program}"),
-        false => format!("the image has no program {program} in {paths}"),
+    let mut problem = if executable.contains('/') {
+        format!("the image has no executable {executable}")
+    } else {
+        format!("the image has no executable {executable} in {paths}")
     };
     for candidate in candidates {
         let Ok(found) = fs::metadata(&candidate) else {
@@ -159,13 +160,13 @@ fn find(program: &str, paths: &str) -> Result<PathBuf, String> {
 }
 
 /// Checks that a script's interpreter exists. The kernel would report the script itself as missing.
-fn check_interpreter(program: &Path) -> Result<(), String> {
+fn check_interpreter(executable: &Path) -> Result<(), String> {
     /// The kernel reads no more of the first line.
     const LINE_BYTES_MAX: u64 = 256;
     let mut head = Vec::new();
-    // A program can be executable without being readable.
-    let _ =
-        fs::File::open(program).and_then(|file| file.take(LINE_BYTES_MAX).read_to_end(&mut head));
+    // A file can be executable without being readable.
+    let _ = fs::File::open(executable)
+        .and_then(|file| file.take(LINE_BYTES_MAX).read_to_end(&mut head));
     let head = String::from_utf8_lossy(&head);
     let line = head
         .strip_prefix("#!")
@@ -174,14 +175,14 @@ fn check_interpreter(program: &Path) -> Result<(), String> {
     let Some(interpreter) = interpreter.filter(|path| !Path::new(path).exists()) else {
         return Ok(());
     };
-    let program = program.display();
+    let executable = executable.display();
     Err(if interpreter.ends_with('\r') {
         format!(
-            "the script {program} has CRLF line endings, so its interpreter is not found; save it with LF"
+            "the script {executable} has CRLF line endings, so its interpreter is not found; save it with LF"
         )
     } else {
         format!(
-            "the image has no program {interpreter}, which the script {program} names as its interpreter"
+            "the image has no executable {interpreter}, which the script {executable} names as its interpreter"
         )
     })
 }
@@ -190,15 +191,15 @@ impl Executor for Workload {
     /// Runs after the change of user, which clears the death signal, and before the wait for the start.
     /// A container that is never started would otherwise wait for ever.
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
-        let refuse = |why: String| ExecutorValidationError::ArgValidationError(why);
+        let reject = |why: String| ExecutorValidationError::ArgValidationError(why);
         self.restrict()
-            .map_err(|error| refuse(format!("system call filter: {error}")))?;
-        self.end_with_shim()
-            .map_err(|error| refuse(error.to_string()))?;
+            .map_err(|error| reject(format!("system call filter: {error}")))?;
+        self.exit_with_shim()
+            .map_err(|error| reject(error.to_string()))?;
         let process = spec.process().as_ref();
         let args = process.and_then(|process| process.args().as_ref());
-        let Some(program) = args.and_then(|args| args.first()) else {
-            return Err(refuse(format!(
+        let Some(executable) = args.and_then(|args| args.first()) else {
+            return Err(reject(format!(
                 "{MARK}the image has no command; name one for the service"
             )));
         };
@@ -207,9 +208,9 @@ impl Executor for Workload {
             .into_iter()
             .flatten()
             .find_map(|entry| entry.strip_prefix("PATH="));
-        find(program, paths.unwrap_or_default())
+        find(executable, paths.unwrap_or_default())
             .and_then(|found| check_interpreter(&found))
-            .map_err(|why| refuse(format!("{MARK}{why}")))
+            .map_err(|why| reject(format!("{MARK}{why}")))
     }
 
     fn setup_envs(&self, envs: HashMap<String, String>) -> Result<(), ExecutorSetEnvsError> {
@@ -241,7 +242,7 @@ impl Executor for Workload {
             .process()
             .as_ref()
             .and_then(|process| process.args().as_ref());
-        let program = args.and_then(|args| args.first());
+        let executable = args.and_then(|args| args.first());
         let mut cause = error.err().map(|error| causes(&error)).unwrap_or_default();
         // The file itself was found before.
         if nix::errno::Errno::last() == nix::errno::Errno::ENOENT {
@@ -249,8 +250,8 @@ impl Executor for Workload {
                 .clone_into(&mut cause);
         }
         eprintln!(
-            "cannot run the program {}: {cause}",
-            program.map_or("", String::as_str)
+            "cannot run the executable {}: {cause}",
+            executable.map_or("", String::as_str)
         );
         std::process::exit(EXIT_NOT_EXECUTED)
     }
@@ -261,12 +262,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_program_is_named() {
+    fn a_missing_executable_is_named() {
         assert_eq!(find("sh", "/nowhere:/bin").unwrap(), Path::new("/bin/sh"));
         assert_eq!(find("/bin/sh", "").unwrap(), Path::new("/bin/sh"));
         let missing = find("nothing", "/bin").unwrap_err();
-        assert_eq!(missing, "the image has no program nothing in /bin");
-        let folder = find("/etc", "").unwrap_err();
-        assert_eq!(folder, "/etc is not executable");
+        assert_eq!(missing, "the image has no executable nothing in /bin");
+        let dir = find("/etc", "").unwrap_err();
+        assert_eq!(dir, "/etc is not executable");
     }
 }

@@ -10,8 +10,8 @@ use std::{
 };
 
 use muster_engine::{
-    Command, Containers, Control, Definition, Error, Exit, Limits, Lost, Mount, MountSource, Order,
-    Reader, Report, Rlimit, ShimMessage, Started, State,
+    Command, Containers, Control, ControlRequest, Definition, Error, Exit, Limits, LossReason,
+    Mount, MountSource, Reader, Rlimit, ShimMessage, ShimReport, StartedContainer, State,
 };
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
@@ -22,9 +22,9 @@ use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_engine-under-test");
 
-/// A folder with one image and the containers of a test. They are removed on drop.
+/// A directory with one image and the containers of a test. They are removed on drop.
 struct Engine {
-    folder: TempDir,
+    dir: TempDir,
     containers: Containers,
     shims: Vec<Child>,
 }
@@ -35,7 +35,7 @@ impl Drop for Engine {
             self.containers.remove(&id).expect("a container goes");
         }
         for shim in &mut self.shims {
-            shim.wait().expect("a shim ends");
+            shim.wait().expect("a shim exits");
         }
     }
 }
@@ -49,11 +49,11 @@ fn busybox() -> Result<PathBuf, String> {
 impl Engine {
     fn new() -> Result<Self, String> {
         muster_require::root()?;
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("muster-engine-")
             .tempdir()
             .unwrap();
-        let layer = folder.path().join("layers/base");
+        let layer = dir.path().join("layers/base");
         for name in ["bin", "etc", "tmp", "srv/data"] {
             fs::create_dir_all(layer.join(name)).unwrap();
         }
@@ -70,9 +70,9 @@ impl Engine {
         )
         .unwrap();
         fs::write(layer.join("srv/data/file"), "of the image").unwrap();
-        let containers = Containers::open(folder.path().join("containers")).unwrap();
+        let containers = Containers::open(dir.path().join("containers")).unwrap();
         Ok(Self {
-            folder,
+            dir,
             containers,
             shims: Vec::new(),
         })
@@ -81,7 +81,7 @@ impl Engine {
     fn define(&self, script: &str) -> Definition {
         Definition {
             id: format!("test-{:016x}", fastrand()),
-            layers_in: self.folder.path().join("layers"),
+            layers_in: self.dir.path().join("layers"),
             layers: vec!["base".to_owned()],
             args: ["sh", "-c", script].map(str::to_owned).into(),
             env: vec!["PATH=/bin".to_owned()],
@@ -105,13 +105,13 @@ impl Engine {
         let output = shim.stdout.take().unwrap();
         BufReader::new(output).read_line(&mut line).unwrap();
         self.shims.push(shim);
-        match Report::parse(&line) {
-            Report::Running => Ok(()),
-            Report::Failed(error) => Err(error),
+        match ShimReport::parse(&line) {
+            ShimReport::Running => Ok(()),
+            ShimReport::Failed(error) => Err(error),
         }
     }
 
-    /// Waits for the end of the last container.
+    /// Waits for the last container to exit.
     fn wait(&mut self, id: &str) -> Exit {
         self.shims.last_mut().unwrap().wait().unwrap();
         // A container that has not reached `execve` shares the lock of its shim, and dies a moment after it.
@@ -125,21 +125,21 @@ impl Engine {
     }
 
     fn log(&self, id: &str) -> String {
-        let mut log = Reader::open(&self.containers.folder(id), None).unwrap();
+        let mut log = Reader::open(&self.containers.dir(id), None).unwrap();
         let lines = std::iter::from_fn(|| log.next().unwrap());
         lines
             .map(|line| String::from_utf8(line.text).unwrap() + "\n")
             .collect()
     }
 
-    /// Runs a container to its end. Returns its exit code and its output.
+    /// Runs a container until it exits. Returns its exit code and its output.
     fn run(&mut self, definition: &Definition) -> (i32, String) {
         self.start(definition).unwrap();
         let exit = self.wait(&definition.id);
         (exit.code, self.log(&definition.id))
     }
 
-    fn started(&self, id: &str) -> Started {
+    fn started(&self, id: &str) -> StartedContainer {
         match self.containers.state(id).unwrap() {
             State::Running(started) => started,
             other => panic!("{other:?}"),
@@ -166,7 +166,7 @@ fn until(what: &str, mut is_reached: impl FnMut() -> bool) {
 
 /// Waits until a line appears in the container's log.
 fn wait_for_line(engine: &Engine, id: &str, wanted: &str) {
-    let mut log = Reader::open(&engine.containers.folder(id), None).unwrap();
+    let mut log = Reader::open(&engine.containers.dir(id), None).unwrap();
     until(wanted, || {
         std::iter::from_fn(|| log.next().unwrap()).any(|line| line.text == wanted.as_bytes())
     });
@@ -195,9 +195,9 @@ fn a_container_is_isolated() {
 }
 
 #[test]
-fn settings_reach_the_program() {
+fn settings_reach_the_process() {
     let mut engine = require!(Engine::new());
-    let volume = engine.folder.path().join("volume");
+    let volume = engine.dir.path().join("volume");
     let definition = Definition {
         user: "web".to_owned(),
         workdir: "/srv/new/place".to_owned(),
@@ -212,7 +212,7 @@ fn settings_reach_the_program() {
         mounts: vec![
             Mount {
                 source: MountSource::Volume {
-                    folder: volume.clone(),
+                    dir: volume.clone(),
                     copies: true,
                 },
                 target: "/srv/data".to_owned(),
@@ -243,11 +243,11 @@ fn settings_reach_the_program() {
     );
 }
 
-/// What programs rely on, and what Docker Engine gives them.
+/// What applications rely on, and what Docker Engine gives them.
 #[test]
-fn programs_find_what_they_know() {
+fn containers_have_the_usual_environment() {
     let mut engine = require!(Engine::new());
-    let layer = engine.folder.path().join("layers/base");
+    let layer = engine.dir.path().join("layers/base");
     symlink("../run/stub-resolv.conf", layer.join("etc/resolv.conf")).unwrap();
     let definition = Definition {
         user: "web".to_owned(),
@@ -272,14 +272,11 @@ fn programs_find_what_they_know() {
 fn a_mount_does_not_hide_those_below_it() {
     let mut engine = require!(Engine::new());
     let volume = |name: &str, target: &str| {
-        let folder = engine.folder.path().join(name);
-        fs::create_dir(&folder).unwrap();
-        fs::write(folder.join(name), "").unwrap();
+        let dir = engine.dir.path().join(name);
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join(name), "").unwrap();
         Mount {
-            source: MountSource::Volume {
-                folder,
-                copies: false,
-            },
+            source: MountSource::Volume { dir, copies: false },
             target: target.to_owned(),
             read_only: false,
         }
@@ -300,7 +297,7 @@ fn a_mount_does_not_hide_those_below_it() {
 }
 
 #[test]
-fn every_signal_reaches_the_program_behind_init() {
+fn every_signal_reaches_the_command_behind_init() {
     let mut engine = require!(Engine::new());
     let definition = Definition {
         init: true,
@@ -323,20 +320,16 @@ fn damaged_records_cost_only_their_own_container() {
     engine.containers.kill(&bad.id).unwrap();
     engine.wait(&bad.id);
     engine.containers.create(&worse).unwrap();
-    let bad_folder = engine.containers.folder(&bad.id);
-    fs::write(bad_folder.join("exit.json"), "").unwrap();
-    fs::write(bad_folder.join("started.json"), "").unwrap();
-    fs::write(
-        engine.containers.folder(&worse.id).join("definition.json"),
-        "",
-    )
-    .unwrap();
+    let bad_dir = engine.containers.dir(&bad.id);
+    fs::write(bad_dir.join("exit.json"), "").unwrap();
+    fs::write(bad_dir.join("started.json"), "").unwrap();
+    fs::write(engine.containers.dir(&worse.id).join("definition.json"), "").unwrap();
     engine.containers.sweep().unwrap();
     let State::Exited(exit) = engine.containers.state(&bad.id).unwrap() else {
-        panic!("the container has ended");
+        panic!("the container has exited");
     };
-    assert_eq!(exit.lost, Some(Lost::HostRestarted));
-    assert!(!engine.containers.folder(&worse.id).exists());
+    assert_eq!(exit.lost, Some(LossReason::HostRestarted));
+    assert!(!engine.containers.dir(&worse.id).exists());
     assert!(
         matches!(engine.containers.state(&good.id).unwrap(), State::Exited(exit) if exit.code == 0)
     );
@@ -353,7 +346,7 @@ fn a_container_that_cannot_run_says_why() {
     let cases = [
         (
             wrong(|definition| definition.args = vec!["nothing".to_owned()]),
-            "the image has no program nothing in /bin",
+            "the image has no executable nothing in /bin",
         ),
         (
             wrong(|definition| definition.user = "nobody".to_owned()),
@@ -367,7 +360,7 @@ fn a_container_that_cannot_run_says_why() {
             wrong(|definition| {
                 definition.mounts = vec![Mount {
                     source: MountSource::Bind {
-                        path: "/no/such/folder".into(),
+                        path: "/no/such/directory".into(),
                         propagation: "rprivate".to_owned(),
                         create: false,
                     },
@@ -375,7 +368,7 @@ fn a_container_that_cannot_run_says_why() {
                     read_only: false,
                 }]
             }),
-            "this host has no /no/such/folder",
+            "this host has no /no/such/directory",
         ),
         (
             wrong(|definition| definition.workdir = "/bin/sh/below".to_owned()),
@@ -383,7 +376,7 @@ fn a_container_that_cannot_run_says_why() {
         ),
     ];
     for (definition, expected) in cases {
-        let Err(Error::Refused(why)) = engine.start(&definition) else {
+        let Err(Error::Rejected(why)) = engine.start(&definition) else {
             panic!("{expected}");
         };
         assert!(why.starts_with(expected), "{why}");
@@ -410,7 +403,7 @@ fn limits_hold() {
 }
 
 #[test]
-fn a_container_stops_when_it_is_told() {
+fn a_container_stops_on_request() {
     let mut engine = require!(Engine::new());
     let definition =
         engine.define("trap 'echo bye; exit 7' TERM; echo up; while true; do sleep 0.01; done");
@@ -449,14 +442,14 @@ fn a_running_container_takes_input_and_signals() {
             .send(&definition.id, Signal::SIGUSR1 as i32)
             .unwrap();
         assert_eq!(engine.wait(&definition.id).code, 5);
-        let refused = engine.containers.input(&definition.id);
-        assert!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
+        let rejected = engine.containers.input(&definition.id);
+        assert!(matches!(rejected, Err(Error::Rejected(_))), "{rejected:?}");
     }
     let mut engine = require!(Engine::new());
     let definition = engine.define("sleep 60");
     engine.start(&definition).unwrap();
-    let refused = engine.containers.input(&definition.id);
-    assert!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
+    let rejected = engine.containers.input(&definition.id);
+    assert!(matches!(rejected, Err(Error::Rejected(_))), "{rejected:?}");
 }
 
 #[test]
@@ -467,38 +460,38 @@ fn a_killed_shim_takes_its_container_along() {
     let started = engine.started(&definition.id);
     kill(Pid::from_raw(started.shim.cast_signed()), Signal::SIGKILL).unwrap();
     let exit = engine.wait(&definition.id);
-    assert_eq!((exit.code, exit.lost), (137, Some(Lost::ShimKilled)));
+    assert_eq!((exit.code, exit.lost), (137, Some(LossReason::ShimKilled)));
     assert_eq!(processes_with(&definition.id), 0);
 }
 
-/// Runs a command in a container. Returns its answer and its output.
+/// Runs a command in a container. Returns its response and its output.
 fn command(engine: &Engine, id: &str, command: &Command) -> (ShimMessage, String) {
-    let folder = engine.containers.folder(id);
+    let dir = engine.containers.dir(id);
     let (control, other) = Control::pair().unwrap();
     let mut child = Process::new(PROGRAM)
-        .args(command.write(&folder, fastrand()).unwrap())
+        .args(command.write(&dir, fastrand()).unwrap())
         .stdin(other)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    control.send(&Order::Begin, None).unwrap();
-    let (mut answer, terminal) = control.receive::<ShimMessage>().unwrap().unwrap();
+    control.send(&ControlRequest::Begin, None).unwrap();
+    let (mut response, terminal) = control.receive::<ShimMessage>().unwrap().unwrap();
     let mut text = Vec::new();
     if let Some(terminal) = terminal {
-        // A terminal ends with an error.
+        // A terminal reports EOF as an error.
         let _ = std::io::Read::read_to_end(&mut fs::File::from(terminal), &mut text);
     }
-    if answer == ShimMessage::Started {
+    if response == ShimMessage::Started {
         if command.args[0] == "sleep" {
-            control.send(&Order::Signal(9), None).unwrap();
+            control.send(&ControlRequest::Signal(9), None).unwrap();
         }
-        answer = control.receive::<ShimMessage>().unwrap().unwrap().0;
+        response = control.receive::<ShimMessage>().unwrap().unwrap().0;
     }
     let mut output = child.stdout.take().unwrap();
     std::io::Read::read_to_end(&mut output, &mut text).unwrap();
     child.wait().unwrap();
-    (answer, String::from_utf8(text).unwrap())
+    (response, String::from_utf8(text).unwrap())
 }
 
 #[test]
@@ -541,14 +534,14 @@ fn commands_run_in_the_container() {
         });
     });
     assert_eq!(terminal, (ShimMessage::Exited(0), "30 90\r\n".to_owned()));
-    let files = fs::read_dir(engine.containers.folder(&definition.id))
+    let files = fs::read_dir(engine.containers.dir(&definition.id))
         .unwrap()
         .flatten();
     let left = files.filter(|file| file.file_name().to_string_lossy().starts_with("command"));
     assert_eq!(left.count(), 0);
-    let (answer, _) = run(&["nothing"], |_| {});
-    let refused = "the image has no program nothing in /bin".to_owned();
-    assert_eq!(answer, ShimMessage::Failed(Error::Refused(refused)));
+    let (response, _) = run(&["nothing"], |_| {});
+    let rejected = "the image has no executable nothing in /bin".to_owned();
+    assert_eq!(response, ShimMessage::Failed(Error::Rejected(rejected)));
 }
 
 /// Nothing stays on the host, whenever a shim is killed.
@@ -566,11 +559,11 @@ fn killed_shims_leave_nothing_behind() {
             .unwrap();
         // Spreads the kills over the life of a short container, without a promise to hit each step.
         let process = rustix_pidfd(&shim);
-        let mut ended = [PollFd::new(
+        let mut exited = [PollFd::new(
             std::os::fd::AsFd::as_fd(&process),
             PollFlags::POLLIN,
         )];
-        poll(&mut ended, PollTimeout::from(u8::try_from(round).unwrap())).unwrap();
+        poll(&mut exited, PollTimeout::from(u8::try_from(round).unwrap())).unwrap();
         shim.kill().unwrap();
         shim.wait().unwrap();
         let id = &definition.id;
@@ -583,7 +576,7 @@ fn killed_shims_leave_nothing_behind() {
             )
         });
         engine.containers.remove(id).unwrap();
-        assert!(!engine.containers.folder(id).exists());
+        assert!(!engine.containers.dir(id).exists());
         let groups = fs::read_dir("/sys/fs/cgroup").unwrap().flatten();
         for group in groups {
             assert!(!group.path().join("muster").join(id).exists());

@@ -9,23 +9,23 @@ use std::{
     path::PathBuf,
 };
 
-use self::contents::{Contents, Packed};
+use self::contents::{ArchivedImage, Contents};
 use crate::{
     config::ConfigFile,
     digest,
     error::{ContentError, LoadError},
-    layer::{self, Unpacking},
+    layer::{self, UnpackProcess},
     manifest::check_platform,
     process::{is_compressed, plain},
     registry::compare,
-    space::Space,
+    space::DiskSpaceGuard,
     store::{Image, Scratch, Store, blocking},
 };
 
 type Progress<'a> = &'a (dyn Fn(String) + Send + Sync);
 
 impl Store {
-    /// Loads the images of an archive, which may be compressed. `progress` gets texts such as
+    /// Loads the images of an archive, which may be compressed. `progress` gets messages such as
     /// `loading web:1 (35 %)`. Needs Tokio's runtime.
     ///
     /// # Errors
@@ -51,13 +51,13 @@ impl Store {
     async fn load_all(
         &self,
         archive: &File,
-        images: Vec<Packed>,
+        images: Vec<ArchivedImage>,
         scratch: &Scratch,
         progress: Progress<'_>,
     ) -> Result<Vec<Image>, LoadError> {
         let mut loaded = Vec::new();
         for (number, image) in images.into_iter().enumerate() {
-            let image = self.load_one(archive, image, (scratch, number), progress);
+            let image = self.load_one(archive, image, scratch, number, progress);
             loaded.push(image.await?);
         }
         Ok(loaded)
@@ -67,8 +67,9 @@ impl Store {
     async fn load_one(
         &self,
         archive: &File,
-        image: Packed,
-        (scratch, number): (&Scratch, usize),
+        image: ArchivedImage,
+        scratch: &Scratch,
+        number: usize,
         progress: Progress<'_>,
     ) -> Result<Image, LoadError> {
         let file = ConfigFile::parse(&image.config)?;
@@ -94,11 +95,11 @@ impl Store {
                 continue;
             }
             let input = reopen(archive, place.position).map_err(failed)?;
-            let folder = scratch.path().join(format!("{number}-{index}"));
+            let dir = scratch.path().join(format!("{number}-{index}"));
             let size = Some(place.size);
             let mut unpacking =
-                Unpacking::start(self, folder, input.into(), size).map_err(failed)?;
-            let unpacked = unpacking.end(self).await?;
+                UnpackProcess::start(self, dir, input.into(), size).map_err(failed)?;
+            let unpacked = unpacking.finish(self).await?;
             compare(&file.diff_ids[index], &unpacked.diff_id, "unpacked layer")?;
             let (name, below) = (name.clone(), names[..index].to_vec());
             blocking(self, move |store| unpacked.keep(store, &name, &below)).await?;
@@ -110,7 +111,11 @@ impl Store {
 
 /// Lists the images. Returns a file in which their layers can be found: the archive itself, or its
 /// content in the new file `unpacked` if it is compressed or a pipe.
-fn open(store: &Store, archive: File, unpacked: PathBuf) -> Result<(File, Vec<Packed>), LoadError> {
+fn open(
+    store: &Store,
+    archive: File,
+    unpacked: PathBuf,
+) -> Result<(File, Vec<ArchivedImage>), LoadError> {
     let failed = |error| LoadError::from(store.failure(error));
     let is_file = archive.metadata().map_err(failed)?.is_file();
     let mut input = BufReader::with_capacity(256 << 10, archive);
@@ -122,7 +127,7 @@ fn open(store: &Store, archive: File, unpacked: PathBuf) -> Result<(File, Vec<Pa
         let file = file.read(true).write(true).create_new(true).open(unpacked);
         let mut file = file.map_err(failed)?;
         plain(input)
-            .and_then(|mut input| Space::new(store.layers()).copy(&mut input, &mut file))
+            .and_then(|mut input| DiskSpaceGuard::new(store.layers()).copy(&mut input, &mut file))
             .map_err(|error| match (error.raw_os_error(), error.kind()) {
                 (Some(_), _) => failed(error),
                 (None, ErrorKind::UnexpectedEof) => LoadError::CutOff,

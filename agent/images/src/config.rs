@@ -23,16 +23,16 @@ pub struct Config {
     pub stop_signal: Option<String>,
     /// `80/tcp`
     pub exposed_ports: Vec<String>,
-    /// Folders of the container that get a volume of their own.
+    /// Directories of the container that get a volume of their own.
     pub volumes: Vec<String>,
     pub labels: BTreeMap<String, String>,
     pub healthcheck: Option<Healthcheck>,
-    /// Go's name of the processor, such as `amd64`.
+    /// Go's name of the CPU architecture, such as `amd64`.
     pub architecture: String,
     pub os: String,
 }
 
-/// A command that tells whether a container works. Missing values mean the engine's defaults.
+/// A command that checks whether a container works. Missing values mean the engine's defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Healthcheck {
     /// `CMD` and arguments, `CMD-SHELL` and a line for the shell, or `NONE`.
@@ -128,7 +128,7 @@ struct Settings {
     volumes: Set,
     #[serde(deserialize_with = "or_default")]
     labels: BTreeMap<String, String>,
-    healthcheck: Option<Check>,
+    healthcheck: Option<RawHealthcheck>,
 }
 
 impl Settings {
@@ -143,7 +143,7 @@ impl Settings {
             exposed_ports: self.exposed_ports.into_keys().collect(),
             volumes: self.volumes.into_keys().collect(),
             labels: self.labels,
-            healthcheck: self.healthcheck.map(Check::into_healthcheck),
+            healthcheck: self.healthcheck.map(RawHealthcheck::into_healthcheck),
             architecture,
             os,
         }
@@ -153,7 +153,7 @@ impl Settings {
 /// Times are in nanoseconds.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Check {
+struct RawHealthcheck {
     #[serde(deserialize_with = "or_default")]
     test: Vec<String>,
     interval: Option<i64>,
@@ -163,7 +163,7 @@ struct Check {
     retries: Option<i64>,
 }
 
-impl Check {
+impl RawHealthcheck {
     fn into_healthcheck(self) -> Healthcheck {
         let time = |nanoseconds: Option<i64>| {
             let nanoseconds = u64::try_from(nanoseconds?).ok()?;
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_without_usable_layers_is_refused() {
+    fn a_configuration_without_usable_layers_is_rejected() {
         let with = |ids: Vec<String>| json!({"rootfs": {"diff_ids": ids}}).to_string();
         for (text, words) in [
             ("[".to_owned(), "cannot be read"),

@@ -1,4 +1,4 @@
-//! Answers of a registry about an image that is not pulled.
+//! Responses of a registry about an image that is not pulled.
 
 use serde::Deserialize;
 
@@ -24,7 +24,7 @@ pub struct Description {
 /// Only documents of the OCI may leave it out.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Kind {
+struct DocumentKind {
     media_type: Option<String>,
 }
 
@@ -32,7 +32,7 @@ impl Store {
     /// Describes `name[:tag]` or `name@digest`.
     ///
     /// # Errors
-    /// If the registry does not tell, or the image is damaged there.
+    /// If the registry does not provide the description, or the image is damaged there.
     pub async fn describe(
         &self,
         reference: &str,
@@ -69,7 +69,7 @@ impl Description {
                 (OCI_MANIFEST, vec![read(&config)?])
             }
         };
-        let kind: Kind = read(&bytes)?;
+        let kind: DocumentKind = read(&bytes)?;
         Ok(Description {
             digest,
             media_type: kind.media_type.unwrap_or_else(|| usual.to_owned()),

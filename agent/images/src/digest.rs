@@ -28,12 +28,12 @@ impl Digester {
 }
 
 /// Computes the digest of everything that is read.
-pub(crate) struct Digested<R> {
+pub(crate) struct DigestReader<R> {
     inner: R,
     digester: Digester,
 }
 
-impl<R: io::Read> Digested<R> {
+impl<R: io::Read> DigestReader<R> {
     pub(crate) fn new(inner: R) -> Self {
         Self {
             inner,
@@ -46,7 +46,7 @@ impl<R: io::Read> Digested<R> {
     }
 }
 
-impl<R: io::Read> io::Read for Digested<R> {
+impl<R: io::Read> io::Read for DigestReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.inner.read(buffer)?;
         self.digester.update(&buffer[..length]);

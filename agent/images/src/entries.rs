@@ -15,7 +15,7 @@ use std::{
 
 use tar::{EntryType, Header};
 
-pub(crate) use self::sparse::Sparse;
+pub(crate) use self::sparse::SparseMap;
 
 const BLOCK: u64 = 512;
 /// Maximum size of names and attributes of one entry. The kernel accepts 64 KiB in one attribute.
@@ -24,9 +24,9 @@ const EXTENSIONS_MAX: u64 = 1 << 20;
 const NUMBERS: [Range<usize>; 5] = [100..108, 108..116, 116..124, 124..136, 136..148];
 const ATTRIBUTE: &[u8] = b"SCHILY.xattr.";
 
-/// One file, folder or link of an archive.
+/// One file, directory or link of an archive.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct TarEntry {
     pub(crate) kind: EntryType,
     pub(crate) path: PathBuf,
     /// Target of a symbolic or hard link.
@@ -42,7 +42,7 @@ pub(crate) struct Entry {
     /// Position and length of the content in the archive.
     pub(crate) position: u64,
     pub(crate) size: u64,
-    pub(crate) sparse: Option<Sparse>,
+    pub(crate) sparse: Option<SparseMap>,
 }
 
 /// Fields of extension headers. They replace fields of the header that follows.
@@ -59,7 +59,7 @@ struct Extensions {
 }
 
 /// The entries of an archive. Reading returns the content of the current one.
-pub(crate) struct Entries<R> {
+pub(crate) struct TarEntries<R> {
     input: R,
     skip: fn(&mut R, u64) -> io::Result<()>,
     position: u64,
@@ -68,10 +68,10 @@ pub(crate) struct Entries<R> {
     padding: u64,
     /// Size of the names and attributes of the current entry.
     extended: u64,
-    has_end: bool,
+    has_end_marker: bool,
 }
 
-impl<R: Read> Entries<R> {
+impl<R: Read> TarEntries<R> {
     pub(crate) fn new(input: R) -> Self {
         Self::with(input, |input, length| {
             let skipped = io::copy(&mut input.take(length), &mut io::sink())?;
@@ -89,12 +89,12 @@ impl<R: Read> Entries<R> {
             content: 0,
             padding: 0,
             extended: 0,
-            has_end: false,
+            has_end_marker: false,
         }
     }
 
     /// Returns the next entry, or `None` after the last one.
-    pub(crate) fn next(&mut self) -> io::Result<Option<Entry>> {
+    pub(crate) fn next(&mut self) -> io::Result<Option<TarEntry>> {
         let mut extensions = Extensions::default();
         self.extended = 0;
         loop {
@@ -126,11 +126,11 @@ impl<R: Read> Entries<R> {
         header: &Header,
         size: u64,
         mut extensions: Extensions,
-    ) -> io::Result<Entry> {
+    ) -> io::Result<TarEntry> {
         let kind = header.entry_type();
         let mut sparse = None;
         if kind.is_gnu_sparse() {
-            let (map, bytes) = Sparse::of_header(header, &mut self.input)?;
+            let (map, bytes) = SparseMap::of_header(header, &mut self.input)?;
             (sparse, self.position) = (Some(map), self.position + bytes);
         }
         let has_content = kind.is_file() || kind.is_contiguous() || kind.is_gnu_sparse();
@@ -142,8 +142,8 @@ impl<R: Read> Entries<R> {
         if let Some(sparse) = &sparse {
             sparse.check(self.content)?;
         }
-        let entry = extensions.apply(header, (self.position, self.content))?;
-        Ok(Entry { sparse, ..entry })
+        let entry = extensions.apply(header, self.position, self.content)?;
+        Ok(TarEntry { sparse, ..entry })
     }
 
     fn begin(&mut self, size: u64) -> io::Result<()> {
@@ -165,7 +165,7 @@ impl<R: Read> Entries<R> {
         self.input.read_exact(&mut block[1..])?;
         self.position += BLOCK;
         if block.iter().all(|byte| *byte == 0) {
-            self.has_end = true;
+            self.has_end_marker = true;
             return Ok(None);
         }
         let sum = |bytes: &[u8]| bytes.iter().map(|byte| u32::from(*byte)).sum::<u32>();
@@ -173,7 +173,7 @@ impl<R: Read> Entries<R> {
         if sum(&block[..148]) + field + sum(&block[156..]) != header.cksum()? {
             return Err(damaged("the checksum of an entry is wrong"));
         }
-        // Some programs leave numbers empty, and others read them as zero.
+        // Some tools leave numbers empty, and others read them as zero.
         for field in NUMBERS {
             let field = &mut header.as_mut_bytes()[field];
             if field.iter().all(|byte| matches!(byte, 0 | b' ')) {
@@ -193,15 +193,16 @@ impl<R: Read> Entries<R> {
         let size = self.content;
         let mut content = Vec::new();
         self.read_to_end(&mut content)?;
-        match content.len() as u64 == size {
-            true => Ok(content),
-            false => Err(ErrorKind::UnexpectedEof.into()),
+        if content.len() as u64 == size {
+            Ok(content)
+        } else {
+            Err(ErrorKind::UnexpectedEof.into())
         }
     }
 
-    /// Returns true after the block that marks the end of the archive. Some programs write none.
-    pub(crate) fn has_end(&self) -> bool {
-        self.has_end
+    /// Returns true after the block that marks the end of the archive. Some tools write none.
+    pub(crate) fn has_end_marker(&self) -> bool {
+        self.has_end_marker
     }
 
     pub(crate) fn into_inner(self) -> R {
@@ -209,7 +210,7 @@ impl<R: Read> Entries<R> {
     }
 }
 
-impl<R: Read + Seek> Entries<R> {
+impl<R: Read + Seek> TarEntries<R> {
     /// Reads an archive without reading the content of its entries.
     pub(crate) fn seeking(input: R) -> Self {
         Self::with(input, |input, length| {
@@ -224,7 +225,7 @@ impl<R: Read + Seek> Entries<R> {
     }
 }
 
-impl<R: Read> Read for Entries<R> {
+impl<R: Read> Read for TarEntries<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let wanted = buffer
             .len()
@@ -270,7 +271,7 @@ impl Extensions {
         Ok(())
     }
 
-    fn apply(self, header: &Header, (position, size): (u64, u64)) -> io::Result<Entry> {
+    fn apply(self, header: &Header, position: u64, size: u64) -> io::Result<TarEntry> {
         let mut kind = header.entry_type();
         if kind.is_gnu_sparse() {
             kind = EntryType::Regular;
@@ -278,7 +279,7 @@ impl Extensions {
         let path = self
             .path
             .unwrap_or_else(|| header.path_bytes().into_owned());
-        // The oldest format marks folders only by their name.
+        // The oldest format marks directories only by their name.
         if header.as_bytes()[156] == 0 && path.ends_with(b"/") {
             kind = EntryType::Directory;
         }
@@ -290,7 +291,7 @@ impl Extensions {
         };
         let seconds = i64::try_from(header.mtime()?).unwrap_or_default();
         let number = |field: io::Result<Option<u32>>| field.ok().flatten().unwrap_or_default();
-        Ok(Entry {
+        Ok(TarEntry {
             kind,
             path: PathBuf::from(OsString::from_vec(path)),
             link: link.map(|link| PathBuf::from(OsString::from_vec(link))),
@@ -345,9 +346,10 @@ fn time(text: &[u8]) -> Option<(i64, u32)> {
         .take(9)
         .collect();
     // The fraction of a time before 1970 would count backwards.
-    let nanoseconds = match text.starts_with('-') {
-        true => 0,
-        false => digits.parse().ok()?,
+    let nanoseconds = if text.starts_with('-') {
+        0
+    } else {
+        digits.parse().ok()?
     };
     Some((seconds.parse().ok()?, nanoseconds))
 }

@@ -3,14 +3,14 @@
 
 use thiserror::Error;
 
-/// A registry did not give what it was asked for. The text inside is the reason in the registry's
+/// A registry did not return what was requested. The string inside is the reason in the registry's
 /// words.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RegistryError {
     #[error("its registry does not have it ({0}); check its name, or push it")]
     Missing(String),
-    /// Some registries also answer this way for images that they do not have.
-    #[error("its registry requires a login that may read it ({0}); log in, and check its name")]
+    /// Some registries also respond this way for images that they do not have.
+    #[error("its registry requires credentials that may read it ({0}); log in, and check its name")]
     Denied(String),
     #[error("its registry cannot be reached ({0}); check its name and this host's network")]
     Unreachable(String),
@@ -28,7 +28,7 @@ pub enum RegistryError {
         "its registry limits the rate of requests ({0}); log in with `muster registry login` for a higher limit, or wait"
     )]
     Limited(String),
-    #[error("its registry gave no usable answer ({0}); try again later")]
+    #[error("its registry gave no usable response ({0}); try again later")]
     Unknown(String),
 }
 
@@ -41,9 +41,9 @@ pub enum ContentError {
     #[error("{0}; build and push it again")]
     Damaged(String),
     #[error(
-        "the disk of {folder} is full ({free_mb} MB are free); remove unused images or other files"
+        "the disk of {dir} is full ({free_mb} MB are free); remove unused images or other files"
     )]
-    Full { folder: String, free_mb: u64 },
+    Full { dir: String, free_mb: u64 },
     #[error("this host cannot store it: {0}")]
     Host(String),
 }

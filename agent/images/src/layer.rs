@@ -18,27 +18,28 @@ use tokio::{
 use crate::{
     digest,
     error::ContentError,
-    process::{OUTCOME, Outcome, ROOT},
+    process::{OUTCOME, ROOT, UnpackOutcome},
     store::Store,
 };
 
 /// Length of a layer's name. The names of all layers of an image must fit into the 4 KiB that mount
 /// options may have.
 const NAME_LENGTH: usize = 24;
-/// Signal of a Rust program that gets no memory.
+/// Signal of a Rust process that runs out of memory.
 const ABORTED: i32 = 6;
 
 /// Returns the names of an image's layers, lowest first.
 ///
-/// A name stands for the layer and everything below it, because folders that the layer does not list
+/// A name stands for the layer and everything below it, because directories that the layer does not list
 /// take their owner and mode from below. It also gives a layer that occurs twice two names, as
 /// overlayfs requires.
 pub(crate) fn names(diff_ids: &[String]) -> Vec<String> {
     let mut chain = String::new();
     let name = |id: &String| {
-        chain = match chain.is_empty() {
-            true => id.clone(),
-            false => digest::of(format!("{chain} {id}").as_bytes()),
+        chain = if chain.is_empty() {
+            id.clone()
+        } else {
+            digest::of(format!("{chain} {id}").as_bytes())
         };
         let digits = digest::digits(&chain).unwrap_or_default();
         digits.chars().take(NAME_LENGTH).collect()
@@ -46,47 +47,47 @@ pub(crate) fn names(diff_ids: &[String]) -> Vec<String> {
     diff_ids.iter().map(name).collect()
 }
 
-/// A process that unpacks a layer. It ends with this value.
+/// A process that unpacks a layer. Dropping this value stops it.
 #[derive(Debug)]
-pub(crate) struct Unpacking {
+pub(crate) struct UnpackProcess {
     child: Child,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 /// An unpacked layer without a name.
 #[derive(Debug)]
-pub(crate) struct Unpacked {
-    folder: PathBuf,
+pub(crate) struct UnpackedLayer {
+    dir: PathBuf,
     pub(crate) diff_id: String,
     bytes: u64,
 }
 
-impl Unpacking {
-    /// Starts a process in a new folder. If `input` goes on after the layer, `size` is the layer's
+impl UnpackProcess {
+    /// Starts a process in a new directory. If `input` goes on after the layer, `size` is the layer's
     /// size.
     pub(crate) fn start(
         store: &Store,
-        folder: PathBuf,
+        dir: PathBuf,
         input: Stdio,
         size: Option<u64>,
     ) -> io::Result<Self> {
-        fs::create_dir(&folder)?;
-        fs::create_dir(folder.join(ROOT))?;
+        fs::create_dir(&dir)?;
+        fs::create_dir(dir.join(ROOT))?;
         let program = &store.shared.child;
         let child = Command::new(&program.program)
             .args(&program.args)
-            .arg(&folder)
+            .arg(&dir)
             .args(size.map(|size| size.to_string()))
             .stdin(input)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .kill_on_drop(true)
             .spawn()?;
-        Ok(Self { child, folder })
+        Ok(Self { child, dir })
     }
 
-    /// Passes on a part of the layer. An error usually means that the process has ended, and
-    /// [`Self::end`] tells why.
+    /// Passes on a part of the layer. An error usually means that the process has exited, and
+    /// [`Self::finish`] returns the reason.
     pub(crate) async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         match &mut self.child.stdin {
             Some(input) => input.write_all(bytes).await,
@@ -94,23 +95,23 @@ impl Unpacking {
         }
     }
 
-    /// Waits for the end of the process.
-    pub(crate) async fn end(&mut self, store: &Store) -> Result<Unpacked, ContentError> {
+    /// Waits for the process to exit.
+    pub(crate) async fn finish(&mut self, store: &Store) -> Result<UnpackedLayer, ContentError> {
         drop(self.child.stdin.take());
         let status = self.child.wait().await;
         let status = status.map_err(|error| store.failure(error))?;
-        let outcome = fs::read(self.folder.join(OUTCOME)).unwrap_or_default();
+        let outcome = fs::read(self.dir.join(OUTCOME)).unwrap_or_default();
         match serde_json::from_slice(&outcome) {
-            Ok(Outcome::Unpacked { diff_id, bytes }) => Ok(Unpacked {
-                folder: self.folder.clone(),
+            Ok(UnpackOutcome::Unpacked { diff_id, bytes }) => Ok(UnpackedLayer {
+                dir: self.dir.clone(),
                 diff_id,
                 bytes,
             }),
-            Ok(Outcome::Damaged(why)) => Err(ContentError::Damaged(format!(
+            Ok(UnpackOutcome::Damaged(why)) => Err(ContentError::Damaged(format!(
                 "one of its layers is damaged: {why}"
             ))),
-            Ok(Outcome::DiskFull) => Err(store.disk_full()),
-            Ok(Outcome::Failed(why)) => Err(ContentError::Host(why)),
+            Ok(UnpackOutcome::DiskFull) => Err(store.disk_full()),
+            Ok(UnpackOutcome::Failed(why)) => Err(ContentError::Host(why)),
             Err(_) => Err(without_outcome(store, status)),
         }
     }
@@ -125,15 +126,15 @@ fn without_outcome(store: &Store, status: ExitStatus) -> ContentError {
     if disk.is_ok_and(|disk| disk.f_bavail == 0) {
         return store.disk_full();
     }
-    ContentError::Host(format!("the process that unpacks a layer ended: {status}"))
+    ContentError::Host(format!("the process that unpacks a layer exited: {status}"))
 }
 
-impl Unpacked {
+impl UnpackedLayer {
     /// Gives the layer its name, after everything that belongs to it is on the disk. `below` are the
     /// names of the lower layers, lowest first. Blocks.
     pub(crate) fn keep(&self, store: &Store, name: &str, below: &[String]) -> io::Result<()> {
-        let (layers, root) = (store.layers(), self.folder.join(ROOT));
-        below::complete(&self.folder, &layers, below)?;
+        let (layers, root) = (store.layers(), self.dir.join(ROOT));
+        below::complete(&self.dir, &layers, below)?;
         rustix::fs::syncfs(File::open(&root)?)?;
         fs::write(size_file(&layers, name), self.bytes.to_string())?;
         match fs::rename(&root, layers.join(name)) {

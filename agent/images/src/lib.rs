@@ -1,14 +1,14 @@
-//! Images of the embedded container engine: from a registry or an archive into folders that overlayfs
+//! Images of the embedded container engine: from a registry or an archive into directories that overlayfs
 //! can stack.
 //!
-//! A [`Store`] is a folder with four others. All of them can be read without this crate:
+//! A [`Store`] is a directory with four others. All of them can be read without this crate:
 //!
-//! | Folder | Content |
+//! | Directory | Content |
 //! |---|---|
 //! | `configs` | The configuration of each image, named by its digest, which is the image's id. It lists the layers. |
 //! | `names` | A small file for each tag and digest, with the id of the image. |
 //! | `layers` | The content of each layer, named by the digest of the layer and everything below it. |
-//! | `tmp` | Work in progress. Its folders are locked, so that a store that is opened later removes only those of dead processes. |
+//! | `tmp` | Work in progress. Its directories are locked, so a store that is opened later removes only those of dead processes. |
 //!
 //! An image exists as soon as its configuration and all of its layers do. There is no other index that
 //! could disagree with them. Layers get their names after they were synced to the disk.
@@ -42,7 +42,7 @@ pub use self::{
     manifest::Platform,
     process::{PROCESS, main},
     registry::{Credentials, Secret, check_host_roots},
-    store::{Image, Program, Pruned, Store},
+    store::{Image, PruneResult, Store, UnpackCommand},
 };
 
 #[cfg(test)]

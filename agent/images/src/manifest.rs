@@ -41,11 +41,11 @@ pub(crate) struct Descriptor {
 #[derive(Debug, Deserialize)]
 pub(crate) struct Index {
     #[serde(deserialize_with = "or_default")]
-    pub(crate) manifests: Vec<Member>,
+    pub(crate) manifests: Vec<IndexEntry>,
 }
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct Member {
+pub(crate) struct IndexEntry {
     pub(crate) digest: String,
     #[serde(default)]
     pub(crate) platform: Option<Platform>,
@@ -60,20 +60,20 @@ pub struct Platform {
     /// Such as `amd64`.
     pub architecture: String,
     pub os: String,
-    /// Generation of the processor, such as `v8`.
+    /// Generation of the CPU, such as `v8`.
     pub variant: String,
 }
 
 impl Document {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, ContentError> {
         #[derive(Deserialize)]
-        struct Kind {
+        struct DocumentKind {
             manifests: Option<serde::de::IgnoredAny>,
         }
         let damaged = |error: serde_json::Error| {
             ContentError::Damaged(format!("its manifest cannot be read: {error}"))
         };
-        let kind: Kind = serde_json::from_slice(bytes).map_err(damaged)?;
+        let kind: DocumentKind = serde_json::from_slice(bytes).map_err(damaged)?;
         match kind.manifests {
             Some(_) => serde_json::from_slice(bytes).map(Document::Index),
             None => serde_json::from_slice(bytes).map(Document::Image),
@@ -87,8 +87,8 @@ impl Index {
     pub(crate) const DOCUMENTS_MAX: usize = 16;
 
     /// Returns the members that may be for this host, the best one first.
-    pub(crate) fn candidates(&self) -> Vec<&Member> {
-        let mut members: Vec<&Member> = self
+    pub(crate) fn candidates(&self) -> Vec<&IndexEntry> {
+        let mut members: Vec<&IndexEntry> = self
             .manifests
             .iter()
             .filter(|member| member.is_own())
@@ -98,7 +98,7 @@ impl Index {
     }
 
     /// Returns the best image for this host's platform.
-    pub(crate) fn own(&self) -> Result<&Member, ContentError> {
+    pub(crate) fn own(&self) -> Result<&IndexEntry, ContentError> {
         let platforms = || {
             self.manifests
                 .iter()
@@ -117,21 +117,22 @@ impl Index {
                 })
                 .map(|name| name.trim_end_matches('/').to_owned())
                 .collect();
-            other_platform(match names.is_empty() {
-                true => "no platform".to_owned(),
-                false => names.join(", "),
+            other_platform(if names.is_empty() {
+                "no platform".to_owned()
+            } else {
+                names.join(", ")
             })
         })
     }
 }
 
-impl Member {
-    /// Returns whether the image is for this host's platform, or does not tell.
+impl IndexEntry {
+    /// Returns whether the image is for this host's platform, or names no platform.
     pub(crate) fn is_own(&self) -> bool {
         self.rank(host_level()).is_some()
     }
 
-    /// Returns how well the image fits a processor of this level. `None` if it cannot run there.
+    /// Returns how well the image fits a CPU of this level. `None` if it cannot run there.
     fn rank(&self, level: u32) -> Option<u32> {
         let Some(platform) = &self.platform else {
             return Some(0);
@@ -155,7 +156,7 @@ impl Member {
     }
 }
 
-/// Returns the microarchitecture level of an x86-64 processor, 1 to 4.
+/// Returns the microarchitecture level of an x86-64 CPU, 1 to 4.
 fn host_level() -> u32 {
     #[cfg(target_arch = "x86_64")]
     {
@@ -178,11 +179,12 @@ fn host_level() -> u32 {
     1
 }
 
-/// Refuses the configuration of an image for another platform.
+/// Rejects the configuration of an image for another platform.
 pub(crate) fn check_platform(os: &str, architecture: &str) -> Result<(), ContentError> {
-    match is_own(os, architecture) {
-        true => Ok(()),
-        false => Err(other_platform(format!("{os}/{architecture}"))),
+    if is_own(os, architecture) {
+        Ok(())
+    } else {
+        Err(other_platform(format!("{os}/{architecture}")))
     }
 }
 
@@ -252,8 +254,8 @@ mod tests {
 
     #[test]
     #[cfg(target_arch = "x86_64")]
-    fn the_best_variant_that_the_processor_runs_wins() {
-        let member = |variant: Option<&str>| Member {
+    fn the_best_variant_that_the_cpu_runs_wins() {
+        let member = |variant: Option<&str>| IndexEntry {
             digest: String::new(),
             platform: variant.map(|variant| Platform {
                 architecture: "amd64".to_owned(),

@@ -45,9 +45,10 @@ impl Name {
             Some((host, path)) if names_host(host) => path,
             Some(_) | None => &parsed.name,
         };
-        let path = match registry == Registry::docker_hub() && !path.contains('/') {
-            true => format!("{HUB_NAMESPACE}{path}"),
-            false => path.to_owned(),
+        let path = if registry == Registry::docker_hub() && !path.contains('/') {
+            format!("{HUB_NAMESPACE}{path}")
+        } else {
+            path.to_owned()
         };
         let version = match (parsed.digest, parsed.tag) {
             (Some(digest), _) => Version::Digest(digest),

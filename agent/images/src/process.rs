@@ -1,7 +1,7 @@
 //! The process that unpacks one layer from its standard input.
 //!
-//! Layers come from strangers, so the process has a memory limit and is chrooted into the folder of
-//! the layer. It shares only files with the store: the folder `root`, and its results next to it.
+//! Layers come from strangers, so the process has a memory limit and is chrooted into the directory of
+//! the layer. It shares only files with the store: the directory `root`, and its results next to it.
 
 mod compression;
 mod tree;
@@ -26,31 +26,31 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use self::tree::Tree;
-use crate::{digest::Digested, entries::Entries};
+use crate::{digest::DigestReader, entries::TarEntries};
 pub(crate) use compression::{is_compressed, plain};
 
 /// First argument of the process that unpacks a layer, which the store starts from its own binary.
 pub const PROCESS: &str = "layer-process";
 
-/// Files in the folder of an unpacked layer.
+/// Files in the directory of an unpacked layer.
 pub(crate) const ROOT: &str = "root";
 pub(crate) const OUTCOME: &str = "outcome.json";
-/// Paths of the folders that the layer uses but does not list, separated by zeros.
+/// Paths of the directories that the layer uses but does not list, separated by zeros.
 pub(crate) const UNLISTED: &str = "unlisted";
 /// Paths of hard links whose targets the layer lacks, each followed by its target, in the same form.
 pub(crate) const LINKS: &str = "links";
 
-/// Address space. The program itself needs some 50 MB, and a Zstandard window up to 128 MB.
+/// Address space. The process itself needs some 50 MB, and a Zstandard window up to 128 MB.
 const MEMORY_MAX: u64 = 384 << 20;
-/// A removal of folders in each other opens all of them.
+/// A removal of directories in each other opens all of them.
 const FILES_MAX: u64 = 1024;
-/// Maximum number of folders that a layer may use without listing them. The store looks for each of
+/// Maximum number of directories that a layer may use without listing them. The store searches for each of
 /// them in the layers below.
 const UNLISTED_MAX: usize = 100_000;
 
-/// The end of the process.
+/// The result of the process.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Outcome {
+pub(crate) enum UnpackOutcome {
     Unpacked {
         /// Digest of the layer without compression.
         diff_id: String,
@@ -63,27 +63,27 @@ pub(crate) enum Outcome {
     Failed(String),
 }
 
-/// Runs the process. `args` are the folder of the layer and, if the input goes on after the layer,
+/// Runs the process. `args` are the directory of the layer and, if the input goes on after the layer,
 /// its size.
 pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
-    let Some(folder) = args.next() else {
+    let Some(dir) = args.next() else {
         return ExitCode::FAILURE;
     };
     let size = args
         .next()
         .and_then(|size| size.to_str()?.parse().ok())
         .unwrap_or(u64::MAX);
-    match run(Path::new(&folder), size) {
+    match run(Path::new(&dir), size) {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }
 }
 
-fn run(folder: &Path, size: u64) -> io::Result<()> {
-    let outcome = File::create(folder.join(OUTCOME))?;
-    let mut unlisted = File::create(folder.join(UNLISTED))?;
-    let mut links = File::create(folder.join(LINKS))?;
-    let result = enter(&folder.join(ROOT)).and_then(|()| {
+fn run(dir: &Path, size: u64) -> io::Result<()> {
+    let outcome = File::create(dir.join(OUTCOME))?;
+    let mut unlisted = File::create(dir.join(UNLISTED))?;
+    let mut links = File::create(dir.join(LINKS))?;
+    let result = enter(&dir.join(ROOT)).and_then(|()| {
         let input = BufReader::with_capacity(256 << 10, io::stdin().lock().take(size));
         unpack(input, &mut unlisted, &mut links)
     });
@@ -100,28 +100,32 @@ fn enter(root: &Path) -> io::Result<()> {
     umask(Mode::empty());
     chroot(root)?;
     std::env::set_current_dir("/")?;
-    // The daemon made the folder with its own file mode mask.
+    // The daemon made the directory with its own file mode mask.
     fs::set_permissions("/", Permissions::from_mode(0o755))
 }
 
-fn unpack(input: impl io::BufRead, unlisted: &mut File, links: &mut File) -> io::Result<Outcome> {
-    let mut entries = Entries::new(Digested::new(plain(input)?));
+fn unpack(
+    input: impl io::BufRead,
+    unlisted: &mut File,
+    links: &mut File,
+) -> io::Result<UnpackOutcome> {
+    let mut entries = TarEntries::new(DigestReader::new(plain(input)?));
     let mut tree = Tree::new();
     while let Some(entry) = entries.next()? {
         tree.put(&entry, &mut entries)
             .map_err(|error| at(&entry.path, error))?;
         if tree.unlisted.len() + tree.links.len() > UNLISTED_MAX {
-            let wrong = "it uses too many folders and files without listing them";
-            return Ok(Outcome::Damaged(wrong.to_owned()));
+            let wrong = "it uses too many directories and files without listing them";
+            return Ok(UnpackOutcome::Damaged(wrong.to_owned()));
         }
     }
-    tree.end();
+    tree.close();
     // The padding after the last entry belongs to the digest.
     let mut digested = entries.into_inner();
     io::copy(&mut digested, &mut io::sink())?;
     write_paths(unlisted, &tree.unlisted)?;
     write_paths(links, tree.links.iter().flatten())?;
-    Ok(Outcome::Unpacked {
+    Ok(UnpackOutcome::Unpacked {
         diff_id: digested.finish(),
         bytes: tree.bytes,
     })
@@ -174,10 +178,10 @@ fn is_about_layer(code: i32) -> bool {
     codes.iter().any(|errno| errno.raw_os_error() == code)
 }
 
-fn judged(error: io::Error) -> Outcome {
+fn judged(error: io::Error) -> UnpackOutcome {
     match Errno::from_io_error(&error) {
-        Some(Errno::NOSPC | Errno::DQUOT) => Outcome::DiskFull,
-        Some(_) => Outcome::Failed(error.to_string()),
-        None => Outcome::Damaged(error.to_string()),
+        Some(Errno::NOSPC | Errno::DQUOT) => UnpackOutcome::DiskFull,
+        Some(_) => UnpackOutcome::Failed(error.to_string()),
+        None => UnpackOutcome::Damaged(error.to_string()),
     }
 }

@@ -1,4 +1,4 @@
-//! Pulls images. Callers that want the same image with the same login share one pull, which ends when
+//! Pulls images. Callers that want the same image with the same credentials share one pull, which stops when
 //! the last of them loses interest.
 
 mod download;
@@ -9,58 +9,59 @@ use std::{
     time::Duration,
 };
 
+use muster_types::lock::MutexExt;
 use tokio::sync::watch;
 
 use crate::{
     error::{ContentError, PullError, RegistryError},
     name::Name,
     registry::{self, Credentials, Sources, Timeouts},
-    store::{Image, Store, locked},
+    store::{Image, Store},
 };
 
 /// Time that pulls give a registry.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct RetryPolicy {
     pub(crate) timeouts: Timeouts,
-    /// Pause before the second attempt to read a layer. It doubles with each attempt.
-    pub(crate) pause: Duration,
+    /// Delay before the second attempt to read a layer. It doubles with each attempt.
+    pub(crate) delay: Duration,
 }
 
-impl Default for Patience {
+impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
             timeouts: Timeouts {
                 connect: Duration::from_secs(10),
                 read: Duration::from_secs(20),
             },
-            pause: Duration::from_millis(250),
+            delay: Duration::from_millis(250),
         }
     }
 }
 
 /// State of a pull, for everybody who waits for it.
 #[derive(Debug)]
-enum State {
+enum PullState {
     Running { percent: u64 },
-    Ended(Box<Result<Image, PullError>>),
+    Finished(Box<Result<Image, PullError>>),
 }
 
 /// Pulls in progress.
 #[derive(Debug, Default)]
-pub(crate) struct Flights(Mutex<Vec<Flight>>);
+pub(crate) struct ActivePulls(Mutex<Vec<ActivePull>>);
 
 #[derive(Debug)]
-struct Flight {
+struct ActivePull {
     name: Name,
     access: Option<Credentials>,
-    state: Weak<watch::Sender<State>>,
+    state: Weak<watch::Sender<PullState>>,
 }
 
 impl Store {
     /// Returns the digest of the manifest or index that a tag stands for now.
     ///
     /// # Errors
-    /// If the registry does not tell.
+    /// If the registry does not provide the digest.
     pub async fn resolve(
         &self,
         reference: &str,
@@ -75,19 +76,19 @@ impl Store {
             .await
     }
 
-    /// Asks a registry, `host[:port]`, whether it accepts a login.
+    /// Checks whether a registry, `host[:port]`, accepts the credentials.
     ///
     /// # Errors
-    /// [`RegistryError::Denied`] if it refuses the login. Others if it does not answer the question.
-    pub async fn check_login(
+    /// [`RegistryError::Denied`] if it rejects the credentials. Others if the result is unknown.
+    pub async fn check_credentials(
         &self,
         registry: &str,
         access: &Credentials,
     ) -> Result<(), RegistryError> {
-        registry::check_login(registry, access, self.shared.patience.timeouts).await
+        registry::check_credentials(registry, access, self.shared.retry_policy.timeouts).await
     }
 
-    /// Pulls `name[:tag]` or `name@digest`. `progress` gets texts such as `pulling web:1 (35 %)`. Needs
+    /// Pulls `name[:tag]` or `name@digest`. `progress` gets messages such as `pulling web:1 (35 %)`. Needs
     /// Tokio's runtime.
     ///
     /// # Errors
@@ -103,15 +104,15 @@ impl Store {
         let mut shown = None;
         loop {
             match &*state.borrow_and_update() {
-                State::Ended(result) => return Result::clone(result),
-                State::Running { percent } if shown != Some(*percent) => {
+                PullState::Finished(result) => return Result::clone(result),
+                PullState::Running { percent } if shown != Some(*percent) => {
                     shown = Some(*percent);
                     progress(match percent {
                         0 => format!("pulling {reference}"),
                         _ => format!("pulling {reference} ({percent} %)"),
                     });
                 }
-                State::Running { .. } => {}
+                PullState::Running { .. } => {}
             }
             if state.changed().await.is_err() {
                 let stopped = ContentError::Host("the pull was interrupted".to_owned());
@@ -121,18 +122,23 @@ impl Store {
     }
 
     /// Joins the pull of this image, or begins it.
-    fn board(&self, name: &Name, access: Option<&Credentials>) -> watch::Receiver<State> {
-        let mut flights = locked(&self.shared.flights.0);
-        let same = |flight: &&Flight| flight.name == *name && flight.access.as_ref() == access;
-        let found = flights.iter().filter(same);
-        if let Some(state) = found.filter_map(|flight| flight.state.upgrade()).next() {
+    fn board(&self, name: &Name, access: Option<&Credentials>) -> watch::Receiver<PullState> {
+        let mut active_pulls = self.shared.active_pulls.0.locked();
+        let same = |active_pull: &&ActivePull| {
+            active_pull.name == *name && active_pull.access.as_ref() == access
+        };
+        let found = active_pulls.iter().filter(same);
+        if let Some(state) = found
+            .filter_map(|active_pull| active_pull.state.upgrade())
+            .next()
+        {
             return state.subscribe();
         }
         // Entries of pulls that panicked.
-        flights.retain(|flight| flight.state.strong_count() > 0);
-        let (state, receiver) = watch::channel(State::Running { percent: 0 });
+        active_pulls.retain(|active_pull| active_pull.state.strong_count() > 0);
+        let (state, receiver) = watch::channel(PullState::Running { percent: 0 });
         let state = Arc::new(state);
-        flights.push(Flight {
+        active_pulls.push(ActivePull {
             name: name.clone(),
             access: access.cloned(),
             state: Arc::downgrade(&state),
@@ -141,27 +147,32 @@ impl Store {
         receiver
     }
 
-    async fn fly(self, name: Name, access: Option<Credentials>, state: Arc<watch::Sender<State>>) {
+    async fn fly(
+        self,
+        name: Name,
+        access: Option<Credentials>,
+        state: Arc<watch::Sender<PullState>>,
+    ) {
         let progress = |percent| {
             state.send_if_modified(|state| match state {
-                State::Running { percent: old } if *old < percent => {
+                PullState::Running { percent: old } if *old < percent => {
                     *old = percent;
                     true
                 }
-                State::Running { .. } | State::Ended(_) => false,
+                PullState::Running { .. } | PullState::Finished(_) => false,
             });
         };
         tokio::select! {
             result = image::pull(&self, &name, access.as_ref(), &progress) => {
                 self.land(&state, true);
-                state.send_replace(State::Ended(Box::new(result)));
+                state.send_replace(PullState::Finished(Box::new(result)));
             }
             () = self.abandoned(&state) => {}
         }
     }
 
     /// Waits until nobody waits for the pull.
-    async fn abandoned(&self, state: &Arc<watch::Sender<State>>) {
+    async fn abandoned(&self, state: &Arc<watch::Sender<PullState>>) {
         loop {
             state.closed().await;
             if self.land(state, false) {
@@ -170,14 +181,15 @@ impl Store {
         }
     }
 
-    /// Takes a pull off the list, so that nobody can join it any more. Keeps one that somebody waits
-    /// for, unless it has ended.
-    fn land(&self, state: &Arc<watch::Sender<State>>, has_ended: bool) -> bool {
-        let mut flights = locked(&self.shared.flights.0);
-        if !has_ended && state.receiver_count() > 0 {
+    /// Takes a pull off the list so that nobody can join it any more. Keeps one that somebody waits
+    /// for, unless it has finished.
+    fn land(&self, state: &Arc<watch::Sender<PullState>>, is_finished: bool) -> bool {
+        let mut active_pulls = self.shared.active_pulls.0.locked();
+        if !is_finished && state.receiver_count() > 0 {
             return false;
         }
-        flights.retain(|flight| !std::ptr::eq(flight.state.as_ptr(), Arc::as_ptr(state)));
+        active_pulls
+            .retain(|active_pull| !std::ptr::eq(active_pull.state.as_ptr(), Arc::as_ptr(state)));
         true
     }
 }

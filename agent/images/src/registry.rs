@@ -45,7 +45,7 @@ const DAEMON_JSON: &str = "/etc/docker/daemon.json";
 /// A part of a blob.
 pub(crate) type Piece = bytes::Bytes;
 
-/// A repository at one server, with the rights of one login.
+/// A repository at one server, with the rights of one set of credentials.
 pub(crate) struct Repository {
     server: Server,
     path: String,
@@ -76,7 +76,7 @@ impl<'a> Sources<'a> {
         E: From<RegistryError> + std::fmt::Display,
         F: Future<Output = Result<T, E>>,
     {
-        let (name, timeouts) = (self.name, self.store.shared.patience.timeouts);
+        let (name, timeouts) = (self.name, self.store.shared.retry_policy.timeouts);
         let repository = |server: Server| Repository {
             server: server.for_repository(&name.path),
             path: name.path.clone(),
@@ -104,8 +104,8 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// Asks a registry, `[http://]host[:port]`, whether it accepts a login.
-pub(crate) async fn check_login(
+/// Checks whether a registry, `[http://]host[:port]`, accepts the credentials.
+pub(crate) async fn check_credentials(
     registry: &str,
     access: &Credentials,
     timeouts: Timeouts,
@@ -158,7 +158,7 @@ impl Repository {
         format!("{} {}", self.server.account(), self.path)
     }
 
-    /// Waits for no registry that has asked for a delay, but fails at once.
+    /// Waits for no registry that has requested a delay, but fails at once.
     async fn manifest_request(
         &self,
         method: Method,
@@ -227,7 +227,7 @@ impl Repository {
         };
         let response = self.server.send(request).await?;
         if response.status() == StatusCode::TOO_MANY_REQUESTS
-            && cache::asks_for_long_delay(response.headers())
+            && cache::requests_long_delay(response.headers())
         {
             return Err(self
                 .cache

@@ -1,4 +1,4 @@
-//! Removes folders of any depth.
+//! Removes directories of any depth.
 
 use std::{
     fs,
@@ -8,32 +8,32 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of passes, with a pause between them. A process that was just killed may still
-/// write into the folder for a moment.
+/// Maximum number of passes, with a delay between them. A process that was just killed may still
+/// write into the directory for a moment.
 const PASSES_MAX: u32 = 250;
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Removes a folder. A layer may have folders in each other that are too deep for
+/// Removes a directory. A layer may have directories in each other that are too deep for
 /// [`fs::remove_dir_all`], which needs a file descriptor and a piece of the stack for each of them.
-/// This function moves every folder into one next to `folder`, so that no path gets long.
-pub(crate) fn tree(folder: &Path) -> io::Result<()> {
-    let mut flat = Flat {
-        folder: folder.with_extension("removed"),
+/// This function moves every directory into one next to `dir` so that no path gets long.
+pub(crate) fn tree(dir: &Path) -> io::Result<()> {
+    let mut flat = FlatDir {
+        dir: dir.with_extension("removed"),
         moved: 0,
     };
-    // An interrupted removal leaves the second folder.
-    if folder != flat.folder && folder.exists() {
-        // A disk may be too full for another folder.
-        if fs::create_dir_all(&flat.folder).is_err() {
-            return fs::remove_dir_all(folder);
+    // An interrupted removal leaves the second directory.
+    if dir != flat.dir && dir.exists() {
+        // A disk may be too full for another directory.
+        if fs::create_dir_all(&flat.dir).is_err() {
+            return fs::remove_dir_all(dir);
         }
-        flat.take(folder)?;
+        flat.take(dir)?;
     }
     for pass in 1.. {
-        let result = flat.clear().and_then(|()| fs::remove_dir(&flat.folder));
+        let result = flat.clear().and_then(|()| fs::remove_dir(&flat.dir));
         match result {
-            Err(error) if error.kind() == ErrorKind::NotFound && !flat.folder.exists() => break,
-            Err(error) if is_passing(&error) && pass < PASSES_MAX => thread::sleep(PAUSE),
+            Err(error) if error.kind() == ErrorKind::NotFound && !flat.dir.exists() => break,
+            Err(error) if is_passing(&error) && pass < PASSES_MAX => thread::sleep(RETRY_DELAY),
             result => return result,
         }
     }
@@ -47,17 +47,17 @@ fn is_passing(error: &io::Error) -> bool {
     )
 }
 
-/// A folder with numbered folders, which are to be removed.
-struct Flat {
-    folder: PathBuf,
+/// A directory with numbered directories, which are to be removed.
+struct FlatDir {
+    dir: PathBuf,
     moved: u64,
 }
 
-impl Flat {
-    fn take(&mut self, folder: &Path) -> io::Result<()> {
+impl FlatDir {
+    fn take(&mut self, dir: &Path) -> io::Result<()> {
         loop {
             self.moved += 1;
-            match fs::rename(folder, self.folder.join(self.moved.to_string())) {
+            match fs::rename(dir, self.dir.join(self.moved.to_string())) {
                 // The number is from an earlier removal that was interrupted.
                 Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {}
                 result => return result,
@@ -68,14 +68,15 @@ impl Flat {
     fn clear(&mut self) -> io::Result<()> {
         loop {
             let mut was_empty = true;
-            for numbered in fs::read_dir(&self.folder)? {
+            for numbered in fs::read_dir(&self.dir)? {
                 was_empty = false;
                 let numbered = numbered?.path();
                 for entry in fs::read_dir(&numbered)? {
                     let entry = entry?;
-                    match entry.file_type()?.is_dir() {
-                        true => self.take(&entry.path())?,
-                        false => fs::remove_file(entry.path())?,
+                    if entry.file_type()?.is_dir() {
+                        self.take(&entry.path())?
+                    } else {
+                        fs::remove_file(entry.path())?
                     }
                 }
                 fs::remove_dir(&numbered)?;
@@ -92,14 +93,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_of_any_depth_is_removed() {
-        let home = tempfile::tempdir().expect("a folder");
+    fn a_directory_of_any_depth_is_removed() {
+        let home = tempfile::tempdir().expect("a directory");
         let top = home.path().join("top");
-        fs::create_dir(&top).expect("a folder");
-        // Each step puts the folders so far into a new one, so no path is long.
+        fs::create_dir(&top).expect("a directory");
+        // Each step puts the directories so far into a new one, so no path is long.
         for _ in 0..1_200 {
             let outer = home.path().join("outer");
-            fs::create_dir(&outer).expect("a folder");
+            fs::create_dir(&outer).expect("a directory");
             fs::write(outer.join("file"), "").expect("a file");
             fs::rename(&top, outer.join("inner")).expect("moved");
             fs::rename(&outer, &top).expect("moved");

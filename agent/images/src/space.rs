@@ -11,24 +11,24 @@ use rustix::{fs::statvfs, io::Errno};
 /// Space that images leave free for everything else on the disk, and its maximum share.
 const RESERVE_MAX: u64 = 256 << 20;
 const RESERVE_PERCENT: u64 = 2;
-/// Maximum number of bytes that are written between two looks at the disk. Others write, too.
+/// Maximum number of bytes that are written between two checks of the disk. Others write, too.
 const STEP_MAX: u64 = 16 << 20;
 /// Fewer system calls than with the buffer of [`io::copy`].
 const BUFFER: usize = 256 << 10;
 
 /// Writes files, and fails before the disk is full.
-pub(crate) struct Space {
-    /// A folder on the disk.
-    folder: PathBuf,
-    /// Number of bytes that may be written before the next look at the disk.
+pub(crate) struct DiskSpaceGuard {
+    /// A directory on the disk.
+    dir: PathBuf,
+    /// Number of bytes that may be written before the next check of the disk.
     granted: u64,
     buffer: Vec<u8>,
 }
 
-impl Space {
-    pub(crate) fn new(folder: PathBuf) -> Self {
+impl DiskSpaceGuard {
+    pub(crate) fn new(dir: PathBuf) -> Self {
         Self {
-            folder,
+            dir,
             granted: 0,
             buffer: vec![0; BUFFER],
         }
@@ -51,7 +51,7 @@ impl Space {
     /// Fails if so many more bytes would use the reserve.
     pub(crate) fn take(&mut self, bytes: u64) -> io::Result<()> {
         if self.granted < bytes {
-            let disk = statvfs(&self.folder)?;
+            let disk = statvfs(&self.dir)?;
             let reserve = disk.f_blocks * disk.f_frsize / 100 * RESERVE_PERCENT;
             let free = disk.f_bavail * disk.f_frsize;
             self.granted = free.saturating_sub(reserve.min(RESERVE_MAX)).min(STEP_MAX);

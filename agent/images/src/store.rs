@@ -1,4 +1,4 @@
-//! The folder of images, and what several processes may do in it at the same time.
+//! The directory of images, and what several processes may do in it at the same time.
 
 mod collect;
 mod index;
@@ -11,14 +11,16 @@ use std::{
     io::{self, Write},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
 };
 
+use muster_types::lock::MutexExt;
+
 pub(crate) use self::scratch::Scratch;
-pub use self::{collect::Pruned, index::Image};
+pub use self::{collect::PruneResult, index::Image};
 use crate::{
     error::ContentError,
-    pull::{Flights, Patience},
+    pull::{ActivePulls, RetryPolicy},
     registry::Cache,
 };
 
@@ -27,12 +29,12 @@ const NAMES: &str = "names";
 const LAYERS: &str = "layers";
 const TMP: &str = "tmp";
 const LOCK: &str = "lock";
-/// Ending of files that are not complete yet.
+/// Extension of files that are not complete yet.
 const NEW: &str = "new";
 
-/// The program that runs [`main`](crate::main). The store adds its own arguments.
+/// The command that runs [`main`](crate::main). The store adds its own arguments.
 #[derive(Clone, Debug)]
-pub struct Program {
+pub struct UnpackCommand {
     pub program: PathBuf,
     pub args: Vec<OsString>,
 }
@@ -40,48 +42,45 @@ pub struct Program {
 /// The images of this host. Clones share their work.
 #[derive(Clone, Debug)]
 pub struct Store {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<StoreState>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Shared {
-    folder: PathBuf,
-    pub(crate) child: Program,
-    pub(crate) patience: Patience,
-    pub(crate) flights: Flights,
+pub(crate) struct StoreState {
+    dir: PathBuf,
+    pub(crate) child: UnpackCommand,
+    pub(crate) retry_policy: RetryPolicy,
+    pub(crate) active_pulls: ActivePulls,
     pub(crate) cache: Arc<Cache>,
     /// Layers that somebody is fetching now.
     fetched: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 impl Store {
-    /// Opens the folder or creates it. Removes the unfinished work of processes that have ended.
+    /// Opens the directory or creates it. Removes the unfinished work of processes that have exited.
     ///
     /// # Errors
-    /// If the folder cannot be created or read.
-    pub fn open(folder: PathBuf, child: Program) -> io::Result<Self> {
-        Self::with_patience(folder, child, Patience::default())
+    /// If the directory cannot be created or read.
+    pub fn open(dir: PathBuf, child: UnpackCommand) -> io::Result<Self> {
+        Self::with_retry_policy(dir, child, RetryPolicy::default())
     }
 
-    pub(crate) fn with_patience(
-        folder: PathBuf,
-        child: Program,
-        patience: Patience,
+    pub(crate) fn with_retry_policy(
+        dir: PathBuf,
+        child: UnpackCommand,
+        retry_policy: RetryPolicy,
     ) -> io::Result<Self> {
         for part in ["", CONFIGS, NAMES, LAYERS, TMP] {
-            // Other users must not reach the programs in layers that run as their owner.
+            // Other users must not reach the executables in layers that run as their owner.
             let mut builder = DirBuilder::new();
-            builder
-                .recursive(true)
-                .mode(0o700)
-                .create(folder.join(part))?;
+            builder.recursive(true).mode(0o700).create(dir.join(part))?;
         }
         let store = Self {
-            shared: Arc::new(Shared {
-                folder,
+            shared: Arc::new(StoreState {
+                dir,
                 child,
-                patience,
-                flights: Flights::default(),
+                retry_policy,
+                active_pulls: ActivePulls::default(),
                 cache: Arc::default(),
                 fetched: Mutex::default(),
             }),
@@ -90,17 +89,17 @@ impl Store {
         Ok(store)
     }
 
-    /// Returns the folder with the folders of [`Image::layers`].
+    /// Returns the directory with the directories of [`Image::layers`].
     #[must_use]
     pub fn layers(&self) -> PathBuf {
         self.path(LAYERS)
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.shared.folder.join(name)
+        self.shared.dir.join(name)
     }
 
-    /// Waits until no other process or thread changes the index. The lock ends with the file.
+    /// Waits until no other process or thread changes the index. The lock is released with the file.
     fn lock(&self) -> io::Result<File> {
         let file = File::create(self.path(LOCK))?;
         file.lock()?;
@@ -113,7 +112,7 @@ impl Store {
 
     /// Returns a lock for fetching this layer, which all pulls of this process share.
     pub(crate) fn fetching(&self, layer: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut fetched = locked(&self.shared.fetched);
+        let mut fetched = self.shared.fetched.locked();
         fetched.retain(|_, lock| lock.strong_count() > 0);
         if let Some(lock) = fetched.get(layer).and_then(Weak::upgrade) {
             return lock;
@@ -136,9 +135,9 @@ impl Store {
     }
 
     pub(crate) fn disk_full(&self) -> ContentError {
-        let free = rustix::fs::statvfs(&self.shared.folder);
+        let free = rustix::fs::statvfs(&self.shared.dir);
         ContentError::Full {
-            folder: self.shared.folder.display().to_string(),
+            dir: self.shared.dir.display().to_string(),
             free_mb: free.map_or(0, |disk| disk.f_bavail * disk.f_frsize / 1_000_000),
         }
     }
@@ -162,8 +161,4 @@ pub(crate) async fn blocking<T: Send + 'static>(
     let result = tokio::task::spawn_blocking(move || work(&own)).await;
     let result = result.map_err(io::Error::other).flatten();
     result.map_err(|error| store.failure(error))
-}
-
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

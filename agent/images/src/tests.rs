@@ -12,9 +12,9 @@ mod unusual;
 
 use std::{ffi::OsString, path::Path, time::Duration};
 
-use crate::{Program, Store, pull::Patience, registry::Timeouts};
+use crate::{Store, UnpackCommand, pull::RetryPolicy, registry::Timeouts};
 
-/// The process that unpacks a layer is this test program, running only this test. The arguments of
+/// The process that unpacks a layer is this test binary, running only this test. The arguments of
 /// the store follow `--`. Without them this test does nothing.
 #[test]
 fn layer_process() {
@@ -31,32 +31,32 @@ async fn until(condition: impl Fn() -> bool) {
     }
 }
 
-fn program() -> Program {
+fn program() -> UnpackCommand {
     let args = ["--exact", "tests::layer_process", "--"];
-    Program {
+    UnpackCommand {
         program: "/proc/self/exe".into(),
         args: args.map(OsString::from).to_vec(),
     }
 }
 
-fn open(folder: &Path) -> Store {
-    open_with(folder, Duration::from_secs(60))
+fn open(dir: &Path) -> Store {
+    open_with(dir, Duration::from_secs(60))
 }
 
 /// Opens a store that soon gives up on a registry that hangs.
-fn impatient(folder: &Path) -> Store {
-    open_with(folder, Duration::from_millis(200))
+fn impatient(dir: &Path) -> Store {
+    open_with(dir, Duration::from_millis(200))
 }
 
-fn open_with(folder: &Path, read: Duration) -> Store {
-    let patience = Patience {
+fn open_with(dir: &Path, read: Duration) -> Store {
+    let retry_policy = RetryPolicy {
         timeouts: Timeouts {
             connect: Duration::from_secs(60),
             read,
         },
-        pause: Duration::from_millis(1),
+        delay: Duration::from_millis(1),
     };
-    Store::with_patience(folder.join("store"), program(), patience).expect("a store")
+    Store::with_retry_policy(dir.join("store"), program(), retry_policy).expect("a store")
 }
 
 fn silent(_: String) {}

@@ -39,14 +39,14 @@ fn main() {
     for host in 0..2 {
         make_vxlan(&lab, host);
     }
-    println!("Gbit/s            VXLAN   tunnel   ratio   processor seconds per GB of the tunnels");
+    println!("Gbit/s            VXLAN   tunnel   ratio   CPU seconds per GB of the tunnels");
     for _ in 0..rounds {
         for streams in [1, 4] {
             let plain = measure(&lab, PLAIN, seconds, streams);
-            let before = processor_seconds();
+            let before = cpu_seconds();
             let tunnel = measure(&lab, ENCRYPTED, seconds, streams);
             let gigabytes = tunnel / 8.0 * f64::from(seconds);
-            let cost = (processor_seconds() - before) / gigabytes;
+            let cost = (cpu_seconds() - before) / gigabytes;
             let ratio = tunnel / plain;
             println!(
                 "{streams} TCP stream(s)   {plain:5.2}    {tunnel:5.2}    {ratio:4.2}    {cost:4.2}"
@@ -95,13 +95,13 @@ fn measure(lab: &Lab, network: u8, seconds: u32, streams: u32) -> f64 {
             break bits;
         }
     };
-    server.wait().expect("the server ends after one client");
+    server.wait().expect("the server exits after one client");
     bits / 1e9
 }
 
 /// Returns the time that the threads of both ends have used, without that of iperf3. Other work on the
 /// machine changes it less than the throughput.
-fn processor_seconds() -> f64 {
+fn cpu_seconds() -> f64 {
     let usage = getrusage(UsageWho::RUSAGE_SELF).expect("the numbers of this process");
     let seconds = |time: TimeVal| time.num_microseconds() as f64 / 1e6;
     seconds(usage.user_time()) + seconds(usage.system_time())
@@ -131,7 +131,7 @@ fn round_trip(lab: &Lab, network: u8) -> u128 {
         let once = |_| {
             let (begun, mut byte) = (Instant::now(), [0]);
             server.write_all(&byte).expect("the server waits");
-            server.read_exact(&mut byte).expect("the server answers");
+            server.read_exact(&mut byte).expect("the server responds");
             begun.elapsed().as_micros()
         };
         let mut times: Vec<u128> = (0..ROUND_TRIPS).map(once).collect();

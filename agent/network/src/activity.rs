@@ -3,7 +3,7 @@
 //!
 //! A connection waits for a response if the client has sent the last data. The kernel records times in
 //! ticks of up to 10 ms, and a request often follows a response within one tick, or the other way round.
-//! The socket's "ping-pong" flag decides then: the kernel sets it when the program responds at once, and
+//! The socket's "ping-pong" flag decides then: the kernel sets it when the application responds at once, and
 //! clears it when a request has been without a response for 40 ms.
 
 use std::{collections::BTreeSet, fs, io, net::IpAddr, time::Duration};
@@ -30,7 +30,7 @@ pub struct Activity {
     pub since_received: Duration,
     pub since_sent: Duration,
     pub awaits_response: bool,
-    /// The program has not read all data, or the client has not acknowledged all.
+    /// The application has not read all data, or the client has not acknowledged all.
     pub has_queued_data: bool,
 }
 

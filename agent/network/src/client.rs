@@ -1,4 +1,4 @@
-//! The daemon's side of the network process: starts it when the node has networks, tells it the
+//! The daemon's side of the network process: starts it when the node has networks, sends it the
 //! view, and replaces it after an upgrade.
 
 use std::{
@@ -23,14 +23,14 @@ use tracing::{debug, info, warn};
 
 use crate::{
     passed,
-    protocol::{self, Brief, Order, Status},
+    protocol::{self, BriefStatus, DaemonRequest, Status},
     view::View,
 };
 
-/// Maximum time until a process that was started answers.
+/// Maximum time until a process that was started responds.
 const START_MAX: Duration = Duration::from_secs(10);
-const START_LOOK: Duration = Duration::from_millis(20);
-/// Pause after a failure.
+const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Delay after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 /// Maximum time until a process of another version has taken over.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(10);
@@ -76,35 +76,35 @@ impl fmt::Debug for Command {
     }
 }
 
-/// A view with a number that grows with each change, and with each request to look at the host
+/// A view with a number that grows with each change, and with each request to check the host
 /// again.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct DesiredView {
     pub number: u64,
     pub view: Arc<View>,
 }
 
 /// The process that runs before this daemon needs one.
-enum Found {
+enum ExistingProcess {
     Nothing,
     Own(UnixStream, Box<Status>),
-    /// It runs another program file.
+    /// It runs another executable.
     Other(UnixStream),
 }
 
-/// Keeps the process of this folder running while the node has networks.
+/// Keeps the process of this directory running while the node has networks.
 #[derive(Debug)]
 pub struct Client {
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     pub command: Command,
-    pub wanted: watch::Receiver<Wanted>,
-    /// Latest state that the process has reported. `None` while it does not answer.
+    pub wanted: watch::Receiver<DesiredView>,
+    /// Latest state that the process has reported. `None` while it does not respond.
     pub status: watch::Sender<Option<Status>>,
 }
 
-/// Passes a connection of another node to the network process of this folder.
-pub fn pass(folder: &Path, stream: &TcpStream) -> io::Result<()> {
-    passed::pass(&protocol::peers_socket(folder), stream)
+/// Passes a connection of another node to the network process of this directory.
+pub fn pass(dir: &Path, stream: &TcpStream) -> io::Result<()> {
+    passed::pass(&protocol::peers_socket(dir), stream)
 }
 
 impl Client {
@@ -121,7 +121,7 @@ impl Client {
         if had_networks && !self.is_running().await {
             info!(
                 "the network process does not run, as after a restart of the host; starting it to \
-                 restore bridges and packet rules"
+                 restore bridges and nftables rules"
             );
         }
         loop {
@@ -129,11 +129,11 @@ impl Client {
             // A process may be left from before, for networks that are gone by now.
             if has_networks || self.is_running().await {
                 let begun = Instant::now();
-                if let Err(error) = self.attend().await {
+                if let Err(error) = self.supervise().await {
                     self.status.send_replace(None);
                     let is_needed = !self.wanted.borrow().view.networks.is_empty();
                     if is_needed {
-                        warn!(%error, "the network process does not answer; starting it again");
+                        warn!(%error, "the network process does not respond; starting it again");
                     }
                     // A process that has worked for a while is replaced at once, because names stop
                     // without it.
@@ -148,21 +148,21 @@ impl Client {
     }
 
     async fn is_running(&self) -> bool {
-        let socket = protocol::socket(&self.folder);
+        let socket = protocol::socket(&self.dir);
         UnixStream::connect(socket).await.is_ok()
     }
 
-    /// Follows one process until its connection ends.
-    async fn attend(&mut self) -> io::Result<()> {
+    /// Follows one process until its connection closes.
+    async fn supervise(&mut self) -> io::Result<()> {
         let (stream, status) = match self.found().await? {
-            Found::Own(stream, status) => (stream, *status),
-            Found::Nothing => self.started().await?,
-            Found::Other(mut older) => {
+            ExistingProcess::Own(stream, status) => (stream, *status),
+            ExistingProcess::Nothing => self.started().await?,
+            ExistingProcess::Other(mut older) => {
                 info!("the network process has another version; replacing it");
                 let newer = self.taken_over().await;
-                // A process without networks ends at once.
+                // A process without networks exits at once.
                 if newer.is_ok() || self.wanted.borrow().view.networks.is_empty() {
-                    end(&mut older).await;
+                    stop_process(&mut older).await;
                 }
                 newer?
             }
@@ -173,8 +173,8 @@ impl Client {
             warn!("networks of this host: {problem}");
         }
         self.status.send_replace(Some(status));
-        let (wanted, told) = (&mut self.wanted, &self.status);
-        let hear = async {
+        let (wanted, status_sender) = (&mut self.wanted, &self.status);
+        let receive_status = async {
             loop {
                 let status: Status = protocol::receive(&mut reader).await?;
                 for repaired in status.repairs.since(&before.repairs) {
@@ -185,10 +185,10 @@ impl Client {
                     warn!("networks of this host: {problem}");
                 }
                 before = status.clone();
-                told.send_replace(Some(status));
+                status_sender.send_replace(Some(status));
             }
         };
-        let tell = async {
+        let send_updates = async {
             loop {
                 let order = order(&wanted.borrow_and_update());
                 protocol::send(&mut writer, &order).await?;
@@ -196,8 +196,8 @@ impl Client {
             }
         };
         tokio::select! {
-            ended = hear => ended,
-            ended = tell => ended,
+            exited = receive_status => exited,
+            exited = send_updates => exited,
         }
     }
 
@@ -218,25 +218,28 @@ impl Client {
         Ok((stream, status))
     }
 
-    /// Looks for a process of this folder.
-    async fn found(&self) -> io::Result<Found> {
-        let Ok(mut stream) = UnixStream::connect(protocol::socket(&self.folder)).await else {
-            return Ok(Found::Nothing);
+    /// Finds a process of this directory.
+    async fn found(&self) -> io::Result<ExistingProcess> {
+        let Ok(mut stream) = UnixStream::connect(protocol::socket(&self.dir)).await else {
+            return Ok(ExistingProcess::Nothing);
         };
         let message = timeout(START_MAX, protocol::receive_text(&mut stream)).await??;
         // Other versions may report other fields.
-        let brief: Brief = protocol::parse(&message)?;
+        let brief: BriefStatus = protocol::parse(&message)?;
         if brief.program == protocol::program() {
-            Ok(Found::Own(stream, Box::new(protocol::parse(&message)?)))
+            Ok(ExistingProcess::Own(
+                stream,
+                Box::new(protocol::parse(&message)?),
+            ))
         } else {
-            Ok(Found::Other(stream))
+            Ok(ExistingProcess::Other(stream))
         }
     }
 
     async fn started(&self) -> io::Result<(UnixStream, Status)> {
-        let mut child = self.command.spawn(&log_path(&self.folder))?;
-        let socket = protocol::socket(&self.folder);
-        let answered = async {
+        let mut child = self.command.spawn(&log_path(&self.dir))?;
+        let socket = protocol::socket(&self.dir);
+        let ready = async {
             loop {
                 if let Ok(mut stream) = UnixStream::connect(&socket).await
                     && let Ok(status) = protocol::receive::<Status>(&mut stream).await
@@ -244,15 +247,15 @@ impl Client {
                 {
                     return Ok((stream, status));
                 }
-                if let Some(ended) = child.try_wait()? {
-                    let log = log_path(&self.folder);
+                if let Some(exited) = child.try_wait()? {
+                    let log = log_path(&self.dir);
                     let log = log.display();
-                    return Err(io::Error::other(format!("it ended ({ended}); see {log}")));
+                    return Err(io::Error::other(format!("it exited ({exited}); see {log}")));
                 }
-                sleep(START_LOOK).await;
+                sleep(START_POLL_INTERVAL).await;
             }
         };
-        let started = timeout(START_MAX, answered).await;
+        let started = timeout(START_MAX, ready).await;
         if !matches!(started, Ok(Ok(_))) {
             // Nobody would know of it.
             drop(child.kill());
@@ -265,27 +268,27 @@ impl Client {
     }
 }
 
-/// Ends a process that has been replaced. It would also notice that itself, a moment later.
-async fn end(older: &mut UnixStream) {
-    let ended = async {
-        protocol::send(older, &Order::End).await?;
-        // The kernel discards the order if this end closes the stream with unread messages.
+/// Stops a process that has been replaced. It would also notice that itself, a moment later.
+async fn stop_process(older: &mut UnixStream) {
+    let exited = async {
+        protocol::send(older, &DaemonRequest::Exit).await?;
+        // The kernel discards the request if this side closes the stream with unread messages.
         tokio::io::copy(older, &mut tokio::io::sink()).await
     };
-    match timeout(TAKE_OVER_MAX, ended).await {
+    match timeout(TAKE_OVER_MAX, exited).await {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => debug!(%error, "the replaced network process has ended already"),
-        Err(_) => warn!("the replaced network process has not ended yet"),
+        Ok(Err(error)) => debug!(%error, "the replaced network process has already exited"),
+        Err(_) => warn!("the replaced network process has not exited yet"),
     }
 }
 
-fn order(wanted: &Wanted) -> Order {
-    Order::Follow {
+fn order(wanted: &DesiredView) -> DaemonRequest {
+    DaemonRequest::Follow {
         number: wanted.number,
         view: wanted.view.clone(),
     }
 }
 
-fn log_path(folder: &Path) -> PathBuf {
-    folder.join("network.log")
+fn log_path(dir: &Path) -> PathBuf {
+    dir.join("network.log")
 }

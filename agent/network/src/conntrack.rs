@@ -1,7 +1,7 @@
-//! The kernel's table of connections, asked over netlink (ctnetlink).
+//! The kernel's table of connections, queried over netlink (ctnetlink).
 //!
 //! The agent drains a task by the number of its open connections. The table on the task's own host
-//! has the connections of all clients, because packets between containers pass the packet rules
+//! has the connections of all clients, because packets between containers pass the nftables rules
 //! there. `/proc/net/nf_conntrack` has the same data, but not every kernel offers it, it cannot
 //! forget a connection, and it always lists all connections of the host.
 
@@ -56,7 +56,7 @@ const PROTOCOL_TCP: u8 = 6;
 const PROTOCOL_UDP: u8 = 17;
 
 /// Returns the number of open TCP connections whose destination after translation is this address. A
-/// connection that the address has answered counts, although the client may not know it yet.
+/// connection that the address has responded to counts, although the client may not know it yet.
 /// Connections from the host itself count too. The kernel remembers UDP flows for minutes
 /// after their last datagram, so they do not count.
 pub async fn connections_to(address: Ipv4Addr) -> io::Result<usize> {
@@ -87,7 +87,7 @@ pub(crate) async fn sent_on_from(address: Ipv4Addr) -> io::Result<SentOn> {
     })
 }
 
-/// Forgets UDP flows to a task that is gone, so that the next datagram goes to another task. Returns
+/// Forgets UDP flows to a task that is gone so that the next datagram goes to another task. Returns
 /// their number.
 pub async fn forget_udp(address: Ipv4Addr) -> io::Result<usize> {
     forget(address, |flow| flow.protocol == PROTOCOL_UDP).await
@@ -115,22 +115,22 @@ pub(crate) async fn forget_translated_udp(outdated: &BTreeSet<Translation>) -> i
     socket.forget(&flows).await
 }
 
-/// Forgets TCP connections that the address has not answered yet. The client sends its first packet
+/// Forgets TCP connections that the address has not responded to yet. The client sends its first packet
 /// again, and another task gets it. Returns their number.
-pub async fn forget_unanswered(address: Ipv4Addr) -> io::Result<usize> {
-    let is_unanswered =
+pub async fn forget_unreplied(address: Ipv4Addr) -> io::Result<usize> {
+    let is_unreplied =
         |flow: &Flow| flow.protocol == PROTOCOL_TCP && flow.tcp_state == TCP_SYN_SENT;
-    forget(address, is_unanswered).await
+    forget(address, is_unreplied).await
 }
 
 /// Forgets closed TCP connections that this host has translated to the address. Returns their number.
 ///
-/// Docker Engine would do this after the container's end, and names each connection by its client and
+/// Docker Engine would do this after the container's exit, and names each connection by its client and
 /// virtual address. It would hit the new connection of a client that has just used its port again.
 pub async fn forget_closed(address: Ipv4Addr) -> io::Result<usize> {
     let is_closed = |flow: &Flow| {
-        let has_ended = matches!(flow.tcp_state, TCP_TIME_WAIT | TCP_CLOSED);
-        flow.protocol == PROTOCOL_TCP && has_ended && flow.destination != flow.server
+        let is_terminated = matches!(flow.tcp_state, TCP_TIME_WAIT | TCP_CLOSED);
+        flow.protocol == PROTOCOL_TCP && is_terminated && flow.destination != flow.server
     };
     forget(address, is_closed).await
 }
@@ -177,7 +177,7 @@ pub(crate) async fn forget_established(address: Ipv4Addr) -> io::Result<Vec<Endp
 }
 
 /// Forgets UDP flows to published ports of this host that reach none of the port's containers. The
-/// kernel applies new packet rules to new flows only, and a client that keeps sending keeps its flow.
+/// kernel applies new nftables rules to new flows only, and a client that keeps sending keeps its flow.
 pub(crate) async fn forget_misled_udp(
     is_of_host: impl Fn(Ipv4Addr) -> bool,
     containers: &BTreeMap<u16, BTreeSet<SocketAddrV4>>,
@@ -227,14 +227,15 @@ impl Flow {
         for (kind, value) in attributes(message) {
             match kind & TYPE {
                 ORIGINAL => {
-                    flow.client = end(value, IP_SOURCE, SOURCE_PORT);
-                    flow.destination = end(value, IP_DESTINATION, DESTINATION_PORT);
+                    flow.client = socket_address(value, IP_SOURCE, SOURCE_PORT);
+                    flow.destination = socket_address(value, IP_DESTINATION, DESTINATION_PORT);
                 }
                 ID | ZONE => put(&mut flow.key, kind, value),
                 REPLY => {
                     put(&mut flow.key, kind, value);
-                    flow.server = end(value, IP_SOURCE, SOURCE_PORT);
-                    flow.translated_client = end(value, IP_DESTINATION, DESTINATION_PORT);
+                    flow.server = socket_address(value, IP_SOURCE, SOURCE_PORT);
+                    flow.translated_client =
+                        socket_address(value, IP_DESTINATION, DESTINATION_PORT);
                     flow.protocol = first(inner(value, &[TUPLE_PROTOCOL, PROTOCOL_NUMBER]));
                 }
 
@@ -292,7 +293,7 @@ impl Netfilter {
         Ok(flows.len())
     }
 
-    /// Returns the attributes of each message in the answer.
+    /// Returns the attributes of each message in the response.
     async fn request(&mut self, kind: u16, flags: u16, body: &[u8]) -> io::Result<Vec<Vec<u8>>> {
         self.sequence += 1;
         let message = netlink::request(
@@ -304,22 +305,22 @@ impl Netfilter {
         let kernel = SocketAddr::new(0, 0);
         self.socket.send_to(&message, &kernel).await?;
 
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         loop {
             let (datagram, _) = self.socket.recv_from_full().await?;
             let mut rest = &datagram[..];
             while let Some((kind, message)) = next_message(&mut rest) {
                 match kind {
-                    DONE => return Ok(answers),
-                    ERROR => return check(message).map(|()| answers),
-                    _ => answers.extend(message.get(FAMILY_HEADER..).map(<[u8]>::to_vec)),
+                    DONE => return Ok(responses),
+                    ERROR => return check(message).map(|()| responses),
+                    _ => responses.extend(message.get(FAMILY_HEADER..).map(<[u8]>::to_vec)),
                 }
             }
         }
     }
 }
 
-/// Asks only for flows that had this destination before translation.
+/// Requests only flows that had this destination before translation.
 fn destination_filter(address: Ipv4Addr) -> Vec<u8> {
     let destination = attribute(IP_DESTINATION, &address.octets());
     let tuple = nest(ORIGINAL, &nest(TUPLE_IP, &destination));
@@ -327,7 +328,7 @@ fn destination_filter(address: Ipv4Addr) -> Vec<u8> {
     [tuple, nest(FILTER, &fields)].concat()
 }
 
-/// Asks only for flows whose packets in one direction come from the address.
+/// Requests only flows whose packets in one direction come from the address.
 fn source_filter(direction: u16, filter: u16, address: Ipv4Addr) -> Vec<u8> {
     let source = attribute(IP_SOURCE, &address.octets());
     let tuple = nest(direction, &nest(TUPLE_IP, &source));
@@ -335,7 +336,7 @@ fn source_filter(direction: u16, filter: u16, address: Ipv4Addr) -> Vec<u8> {
     [tuple, nest(FILTER, &fields)].concat()
 }
 
-/// Asks only for UDP flows.
+/// Requests only UDP flows.
 fn udp_filter() -> Vec<u8> {
     let protocol = attribute(PROTOCOL_NUMBER, &[PROTOCOL_UDP]);
     let tuple = nest(ORIGINAL, &nest(TUPLE_PROTOCOL, &protocol));
@@ -354,7 +355,7 @@ fn nest(kind: u16, value: &[u8]) -> Vec<u8> {
 }
 
 /// Returns one end of a flow.
-fn end(tuple: &[u8], address: u16, port: u16) -> Option<SocketAddrV4> {
+fn socket_address(tuple: &[u8], address: u16, port: u16) -> Option<SocketAddrV4> {
     let address: [u8; 4] = inner(tuple, &[TUPLE_IP, address])?.try_into().ok()?;
     let port = inner(tuple, &[TUPLE_PROTOCOL, port]);
     // Other protocols than TCP and UDP have no ports.
@@ -400,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_the_task_has_answered_is_open() {
+    fn a_connection_that_the_task_has_responded_to_is_open() {
         let is_open = |tcp_state| {
             let flow = Flow {
                 protocol: PROTOCOL_TCP,

@@ -26,13 +26,13 @@ const ADDRESSES_MAX: usize = 1_024;
 type Tasks<T> = BTreeMap<(NetworkId, Ipv4Addr), T>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Departed {
+pub(crate) struct DepartedTasks {
     /// The tasks of the last view.
     listed: Tasks<(ServiceId, NetworkTask)>,
     gone: Tasks<(ServiceId, NetworkTask, Instant)>,
 }
 
-impl Departed {
+impl DepartedTasks {
     /// Returns the view with the tasks that are gone. These include the tasks of `lost` nodes.
     pub(crate) fn complete(&mut self, view: &View, lost: &BTreeSet<NodeId>, now: Instant) -> View {
         let listed = view.services.iter().flat_map(|service| {

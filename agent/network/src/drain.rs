@@ -1,7 +1,7 @@
 //! Finds out when a leaving task may stop.
 //!
-//! Clients of other hosts still connect to the task until their host has heard of the stop. This host
-//! sends such late connections on to another task. They end with the address of the leaving task, so
+//! Clients of other hosts still connect to the task until their host has learned of the stop. This host
+//! sends such late connections on to another task. They close with the address of the leaving task, so
 //! they hold it up like its own.
 
 use std::net::Ipv4Addr;
@@ -13,18 +13,18 @@ use crate::conntrack;
 /// The drain of one task.
 #[derive(Debug, Default)]
 pub struct Drain {
-    /// Number of late connections at the last look, including closed ones.
+    /// Number of late connections at the last check, including closed ones.
     late: Option<usize>,
-    /// At the last look, no late connection was open or had come since the look before.
+    /// At the last check, no late connection was open or had come since the check before.
     has_no_late: bool,
     is_over: bool,
 }
 
 impl Drain {
     /// Returns the number of connections that hold the task up. It is at least one until no late
-    /// connection has come between two looks. An unknown number counts as none.
-    pub async fn look(&mut self, addresses: &[Ipv4Addr]) -> usize {
-        // Each look costs time, and ended tasks can stay in the view for long.
+    /// connection has come between two checks. An unknown number counts as none.
+    pub async fn check(&mut self, addresses: &[Ipv4Addr]) -> usize {
+        // Each check costs time, and finished tasks can stay in the view for long.
         if self.is_over {
             return 0;
         }
@@ -37,7 +37,7 @@ impl Drain {
         }
         let may_come = self.late.replace(late) != Some(late);
         self.has_no_late = late_open == 0 && !may_come;
-        // Connections can open while the closed ones are forgotten, so another look follows.
+        // Connections can open while the closed ones are forgotten, so another check follows.
         self.is_over = open == 0 && !may_come && forget_closed(addresses).await == 0;
         open.max((!self.is_over).into())
     }

@@ -1,6 +1,6 @@
 //! Moves clients away from tasks that are not ready or gone.
 //!
-//! The kernel applies new packet rules to new flows only. A client that keeps sending from one port
+//! The kernel applies new nftables rules to new flows only. A client that keeps sending from one port
 //! would stay with its task for ever, also if the task's host has lost power.
 
 use std::{
@@ -19,13 +19,13 @@ use crate::{
     view::View,
 };
 
-/// Time in which a task that is not ready can still answer datagrams. After the move of a flow, its
-/// answers would reach the client from an address that the client does not know.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
+/// Time in which a task that is not ready can still reply to datagrams. After the move of a flow, its
+/// replies would reach the client from an address that the client does not know.
+const REPLY_TIME: Duration = Duration::from_secs(1);
 /// Time in which such a task can still accept the connections that were on their way. The kernel lists
 /// and forgets connections in two steps. One that opens in between would lose its translation, and hang.
 const ACCEPT_TIME: Duration = Duration::from_millis(250);
-/// Pause after an attempt that the kernel has refused.
+/// Delay after an attempt that the kernel has rejected.
 const RETRY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ pub struct Flows {
     /// Addresses of all tasks, and of the ready ones, in the last view.
     tasks: BTreeSet<Ipv4Addr>,
     ready: BTreeSet<Ipv4Addr>,
-    /// Tasks that were ready, with the time at which their connections without an answer are moved.
+    /// Tasks that were ready, with the time at which their connections without a response are moved.
     lost: BTreeMap<Ipv4Addr, Instant>,
     /// Translations that new flows do not get, with the time at which old UDP flows lose them. `None`
     /// once that has happened.
@@ -41,8 +41,8 @@ pub struct Flows {
 }
 
 impl Flows {
-    /// Ends the flows and connections of tasks that are gone, and notes what [`Flows::move_in_time`] has to do. Must
-    /// follow the change of the packet rules.
+    /// Closes the flows and connections of tasks that are gone, and notes what [`Flows::move_in_time`] has to do. Must
+    /// follow the change of the nftables rules.
     pub async fn follow(&mut self, view: &View) {
         let all = view.services.iter().flat_map(|service| &service.tasks);
         let present = all.clone().filter(|task| task.presence != Presence::Gone);
@@ -62,7 +62,7 @@ impl Flows {
         let outdated: BTreeSet<Translation> = outdated(view).collect();
         self.lost.retain(|address, _| !ready.contains(address));
         self.outdated.retain(|one, _| outdated.contains(one));
-        // Views may come without a pause.
+        // Views may arrive continuously.
         self.move_due().await;
 
         let now = Instant::now();
@@ -70,7 +70,7 @@ impl Flows {
             self.lost.insert(*lost, now + ACCEPT_TIME);
         }
         for one in outdated {
-            self.outdated.entry(one).or_insert(Some(now + ANSWER_TIME));
+            self.outdated.entry(one).or_insert(Some(now + REPLY_TIME));
         }
         (self.tasks, self.ready) = (tasks, ready);
     }
@@ -99,7 +99,7 @@ impl Flows {
         let due = self.lost.iter().filter(|(_, at)| **at <= now);
         let due: Vec<Ipv4Addr> = due.map(|(address, _)| *address).collect();
         for address in due {
-            if let Err(error) = conntrack::forget_unanswered(address).await {
+            if let Err(error) = conntrack::forget_unreplied(address).await {
                 debug!(%error, %address, "cannot forget connections to a task that is not ready");
             }
             self.lost.remove(&address);

@@ -1,7 +1,7 @@
-//! The networks of one node. The parts of this crate turn a [`View`] into interfaces, packet rules,
+//! The networks of one node. The parts of this crate turn a [`View`] into interfaces, nftables rules,
 //! names and tunnels.
 //!
-//! They run in a process of their own beside the daemon, so that traffic between containers and
+//! They run in a process of their own beside the daemon so that traffic between containers and
 //! their names survive a restart of the daemon. The process gets a complete view whenever something
 //! changes, and keeps acting on the last one. Deliberately absent: managers, tasks' states,
 //! containers and their engine.
@@ -26,12 +26,12 @@ mod secured;
 mod tunnels;
 mod view;
 
-pub use client::{Client, Command, Wanted, pass};
+pub use client::{Client, Command, DesiredView, pass};
 pub use drain::Drain;
 pub use flows::Flows;
-pub use names::{Names, Ports};
-pub use process::{Secure, Settings, remove_networks, run};
+pub use names::{DnsPorts, DnsServer};
+pub use process::{LinkAcceptor, Settings, remove_networks, run};
 pub use protocol::Status;
-pub use secured::{Duplex, Secured};
-pub use tunnels::{Connect, Tunnels, is_of_this_host};
+pub use secured::{Duplex, TlsLink};
+pub use tunnels::{LinkConnector, Tunnels, is_of_this_host};
 pub use view::{LocalTask, View, bridge, tap, vxlan};

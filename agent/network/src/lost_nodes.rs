@@ -1,7 +1,7 @@
 //! Finds out which of the nodes that are down have lost their host.
 //!
 //! A node is also down while only its daemon is away. Its containers still serve then, and their connections
-//! must stay. Such a host answers at its gateway address.
+//! must stay. Such a host responds at its gateway address.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,7 @@ use tokio::{net::TcpStream, time::timeout};
 
 use crate::{View, names::DNS_PORT};
 
-/// Time for a host to answer. It allows for one lost packet.
+/// Time for a host to respond. It allows for one lost packet.
 const RESPONSE_MAX: Duration = Duration::from_millis(1_500);
 
 /// Returns the gateway addresses of the nodes that are down and have tasks in the view.
@@ -29,7 +29,7 @@ pub(crate) fn suspects(view: &View) -> BTreeMap<NodeId, Ipv4Addr> {
     peers.map(|peer| (peer.node_id, peer.gateway)).collect()
 }
 
-/// Returns the suspects that do not answer. The port of the DNS server is the one that firewalls must allow.
+/// Returns the suspects that do not respond. The port of the DNS server is the one that firewalls must allow.
 pub(crate) async fn probe(suspects: BTreeMap<NodeId, Ipv4Addr>) -> BTreeSet<NodeId> {
     let probes = suspects.into_iter().map(async |(node, gateway)| {
         match timeout(RESPONSE_MAX, TcpStream::connect((gateway, DNS_PORT))).await {

@@ -1,15 +1,15 @@
-//! The name servers of a node's networks. Each listens on the node's own address in its network,
-//! which containers have as their name server.
+//! The DNS servers of a node's networks. Each listens on the node's own address in its network,
+//! which containers have as their DNS server.
 //!
-//! The sender of a query tells the task, and so the networks whose names it may know. All other
-//! names are forwarded to the name servers of the task or of this host. Nothing is cached: clients
+//! The sender of a query identifies the task, and so the networks whose names it may know. All other
+//! names are forwarded to the DNS servers of the task or of this host. Nothing is cached: clients
 //! see a change with their next query.
 
-mod answer;
 mod forward;
 mod frame;
 mod index;
 mod resolv_conf;
+mod responder;
 mod socket;
 
 #[cfg(test)]
@@ -26,10 +26,10 @@ use std::{
     time::Duration,
 };
 
-use answer::{Decision, Transport};
 use hickory_proto::op::ResponseCode;
 use index::{Index, Zone};
 use muster_types::{id::NetworkId, network::NetworkAddress};
+use responder::{Decision, Transport};
 use socket::Sockets;
 use tokio::{
     sync::{Semaphore, watch},
@@ -45,15 +45,15 @@ use crate::View;
 /// Maximum number of bytes of a message. Neither UDP nor the length that TCP clients send allows more.
 const MESSAGE_MAX: usize = 64 * 1024;
 
-/// Maximum number of queries that wait for other name servers. Each uses a socket and up to 64 KiB
+/// Maximum number of queries that wait for other DNS servers. Each uses a socket and up to 64 KiB
 /// of memory. Further queries fail at once.
 const FORWARDED_MAX: usize = 1_024;
 
 /// Maximum number of TCP connections of clients, over all networks. Clients use TCP only for long
-/// answers, and then close the connection.
+/// responses, and then close the connection.
 const CONNECTIONS_MAX: usize = 256;
 
-/// Pause between two attempts to open a port that another process holds.
+/// Delay between two attempts to open a port that another process holds.
 const BIND_RETRY: Duration = Duration::from_secs(1);
 
 /// Time that forwarded queries have to finish after a shutdown request. Clients usually give up after
@@ -64,16 +64,16 @@ pub(crate) const DNS_PORT: u16 = 53;
 /// Port of this process. The rules of each network lead queries from port 53 to it.
 pub(crate) const SERVER_PORT: u16 = 7353;
 
-/// Ports of name servers. Only tests need others than the default.
+/// Ports of DNS servers. Only tests need others than the default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ports {
-    /// Port on which this process answers queries.
+pub struct DnsPorts {
+    /// Port on which this process serves DNS queries.
     pub own: u16,
-    /// Port of the name servers that queries are forwarded to.
+    /// Port of the DNS servers that queries are forwarded to.
     pub forward: u16,
 }
 
-impl Default for Ports {
+impl Default for DnsPorts {
     fn default() -> Self {
         Self {
             own: SERVER_PORT,
@@ -82,16 +82,16 @@ impl Default for Ports {
     }
 }
 
-/// Answers containers' queries for names while [`Names::run`] runs. Cheap to clone.
+/// Serves containers' DNS queries while [`DnsServer::run`] runs. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Names {
-    shared: Arc<Shared>,
+pub struct DnsServer {
+    shared: Arc<DnsState>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct DnsState {
     resolv_conf: PathBuf,
-    ports: Ports,
+    ports: DnsPorts,
     index: watch::Sender<Arc<Index>>,
     problems: watch::Sender<Vec<String>>,
     forwarded: Semaphore,
@@ -101,23 +101,23 @@ struct Shared {
 
 /// A gateway address on which names are served. The sockets close when this is dropped.
 #[derive(Debug)]
-struct Served {
+struct GatewayListener {
     gateway: Ipv4Addr,
     _closing: DropGuard,
 }
 
-impl Names {
-    /// `resolv_conf` is the file with the host's name servers, usually `/etc/resolv.conf`.
+impl DnsServer {
+    /// `resolv_conf` is the file with the host's DNS servers, usually `/etc/resolv.conf`.
     #[must_use]
     pub fn new(resolv_conf: PathBuf) -> Self {
-        Self::with_ports(resolv_conf, Ports::default())
+        Self::with_ports(resolv_conf, DnsPorts::default())
     }
 
-    /// Is [`Names::new`] with other ports, for tests.
+    /// Is [`DnsServer::new`] with other ports, for tests.
     #[must_use]
-    pub fn with_ports(resolv_conf: PathBuf, ports: Ports) -> Self {
+    pub fn with_ports(resolv_conf: PathBuf, ports: DnsPorts) -> Self {
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(DnsState {
                 resolv_conf,
                 ports,
                 index: watch::Sender::default(),
@@ -129,7 +129,7 @@ impl Names {
         }
     }
 
-    /// Replaces the complete desired state. The next query is answered from it.
+    /// Replaces the complete desired state. The next query is resolved from it.
     #[allow(
         clippy::needless_pass_by_value,
         reason = "the parts of this crate share one view"
@@ -168,12 +168,12 @@ impl Names {
             .await
             .is_err()
         {
-            tracing::debug!("some queries for names were not answered before the end");
+            tracing::debug!("some DNS queries got no response before shutdown");
         }
     }
 
     /// Closes the sockets of old gateway addresses, opens those of new ones, and returns problems.
-    fn open(&self, index: &Index, served: &mut HashMap<NetworkId, Served>) -> Vec<String> {
+    fn open(&self, index: &Index, served: &mut HashMap<NetworkId, GatewayListener>) -> Vec<String> {
         let gateways: HashMap<NetworkId, Ipv4Addr> =
             index.zones().map(|(id, zone)| (id, zone.gateway)).collect();
         served.retain(|id, served| gateways.get(id) == Some(&served.gateway));
@@ -187,7 +187,7 @@ impl Names {
                     let closing = CancellationToken::new();
                     let serve = sockets.serve(id, self.shared.clone(), closing.clone());
                     self.shared.tracker.spawn(serve);
-                    let open = Served {
+                    let open = GatewayListener {
                         gateway: zone.gateway,
                         _closing: closing.drop_guard(),
                     };
@@ -221,7 +221,7 @@ fn problem(zone: &Zone, port: u16, error: &io::Error) -> String {
     } = zone;
     let cause = match error.kind() {
         io::ErrorKind::AddrInUse => format!(
-            "another program of this host holds port {port} there; let it listen only on the addresses that it needs, or stop it"
+            "another process on this host holds port {port} there; let it listen only on the addresses that it needs, or stop it"
         ),
         io::ErrorKind::PermissionDenied => {
             format!("port {port} may not be opened; run Muster as root")
@@ -231,29 +231,29 @@ fn problem(zone: &Zone, port: u16, error: &io::Error) -> String {
     format!("names of network {network} cannot be served on {gateway}: {cause}")
 }
 
-impl Shared {
+impl DnsState {
     fn decide(&self, from: NetworkAddress, query: &[u8], transport: Transport) -> Decision {
         let index = self.index.borrow().clone();
         let turn = usize::from(forward::random());
-        answer::decide(&index, from, query, transport, turn)
+        responder::decide(&index, from, query, transport, turn)
     }
 
-    /// Returns the answer of other name servers, or an error if they have none. An empty list
-    /// stands for the name servers of this host.
+    /// Returns the response of other DNS servers, or an error if they have none. An empty list
+    /// stands for the DNS servers of this host.
     async fn forward(
         &self,
         query: &[u8],
         servers: Vec<IpAddr>,
         transport: Transport,
     ) -> Option<Vec<u8>> {
-        let answer = match self.forwarded.try_acquire() {
+        let response = match self.forwarded.try_acquire() {
             Ok(_slot) => {
                 let servers = self.servers(servers).await;
                 forward::forward(query, &servers, transport).await
             }
             Err(_full) => None,
         };
-        answer.or_else(|| answer::failure(query, ResponseCode::ServFail))
+        response.or_else(|| responder::failure(query, ResponseCode::ServFail))
     }
 
     async fn servers(&self, servers: Vec<IpAddr>) -> Vec<SocketAddr> {
@@ -262,15 +262,15 @@ impl Shared {
             let with_port = |server| SocketAddr::new(server, port);
             return servers.into_iter().map(with_port).collect();
         }
-        // The file is read for each query, so that its changes count at once. It is short, and
-        // asking another host takes much longer.
+        // The file is read for each query, so its changes apply at once. It is short, and
+        // querying another host takes much longer.
         let path = self.resolv_conf.clone();
         let read = tokio::task::spawn_blocking(move || resolv_conf::read(&path, port));
         let mut servers = match read.await.map_err(io::Error::other).flatten() {
             Ok(servers) => servers,
             Err(error) => {
                 let path = self.resolv_conf.display();
-                tracing::warn!(%path, %error, "the host's name servers cannot be read");
+                tracing::warn!(%path, %error, "the host's DNS servers cannot be read");
                 Vec::new()
             }
         };

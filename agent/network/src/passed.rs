@@ -17,17 +17,17 @@ use tokio::{
 
 use crate::descriptor;
 
-/// Interval between two looks at the socket's path.
-const LOOK: Duration = Duration::from_secs(1);
+/// Interval between two checks of the socket's path.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The receiving end.
+/// The receiving side.
 #[derive(Debug)]
-pub(crate) struct Passed {
+pub(crate) struct ConnectionReceiver {
     path: PathBuf,
     socket: UnixDatagram,
 }
 
-impl Passed {
+impl ConnectionReceiver {
     pub(crate) fn bind(path: PathBuf) -> io::Result<Self> {
         remove(&path)?;
         let socket = UnixDatagram::bind(&path)?;
@@ -38,9 +38,9 @@ impl Passed {
         let received = loop {
             let socket = &self.socket;
             let received = socket.async_io(Interest::READABLE, || descriptor::receive(socket));
-            match timeout(LOOK, received).await {
+            match timeout(CHECK_INTERVAL, received).await {
                 Ok(received) => break received,
-                // Another process has taken the place of this one, and has ended.
+                // Another process has taken the place of this one, and has exited.
                 Err(_) if is_abandoned(&self.path) => *self = Self::bind(self.path.clone())?,
                 Err(_) => {}
             }
@@ -51,7 +51,7 @@ impl Passed {
     }
 }
 
-/// Returns whether no process takes connections there, although its folder exists.
+/// Returns whether no process takes connections there, although its directory exists.
 fn is_abandoned(path: &Path) -> bool {
     let connected = || std::os::unix::net::UnixDatagram::unbound()?.connect(path);
     path.parent().is_some_and(Path::exists) && connected().is_err()
@@ -65,7 +65,7 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Passes a connection to the network process of this folder. Fails if it is not running or does
+/// Passes a connection to the network process of this directory. Fails if it is not running or does
 /// not keep up.
 pub(crate) fn pass(path: &Path, stream: &TcpStream) -> io::Result<()> {
     let socket = std::os::unix::net::UnixDatagram::unbound()?;
@@ -85,9 +85,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_passed_connection_outlives_its_sender() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("peers.sock");
-        let mut passed = Passed::bind(path.clone()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("peers.sock");
+        let mut passed = ConnectionReceiver::bind(path.clone()).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap())
             .await
@@ -97,9 +97,9 @@ mod tests {
         drop(accepted);
         let mut taken = passed.next().await.unwrap();
         client.write_all(b"hello").await.unwrap();
-        let mut heard = [0; 5];
-        taken.read_exact(&mut heard).await.unwrap();
-        assert_eq!(&heard, b"hello");
+        let mut greeting = [0; 5];
+        taken.read_exact(&mut greeting).await.unwrap();
+        assert_eq!(&greeting, b"hello");
         drop(passed);
         assert!(pass(&path, &taken).is_err(), "nobody listens any more");
     }

@@ -1,9 +1,9 @@
 //! The kernel's part of a node's networks: bridges, tunnels between hosts, forwarding entries and
-//! packet rules.
+//! nftables rules.
 //!
 //! [`Plumbing::apply`] compares the kernel's state with the view and changes what differs. It can be
 //! called at any time, and should also be called every now and then without a new view: other
-//! programs flush rules and remove bridges, and the tunnel of an encrypted network appears later.
+//! tools flush rules and remove bridges, and the tunnel of an encrypted network appears later.
 //! All of it happens in the network namespace in which the runtime's threads are.
 //!
 //! Nodes can share a host. They share the bridge and the VXLAN device of a network. Each has its own
@@ -15,6 +15,7 @@
 mod bypass;
 mod changes;
 pub mod clients;
+mod desired;
 mod entries;
 mod firewall;
 mod host_bridge;
@@ -30,7 +31,6 @@ mod published;
 mod redirect;
 mod routes;
 mod rules;
-mod wanted;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,14 +40,14 @@ use std::{
 
 use muster_types::id::{NetworkId, NodeId};
 
-pub(crate) use self::changes::Changes;
+pub(crate) use self::changes::RemovalWatcher;
 use self::{
-    entries::Entries,
+    desired::DesiredNetwork,
+    entries::ForwardingEntries,
     kernel::{Kernel, Snapshot},
-    network::Settled,
-    peers::{Names, PeerLocations},
+    network::NetworkState,
+    peers::{HostAddressCache, PeerLocations},
     rules::{Gateways, Rules},
-    wanted::Wanted,
 };
 pub use self::{
     firewall::Firewalls,
@@ -61,14 +61,14 @@ use crate::view::{View, bridge};
 
 /// Time in which the process that this one replaces has exited for certain.
 const TAKEOVER_MAX: Duration = Duration::from_secs(4);
-/// Minimum time between two checks of the host's firewalls, each of which runs several programs.
+/// Minimum time between two checks of the host's firewalls, each of which runs several commands.
 const FIREWALL_INTERVAL: Duration = Duration::from_secs(9);
 
 #[derive(Debug, thiserror::Error)]
 pub enum PlumbingError {
-    #[error("the kernel does not answer questions about interfaces: {0}; run the daemon as root")]
+    #[error("the kernel cannot be queried for interfaces: {0}; run the daemon as root")]
     Interfaces(#[source] io::Error),
-    #[error("cannot change the packet rules: {0}")]
+    #[error("cannot change the nftables rules: {0}")]
     Rules(#[source] io::Error),
     #[error("cannot remove the bridge {bridge}: {error}; remove it with \"ip link del {bridge}\"")]
     Bridge { bridge: String, error: io::Error },
@@ -80,24 +80,24 @@ pub enum PlumbingError {
 pub struct Plumbing {
     node: NodeId,
     kernel: Kernel,
-    names: Names,
+    names: HostAddressCache,
     /// Bridges on which this node has its gateway address.
     gateways: Gateways,
-    /// Bridges of the previous process that this one has not looked at yet.
+    /// Bridges of the previous process that this one has not checked yet.
     inherited: BTreeSet<String>,
-    installed: Option<Installed>,
+    installed: Option<InstalledRules>,
     /// Time until which the process of an earlier version may make its bypass again. `None` once the bypass
     /// is gone for good.
     bypass_until: Option<Instant>,
     /// State of each network after the last call.
-    settled: BTreeMap<NetworkId, Settled>,
+    settled: BTreeMap<NetworkId, NetworkState>,
     /// Time of the last check of the host's firewalls, and the obstacles that it found.
     firewall: Option<(Instant, Vec<String>)>,
 }
 
 /// The rules in the kernel.
 #[derive(Debug)]
-struct Installed {
+struct InstalledRules {
     rules: Rules,
     /// The latest listing of the table.
     listing: Option<String>,
@@ -105,7 +105,7 @@ struct Installed {
     is_changed: bool,
 }
 
-impl Installed {
+impl InstalledRules {
     /// Compares a new listing with the parts of the latest one that this process has not changed since.
     fn is_intact(&self, listing: Option<&str>) -> bool {
         match (self.listing.as_deref(), listing) {
@@ -118,7 +118,7 @@ impl Installed {
 
 /// Result of [`Plumbing::apply`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct ApplyOutcome {
     /// One sentence for each thing that somebody else had removed or changed.
     pub repaired: Vec<String>,
     /// Networks that do not work completely, each with the cause and the next step.
@@ -137,7 +137,7 @@ impl Plumbing {
         Ok(Self {
             node,
             kernel: Kernel::connect().map_err(PlumbingError::Interfaces)?,
-            names: Names::default(),
+            names: HostAddressCache::default(),
             inherited: gateways.keys().cloned().collect(),
             gateways,
             installed: None,
@@ -148,8 +148,8 @@ impl Plumbing {
     }
 
     /// Makes the kernel's state equal the view. A second call with the same view changes nothing.
-    pub async fn apply(&mut self, view: &View) -> Applied {
-        let mut applied = Applied::default();
+    pub async fn apply(&mut self, view: &View) -> ApplyOutcome {
+        let mut applied = ApplyOutcome::default();
         if let Err(error) = self.try_apply(view, &mut applied).await {
             let all = view.networks.iter();
             let problems = all.map(|network| (network.id, error.to_string()));
@@ -173,7 +173,11 @@ impl Plumbing {
         }
     }
 
-    async fn try_apply(&mut self, view: &View, out: &mut Applied) -> Result<(), PlumbingError> {
+    async fn try_apply(
+        &mut self,
+        view: &View,
+        out: &mut ApplyOutcome,
+    ) -> Result<(), PlumbingError> {
         let snapshot = self.snapshot().await?;
         let own = snapshot.own_addresses();
         let (places, problems) = self.names.places(view, &own).await;
@@ -194,7 +198,7 @@ impl Plumbing {
             .map(|want| (want.bridge.clone(), want.gateway));
         self.gateways.extend(gateways);
 
-        // Rules come first, so that no network is open before it is isolated.
+        // Rules come first so that no network is open before it is isolated.
         let usable = View {
             networks: view
                 .networks
@@ -206,13 +210,13 @@ impl Plumbing {
         };
         out.repaired.extend(self.set_rules(&usable, &places).await?);
 
-        let entries = Entries::read(&self.kernel)
+        let entries = ForwardingEntries::read(&self.kernel)
             .await
             .map_err(PlumbingError::Interfaces)?;
         for want in wanted {
             let old = self.settled.get(&want.id);
             let old_gateway = old_gateways.get(&want.bridge).copied();
-            let work = network::Work {
+            let work = network::NetworkReconciler {
                 kernel: &self.kernel,
                 snapshot: &snapshot,
                 entries: &entries,
@@ -231,7 +235,7 @@ impl Plumbing {
                 let problem = format!("network {name} is incomplete on this host: {error}");
                 out.problems.push((want.id, problem));
             }
-            let settled = Settled { want, is_complete };
+            let settled = NetworkState { want, is_complete };
             self.settled.insert(settled.want.id, settled);
         }
         if let Some(until) = self.bypass_until {
@@ -253,8 +257,8 @@ impl Plumbing {
         view: &View,
         snapshot: &Snapshot,
         places: &PeerLocations,
-        out: &mut Applied,
-    ) -> Result<Vec<Wanted>, PlumbingError> {
+        out: &mut ApplyOutcome,
+    ) -> Result<Vec<DesiredNetwork>, PlumbingError> {
         // A second route to the same addresses would cut the host off from its own networks.
         let used = routes::used(&self.kernel, snapshot).await;
         let used = used.map_err(PlumbingError::Interfaces)?;
@@ -269,7 +273,9 @@ impl Plumbing {
                     network.subnet,
                     taken.describe_conflict()
                 )),
-                None => Wanted::new(view, network, places, self.names.source(network, &own)),
+                None => {
+                    DesiredNetwork::new(view, network, places, self.names.source(network, &own))
+                }
             };
             match checked {
                 Ok(want) => {
@@ -363,7 +369,7 @@ impl Plumbing {
                 (old.is_intact(listing.as_deref()), listing)
             };
             if is_right {
-                self.installed = Some(Installed {
+                self.installed = Some(InstalledRules {
                     rules,
                     listing,
                     is_changed,
@@ -375,7 +381,7 @@ impl Plumbing {
             .await
             .map_err(PlumbingError::Rules)?;
         let listing = self.listing().await?;
-        self.installed = Some(Installed {
+        self.installed = Some(InstalledRules {
             rules,
             listing,
             is_changed: false,
@@ -383,7 +389,7 @@ impl Plumbing {
         let table = rules::table(self.node);
         Ok(was_installed.then(|| {
             format!(
-                "the packet rules of the table {table} were missing or changed and have been \
+                "the nftables rules of the table {table} were missing or changed and have been \
                  restored"
             )
         }))

@@ -1,11 +1,11 @@
-//! The network process. The daemon starts it and tells it the node's view. It outlives the daemon,
+//! The network process. The daemon starts it and sends it the node's view. It outlives the daemon
 //! so that a restart or an upgrade of the daemon interrupts neither traffic nor names.
 //!
-//! After an upgrade, the daemon starts a process of the new version beside the old one, and ends the
-//! old one when the new one has taken over. The process also ends by itself when the node has no
+//! After an upgrade, the daemon starts a process of the new version beside the old one, and stops the
+//! old one when the new one has taken over. The process also exits by itself when the node has no
 //! networks any more, or has left its cluster.
 
-mod folder;
+mod dir;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -28,27 +28,27 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{debug, warn};
 
-use self::folder::Folder;
+use self::dir::MembershipDir;
 use crate::{
-    departed::Departed,
+    departed::DepartedTasks,
     drain::Drain,
     flows::Flows,
     lost_nodes,
-    names::Names,
+    names::DnsServer,
     passed,
-    plumbing::{Changes, Plumbing, PlumbingError},
-    protocol::{self, Brief, Order, Repairs, Status},
-    secured::Secured,
-    tunnels::{self, Connect, Tunnels},
+    plumbing::{Plumbing, PlumbingError, RemovalWatcher},
+    protocol::{self, BriefStatus, DaemonRequest, Repairs, Status},
+    secured::TlsLink,
+    tunnels::{self, LinkConnector, Tunnels},
     view::View,
 };
 
-/// Interval between two looks at the host, for changes that other programs have made.
-const LOOK: Duration = Duration::from_secs(5);
-/// Time without networks after which the process ends.
+/// Interval between two checks of the host, for changes that other processes have made.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Time without networks after which the process exits.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// Interval between two checks whether the node has left its cluster.
-const FOLDER_LOOK: Duration = Duration::from_secs(1);
+const DIR_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two counts of the connections of leaving tasks.
 const COUNT: Duration = Duration::from_millis(200);
 /// Delay between two probes of the nodes that are down.
@@ -59,67 +59,67 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 const HANDSHAKES_MAX: usize = 64;
 
 /// Connections between the network processes of the nodes.
-pub trait Secure: Connect {
-    /// Secures a connection that another node has opened, and tells which one.
-    fn accept(&self, stream: TcpStream) -> BoxFuture<'static, io::Result<(NodeId, Secured)>>;
+pub trait LinkAcceptor: LinkConnector {
+    /// Secures a connection that another node has opened, and returns that node's id.
+    fn accept(&self, stream: TcpStream) -> BoxFuture<'static, io::Result<(NodeId, TlsLink)>>;
 }
 
 #[derive(Debug)]
 pub struct Settings {
     pub node: NodeId,
-    /// Folder for the process's sockets. The process ends when it is gone.
-    pub folder: PathBuf,
-    pub secure: Arc<dyn Secure>,
+    /// Directory for the process's sockets. The process exits when it is gone.
+    pub dir: PathBuf,
+    pub secure: Arc<dyn LinkAcceptor>,
 }
 
 /// State that the parts of the process share.
 #[derive(Debug)]
-struct Shared {
+struct ProcessState {
     orders: watch::Sender<Option<(u64, Arc<View>)>>,
     status: watch::Sender<Status>,
-    /// Nodes that are down, and whose hosts do not answer.
+    /// Nodes that are down, and whose hosts do not respond.
     lost: watch::Sender<BTreeSet<NodeId>>,
-    end: CancellationToken,
+    shutdown: CancellationToken,
 }
 
 /// Runs until the node needs no networks, or another process takes over.
 pub async fn run(settings: Settings) -> io::Result<()> {
-    let folder = Folder::open(settings.folder.clone())?;
-    let socket = DaemonSocket::open(protocol::socket(&settings.folder))?;
-    let passed = passed::Passed::bind(protocol::peers_socket(&settings.folder))?;
-    let shared = Arc::new(Shared {
+    let dir = MembershipDir::open(settings.dir.clone())?;
+    let socket = DaemonSocket::open(protocol::socket(&settings.dir))?;
+    let passed = passed::ConnectionReceiver::bind(protocol::peers_socket(&settings.dir))?;
+    let shared = Arc::new(ProcessState {
         orders: watch::Sender::new(None),
         status: watch::Sender::new(Status {
             program: protocol::program(),
             ..Status::default()
         }),
         lost: watch::Sender::default(),
-        end: CancellationToken::new(),
+        shutdown: CancellationToken::new(),
     });
-    let names = Names::new("/etc/resolv.conf".into());
-    let connect: Arc<dyn Connect> = settings.secure.clone();
+    let names = DnsServer::new("/etc/resolv.conf".into());
+    let connect: Arc<dyn LinkConnector> = settings.secure.clone();
     let tunnels = Tunnels::new(settings.node, connect);
-    let end = &shared.end;
+    let shutdown = &shared.shutdown;
     let work = async {
         let outcome = tokio::select! {
             outcome = follow(&shared, settings.node, &names, &tunnels) => outcome,
             outcome = serve(socket, &shared) => outcome,
             () = take_peers(passed, settings.secure.clone(), &tunnels) => Ok(()),
-            () = tunnels.run(end.clone()) => Ok(()),
+            () = tunnels.run(shutdown.clone()) => Ok(()),
             () = count_connections(&shared) => Ok(()),
             () = find_lost_nodes(&shared) => Ok(()),
-            () = folder.gone() => Ok(()),
-            () = end.cancelled() => Ok(()),
+            () = dir.gone() => Ok(()),
+            () = shutdown.cancelled() => Ok(()),
         };
-        end.cancel();
-        if folder.is_here() {
+        shutdown.cancel();
+        if dir.is_here() {
             outcome
         } else {
             leave(settings.node).await
         }
     };
-    // The queries that have arrived are answered after the end of everything else.
-    let (outcome, ()) = tokio::join!(work, names.run(end.clone()));
+    // The queries that have arrived are served after everything else has stopped.
+    let (outcome, ()) = tokio::join!(work, names.run(shutdown.clone()));
     outcome
 }
 
@@ -149,20 +149,20 @@ impl DaemonSocket {
     async fn closed(&self) {
         let is_here = || fs::metadata(&self.path).is_ok_and(|file| file.ino() == self.inode);
         while is_here() {
-            sleep(FOLDER_LOOK).await;
+            sleep(DIR_POLL_INTERVAL).await;
         }
     }
 
     /// Returns whether another process has taken over. `None` if there is none.
     async fn has_successor(&self) -> Option<bool> {
         let mut other = UnixStream::connect(&self.path).await.ok()?;
-        let message = timeout(FOLDER_LOOK, protocol::receive_text(&mut other)).await;
-        let status: Option<Brief> = protocol::parse(&message.ok()?.ok()?).ok();
+        let message = timeout(DIR_POLL_INTERVAL, protocol::receive_text(&mut other)).await;
+        let status: Option<BriefStatus> = protocol::parse(&message.ok()?.ok()?).ok();
         Some(status.is_some_and(|status| status.number > 0))
     }
 }
 
-/// Removes the interfaces and packet rules of a node that has left its cluster. The network process
+/// Removes the interfaces and nftables rules of a node that has left its cluster. The network process
 /// does this too, but it may not run.
 pub async fn remove_networks(node: NodeId) -> Result<(), PlumbingError> {
     tunnels::remove_devices(node);
@@ -182,7 +182,7 @@ async fn leave(node: NodeId) -> io::Result<()> {
         match remove_networks(node).await {
             Err(PlumbingError::InUse(bridge)) => {
                 debug!(bridge, "containers are still attached; trying again");
-                sleep(LOOK).await;
+                sleep(CHECK_INTERVAL).await;
             }
             left => return left.map_err(io::Error::other),
         }
@@ -191,21 +191,21 @@ async fn leave(node: NodeId) -> io::Result<()> {
 
 /// Serves the daemon, and the next daemon after that. Returns when another process has taken over.
 ///
-/// A daemon can end between the start of the next process and its first view, and the next process
-/// can fail. Two processes with different views would undo each other's work, so this one ends only
+/// A daemon can exit between the start of the next process and its first view, and the next process
+/// can fail. Two processes with different views would undo each other's work, so this one exits only
 /// for a process that has a view, and otherwise stays or becomes the one that the daemon finds.
-async fn serve(mut socket: DaemonSocket, shared: &Arc<Shared>) -> io::Result<()> {
+async fn serve(mut socket: DaemonSocket, shared: &Arc<ProcessState>) -> io::Result<()> {
     loop {
         let accepted = tokio::select! {
             accepted = socket.listener.accept() => accepted,
             () = socket.closed() => {
                 match socket.has_successor().await {
                     Some(true) => return Ok(()),
-                    Some(false) => sleep(FOLDER_LOOK).await,
+                    Some(false) => sleep(DIR_POLL_INTERVAL).await,
                     None if socket.path.parent().is_some_and(Path::exists) => {
                         socket = DaemonSocket::open(socket.path)?;
                     }
-                    None => sleep(FOLDER_LOOK).await,
+                    None => sleep(DIR_POLL_INTERVAL).await,
                 }
                 continue;
             }
@@ -227,20 +227,20 @@ async fn serve(mut socket: DaemonSocket, shared: &Arc<Shared>) -> io::Result<()>
     }
 }
 
-async fn converse(daemon: UnixStream, shared: &Shared) -> io::Result<()> {
+async fn converse(daemon: UnixStream, shared: &ProcessState) -> io::Result<()> {
     let (mut reader, mut writer) = daemon.into_split();
     let mut status = shared.status.subscribe();
     let listen = async {
         loop {
             match protocol::receive(&mut reader).await? {
-                Order::Follow { number, view } => {
+                DaemonRequest::Follow { number, view } => {
                     shared.orders.send_replace(Some((number, view)));
                 }
-                Order::End => shared.end.cancel(),
+                DaemonRequest::Exit => shared.shutdown.cancel(),
             }
         }
     };
-    let tell = async {
+    let send_updates = async {
         loop {
             let now = status.borrow_and_update().clone();
             protocol::send(&mut writer, &now).await?;
@@ -248,21 +248,26 @@ async fn converse(daemon: UnixStream, shared: &Shared) -> io::Result<()> {
         }
     };
     tokio::select! {
-        ended = listen => ended,
-        ended = tell => ended,
+        result = listen => result,
+        result = send_updates => result,
     }
 }
 
 /// Keeps the host as the latest view says. Returns when a view has no networks and nothing of the
 /// node is left.
-async fn follow(shared: &Shared, node: NodeId, names: &Names, tunnels: &Tunnels) -> io::Result<()> {
+async fn follow(
+    shared: &ProcessState,
+    node: NodeId,
+    names: &DnsServer,
+    tunnels: &Tunnels,
+) -> io::Result<()> {
     let mut plumbing = Plumbing::open(node).await.map_err(io::Error::other)?;
     let mut orders = shared.orders.subscribe();
     let mut devices = tunnels.devices();
     let (mut name_problems, mut tunnel_problems) = (names.problems(), tunnels.problems());
     let mut flows = Flows::default();
-    let (mut departed, mut lost) = (Departed::default(), shared.lost.subscribe());
-    let mut changes = Changes::listen();
+    let (mut departed, mut lost) = (DepartedTasks::default(), shared.lost.subscribe());
+    let mut changes = RemovalWatcher::listen();
     let mut repairs = Repairs::default();
     loop {
         let latest = orders.borrow_and_update().clone();
@@ -317,12 +322,12 @@ async fn follow(shared: &Shared, node: NodeId, names: &Names, tunnels: &Tunnels)
             changed = devices.changed() => changed.map_err(io::Error::other)?,
             changed = name_problems.changed() => changed.map_err(io::Error::other)?,
             changed = tunnel_problems.changed() => changed.map_err(io::Error::other)?,
-            () = sleep(LOOK) => {}
+            () = sleep(CHECK_INTERVAL) => {}
         }
     }
 }
 
-async fn find_lost_nodes(shared: &Shared) {
+async fn find_lost_nodes(shared: &ProcessState) {
     let mut orders = shared.orders.subscribe();
     loop {
         let latest = orders.borrow_and_update().clone();
@@ -343,14 +348,14 @@ async fn find_lost_nodes(shared: &Shared) {
 }
 
 /// Counts the connections of tasks that are about to stop.
-async fn count_connections(shared: &Shared) {
+async fn count_connections(shared: &ProcessState) {
     let mut orders = shared.orders.subscribe();
     let mut applied = shared.status.subscribe();
     let mut drains: BTreeMap<TaskId, Drain> = BTreeMap::new();
     loop {
         let view = orders.borrow_and_update().clone();
         let number = view.as_ref().map_or(0, |(number, _)| *number);
-        // Until the packet rules are changed, a task without connections still gets new ones.
+        // Until the nftables rules are changed, a task without connections still gets new ones.
         let are_changed = applied.wait_for(|status| status.number >= number);
         if are_changed.await.is_err() {
             return;
@@ -361,7 +366,7 @@ async fn count_connections(shared: &Shared) {
         for task in leaving {
             let mut drain = before.remove(&task.task_id).unwrap_or_default();
             let addresses: Vec<_> = task.addresses.iter().map(|at| at.address).collect();
-            connections.insert(task.task_id, drain.look(&addresses).await);
+            connections.insert(task.task_id, drain.check(&addresses).await);
             drains.insert(task.task_id, drain);
         }
         let next = Instant::now() + COUNT;
@@ -387,7 +392,11 @@ async fn count_connections(shared: &Shared) {
 }
 
 /// Takes the connections of other nodes, which the daemon accepts at its port.
-async fn take_peers(mut passed: passed::Passed, secure: Arc<dyn Secure>, tunnels: &Tunnels) {
+async fn take_peers(
+    mut passed: passed::ConnectionReceiver,
+    secure: Arc<dyn LinkAcceptor>,
+    tunnels: &Tunnels,
+) {
     let mut handshakes: VecDeque<AbortOnDropHandle<()>> = VecDeque::new();
     loop {
         let stream = match passed.next().await {
@@ -421,10 +430,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_notices_its_successor_and_the_end_of_the_membership() {
-        let data = tempfile::tempdir().expect("a folder");
+        let data = tempfile::tempdir().expect("a directory");
         let path = data.path().join("agent");
-        fs::create_dir(&path).expect("a folder");
-        let folder = Folder::open(path.clone()).expect("it is there");
+        fs::create_dir(&path).expect("a directory");
+        let dir = MembershipDir::open(path.clone()).expect("it is there");
         let socket = DaemonSocket::open(protocol::socket(&path)).expect("a socket");
         let next = DaemonSocket::open(protocol::socket(&path)).expect("the next socket");
         socket.closed().await;
@@ -441,9 +450,9 @@ mod tests {
         drop(next);
         assert_eq!(socket.has_successor().await, None);
 
-        assert!(folder.is_here());
+        assert!(dir.is_here());
         fs::remove_dir_all(&path).expect("it is there");
-        fs::create_dir(&path).expect("a folder");
-        assert!(!folder.is_here(), "the host has joined another cluster");
+        fs::create_dir(&path).expect("a directory");
+        assert!(!dir.is_here(), "the host has joined another cluster");
     }
 }

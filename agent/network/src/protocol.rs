@@ -19,23 +19,24 @@ use crate::view::View;
 /// Maximum size of a message. It fits networks with many thousands of tasks.
 const MESSAGE_BYTES_MAX: u32 = 64 << 20;
 
-/// Maximum number of repairs in a message. One look at the host rarely finds more.
+/// Maximum number of repairs in a message. One check of the host rarely finds more.
 const REPAIRS_MAX: usize = 16;
 
-/// Order of the daemon.
+/// Request from the daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Order {
+pub(crate) enum DaemonRequest {
     /// Acts on this view until the next one. `number` grows with every view and every request to
-    /// look at the host again.
+    /// check the host again.
     Follow { number: u64, view: Arc<View> },
-    /// Ends and leaves everything as it is, because another process has taken over.
-    End,
+    /// Exits and leaves everything as it is, because another process has taken over.
+    #[serde(rename = "End")]
+    Exit,
 }
 
 /// State of the node's networks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Identifies the program file of the process.
+    /// Identifies the executable of the process.
     pub(crate) program: String,
     /// Number of the last view that was carried out.
     pub number: u64,
@@ -87,22 +88,22 @@ impl Repairs {
 
 /// The part of [`Status`] that processes of all versions report.
 #[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Brief {
+pub(crate) struct BriefStatus {
     pub(crate) program: String,
     /// Zero until the process has carried out a view.
     pub(crate) number: u64,
 }
 
-pub(crate) fn socket(folder: &Path) -> PathBuf {
-    folder.join("network.sock")
+pub(crate) fn socket(dir: &Path) -> PathBuf {
+    dir.join("network.sock")
 }
 
 /// Socket that takes the connections of other nodes.
-pub(crate) fn peers_socket(folder: &Path) -> PathBuf {
-    folder.join("network-peers.sock")
+pub(crate) fn peers_socket(dir: &Path) -> PathBuf {
+    dir.join("network-peers.sock")
 }
 
-/// Identifies the program file of this process, also after the file was replaced. The daemon replaces a
+/// Identifies the executable of this process, also after the file was replaced. The daemon replaces a
 /// process of another file.
 #[must_use]
 pub fn program() -> String {
@@ -166,16 +167,19 @@ mod tests {
     #[tokio::test]
     async fn messages_arrive_as_they_were_sent() {
         let (mut here, mut there) = tokio::io::duplex(64);
-        let order = Order::Follow {
+        let order = DaemonRequest::Follow {
             number: 7,
             view: Arc::new(View::empty(NodeId::from_bits(1))),
         };
-        let (sent, received) = tokio::join!(send(&mut here, &order), receive::<Order>(&mut there));
+        let (sent, received) = tokio::join!(
+            send(&mut here, &order),
+            receive::<DaemonRequest>(&mut there)
+        );
         sent.unwrap();
         assert_eq!(received.unwrap(), order);
         here.write_all(&u32::MAX.to_be_bytes()).await.unwrap();
-        assert!(receive::<Order>(&mut there).await.is_err());
+        assert!(receive::<DaemonRequest>(&mut there).await.is_err());
         drop(here);
-        assert!(receive::<Order>(&mut there).await.is_err());
+        assert!(receive::<DaemonRequest>(&mut there).await.is_err());
     }
 }

@@ -1,8 +1,8 @@
-//! Ends the TCP connections that containers of this host have with an address that is gone.
+//! Resets the TCP connections that containers of this host have with an address that is gone.
 //!
-//! A program that waits for a response sends nothing, so no rule could reset its connection. A reset must also
+//! A client that waits for a response sends nothing, so no rule could reset its connection. A reset must also
 //! have the exact sequence number, which only the container knows. The container therefore gets a SYN in the
-//! name of its peer. It answers with an ACK (RFC 5961), and the rules of this host answer that with a reset.
+//! name of its peer. It replies with an ACK (RFC 5961), and the rules of this host reply to that with a reset.
 
 use std::{
     collections::BTreeSet,
@@ -20,14 +20,18 @@ const TCP: u8 = 6;
 
 /// Must follow the change of the rules. `local` are the addresses of this node's containers.
 pub(crate) async fn connections_of(gone: Ipv4Addr, local: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
-    let mut ends = conntrack::forget_established(gone).await?;
-    ends.retain(|end| local.contains(end.local.ip()) && *end.local.ip() != gone);
-    if ends.is_empty() {
+    let mut endpoints = conntrack::forget_established(gone).await?;
+    endpoints
+        .retain(|endpoint| local.contains(endpoint.local.ip()) && *endpoint.local.ip() != gone);
+    if endpoints.is_empty() {
         return Ok(());
     }
     let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::from(RAW)))?;
-    for end in ends {
-        socket.send_to(&syn(end), &SocketAddrV4::new(*end.local.ip(), 0).into())?;
+    for endpoint in endpoints {
+        socket.send_to(
+            &syn(endpoint),
+            &SocketAddrV4::new(*endpoint.local.ip(), 0).into(),
+        )?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@
 //! addresses that belong to them. Memory for waiting frames is limited for each peer. The end of the
 //! process leaves the devices in place.
 //!
-//! Deliberately absent: certificates and sockets, which [`Connect`] hides, and bridges.
+//! Deliberately absent: certificates and sockets, which [`LinkConnector`] hides, and bridges.
 
 mod devices;
 mod frames;
@@ -26,12 +26,12 @@ mod tap;
 use std::{
     collections::{BTreeMap, HashMap},
     fmt, io,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use futures_util::future::BoxFuture;
-use muster_types::id::NodeId;
+use muster_types::{id::NodeId, lock::MutexExt};
 use tokio::{
     sync::{mpsc, watch},
     time::sleep,
@@ -42,36 +42,36 @@ pub use self::hosts::is_of_this_host;
 use self::{
     devices::Devices,
     peer::{Links, Peer},
-    problems::Subject,
+    problems::ProblemSource,
     switch::Routes,
     table::Table,
 };
-use crate::{secured::Secured, view::View};
+use crate::{secured::TlsLink, view::View};
 
 /// Time after which a device that is missing is made again. It is rare that somebody removes one.
 const REPAIRED_EVERY: Duration = Duration::from_secs(2);
 
 /// Opens connections to other nodes. An implementation notices within seconds that the peer's host has
 /// failed, and sends small writes at once (`TCP_NODELAY`).
-pub trait Connect: fmt::Debug + Send + Sync {
+pub trait LinkConnector: fmt::Debug + Send + Sync {
     /// Connects to the process of this kind on exactly this node.
-    fn connect(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Secured>>;
+    fn connect(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<TlsLink>>;
 }
 
 /// The tunnels of one node. Clones are handles of the same tunnels.
 #[derive(Clone, Debug)]
 pub struct Tunnels {
-    shared: Arc<Shared>,
+    shared: Arc<TunnelContext>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct TunnelContext {
     node: NodeId,
     links: Links,
     view: watch::Sender<Option<Arc<View>>>,
     devices: watch::Sender<u64>,
     /// The peers that dial this node.
-    callers: Mutex<HashMap<NodeId, mpsc::Sender<Secured>>>,
+    callers: Mutex<HashMap<NodeId, mpsc::Sender<TlsLink>>>,
 }
 
 /// Removes the devices of a node that has left its cluster.
@@ -81,14 +81,14 @@ pub(crate) fn remove_devices(node: NodeId) {
 
 impl Tunnels {
     #[must_use]
-    pub fn new(node: NodeId, connect: Arc<dyn Connect>) -> Self {
+    pub fn new(node: NodeId, connect: Arc<dyn LinkConnector>) -> Self {
         let links = Links {
             connect,
             switch: Arc::default(),
             problems: Arc::default(),
         };
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(TunnelContext {
                 node,
                 links,
                 view: watch::Sender::new(None),
@@ -113,11 +113,11 @@ impl Tunnels {
     /// Takes a connection that `peer` opened. It replaces the current one. Connections of peers that
     /// share no encrypted network with this node are closed, and so are those of peers that this
     /// node dials.
-    pub fn accept(&self, peer: NodeId, link: Secured) {
+    pub fn accept(&self, peer: NodeId, link: TlsLink) {
         let callers = self.shared.callers();
         let caller = callers.get(&peer);
         if caller.is_none_or(|caller| caller.try_send(link).is_err()) {
-            tracing::debug!(%peer, "refused a tunnel");
+            tracing::debug!(%peer, "rejected a tunnel");
         }
     }
 
@@ -159,9 +159,9 @@ impl Tunnels {
     }
 }
 
-impl Shared {
-    fn callers(&self) -> std::sync::MutexGuard<'_, HashMap<NodeId, mpsc::Sender<Secured>>> {
-        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+impl TunnelContext {
+    fn callers(&self) -> std::sync::MutexGuard<'_, HashMap<NodeId, mpsc::Sender<TlsLink>>> {
+        self.callers.locked()
     }
 }
 
@@ -173,7 +173,7 @@ struct State {
 }
 
 impl State {
-    async fn apply(&mut self, shared: &Shared, view: &View) {
+    async fn apply(&mut self, shared: &TunnelContext, view: &View) {
         let remote = hosts::remote_peers(view).await;
         let links = &shared.links;
         let networks: Vec<_> = view
@@ -188,8 +188,8 @@ impl State {
             })
             .collect();
         links.problems.retain(|subject| match subject {
-            Subject::Device(id) => networks.iter().any(|network| network.id == id),
-            Subject::Peer(id) => remote.contains_key(&id),
+            ProblemSource::Device(id) => networks.iter().any(|network| network.id == id),
+            ProblemSource::Peer(id) => remote.contains_key(&id),
         });
         let has_new_device = self.devices.set(&networks, &links.switch, &links.problems);
         self.peers

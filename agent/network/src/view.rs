@@ -1,6 +1,6 @@
 //! Everything that a node knows about its networks.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use muster_types::{
     id::{NetworkId, NodeId, TaskId},
@@ -31,9 +31,9 @@ pub struct LocalTask {
     pub task_id: TaskId,
     /// The first one belongs to the network whose gateway the task uses.
     pub addresses: Vec<NetworkAddress>,
-    /// Name servers that the service asks for, instead of those of this host.
+    /// DNS servers that the service specifies, instead of those of this host.
     pub name_servers: Vec<IpAddr>,
-    /// The task is about to stop or has ended. New connections to it go to other tasks.
+    /// The task is about to stop or has exited. New connections to it go to other tasks.
     pub is_leaving: bool,
 }
 
@@ -53,16 +53,6 @@ impl View {
         self.services
             .iter()
             .filter(move |service| service.network_id == network)
-    }
-
-    /// Returns the task of this node that has the address.
-    #[must_use]
-    pub fn task_at(&self, network: NetworkId, address: Ipv4Addr) -> Option<&LocalTask> {
-        let at = NetworkAddress {
-            network_id: network,
-            address,
-        };
-        self.tasks.iter().find(|task| task.addresses.contains(&at))
     }
 }
 
@@ -86,15 +76,15 @@ pub fn tap(network: NetworkId, node: NodeId) -> String {
     let (network, node) = (network.to_string(), node.to_string());
     format!(
         "t{}{}",
-        end(&network, HALF_ID_CHARS),
-        end(&node, HALF_ID_CHARS)
+        suffix(&network, HALF_ID_CHARS),
+        suffix(&node, HALF_ID_CHARS)
     )
 }
 
 fn interface(kind: &str, network: NetworkId) -> String {
-    format!("{kind}-{}", end(&network.to_string(), ID_CHARS))
+    format!("{kind}-{}", suffix(&network.to_string(), ID_CHARS))
 }
 
-fn end(id: &str, chars: usize) -> &str {
+fn suffix(id: &str, chars: usize) -> &str {
     &id[id.len() - chars..]
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use muster_network::Wanted;
+use muster_network::DesiredView;
 use muster_types::{
     id::NodeId,
     network::NodeNetwork,
@@ -19,8 +19,8 @@ use crate::{
     ingress,
     networks::Networks,
     roster::Leave,
-    session::known_managers::{Calls, KnownManagers, LeftBehind},
-    shutdown::{HostShutdown, Stopped},
+    session::known_managers::{KnownManagers, LeftBehind, ManagerHints},
+    shutdown::{HostShutdown, ShutdownResult},
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -43,16 +43,16 @@ pub fn pass_to_network_process(directory: &std::path::Path, stream: &TcpStream) 
 /// Handle to the agent. It is cheap to clone and works while the agent runs.
 #[derive(Clone, Debug)]
 pub struct Handle {
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     pub(crate) ingress: ingress::Handle,
     pub(crate) containers: Containers,
     pub(super) leaves: mpsc::Sender<Leave>,
     pub(super) orders: watch::Receiver<Option<NodeOrders>>,
     pub(super) managers: watch::Receiver<Vec<String>>,
     pub(super) removed: watch::Receiver<BTreeSet<NodeId>>,
-    pub(super) trouble: watch::Receiver<Option<String>>,
+    pub(super) session_problem: watch::Receiver<Option<String>>,
     pub(crate) description: watch::Receiver<NodeDescription>,
-    pub(super) calls: Calls,
+    pub(super) calls: ManagerHints,
     pub(super) networks: Networks,
     pub(super) shutdown: HostShutdown,
 }
@@ -65,9 +65,9 @@ impl Handle {
     }
 
     pub(super) fn new(
-        folder: PathBuf,
+        dir: PathBuf,
         (ingress, containers): (ingress::Handle, Containers),
-        (leaves, trouble, description): (
+        (leaves, session_problem, description): (
             mpsc::Sender<Leave>,
             watch::Receiver<Option<String>>,
             watch::Receiver<NodeDescription>,
@@ -76,11 +76,11 @@ impl Handle {
         shutdown: HostShutdown,
     ) -> Self {
         Self {
-            folder,
+            dir,
             ingress,
             containers,
             leaves,
-            trouble,
+            session_problem,
             description,
             orders: managers.orders.subscribe(),
             managers: managers.managers.subscribe(),
@@ -103,14 +103,14 @@ impl Handle {
     }
 
     /// Passes a connection from another node to the process that carries this node's networks. The
-    /// connection ends if this node has no networks.
+    /// connection closes if this node has no networks.
     pub fn accept_network(&self, stream: &TcpStream) {
-        pass_to_network_process(&self.folder, stream);
+        pass_to_network_process(&self.dir, stream);
     }
 
     /// Returns the networks of this node, as the managers last described them.
     #[must_use]
-    pub fn networks(&self) -> watch::Receiver<Wanted> {
+    pub fn networks(&self) -> watch::Receiver<DesiredView> {
         self.networks.wanted()
     }
 
@@ -121,8 +121,8 @@ impl Handle {
     }
 
     /// Has the networks checked, because a container was attached.
-    pub fn look_at_networks(&self) {
-        self.networks.look_again();
+    pub fn recheck_networks(&self) {
+        self.networks.recheck();
     }
 
     /// Returns the managers' orders for this node, such as its role. `None` until a manager has
@@ -140,10 +140,10 @@ impl Handle {
     }
 
     /// Returns the last known reason why this node has no session with a manager. `None` while it
-    /// has one or is looking for the first one.
+    /// has one or is waiting for the first one.
     #[must_use]
-    pub fn trouble(&self) -> Option<String> {
-        self.trouble.borrow().clone()
+    pub fn session_problem(&self) -> Option<String> {
+        self.session_problem.borrow().clone()
     }
 
     /// Handles a call at this node's port, in which a manager announces the managers' addresses,
@@ -161,19 +161,19 @@ impl Handle {
     }
 
     /// Stops this node's tasks for the shutdown of its host. This agent starts no task afterwards.
-    pub async fn prepare_shutdown(&self) -> Stopped {
+    pub async fn prepare_shutdown(&self) -> ShutdownResult {
         self.shutdown.run().await
     }
 
     /// Stops and removes every container of this node and forgets every task. The agent then
     /// accepts nothing more, and the caller must stop it next.
     pub async fn remove_everything(&self) -> Result<u32, RemoveError> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         self.leaves
             .send(sender)
             .await
             .map_err(|_gone| RemoveError::NotRunning)?;
-        answer
+        response
             .await
             .map_err(|_gone| RemoveError::NotRunning)?
             .map_err(RemoveError::Executor)

@@ -19,11 +19,11 @@ const NAMES_MAX: usize = 64;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ImageLedger {
     /// By the id of the image. An entry is deleted with its image.
-    images: BTreeMap<String, Entry>,
+    images: BTreeMap<String, LedgerEntry>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Entry {
+struct LedgerEntry {
     /// The digests that tasks were pinned to.
     digests: BTreeSet<String>,
     /// The tags in the specs of these tasks.
@@ -36,7 +36,7 @@ struct Entry {
 
 /// The images that one pass may remove.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Rule {
+pub(super) struct RemovalRule {
     pub(super) unneeded_min: Duration,
     /// Includes images that were on the host before a task used them. They may be the only copy.
     pub(super) includes_unpulled: bool,
@@ -71,7 +71,7 @@ impl ImageLedger {
         present: Vec<ImageSummary>,
         needed: &BTreeSet<String>,
         elapsed: Duration,
-        rule: Rule,
+        rule: RemovalRule,
     ) -> Vec<ImageSummary> {
         let ids: BTreeSet<&String> = present.iter().map(|image| &image.id).collect();
         self.images
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     const HOUR: Duration = Duration::from_secs(3600);
-    const NOW: Rule = Rule {
+    const NOW: RemovalRule = RemovalRule {
         unneeded_min: Duration::ZERO,
         includes_unpulled: false,
     };
@@ -132,7 +132,7 @@ mod tests {
         ledger: &mut ImageLedger,
         present: &[ImageSummary],
         needed: &[&str],
-        rule: Rule,
+        rule: RemovalRule,
     ) -> Vec<String> {
         let needed = needed.iter().map(|name| (*name).to_owned()).collect();
         let expired = ledger.expire(present.to_vec(), &needed, HOUR, rule);
@@ -163,7 +163,7 @@ mod tests {
         ];
         let needed = ["digest-of-pinned", "local", "docker.io/named:1"];
         assert_eq!(expired(&mut ledger, &present, &needed, NOW), ["old"]);
-        let all = Rule {
+        let all = RemovalRule {
             includes_unpulled: true,
             ..NOW
         };
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn each_need_restarts_the_age() {
-        let rule = Rule {
+        let rule = RemovalRule {
             unneeded_min: 2 * HOUR,
             ..NOW
         };

@@ -11,10 +11,10 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::refused;
+use super::rejected;
 use crate::executor::{
     self,
-    command::{Attached, CommandOutput, CommandProcess, CommandSpec, TerminalSize},
+    command::{AttachedCommand, CommandOutput, CommandProcess, CommandSpec, TerminalSize},
 };
 
 /// Maximum pieces of output that wait for the caller. The command then waits, too.
@@ -22,7 +22,7 @@ const PIECES_MAX: usize = 8;
 
 type Input = Pin<Box<dyn AsyncWrite + Send>>;
 type Output = BoxStream<'static, executor::Result<CommandOutput>>;
-type Answers = mpsc::Sender<Result<v1::ExecOutput, Status>>;
+type OutputSender = mpsc::Sender<Result<v1::ExecOutput, Status>>;
 
 /// Returns the beginning of a call.
 pub(super) fn begin(first: Option<v1::ExecInput>) -> Result<v1::exec_input::Begin, Status> {
@@ -58,18 +58,18 @@ fn size(size: &v1::TerminalSize) -> TerminalSize {
     }
 }
 
-/// A command that has begun. It gets a hangup if nobody follows it to its end: the caller has gone, or
+/// A command that has begun. It gets a hangup if nobody follows it until it exits: the caller has gone, or
 /// this daemon stops.
-pub(super) struct Running {
+pub(super) struct RunningCommand {
     input: Option<Input>,
     output: Output,
     process: Box<dyn CommandProcess>,
-    has_ended: bool,
+    has_exited: bool,
 }
 
-impl Drop for Running {
+impl Drop for RunningCommand {
     fn drop(&mut self) {
-        if !self.has_ended
+        if !self.has_exited
             && let Err(error) = self.process.signal(nix::libc::SIGHUP)
         {
             tracing::debug!(%error, "a command without a caller keeps running");
@@ -77,12 +77,12 @@ impl Drop for Running {
     }
 }
 
-impl Running {
+impl RunningCommand {
     /// Returns None for a detached command.
-    pub(super) fn new(attached: Attached) -> Option<Self> {
+    pub(super) fn new(attached: AttachedCommand) -> Option<Self> {
         match attached {
-            Attached::Detached => None,
-            Attached::Streams {
+            AttachedCommand::Detached => None,
+            AttachedCommand::Streams {
                 input,
                 output,
                 process,
@@ -90,35 +90,35 @@ impl Running {
                 input: Some(input),
                 output,
                 process,
-                has_ended: false,
+                has_exited: false,
             }),
         }
     }
 
-    fn end(&mut self, last: &Result<v1::ExecOutput, Status>) {
-        self.has_ended = last.is_ok();
+    fn finish(&mut self, last: &Result<v1::ExecOutput, Status>) {
+        self.has_exited = last.is_ok();
     }
 
-    /// Returns the answers to the caller. The last one is the exit code or an error. The command ends
+    /// Returns the responses to the caller. The last one is the exit code or an error. The command stops
     /// with a hangup once the caller is `dismissed` as a manager.
     pub(super) fn follow(
         mut self,
         messages: Streaming<v1::ExecInput>,
         dismissed: impl Future<Output = ()> + Send + 'static,
     ) -> impl Stream<Item = Result<v1::ExecOutput, Status>> + Send {
-        let (answers, receiver) = mpsc::channel(PIECES_MAX);
+        let (responses, receiver) = mpsc::channel(PIECES_MAX);
         tokio::spawn(async move {
             let (input, output) = (&mut self.input, &mut self.output);
-            let ended = tokio::select! {
-                () = answers.closed() => None,
+            let finished = tokio::select! {
+                () = responses.closed() => None,
                 () = dismissed => None,
                 () = feed(messages, input, &*self.process) => None,
-                ended = relay(output, &answers, &*self.process) => ended,
+                finished = relay(output, &responses, &*self.process) => finished,
             };
-            if let Some(last) = ended {
-                self.end(&last);
+            if let Some(last) = finished {
+                self.finish(&last);
                 // A caller that has gone needs no exit code.
-                drop(answers.send(last).await);
+                drop(responses.send(last).await);
             }
         });
         ReceiverStream::new(receiver)
@@ -163,27 +163,27 @@ async fn feed(
     std::future::pending().await
 }
 
-/// Passes on the output, and returns the last answer. Returns None if the caller has gone.
+/// Passes on the output, and returns the last response. Returns None if the caller has gone.
 async fn relay(
     output: &mut Output,
-    answers: &Answers,
+    responses: &OutputSender,
     process: &dyn CommandProcess,
 ) -> Option<Result<v1::ExecOutput, Status>> {
     use v1::exec_output::Message;
-    let answer = |message| v1::ExecOutput {
+    let response = |message| v1::ExecOutput {
         message: Some(message),
     };
     while let Some(piece) = output.next().await {
         let piece = match piece {
             Ok(CommandOutput::Stdout(bytes)) => Message::Stdout(bytes.into()),
             Ok(CommandOutput::Stderr(bytes)) => Message::Stderr(bytes.into()),
-            Err(error) => return Some(Err(refused(&error))),
+            Err(error) => return Some(Err(rejected(&error))),
         };
-        answers.send(Ok(answer(piece))).await.ok()?;
+        responses.send(Ok(response(piece))).await.ok()?;
     }
     let code = process.exit_code().await;
     Some(
-        code.map(|code| answer(Message::Exited(code)))
-            .map_err(|error| refused(&error)),
+        code.map(|code| response(Message::Exited(code)))
+            .map_err(|error| rejected(&error)),
     )
 }

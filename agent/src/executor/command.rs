@@ -9,7 +9,7 @@ use tokio::io::AsyncWrite;
 
 use super::Result;
 
-/// Exit code of shells for a program that does not exist.
+/// Exit code of shells for an executable that does not exist.
 pub(crate) const EXIT_MISSING: i32 = 127;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,22 +40,24 @@ pub enum CommandOutput {
 }
 
 /// A command that runs.
-pub enum Attached {
+pub enum AttachedCommand {
     /// Nobody reads its output.
     Detached,
     Streams {
         input: Pin<Box<dyn AsyncWrite + Send>>,
-        /// Ends when the command and its children have closed their output.
+        /// Finishes when the command and its children have closed their output.
         output: BoxStream<'static, Result<CommandOutput>>,
         process: Box<dyn CommandProcess>,
     },
 }
 
-impl fmt::Debug for Attached {
+impl fmt::Debug for AttachedCommand {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Attached::Detached => out.write_str("Detached"),
-            Attached::Streams { process, .. } => out.debug_tuple("Streams").field(process).finish(),
+            AttachedCommand::Detached => out.write_str("Detached"),
+            AttachedCommand::Streams { process, .. } => {
+                out.debug_tuple("Streams").field(process).finish()
+            }
         }
     }
 }
@@ -64,10 +66,10 @@ impl fmt::Debug for Attached {
 pub trait CommandProcess: fmt::Debug + Send + Sync {
     async fn resize(&self, size: TerminalSize) -> Result<()>;
 
-    /// Sends a signal to the command. Fails if the command has ended, or if its process is not
+    /// Sends a signal to the command. Fails if the command has exited, or if its process is not
     /// visible from this host.
     fn signal(&self, number: i32) -> io::Result<()>;
 
-    /// Returns the exit code once the command has ended.
+    /// Returns the exit code once the command has exited.
     async fn exit_code(&self) -> Result<i32>;
 }

@@ -6,6 +6,7 @@
 //! restarted or has just come up.
 
 mod attach;
+mod auth;
 mod client;
 mod create;
 mod describe;
@@ -14,7 +15,6 @@ mod foreign;
 mod image;
 mod images;
 mod inspect;
-mod login;
 mod logs;
 mod lookup;
 mod networks;
@@ -52,8 +52,8 @@ use muster_types::{
     id::NetworkId,
     network::AssignedNetwork,
     node::EngineHealth,
-    pin::{Resolution, Unresolved},
-    registry::{Login, Unconfirmed},
+    pin::{Resolution, ResolveError},
+    registry::{CredentialsError, RegistryCredentials},
     resources::{Limits, Resources},
 };
 use tokio::{
@@ -63,30 +63,31 @@ use tokio::{
 
 pub use client::connect;
 
-use super::Access;
+use super::RegistryAccess;
 use crate::executor::{
-    Connection, ContainerId, ContainerState, EngineDescription, ExecOutput, Executor,
-    ExecutorError, Exit, Foreign, Found, Identity, LogItem, LogOptions, Logins, Prepared, Result,
-    command::{Attached, CommandSpec},
+    Connection, ContainerId, ContainerState, CredentialSource, EngineDescription, ExecOutput,
+    Executor, ExecutorError, Exit, FoundContainer, Identity, LogItem, LogOptions,
+    PreparedContainer, Result, UnmanagedContainer,
+    command::{AttachedCommand, CommandSpec},
     labels, resolv_conf,
 };
 use own_rules::OwnRules;
-use run::Run;
+use run::EngineRun;
 
-/// Maximum time for one answer. An engine that is busy with many containers is slow to create and
+/// Maximum time for one response. An engine that is busy with many containers is slow to create and
 /// start them.
-const ANSWER_MAX: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Maximum time for an answer that describes the engine. Heartbeats wait for the description.
+/// Maximum time for a response that describes the engine. Heartbeats wait for the description.
 const DESCRIBE_MAX: Duration = Duration::from_secs(2);
 
-/// Time that the engine may take to end a container after its grace period.
+/// Time that the engine may take to stop a container after its grace period.
 const STOP_MARGIN: Duration = Duration::from_secs(60);
 
 /// Exit code of a container that the kernel killed for lack of memory: 128 + SIGKILL.
 const EXIT_SIGKILL: i32 = 137;
 
-/// Maximum delay between the engine's report that a container has ended and its report of the
+/// Maximum delay between the engine's report that a container has exited and its report of the
 /// out-of-memory kill.
 const OOM_WORD_MAX: Duration = Duration::from_millis(500);
 
@@ -95,9 +96,9 @@ pub struct Options {
     /// The engine's socket, usually [`Docker::SOCKET`].
     pub socket: PathBuf,
     pub identity: Identity,
-    /// Folder for files that the engine mounts into containers.
-    pub folder: PathBuf,
-    /// Folder in memory with the secrets and configs of tasks.
+    /// Directory for files that the engine mounts into containers.
+    pub dir: PathBuf,
+    /// Directory in memory with the secrets and configs of tasks.
     pub files: PathBuf,
 }
 
@@ -106,7 +107,7 @@ pub struct Docker {
     options: Options,
     described: Mutex<EngineDescription>,
     own_rules: OwnRules,
-    /// Each creation holds a read lock until the engine has answered. The write lock therefore
+    /// Each creation holds a read lock until the engine has responded. The write lock therefore
     /// waits for all creations that have begun. Their containers then either exist or never will.
     creating: Arc<RwLock<()>>,
     pulls: Semaphore,
@@ -134,7 +135,7 @@ impl Docker {
             arch: std::env::consts::ARCH.to_owned(),
             resources: Resources::default(),
             labels: Default::default(),
-            health: EngineHealth::Unavailable("not asked yet".to_owned()),
+            health: EngineHealth::Unavailable("not queried yet".to_owned()),
             problems: Vec::new(),
         };
         Self {
@@ -148,7 +149,7 @@ impl Docker {
     }
 
     async fn client(&self) -> Result<Client> {
-        client::connect(&self.options.socket, ANSWER_MAX).await
+        client::connect(&self.options.socket, RESPONSE_TIMEOUT).await
     }
 
     async fn inspected(&self, container: &str) -> Result<ContainerInspectResponse> {
@@ -163,13 +164,13 @@ async fn inspected(client: &Client, container: &str) -> Result<ContainerInspectR
         .map_err(failure::of_container)
 }
 
-/// Converts an answer of the engine. `present` is the current run of that engine.
-fn state_of(found: ContainerInspectResponse, present: &Run) -> ContainerState {
+/// Converts a response of the engine. `present` is the current run of that engine.
+fn state_of(found: ContainerInspectResponse, present: &EngineRun) -> ContainerState {
     let networks = found
         .network_settings
         .and_then(|settings| settings.networks);
     let labels = found.config.and_then(|config| config.labels);
-    let by_engine = present.has_followed(&Run::of(networks.as_ref(), labels.as_ref()));
+    let by_engine = present.has_followed(&EngineRun::of(networks.as_ref(), labels.as_ref()));
     match inspect::state(found.state.unwrap_or_default(), inspect::address(networks)) {
         ContainerState::Exited(exit) => ContainerState::Exited(Exit { by_engine, ..exit }),
         state @ (ContainerState::Created | ContainerState::Running { .. }) => state,
@@ -179,7 +180,7 @@ fn state_of(found: ContainerInspectResponse, present: &Run) -> ContainerState {
 #[async_trait]
 impl Executor for Docker {
     async fn describe(&self) -> EngineDescription {
-        self.look().await
+        self.query_description().await
     }
 
     fn volumes(&self) -> Option<&dyn crate::executor::volumes::VolumeStore> {
@@ -193,23 +194,26 @@ impl Executor for Docker {
     async fn resolve(
         &self,
         image: &str,
-        login: Option<&Login>,
-    ) -> std::result::Result<Resolution, Unresolved> {
+        login: Option<&RegistryCredentials>,
+    ) -> std::result::Result<Resolution, ResolveError> {
         let client = self
             .client()
             .await
-            .map_err(|error| Unresolved::Unknown(error.to_string()))?;
+            .map_err(|error| ResolveError::Unknown(error.to_string()))?;
         image::resolve(&client, image, login).await
     }
 
-    async fn check_login(&self, login: &Login) -> std::result::Result<Option<String>, Unconfirmed> {
-        login::check(&self.options.socket, login).await
+    async fn check_login(
+        &self,
+        login: &RegistryCredentials,
+    ) -> std::result::Result<Option<String>, CredentialsError> {
+        auth::check(&self.options.socket, login).await
     }
 
     async fn fetch(
         &self,
         assignment: &Assignment,
-        logins: &dyn Logins,
+        credentials: &dyn CredentialSource,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<()> {
         let (client, spec) = (self.client().await?, &assignment.template.spec.container);
@@ -221,21 +225,26 @@ impl Executor for Docker {
             .acquire()
             .await
             .map_err(|_closed| ExecutorError::Failed("stopping".to_owned()))?;
-        let logins = logins.logins().await;
-        image::ensure(&client, spec, &Access::attempts(&logins), progress)
-            .await
-            .map(drop)
+        let credentials = credentials.load().await;
+        image::ensure(
+            &client,
+            spec,
+            &RegistryAccess::attempts(&credentials),
+            progress,
+        )
+        .await
+        .map(drop)
     }
 
     async fn prepare(
         &self,
         assignment: &Assignment,
         progress: &(dyn Fn(String) + Send + Sync),
-    ) -> Result<Prepared> {
+    ) -> Result<PreparedContainer> {
         let client = self.client().await?;
         let spec = &assignment.template.spec.container;
-        // The next try fetches it with its login.
-        let access = Access::Unknown("the image was removed after it had been fetched");
+        // The next try fetches it with its credentials.
+        let access = RegistryAccess::Unknown("the image was removed after it had been fetched");
         let local = image::ensure(&client, spec, &[access], progress).await?;
         let config = local.inspected.config.unwrap_or_default();
         let image_health = config.healthcheck.and_then(inspect::health);
@@ -250,14 +259,14 @@ impl Executor for Docker {
             nano_cpus: self.cpu_limit(assignment.limits.nano_cpus).await,
             ..assignment.limits
         };
-        let run = Run::present(&client).await?;
+        let run = EngineRun::present(&client).await?;
         volumes::check(&client, &assignment.template.spec.container).await?;
         networks::ensure(self, &client, &assignment.networks).await?;
-        let resolv_conf = resolv_conf::write(&self.options.folder, assignment);
+        let resolv_conf = resolv_conf::write(&self.options.dir, assignment);
         let resolv_conf = resolv_conf.map_err(|error| {
             ExecutorError::Failed(format!("cannot write the container's resolv.conf: {error}"))
         })?;
-        let setting = create::Setting {
+        let setting = create::HostEnvironment {
             identity: &self.options.identity,
             run: &run,
             resolv_conf,
@@ -283,7 +292,7 @@ impl Executor for Docker {
             Err(error) => return Err(failure::of_create(error)),
         };
         networks::connect_others(&client, assignment, &container.0).await?;
-        Ok(Prepared {
+        Ok(PreparedContainer {
             container,
             image_health,
             anonymous_volumes,
@@ -292,7 +301,7 @@ impl Executor for Docker {
 
     async fn start(&self, container: &ContainerId) -> Result<Option<IpAddr>> {
         if self.is_of_earlier_run(container).await? {
-            // Its end would look as if the engine had ended it. The task creates another one.
+            // Its exit would look as if the engine had stopped it. The task creates another one.
             removal::remove(&self.client().await?, container).await?;
             return Err(ExecutorError::Gone);
         }
@@ -303,13 +312,11 @@ impl Executor for Docker {
             .start_container(&container.0, options)
             .await
         {
-            // The engine also answers "not found" if a volume or a plugin is missing.
-            return Err(
-                match failure::is_not_found(&error) && self.inspected(&container.0).await.is_ok() {
-                    true => ExecutorError::Failed(failure::said(error)),
-                    false => failure::of_start(error),
-                },
-            );
+            // The engine also returns "not found" if a volume or a plugin is missing.
+            if failure::is_not_found(&error) && self.inspected(&container.0).await.is_ok() {
+                return Err(ExecutorError::Failed(failure::said(error)));
+            }
+            return Err(failure::of_start(error));
         }
         match self.inspected(&container.0).await {
             Ok(found) => Ok(inspect::address(
@@ -326,27 +333,27 @@ impl Executor for Docker {
     async fn inspect(&self, container: &ContainerId) -> Result<ContainerState> {
         let client = self.client().await?;
         let found = inspected(&client, &container.0).await?;
-        Ok(state_of(found, &Run::present(&client).await?))
+        Ok(state_of(found, &EngineRun::present(&client).await?))
     }
 
     async fn wait(&self, container: &ContainerId) -> Result<Exit> {
         let client = self.client().await?;
-        let mut ends =
+        let mut exits =
             std::pin::pin!(client.wait_container(&container.0, None::<WaitContainerOptions>));
-        let code = match ends.next().await {
-            Some(Ok(ended)) => ended.status_code,
+        let code = match exits.next().await {
+            Some(Ok(exited)) => exited.status_code,
             // The client turns every exit code except 0 into an error.
             Some(Err(bollard::errors::Error::DockerContainerWaitError { code, .. })) => code,
             Some(Err(error)) => return Err(failure::of_container(error)),
             None => {
                 return Err(ExecutorError::Unavailable(
-                    "Docker Engine ended the connection".to_owned(),
+                    "Docker Engine closed the connection".to_owned(),
                 ));
             }
         };
         let code = i32::try_from(code).unwrap_or(-1);
         let found = match inspected(&client, &container.0).await {
-            // The container was removed after its end, for example by a clean-up of stopped
+            // The container was removed after its exit, for example by a clean-up of stopped
             // containers. SIGKILL is excluded because a forced removal kills the container first.
             Err(ExecutorError::Gone) if code != EXIT_SIGKILL => return Ok(Exit::new(code)),
             found => found?,
@@ -356,7 +363,7 @@ impl Executor for Docker {
             .as_ref()
             .and_then(|config| config.memory)
             .is_some_and(|bytes| bytes > 0);
-        match state_of(found, &Run::present(&client).await?) {
+        match state_of(found, &EngineRun::present(&client).await?) {
             ContainerState::Exited(mut exit) => {
                 if limited && exit.code == EXIT_SIGKILL && !exit.oom_killed {
                     exit.oom_killed = self.was_oom_killed(container).await?;
@@ -396,7 +403,7 @@ impl Executor for Docker {
                 Err(error) if !failure::is_conflict(&error) && !failure::is_not_found(&error) => {
                     return Err(failure::of_container(error));
                 }
-                // The container has already ended.
+                // The container has already exited.
                 Ok(()) | Err(_) => {}
             }
         }
@@ -416,8 +423,8 @@ impl Executor for Docker {
         networks::keep(&client, &self.options.identity, networks, connected).await
     }
 
-    async fn foreign(&self, container: &str) -> Result<Foreign> {
-        self.look_at(container).await
+    async fn foreign(&self, container: &str) -> Result<UnmanagedContainer> {
+        self.inspect_unmanaged(container).await
     }
 
     async fn connect(&self, container: &str, network: &AssignedNetwork) -> Result<()> {
@@ -428,7 +435,7 @@ impl Executor for Docker {
         self.part(container, network).await
     }
 
-    async fn list(&self) -> Result<Vec<Found>> {
+    async fn list(&self) -> Result<Vec<FoundContainer>> {
         let Identity {
             cluster_id,
             node_id,
@@ -444,7 +451,7 @@ impl Executor for Docker {
         };
         drop(self.creating.write().await);
         let client = self.client().await?;
-        let run = Run::present(&client).await?;
+        let run = EngineRun::present(&client).await?;
         let summaries = client
             .list_containers(Some(options))
             .await
@@ -465,7 +472,11 @@ impl Executor for Docker {
         output::exec(&self.client().await?, container, argv, timeout).await
     }
 
-    async fn attach(&self, container: &ContainerId, command: CommandSpec) -> Result<Attached> {
+    async fn attach(
+        &self,
+        container: &ContainerId,
+        command: CommandSpec,
+    ) -> Result<AttachedCommand> {
         let client = self.client().await?;
         attach::attach(&self.options.socket, client, container, command).await
     }
@@ -481,7 +492,7 @@ impl Executor for Docker {
     ) -> BoxStream<'static, Result<LogItem>> {
         let (socket, container) = (self.options.socket.clone(), container.clone());
         let items = async move {
-            match client::connect(&socket, ANSWER_MAX).await {
+            match client::connect(&socket, RESPONSE_TIMEOUT).await {
                 Ok(client) => logs::logs(client, container, options).boxed(),
                 Err(error) => stream::once(std::future::ready(Err(error))).boxed(),
             }

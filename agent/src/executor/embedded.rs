@@ -2,7 +2,7 @@
 //!
 //! [`muster_engine`] runs the containers and [`muster_images`] has their images. This module turns tasks
 //! into containers, and gives those without a network of the cluster a place on the node's own bridge.
-//! Containers outlive the daemon. Everything that the next daemon needs to know is in their folders.
+//! Containers outlive the daemon. Everything that the next daemon needs to know is in their directories.
 
 mod commands;
 mod define;
@@ -26,13 +26,13 @@ use std::{
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 use muster_engine::{Containers, OwnBinary, State};
-use muster_images::{Program, Store};
+use muster_images::{Store, UnpackCommand};
 use muster_types::{
     assignment::Assignment,
     network::AssignedNetwork,
     node::EngineHealth,
-    pin::{Resolution, Unresolved},
-    registry::{Login, Unconfirmed},
+    pin::{Resolution, ResolveError},
+    registry::{CredentialsError, RegistryCredentials},
     resources::{NANO_CPUS_PER_CORE, Resources},
 };
 use tokio::sync::{OnceCell, Semaphore};
@@ -42,14 +42,15 @@ pub use muster_images::check_host_roots;
 
 use self::journal::Journal;
 use super::{
-    Access, ContainerId, ContainerState, EngineDescription, ExecOutput, Executor, ExecutorError,
-    Exit, Foreign, Found, Identity, LogItem, LogOptions, Logins, Prepared, Result,
-    command::{Attached, CommandSpec},
+    ContainerId, ContainerState, CredentialSource, EngineDescription, ExecOutput, Executor,
+    ExecutorError, Exit, FoundContainer, Identity, LogItem, LogOptions, PreparedContainer,
+    RegistryAccess, Result, UnmanagedContainer,
+    command::{AttachedCommand, CommandSpec},
     images::ImageStore,
     inventory::Inventory,
     labels,
 };
-use outside::Outside;
+use outside::ExternalNetwork;
 use volumes::Volumes;
 
 /// The binary of this process, even if its file has been replaced since.
@@ -58,10 +59,10 @@ const SELF: &str = "/proc/self/exe";
 /// Maximum number of concurrent image pulls. Each pull fetches several layers at a time.
 const PULLS_MAX: usize = 4;
 
-/// Finds out whether this host can run containers with their files in `folder`. The error is a sentence
+/// Finds out whether this host can run containers with their files in `dir`. The error is a sentence
 /// with the remedy.
-pub async fn check(folder: &Path) -> std::result::Result<(), String> {
-    let containers = Containers::open(folder.join("containers"));
+pub async fn check(dir: &Path) -> std::result::Result<(), String> {
+    let containers = Containers::open(dir.join("containers"));
     let containers = containers.map_err(|error| of_disk(error).into_reason())?;
     running::check(Path::new(SELF), &containers).await
 }
@@ -69,15 +70,15 @@ pub async fn check(folder: &Path) -> std::result::Result<(), String> {
 #[derive(Clone, Debug)]
 pub struct Options {
     pub identity: Identity,
-    /// Folder for images, volumes and containers.
-    pub folder: PathBuf,
-    /// Folder in memory with the secrets and configs of tasks.
+    /// Directory for images, volumes and containers.
+    pub dir: PathBuf,
+    /// Directory in memory with the secrets and configs of tasks.
     pub files: PathBuf,
 }
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Embedded(Arc<Inner>);
+pub struct EmbeddedExecutor(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -89,13 +90,13 @@ struct Inner {
     volume_users: RwLock<()>,
     journal: Journal,
     binary: OwnBinary,
-    outside: Outside,
+    outside: ExternalNetwork,
     pulls: Semaphore,
     /// Set once this host has turned out to be able to run containers.
     ability: OnceCell<()>,
 }
 
-impl Embedded {
+impl EmbeddedExecutor {
     /// Opens the engine for the daemon, which takes care of what an earlier one has left. Needs
     /// Tokio's runtime.
     pub fn open(options: Options) -> io::Result<Self> {
@@ -113,22 +114,22 @@ impl Embedded {
         Ok(engine)
     }
 
-    /// Opens the engine for another process, which looks after containers only.
+    /// Opens the engine for another process, which manages containers only.
     pub fn attach(options: Options) -> io::Result<Self> {
-        let folder = &options.folder;
-        let binary = OwnBinary::protect(folder)?;
-        let child = Program {
+        let dir = &options.dir;
+        let binary = OwnBinary::protect(dir)?;
+        let child = UnpackCommand {
             program: SELF.into(),
             args: vec![muster_images::PROCESS.into()],
         };
         Ok(Self(Arc::new(Inner {
-            containers: Containers::open(folder.join("containers"))?,
-            images: Store::open(folder.join("images"), child)?,
-            volumes: Volumes::open(folder.join("volumes"))?,
+            containers: Containers::open(dir.join("containers"))?,
+            images: Store::open(dir.join("images"), child)?,
+            volumes: Volumes::open(dir.join("volumes"))?,
             volume_users: RwLock::new(()),
             journal: Journal::new(),
             binary,
-            outside: Outside::new(options.identity),
+            outside: ExternalNetwork::new(options.identity),
             pulls: Semaphore::new(PULLS_MAX),
             ability: OnceCell::new(),
             options,
@@ -157,14 +158,14 @@ impl Embedded {
 
 impl Inner {
     fn state(&self, id: &str) -> Result<State> {
-        if !self.containers.folder(id).exists() {
+        if !self.containers.dir(id).exists() {
             return Err(ExecutorError::Gone);
         }
         self.containers.state(id).map_err(of_engine)
     }
 
     /// Returns the container if it belongs to this node.
-    fn found(&self, id: &str) -> Result<Option<Found>> {
+    fn found(&self, id: &str) -> Result<Option<FoundContainer>> {
         let definition = self.containers.definition(id).map_err(of_disk)?;
         let Some(definition) = definition else {
             return Ok(None);
@@ -177,11 +178,11 @@ impl Inner {
             Err(ExecutorError::Gone) => return Ok(None),
             state => state?,
         };
-        Ok(Some(Found {
+        Ok(Some(FoundContainer {
             container: ContainerId(id.to_owned()),
             task_id,
             fence,
-            state: told(state, define::address(&definition)),
+            state: container_state(state, define::address(&definition)),
             isolation_grace: labels::read_isolation_grace(label),
         }))
     }
@@ -189,16 +190,16 @@ impl Inner {
 
 fn of_engine(error: muster_engine::Error) -> ExecutorError {
     match error {
-        muster_engine::Error::Refused(why) => ExecutorError::Refused(why),
+        muster_engine::Error::Rejected(why) => ExecutorError::Rejected(why),
         muster_engine::Error::Failed(why) => ExecutorError::Failed(why),
     }
 }
 
 fn of_disk(error: io::Error) -> ExecutorError {
-    ExecutorError::Failed(format!("cannot use the engine's folder: {error}"))
+    ExecutorError::Failed(format!("cannot use the engine's directory: {error}"))
 }
 
-fn told(state: State, address: Option<IpAddr>) -> ContainerState {
+fn container_state(state: State, address: Option<IpAddr>) -> ContainerState {
     match state {
         State::Created | State::Starting => ContainerState::Created,
         State::Running(_) => ContainerState::Running { address },
@@ -211,13 +212,13 @@ fn exit_of(exit: muster_engine::Exit) -> Exit {
         code: exit.code,
         oom_killed: exit.oom_killed,
         error: exit.error,
-        // The agent knows which stops it has asked for.
+        // The agent knows which stops it has requested.
         by_engine: exit.lost.is_some() || exit.was_stopped,
     }
 }
 
 fn no_foreign() -> ExecutorError {
-    ExecutorError::Refused(
+    ExecutorError::Rejected(
         "this host has no containers but those of services; with Docker Engine (`muster daemon --engine docker`), it can \
          connect others"
             .to_owned(),
@@ -225,7 +226,7 @@ fn no_foreign() -> ExecutorError {
 }
 
 #[async_trait]
-impl Executor for Embedded {
+impl Executor for EmbeddedExecutor {
     async fn describe(&self) -> EngineDescription {
         let memory = nix::sys::sysinfo::sysinfo().map_or(0, |host| host.ram_total());
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -265,19 +266,22 @@ impl Executor for Embedded {
     async fn resolve(
         &self,
         image: &str,
-        login: Option<&Login>,
-    ) -> std::result::Result<Resolution, Unresolved> {
+        login: Option<&RegistryCredentials>,
+    ) -> std::result::Result<Resolution, ResolveError> {
         images::resolve(&self.0.images, image, login).await
     }
 
-    async fn check_login(&self, login: &Login) -> std::result::Result<Option<String>, Unconfirmed> {
+    async fn check_login(
+        &self,
+        login: &RegistryCredentials,
+    ) -> std::result::Result<Option<String>, CredentialsError> {
         images::check_login(&self.0.images, login).await
     }
 
     async fn fetch(
         &self,
         assignment: &Assignment,
-        logins: &dyn Logins,
+        credentials: &dyn CredentialSource,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<()> {
         let spec = &assignment.template.spec.container;
@@ -291,22 +295,29 @@ impl Executor for Embedded {
             .await
             .map_err(|_closed| ExecutorError::Failed("stopping".to_owned()))?;
         self.make_space().await?;
-        let logins = logins.logins().await;
-        images::pull(&self.0.images, spec, &Access::attempts(&logins), progress).await
+        let credentials = credentials.load().await;
+        images::pull(
+            &self.0.images,
+            spec,
+            &RegistryAccess::attempts(&credentials),
+            progress,
+        )
+        .await
     }
 
     async fn prepare(
         &self,
         assignment: &Assignment,
         progress: &(dyn Fn(String) + Send + Sync),
-    ) -> Result<Prepared> {
+    ) -> Result<PreparedContainer> {
         super::check(assignment)?;
         let spec = &assignment.template.spec.container;
         let image = match images::held(&self.0.images, spec) {
             Some(image) => image,
             None => {
-                // The next try fetches it with its login.
-                let access = Access::Unknown("the image was removed after it had been fetched");
+                // The next try fetches it with its credentials.
+                let access =
+                    RegistryAccess::Unknown("the image was removed after it had been fetched");
                 images::pull(&self.0.images, spec, &[access], progress).await?;
                 images::held(&self.0.images, spec).ok_or_else(|| images::vanished(spec))?
             }
@@ -315,7 +326,7 @@ impl Executor for Embedded {
         progress("creating the container".to_owned());
         let anonymous_volumes = super::anonymous_volumes(assignment, &image.config.volumes);
         self.create(assignment, image).await?;
-        Ok(Prepared {
+        Ok(PreparedContainer {
             container: ContainerId(assignment.task_id.to_string()),
             image_health,
             anonymous_volumes,
@@ -333,7 +344,7 @@ impl Executor for Embedded {
     }
 
     async fn wait(&self, container: &ContainerId) -> Result<Exit> {
-        self.end(container).await
+        self.wait_for_exit(container).await
     }
 
     async fn stop(&self, container: &ContainerId, grace: Duration) -> Result<()> {
@@ -354,7 +365,7 @@ impl Executor for Embedded {
         self.0.outside.remove().await
     }
 
-    async fn foreign(&self, _container: &str) -> Result<Foreign> {
+    async fn foreign(&self, _container: &str) -> Result<UnmanagedContainer> {
         Err(no_foreign())
     }
 
@@ -362,7 +373,7 @@ impl Executor for Embedded {
         Err(no_foreign())
     }
 
-    async fn list(&self) -> Result<Vec<Found>> {
+    async fn list(&self) -> Result<Vec<FoundContainer>> {
         let listed = self.blocking(|inner| {
             let ids = inner.containers.ids().map_err(of_disk)?;
             let found = ids.iter().map(|id| inner.found(id));
@@ -380,7 +391,11 @@ impl Executor for Embedded {
         self.output_of(container, argv, timeout).await
     }
 
-    async fn attach(&self, container: &ContainerId, command: CommandSpec) -> Result<Attached> {
+    async fn attach(
+        &self,
+        container: &ContainerId,
+        command: CommandSpec,
+    ) -> Result<AttachedCommand> {
         self.command(container, command, None).await
     }
 

@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use muster_types::{
-    container::ContainerSpec, pin::Unresolved, placement::Platform, registry::Login,
+    container::ContainerSpec, pin::ResolveError, placement::Platform, registry::RegistryCredentials,
 };
 
 use super::Result;
@@ -32,7 +32,7 @@ pub struct ImageSummary {
 
 /// Result of a clean-up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pruned {
+pub struct PruneResult {
     /// Names or ids of the removed images.
     pub images: Vec<String>,
     pub bytes: u64,
@@ -99,7 +99,7 @@ pub trait ImageStore: Send + Sync {
     /// Returns a directory on the disk that has the images.
     async fn directory(&self) -> Result<PathBuf>;
 
-    /// Stores the images of an archive, which `docker save` or another program has written. Returns
+    /// Stores the images of an archive, which `docker save` or another tool has written. Returns
     /// their names.
     async fn load(&self, archive: tokio::fs::File, progress: Progress<'_>) -> Result<Vec<String>>;
 
@@ -107,21 +107,21 @@ pub trait ImageStore: Send + Sync {
     async fn pull(
         &self,
         image: &str,
-        login: Option<&Login>,
+        login: Option<&RegistryCredentials>,
         progress: Progress<'_>,
     ) -> Result<String>;
 
-    /// Asks the registry about an image, without a pull.
+    /// Queries the registry about an image, without a pull.
     async fn describe(
         &self,
         image: &str,
-        login: Option<&Login>,
-    ) -> std::result::Result<RemoteImage, Unresolved>;
+        login: Option<&RegistryCredentials>,
+    ) -> std::result::Result<RemoteImage, ResolveError>;
 
     /// Removes a name, or all names of an id. The image goes with its last name. Returns what was
     /// removed. Fails if a container uses the image.
     async fn remove(&self, image: &str) -> Result<Vec<String>>;
 
     /// Removes images without a name, or with `all` every image that no container uses.
-    async fn prune(&self, all: bool) -> Result<Pruned>;
+    async fn prune(&self, all: bool) -> Result<PruneResult>;
 }

@@ -13,7 +13,7 @@ use futures_util::stream::BoxStream;
 use muster_types::{endpoint::Protocol, health::HealthCheck, mount::VolumeOptions};
 use tokio::io::AsyncWrite;
 
-use super::{ContainerId, ContainerState, Result, images::Pruned};
+use super::{ContainerId, ContainerState, Result, images::PruneResult};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContainerDetails {
@@ -35,7 +35,7 @@ pub struct ContainerDetails {
     /// Milliseconds since the Unix epoch.
     pub created_ms: u64,
     pub started_ms: Option<u64>,
-    pub ended_ms: Option<u64>,
+    pub exited_ms: Option<u64>,
     pub state: ContainerState,
     /// Zero for a simulated container, which has no process.
     pub process: u32,
@@ -127,7 +127,7 @@ pub struct PortDetails {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeDetails {
     pub name: String,
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     pub created_ms: u64,
     pub labels: BTreeMap<String, String>,
     /// Names of the driver's options. Their values can be passwords.
@@ -147,7 +147,7 @@ pub trait Inventory: Send + Sync {
     /// Records the state of a container's health check.
     fn set_health(&self, container: &ContainerId, health: HealthDetails);
 
-    /// Returns the recent events, and a stream of all later ones. The stream ends if its reader falls behind.
+    /// Returns the recent events, and a stream of all later ones. The stream closes if its reader falls behind.
     fn events(&self) -> (Vec<ContainerEvent>, BoxStream<'static, ContainerEvent>);
 
     async fn volumes(&self, with_sizes: bool) -> Result<Vec<VolumeDetails>>;
@@ -159,7 +159,7 @@ pub trait Inventory: Send + Sync {
     async fn remove_volume(&self, name: &str) -> Result<u64>;
 
     /// Prunes among these images only. Without `all`, those with a tag of their own stay.
-    async fn remove_images(&self, ids: BTreeSet<String>, all: bool) -> Result<Pruned>;
+    async fn remove_images(&self, ids: BTreeSet<String>, all: bool) -> Result<PruneResult>;
 
     /// Returns the id of an image, and its configuration as JSON. `image` is a name or an id.
     async fn image(&self, image: &str) -> Result<(String, Vec<u8>)>;

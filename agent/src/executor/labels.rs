@@ -16,7 +16,7 @@ const SLOT: &str = "muster.slot";
 const ISOLATION_GRACE_MS: &str = "muster.isolation-grace-ms";
 
 /// Docker Swarm's labels for containers of tasks. Monitoring and log collectors on a node go by them. Docker
-/// Engine itself only looks for containers with its own node's id in a swarm, and only when it leaves that.
+/// Engine itself only searches for containers with its own node's id in a swarm, and only when it leaves that.
 const SWARM: &str = "com.docker.swarm";
 
 /// Returns the container's name, such as `web.3.<task id>`. Each attempt has its own name.
@@ -51,7 +51,7 @@ pub(super) fn of_task(identity: &Identity, assignment: &Assignment) -> BTreeMap<
     let user = assignment.template.spec.container.labels.clone();
     let grace = isolation_grace(assignment);
     let grace = grace.map(|grace| (ISOLATION_GRACE_MS, grace.as_millis().to_string()));
-    // Muster's labels come last, so that a user's label cannot change the owner of a container.
+    // Muster's labels come last, so a user's label cannot change the owner of a container.
     let own = own.into_iter().chain(grace);
     user.into_iter()
         .chain(swarm)

@@ -13,7 +13,7 @@ const SPLIT: &str = " [split by muster: the line is longer than 256 KiB]";
 /// Explains why a container has no log.
 pub(super) fn none_kept() -> ExecutorError {
     ExecutorError::Failed(
-        "its driver keeps no lines on the node; look where the driver sends them, or update the service with \
+        "its driver keeps no lines on the node; check where the driver sends them, or update the service with \
          --log-driver local"
             .to_owned(),
     )
@@ -21,12 +21,12 @@ pub(super) fn none_kept() -> ExecutorError {
 
 /// Lines whose end has not arrived yet.
 #[derive(Debug, Default)]
-pub(super) struct Lines {
+pub(super) struct LineAssembler {
     stdout: Option<LogRecord>,
     stderr: Option<LogRecord>,
 }
 
-impl Lines {
+impl LineAssembler {
     /// Adds a piece and returns the lines that it completes. The result has two lines if the piece
     /// is the last of its line and the line has to be split before it.
     pub(super) fn add(

@@ -1,7 +1,7 @@
 //! The `resolv.conf` of containers.
 //!
-//! In networks, it names the node's own name server. Names then work while the engine is down, and the
-//! engine's names stay out of the way. Other containers get the host's name servers, from Docker Engine
+//! In networks, it names the node's own DNS server. Names then work while the engine is down, and the
+//! engine's names stay out of the way. Other containers get the host's DNS servers, from Docker Engine
 //! or from [`text_of_host`].
 
 use std::{
@@ -16,29 +16,29 @@ use std::{
 
 use muster_types::{assignment::Assignment, container::DnsConfig};
 
-const FOLDER: &str = "resolv";
+const DIR: &str = "resolv";
 const HOSTS_OWN: &str = "/etc/resolv.conf";
-/// Name servers behind the one that systemd runs on the host's loopback address.
+/// DNS servers behind the one that systemd runs on the host's loopback address.
 const BEHIND_SYSTEMD: &str = "/run/systemd/resolve/resolv.conf";
-/// Docker Engine has the same, for hosts without a name server that containers can reach.
+/// Docker Engine has the same, for hosts without a DNS server that containers can reach.
 const PUBLIC: &str = "nameserver 8.8.8.8\nnameserver 8.8.4.4\n";
 
 /// Writes the file for a task, and returns its path. Returns `None` for tasks without networks, which
 /// get the engine's file. Tasks with the same content share a file. The files are small and few, so
 /// they stay until the node leaves its cluster. Blocking.
-pub(super) fn write(folder: &Path, assignment: &Assignment) -> io::Result<Option<PathBuf>> {
+pub(super) fn write(dir: &Path, assignment: &Assignment) -> io::Result<Option<PathBuf>> {
     let Some(text) = text_in_network(assignment) else {
         return Ok(None);
     };
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
-    let folder = std::path::absolute(folder.join(FOLDER))?;
-    let path = folder.join(format!("{:016x}.conf", hasher.finish()));
+    let dir = std::path::absolute(dir.join(DIR))?;
+    let path = dir.join(format!("{:016x}.conf", hasher.finish()));
     if fs::read_to_string(&path).is_ok_and(|known| known == text) {
         return Ok(Some(path));
     }
-    fs::create_dir_all(&folder)?;
-    let mut file = tempfile(&folder)?;
+    fs::create_dir_all(&dir)?;
+    let mut file = tempfile(&dir)?;
     file.1.write_all(text.as_bytes())?;
     // Every user in a container reads it.
     file.1.set_permissions(fs::Permissions::from_mode(0o644))?;
@@ -99,7 +99,7 @@ fn options(dns: &DnsConfig, hosts_own: &str) -> Vec<String> {
     lines.flatten().map(str::to_owned).collect()
 }
 
-/// Returns the name servers that a container reaches. With a network of its own, it has neither the host's
+/// Returns the DNS servers that a container reaches. With a network of its own, it has neither the host's
 /// loopback address nor IPv6.
 fn reachable(resolv_conf: &str, is_inside: bool) -> String {
     let lines = resolv_conf.lines().filter_map(|line| {
@@ -115,8 +115,8 @@ fn reachable(resolv_conf: &str, is_inside: bool) -> String {
 }
 
 /// Creates a file of this call alone. Several tasks may be prepared at once.
-fn tempfile(folder: &Path) -> io::Result<(PathBuf, fs::File)> {
-    let path = folder.join(format!("{:016x}.new", rand::random::<u64>()));
+fn tempfile(dir: &Path) -> io::Result<(PathBuf, fs::File)> {
+    let path = dir.join(format!("{:016x}.new", rand::random::<u64>()));
     fs::File::create_new(&path).map(|file| (path, file))
 }
 

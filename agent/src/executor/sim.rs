@@ -4,9 +4,9 @@
 //! Entries in the environment of a container script its behaviour; see [`script`].
 //!
 //! A container that takes longer to stop than its grace period is killed and exits with 137. Images
-//! whose names begin with `missing` do not exist. A container with an invalid entry is refused, so
+//! whose names begin with `missing` do not exist. A container with an invalid entry is rejected so
 //! that a misspelt script does not go unnoticed. The simulation uses tokio's clock, which a test
-//! can pause. [`Sim::set_engine`] makes the engine unavailable and available again, and can stop
+//! can sleep. [`Sim::set_engine`] makes the engine unavailable and available again, and can stop
 //! the running containers as well.
 
 mod command;
@@ -18,7 +18,7 @@ mod script;
 use std::{
     collections::BTreeMap,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -28,9 +28,10 @@ use futures_util::stream::BoxStream;
 use muster_types::{
     assignment::Assignment,
     id::TaskId,
+    lock::MutexExt,
     node::EngineHealth,
-    pin::{ImagePin, Resolution, Unresolved},
-    registry::{Login, Unconfirmed},
+    pin::{ImagePin, Resolution, ResolveError},
+    registry::{CredentialsError, RegistryCredentials},
     resources::{NANO_CPUS_PER_CORE, Resources},
 };
 use script::Script;
@@ -40,9 +41,9 @@ use tokio::{
 };
 
 use super::{
-    ContainerId, ContainerState, EngineDescription, ExecOutput, Executor, ExecutorError, Exit,
-    Found, Identity, LogItem, LogOptions, Logins, Prepared, Result,
-    command::{Attached, CommandSpec},
+    ContainerId, ContainerState, CredentialSource, EngineDescription, ExecOutput, Executor,
+    ExecutorError, Exit, FoundContainer, Identity, LogItem, LogOptions, PreparedContainer, Result,
+    command::{AttachedCommand, CommandSpec},
     inventory::Inventory,
 };
 
@@ -51,11 +52,11 @@ const CORES: u64 = 64;
 const MEMORY_BYTES: u64 = 256 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Engine {
+pub enum EngineState {
     Up,
-    /// The engine does not answer, but its containers keep running.
+    /// The engine does not respond, but its containers keep running.
     Away,
-    /// The engine has stopped its containers and does not answer.
+    /// The engine has stopped its containers and does not respond.
     Stopped,
 }
 
@@ -67,24 +68,22 @@ pub struct Sim {
 #[derive(Debug)]
 struct Inner {
     identity: Identity,
-    engine: watch::Sender<Engine>,
+    engine: watch::Sender<EngineState>,
     containers: Mutex<BTreeMap<ContainerId, Container>>,
-    /// Counts changes of all containers, to wake callers that wait for an end.
+    /// Counts changes of all containers, to wake callers that wait for an exit.
     changed: watch::Sender<u64>,
     starts: Mutex<Vec<TaskId>>,
 }
 
 impl Inner {
     fn containers(&self) -> MutexGuard<'_, BTreeMap<ContainerId, Container>> {
-        self.containers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.containers.locked()
     }
 
     fn up(&self) -> Result<()> {
         match *self.engine.borrow() {
-            Engine::Up => Ok(()),
-            Engine::Away | Engine::Stopped => Err(ExecutorError::Unavailable(
+            EngineState::Up => Ok(()),
+            EngineState::Away | EngineState::Stopped => Err(ExecutorError::Unavailable(
                 "the simulated engine is away".to_owned(),
             )),
         }
@@ -112,17 +111,17 @@ impl Inner {
     async fn wait(&self, id: &ContainerId) -> Result<Exit> {
         let (mut changed, mut engine) = (self.changed.subscribe(), self.engine.subscribe());
         loop {
-            let ends_at = match self.read(id, |c| (c.state(Instant::now()), c.ends_at()))? {
+            let exits_at = match self.read(id, |c| (c.state(Instant::now()), c.exits_at()))? {
                 (ContainerState::Exited(exit), _) => return Ok(exit),
                 (ContainerState::Created, _) => {
                     return Err(ExecutorError::Failed(
                         "the container was never started".to_owned(),
                     ));
                 }
-                (ContainerState::Running { .. }, ends_at) => ends_at,
+                (ContainerState::Running { .. }, exits_at) => exits_at,
             };
             let end = async {
-                match ends_at {
+                match exits_at {
                     Some(at) => tokio::time::sleep_until(at).await,
                     None => std::future::pending().await,
                 }
@@ -142,7 +141,7 @@ impl Sim {
         Self {
             inner: Arc::new(Inner {
                 identity,
-                engine: watch::Sender::new(Engine::Up),
+                engine: watch::Sender::new(EngineState::Up),
                 containers: Mutex::default(),
                 changed: watch::Sender::new(0),
                 starts: Mutex::default(),
@@ -152,13 +151,13 @@ impl Sim {
 
     /// Changes the state of the engine. All calls fail as unavailable unless the engine is up,
     /// including calls that are already waiting.
-    pub fn set_engine(&self, engine: Engine) {
-        if engine == Engine::Stopped {
+    pub fn set_engine(&self, engine: EngineState) {
+        if engine == EngineState::Stopped {
             let now = Instant::now();
             self.inner
                 .containers()
                 .values_mut()
-                .for_each(|container| container.end_with_engine(now));
+                .for_each(|container| container.stop_with_engine(now));
         }
         self.inner.engine.send_replace(engine);
     }
@@ -167,11 +166,7 @@ impl Sim {
     /// once for each start.
     #[must_use]
     pub fn starts(&self) -> Vec<TaskId> {
-        self.inner
-            .starts
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.inner.starts.locked().clone()
     }
 }
 
@@ -207,32 +202,32 @@ impl Executor for Sim {
     async fn resolve(
         &self,
         image: &str,
-        _login: Option<&Login>,
-    ) -> std::result::Result<Resolution, Unresolved> {
+        _credentials: Option<&RegistryCredentials>,
+    ) -> std::result::Result<Resolution, ResolveError> {
         self.inner
             .up()
-            .map_err(|error| Unresolved::Unknown(error.to_string()))?;
-        found(image).map_err(|error| Unresolved::Missing(error.to_string()))?;
+            .map_err(|error| ResolveError::Unknown(error.to_string()))?;
+        found(image).map_err(|error| ResolveError::Missing(error.to_string()))?;
         Ok(ImagePin::LocalId(format!("sha256:{:064x}", crc32fast::hash(image.as_bytes()))).into())
     }
 
     async fn check_login(
         &self,
-        _login: &Login,
-    ) -> std::result::Result<Option<String>, Unconfirmed> {
-        let why = "this host simulates its containers and asks no registry";
-        Err(Unconfirmed::Unknown(why.to_owned()))
+        _credentials: &RegistryCredentials,
+    ) -> std::result::Result<Option<String>, CredentialsError> {
+        let why = "this host simulates its containers and queries no registry";
+        Err(CredentialsError::Unknown(why.to_owned()))
     }
 
     async fn fetch(
         &self,
         assignment: &Assignment,
-        _logins: &dyn Logins,
+        _credentials: &dyn CredentialSource,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<()> {
         self.inner.up()?;
         let script = Script::parse(&assignment.template.spec.container.env)
-            .map_err(ExecutorError::Refused)?;
+            .map_err(ExecutorError::Rejected)?;
         if script.fetch_ms > 0 {
             progress("fetching a simulated image".to_owned());
             sleep(millis(script.fetch_ms)).await;
@@ -244,18 +239,18 @@ impl Executor for Sim {
         &self,
         assignment: &Assignment,
         progress: &(dyn Fn(String) + Send + Sync),
-    ) -> Result<Prepared> {
+    ) -> Result<PreparedContainer> {
         self.inner.up()?;
         let spec = &assignment.template.spec.container;
         found(&spec.image)?;
-        let script = Script::parse(&spec.env).map_err(ExecutorError::Refused)?;
+        let script = Script::parse(&spec.env).map_err(ExecutorError::Rejected)?;
         progress("preparing a simulated container".to_owned());
-        // The container exists before the answer is sent, as in a real engine. A caller that is
+        // The container exists before the response is sent, as in a real engine. A caller that is
         // cancelled midway leaves the container behind.
         let rest = millis(script.prepare_ms) / 2;
         sleep(rest).await;
         if let Some(why) = &script.prepare_error {
-            return Err(ExecutorError::Refused(why.clone()));
+            return Err(ExecutorError::Rejected(why.clone()));
         }
         self.inner.up()?;
         let container = ContainerId(format!("sim-{}", assignment.task_id));
@@ -265,7 +260,7 @@ impl Executor for Sim {
             .or_insert_with(|| Container::new(assignment, script));
         sleep(rest).await;
         self.inner.up()?;
-        Ok(Prepared {
+        Ok(PreparedContainer {
             container,
             image_health: None,
             anonymous_volumes: Vec::new(),
@@ -274,12 +269,12 @@ impl Executor for Sim {
 
     async fn start(&self, id: &ContainerId) -> Result<Option<IpAddr>> {
         let script = self.inner.read(id, |container| container.script.clone())?;
-        // As in `prepare`, the effect precedes the answer: the container runs, and the answer may
+        // As in `prepare`, the effect precedes the response: the container runs, and the response may
         // be lost.
         let rest = millis(script.start_ms) / 2;
         sleep(rest).await;
         if let Some(why) = script.start_error {
-            return Err(ExecutorError::Refused(why));
+            return Err(ExecutorError::Rejected(why));
         }
         if let Some(why) = script.start_failure {
             return Err(ExecutorError::Failed(why));
@@ -288,11 +283,7 @@ impl Executor for Sim {
             container.start(Instant::now()).then_some(container.task_id)
         })?;
         if let Some(task) = started {
-            self.inner
-                .starts
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(task);
+            self.inner.starts.locked().push(task);
         }
         sleep(rest).await;
         self.inner.up()?;
@@ -327,10 +318,10 @@ impl Executor for Sim {
         Ok(())
     }
 
-    async fn list(&self) -> Result<Vec<Found>> {
+    async fn list(&self) -> Result<Vec<FoundContainer>> {
         self.inner.up()?;
         let now = Instant::now();
-        let found = |(id, container): (&ContainerId, &Container)| Found {
+        let found = |(id, container): (&ContainerId, &Container)| FoundContainer {
             container: id.clone(),
             task_id: container.task_id,
             fence: container.fence,
@@ -366,9 +357,9 @@ impl Executor for Sim {
         })
     }
 
-    async fn attach(&self, id: &ContainerId, command: CommandSpec) -> Result<Attached> {
+    async fn attach(&self, id: &ContainerId, command: CommandSpec) -> Result<AttachedCommand> {
         let said = self.exec(id, &command.argv, Duration::MAX).await?;
-        Ok(command::ended(said, &command))
+        Ok(command::exited(said, &command))
     }
 
     async fn process(&self, id: &ContainerId) -> Result<u32> {
@@ -385,7 +376,7 @@ impl Executor for Sim {
 
 fn found(image: &str) -> Result<()> {
     if image.starts_with("missing") {
-        return Err(ExecutorError::Refused(format!(
+        return Err(ExecutorError::Rejected(format!(
             "image {image} is not found"
         )));
     }

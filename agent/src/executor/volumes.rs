@@ -25,6 +25,6 @@ pub trait VolumeStore: Send + Sync {
     /// Changes nothing if the volume exists.
     async fn create(&self, name: &str, options: &VolumeOptions) -> Result<NamedVolume>;
 
-    /// Refused while a container has the volume.
+    /// Rejected while a container has the volume.
     async fn remove(&self, name: &str) -> Result<()>;
 }

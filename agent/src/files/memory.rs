@@ -1,4 +1,4 @@
-//! Files in a folder in memory, which only this user can open. Blocking, but never on a disk.
+//! Files in a directory in memory, which only this user can open. Blocking, but never on a disk.
 
 use std::{
     fs::{self, DirBuilder, File, Permissions},
@@ -16,7 +16,7 @@ use nix::{
     unistd::{AccessFlags, access, geteuid},
 };
 
-/// Returns whether `mount` is a tmpfs that this process can write to. It must allow programs too, because a
+/// Returns whether `mount` is a tmpfs that this process can write to. It must allow execution too, because a
 /// config can be a script, and a container's mount inherits `noexec`.
 pub(super) fn is_usable(mount: &Path) -> bool {
     access(mount, AccessFlags::W_OK).is_ok()
@@ -27,12 +27,12 @@ pub(super) fn is_usable(mount: &Path) -> bool {
 
 /// Creates the file with its owner and mode. It appears as a whole.
 pub(super) fn write(path: &Path, content: &[u8], mount: &FileMount) -> io::Result<()> {
-    let folder = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-    match DirBuilder::new().mode(0o700).create(folder) {
+    let dir = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    match DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         Ok(()) | Err(_) => {}
     }
-    check(folder)?;
+    check(dir)?;
     let temporary = path.with_extension("new");
     // A killed daemon may have left one.
     match fs::remove_file(&temporary) {
@@ -50,26 +50,26 @@ pub(super) fn write(path: &Path, content: &[u8], mount: &FileMount) -> io::Resul
     fs::rename(&temporary, path)
 }
 
-/// Refuses a folder on a disk, and one that somebody else has made.
-fn check(folder: &Path) -> io::Result<()> {
-    let found = fs::symlink_metadata(folder)?;
+/// Rejects a directory on a disk, and one that somebody else has made.
+fn check(dir: &Path) -> io::Result<()> {
+    let found = fs::symlink_metadata(dir)?;
     let is_own = found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o077 == 0;
     if !is_own {
         return Err(io::Error::other(
-            "another user has made this folder; remove it",
+            "another user has made this directory; remove it",
         ));
     }
-    if statfs(folder)?.filesystem_type() != TMPFS_MAGIC {
+    if statfs(dir)?.filesystem_type() != TMPFS_MAGIC {
         return Err(io::Error::other(
-            "the folder is not in memory; mount a tmpfs at /dev/shm",
+            "the directory is not in memory; mount a tmpfs at /dev/shm",
         ));
     }
     Ok(())
 }
 
-/// Removes the other files of the folder.
-pub(super) fn retain(folder: &Path, is_needed: impl Fn(&str) -> bool) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+/// Removes the other files of the directory.
+pub(super) fn retain(dir: &Path, is_needed: impl Fn(&str) -> bool) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if !entry.file_name().to_str().is_some_and(&is_needed) {
             fs::remove_file(entry.path())?;

@@ -1,7 +1,7 @@
 //! The health check of one running container. It runs the probes and reports what they mean for the
 //! task.
 //!
-//! The task's actor asks for one finding after another and acts on it. [`judge`] decides which
+//! The task's actor requests one finding after another and acts on it. [`judge`] decides which
 //! failures count.
 //!
 //! [`judge`]: super::judge
@@ -17,8 +17,8 @@ use muster_types::health::HealthCheck;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    judge::{Judge, Reading},
-    probe::{Target, probe},
+    judge::{HealthEvaluator, ProbeReading},
+    probe::{ProbeTarget, probe},
 };
 use crate::{
     executor::{
@@ -26,9 +26,10 @@ use crate::{
         inventory::{HealthDetails, HealthStatus},
     },
     health::{judge::HealthState, probe::ProbeResult},
+    volumes::Freezes,
 };
 
-/// After this long without an answer, another probe starts if the task is not ready yet. A probe
+/// After this long without a response, another probe starts if the task is not ready yet. A probe
 /// that has hung since before the app was up would otherwise hide its readiness until the check's
 /// timeout.
 const HANGS_AFTER: Duration = Duration::from_secs(5);
@@ -41,11 +42,11 @@ const PROBES_MAX: u32 = 3;
 const QUIET: Duration = Duration::from_secs(1);
 /// Time until the next report of a task that is not ready. It doubles each time, because every
 /// report is an entry in the managers' log and a check's output may change with every probe.
-const REPORT_PAUSE_FIRST: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL_FIRST: Duration = Duration::from_secs(5);
 
 /// Finding of the health check.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Finding {
+pub(crate) enum HealthFinding {
     /// The task has not been ready yet. Holds the reason if it is time to report it.
     Starting(Option<String>),
     Healthy,
@@ -58,45 +59,47 @@ pub(crate) enum Finding {
 
 /// Result of the check before a checkup begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Before {
+pub(crate) enum PriorHealth {
     NeverPassed,
     /// The container had passed before this agent started.
     Passed,
 }
 
-struct Probed {
+struct CompletedProbe {
     began: Instant,
-    answer: ProbeResult,
+    response: ProbeResult,
 }
 
-pub(crate) struct Checkup {
+pub(crate) struct HealthMonitor {
     executor: Arc<dyn Executor>,
     container: ContainerId,
     address: Option<IpAddr>,
     check: Arc<HealthCheck>,
-    judge: Judge,
+    judge: HealthEvaluator,
     /// Start of the container's process.
     started: Instant,
-    running: FuturesUnordered<BoxFuture<'static, Probed>>,
+    running: FuturesUnordered<BoxFuture<'static, CompletedProbe>>,
     /// Start of the last probe.
     last: Instant,
-    /// Start of the next probe. `None` means after one of the running probes has ended.
+    /// Start of the next probe. `None` means after one of the running probes has finished.
     next: Option<Instant>,
-    reports: Reports,
+    reports: ReportThrottle,
+    freezes: Freezes,
 }
 
-impl Checkup {
+impl HealthMonitor {
     pub(crate) fn new(
         executor: Arc<dyn Executor>,
         container: ContainerId,
         address: Option<IpAddr>,
         check: HealthCheck,
         started: Instant,
-        before: Before,
+        before: PriorHealth,
+        freezes: Freezes,
     ) -> Self {
         let judge = match before {
-            Before::NeverPassed => Judge::new(&check),
-            Before::Passed => Judge::resumed(&check),
+            PriorHealth::NeverPassed => HealthEvaluator::new(&check),
+            PriorHealth::Passed => HealthEvaluator::resumed(&check),
         };
         let now = Instant::now();
         let checkup = Self {
@@ -109,10 +112,11 @@ impl Checkup {
             running: FuturesUnordered::new(),
             last: now,
             next: Some(now),
-            reports: Reports::default(),
+            reports: ReportThrottle::default(),
+            freezes,
         };
         checkup.publish(
-            if before == Before::Passed {
+            if before == PriorHealth::Passed {
                 HealthState::Healthy
             } else {
                 HealthState::Starting
@@ -149,12 +153,12 @@ impl Checkup {
     }
 
     /// Returns with the next finding. Cancel-safe.
-    pub(crate) async fn finding(&mut self) -> Finding {
+    pub(crate) async fn finding(&mut self) -> HealthFinding {
         loop {
             tokio::select! {
                 biased;
                 Some(probed) = self.running.next() => {
-                    if let Some(finding) = self.hear(probed) {
+                    if let Some(finding) = self.record(probed) {
                         return finding;
                     }
                 }
@@ -163,8 +167,8 @@ impl Checkup {
                     let hangs = !self.running.is_empty() && silence >= HANGS_AFTER;
                     self.start();
                     if hangs {
-                        let why = format!("the health check has not answered for {} s", silence.as_secs());
-                        return Finding::Starting(self.reports.due(since, Instant::now()).then_some(why));
+                        let why = format!("the health check has not responded for {} s", silence.as_secs());
+                        return HealthFinding::Starting(self.reports.due(since, Instant::now()).then_some(why));
                     }
                 }
             }
@@ -179,16 +183,16 @@ impl Checkup {
         );
         let (address, began) = (self.address, Instant::now());
         let probe = async move {
-            let answer = probe(
+            let response = probe(
                 &*executor,
-                Target {
+                ProbeTarget {
                     container: &container,
                     address,
                 },
                 &check,
             )
             .await;
-            Probed { began, answer }
+            CompletedProbe { began, response }
         };
         self.running.push(probe.boxed());
         self.last = began;
@@ -198,32 +202,39 @@ impl Checkup {
         self.next = may_overlap.then(|| began + HANGS_AFTER.max(self.check.timeout / PROBES_MAX));
     }
 
-    /// Evaluates the answer to a probe. Returns `None` if a problem of the engine prevented the
-    /// probe. The wait for the container's end notices such a problem too.
-    fn hear(&mut self, Probed { began, answer }: Probed) -> Option<Finding> {
+    /// Evaluates the response to a probe. Returns `None` if a problem of the engine prevented the
+    /// probe. The wait for the container's exit notices such a problem too.
+    fn record(
+        &mut self,
+        CompletedProbe { began, response }: CompletedProbe,
+    ) -> Option<HealthFinding> {
         let now = Instant::now();
-        let (reading, output) = match answer {
-            ProbeResult::Pass => (Some(Reading::Pass), String::new()),
-            ProbeResult::Fail(output) => (Some(Reading::Fail), output),
+        let (reading, output) = match response {
+            ProbeResult::Pass => (Some(ProbeReading::Pass), String::new()),
+            // A backup has kept the container from responding.
+            ProbeResult::Fail(_) if self.freezes.since(&self.container, began) => {
+                (None, String::new())
+            }
+            ProbeResult::Fail(output) => (Some(ProbeReading::Fail), output),
             ProbeResult::Unknown(_) => (None, String::new()),
         };
         let verdict = reading.map(|reading| {
             self.judge
-                .hear(reading, began - self.started, now - self.started)
+                .record(reading, began - self.started, now - self.started)
         });
         if verdict == Some(HealthState::Healthy) {
             // The results of the other probes are older or will bring no news.
             self.running.clear();
         }
-        self.next = Some(now + self.judge.pause());
+        self.next = Some(now + self.judge.delay());
         self.publish(verdict?, Some(&output));
         Some(match verdict? {
             HealthState::Starting => {
-                Finding::Starting(self.reports.due(began, now).then_some(output))
+                HealthFinding::Starting(self.reports.due(began, now).then_some(output))
             }
-            HealthState::Healthy => Finding::Healthy,
-            HealthState::Failing(failures) => Finding::Failing(failures, output),
-            HealthState::Unhealthy => Finding::Unhealthy(output),
+            HealthState::Healthy => HealthFinding::Healthy,
+            HealthState::Failing(failures) => HealthFinding::Failing(failures, output),
+            HealthState::Unhealthy => HealthFinding::Unhealthy(output),
         })
     }
 }
@@ -238,23 +249,23 @@ async fn due(at: Option<Instant>) {
 
 /// Decides when failures of a task that is not ready yet are reported.
 #[derive(Debug, Default)]
-struct Reports {
+struct ReportThrottle {
     first_failure: Option<Instant>,
     last: Option<(Instant, Duration)>,
 }
 
-impl Reports {
+impl ReportThrottle {
     /// Returns whether to report the failure of a probe that began at `began`. If so, the caller
     /// must report it.
     fn due(&mut self, began: Instant, now: Instant) -> bool {
         let first_failure = *self.first_failure.get_or_insert(began);
-        let pause = match self.last {
-            Some((at, pause)) if now < at + pause => return false,
-            Some((_, pause)) => pause * 2,
+        let delay = match self.last {
+            Some((at, delay)) if now < at + delay => return false,
+            Some((_, delay)) => delay * 2,
             None if now < first_failure + QUIET => return false,
-            None => REPORT_PAUSE_FIRST,
+            None => REPORT_INTERVAL_FIRST,
         };
-        self.last = Some((now, pause));
+        self.last = Some((now, delay));
         true
     }
 }
@@ -265,7 +276,7 @@ mod tests {
 
     #[test]
     fn a_failing_check_is_reported_soon_and_then_less_and_less() {
-        let (mut reports, begin) = (Reports::default(), Instant::now());
+        let (mut reports, begin) = (ReportThrottle::default(), Instant::now());
         let at = |half_seconds: u32| begin + Duration::from_millis(500) * half_seconds;
         let reported: Vec<u32> = (0..200)
             .filter(|now| reports.due(at(*now), at(*now)))

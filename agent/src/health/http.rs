@@ -1,5 +1,5 @@
-//! The small part of HTTP/1.1 that a probe needs: one GET and the status of its answer. Redirects
-//! pass and are not followed, because the answer itself shows that the server works.
+//! The small part of HTTP/1.1 that a probe needs: one GET and the status of its response. Redirects
+//! pass and are not followed, because the response itself shows that the server works.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use tokio::{
     net::TcpStream,
 };
 
-/// Limits for the status line and the headers of an answer. The body is not read.
+/// Limits for the status line and the headers of a response. The body is not read.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 128;
 
@@ -35,7 +35,7 @@ pub(super) async fn get(address: SocketAddr, path: &str) -> Result<(), String> {
         }
         if stream.read_buf(&mut head).await.map_err(at)? == 0 {
             return Err(format!(
-                "GET http://{address}{path}: the connection ended before an answer"
+                "GET http://{address}{path}: the connection closed before a response"
             ));
         }
     }
@@ -48,7 +48,7 @@ fn status(head: &[u8]) -> Result<Option<u16>, String> {
     match response.parse(head) {
         Ok(httparse::Status::Complete(_)) => Ok(response.code),
         Ok(httparse::Status::Partial) => Ok(None),
-        Err(error) => Err(format!("the answer is not HTTP: {error}")),
+        Err(error) => Err(format!("the response is not HTTP: {error}")),
     }
 }
 
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
     use tokio::net::TcpListener;
 
-    async fn answered(answer: &'static str) -> Result<(), String> {
+    async fn probe_with(response: &'static str) -> Result<(), String> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let serve = async {
@@ -65,7 +65,7 @@ mod tests {
             let mut request = [0; 1024];
             let read = stream.read(&mut request).await.unwrap();
             assert!(request[..read].starts_with(b"GET /ready HTTP/1.1\r\n"));
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
         };
         tokio::join!(get(address, "/ready"), serve)
             .0
@@ -75,30 +75,30 @@ mod tests {
     #[tokio::test]
     async fn statuses_below_400_pass() {
         assert_eq!(
-            answered("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await,
+            probe_with("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await,
             Ok(())
         );
         assert_eq!(
-            answered("HTTP/1.0 302 Found\r\nlocation: /\r\n\r\n").await,
+            probe_with("HTTP/1.0 302 Found\r\nlocation: /\r\n\r\n").await,
             Ok(())
         );
-        let refused = answered("HTTP/1.1 503 Later\r\n\r\nbusy").await;
-        assert_eq!(refused, Err("GET http://app/ready: status 503".to_owned()));
+        let rejected = probe_with("HTTP/1.1 503 Later\r\n\r\nbusy").await;
+        assert_eq!(rejected, Err("GET http://app/ready: status 503".to_owned()));
     }
 
     #[tokio::test]
-    async fn other_answers_fail() {
+    async fn other_responses_fail() {
         assert!(
-            answered("SSH-2.0-OpenSSH\r\n")
+            probe_with("SSH-2.0-OpenSSH\r\n")
                 .await
                 .unwrap_err()
                 .contains("not HTTP")
         );
         assert!(
-            answered("HTTP/1.1 200 OK\r\n")
+            probe_with("HTTP/1.1 200 OK\r\n")
                 .await
                 .unwrap_err()
-                .contains("ended before")
+                .contains("closed before")
         );
     }
 }

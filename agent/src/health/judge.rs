@@ -1,19 +1,19 @@
 //! Decides what a series of probe results means. Pure: times are arguments.
 //!
-//! Until the first pass, probes run more often than the check asks for, so that readiness is
+//! Until the first pass, probes run more often than the check specifies, so readiness is
 //! noticed at once. Most of their failures do not count. A failure counts only if Docker could have
 //! run its probe too. Docker waits for one interval before the first probe, and for one interval
-//! after the end of each. A task that never passes therefore gets at least as much time as it would
+//! after each one finishes. A task that never passes therefore gets at least as much time as it would
 //! get from Docker.
 
 use std::time::Duration;
 
 use muster_types::health::HealthCheck;
 
-/// Pause between probes of a task that has not passed yet, if its own interval is longer. Readiness
-/// is noticed after half of this pause on average. An exec costs the engine some tens of
+/// Interval between probes of a task that has not passed yet, if its own interval is longer. Readiness
+/// is noticed after half of this interval on average. An exec costs the engine some tens of
 /// milliseconds.
-const PROBE_PAUSE_UNTIL_READY: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL_UNTIL_READY: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HealthState {
@@ -26,13 +26,13 @@ pub(crate) enum HealthState {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reading {
+pub(crate) enum ProbeReading {
     Pass,
     Fail,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Judge {
+pub(crate) struct HealthEvaluator {
     interval: Duration,
     retries: u32,
     passed: bool,
@@ -43,7 +43,7 @@ pub(crate) struct Judge {
     counts_from: Duration,
 }
 
-impl Judge {
+impl HealthEvaluator {
     pub(crate) fn new(check: &HealthCheck) -> Self {
         Self {
             interval: check.interval,
@@ -62,25 +62,25 @@ impl Judge {
         }
     }
 
-    /// `began` and `ended` are the container's age at the start and the end of the probe.
-    pub(crate) fn hear(
+    /// `began` and `finished` are the container's age at the start and the end of the probe.
+    pub(crate) fn record(
         &mut self,
-        reading: Reading,
+        reading: ProbeReading,
         began: Duration,
-        ended: Duration,
+        finished: Duration,
     ) -> HealthState {
         match reading {
-            Reading::Pass => {
+            ProbeReading::Pass => {
                 self.passed = true;
                 self.failures = 0;
                 return HealthState::Healthy;
             }
-            Reading::Fail if self.passed => self.failures += 1,
-            Reading::Fail if began >= self.counts_from => {
+            ProbeReading::Fail if self.passed => self.failures += 1,
+            ProbeReading::Fail if began >= self.counts_from => {
                 self.failures += 1;
-                self.counts_from = ended.saturating_add(self.interval);
+                self.counts_from = finished.saturating_add(self.interval);
             }
-            Reading::Fail => {}
+            ProbeReading::Fail => {}
         }
         if self.failures >= self.retries {
             HealthState::Unhealthy
@@ -95,12 +95,12 @@ impl Judge {
         self.passed
     }
 
-    /// Returns the pause from the end of one probe to the start of the next.
-    pub(crate) fn pause(&self) -> Duration {
+    /// Returns the delay from the end of one probe to the start of the next.
+    pub(crate) fn delay(&self) -> Duration {
         if self.passed {
             self.interval
         } else {
-            self.interval.min(PROBE_PAUSE_UNTIL_READY)
+            self.interval.min(PROBE_INTERVAL_UNTIL_READY)
         }
     }
 }
@@ -121,22 +121,22 @@ mod tests {
         }
     }
 
-    /// Takes readings as `p` and `f`, one after each pause, and returns the verdicts as one
+    /// Takes readings as `p` and `f`, one after each delay, and returns the verdicts as one
     /// character each.
-    fn verdicts(mut judge: Judge, readings: &str) -> String {
+    fn verdicts(mut judge: HealthEvaluator, readings: &str) -> String {
         let mut age = Duration::ZERO;
         let mut shown = String::new();
         for reading in readings.chars() {
-            let verdict = judge.hear(
+            let verdict = judge.record(
                 if reading == 'p' {
-                    Reading::Pass
+                    ProbeReading::Pass
                 } else {
-                    Reading::Fail
+                    ProbeReading::Fail
                 },
                 age,
                 age,
             );
-            age += judge.pause();
+            age += judge.delay();
             shown.push(match verdict {
                 HealthState::Starting => 's',
                 HealthState::Healthy => 'h',
@@ -150,36 +150,48 @@ mod tests {
     #[test]
     fn table() {
         // With an interval of 1 s, there are two quick probes for each failure that counts.
-        assert_eq!(verdicts(Judge::new(&check(1, 3, 0)), "ffffff"), "ssssss");
-        assert_eq!(verdicts(Judge::new(&check(1, 3, 0)), "fffffff"), "ssssssu");
         assert_eq!(
-            verdicts(Judge::new(&check(1, 3, 1)), "fffffffff"),
+            verdicts(HealthEvaluator::new(&check(1, 3, 0)), "ffffff"),
+            "ssssss"
+        );
+        assert_eq!(
+            verdicts(HealthEvaluator::new(&check(1, 3, 0)), "fffffff"),
+            "ssssssu"
+        );
+        assert_eq!(
+            verdicts(HealthEvaluator::new(&check(1, 3, 1)), "fffffffff"),
             "ssssssssu"
         );
         assert_eq!(
-            verdicts(Judge::new(&check(1, 3, 0)), "fffpffpfff"),
+            verdicts(HealthEvaluator::new(&check(1, 3, 0)), "fffpffpfff"),
             "sssh12h12u"
         );
         assert_eq!(
-            verdicts(Judge::new(&check(1, 3, 60)), "ffffpfff"),
+            verdicts(HealthEvaluator::new(&check(1, 3, 60)), "ffffpfff"),
             "ssssh12u"
         );
-        assert_eq!(verdicts(Judge::resumed(&check(1, 2, 60)), "ff"), "1u");
-        assert_eq!(verdicts(Judge::resumed(&check(1, 0, 0)), "f"), "u");
+        assert_eq!(
+            verdicts(HealthEvaluator::resumed(&check(1, 2, 60)), "ff"),
+            "1u"
+        );
+        assert_eq!(
+            verdicts(HealthEvaluator::resumed(&check(1, 0, 0)), "f"),
+            "u"
+        );
     }
 
     proptest! {
         /// A task that never passes has as much time as in Docker, however often it is probed and
-        /// however long a probe takes. In Docker, the last probe that counts ends after the start
+        /// however long a probe takes. In Docker, the last probe that counts finishes after the start
         /// period and, for each retry, one interval and one probe.
         #[test]
         fn frequent_probes_take_no_time_from_a_task(
             interval in 1u64..10, retries in 1u32..5, start in 0u64..10, step_ms in 1u64..2_000, probe_ms in 0u64..20_000,
         ) {
             let (check, probe) = (check(interval, retries, start), Duration::from_millis(probe_ms));
-            let mut judge = Judge::new(&check);
+            let mut judge = HealthEvaluator::new(&check);
             let mut began = Duration::ZERO;
-            while judge.hear(Reading::Fail, began, began + probe) != HealthState::Unhealthy {
+            while judge.record(ProbeReading::Fail, began, began + probe) != HealthState::Unhealthy {
                 began += Duration::from_millis(step_ms);
             }
             prop_assert!(began + probe >= check.start_period + (check.interval + probe) * retries);

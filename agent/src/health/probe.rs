@@ -29,30 +29,30 @@ pub(crate) enum ProbeResult {
 
 /// Data about the container that a probe needs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Target<'a> {
+pub(crate) struct ProbeTarget<'a> {
     pub(crate) container: &'a ContainerId,
     pub(crate) address: Option<IpAddr>,
 }
 
 pub(crate) async fn probe(
     executor: &dyn Executor,
-    target: Target<'_>,
+    target: ProbeTarget<'_>,
     check: &HealthCheck,
 ) -> ProbeResult {
-    let answer = match &check.probe {
+    let response = match &check.probe {
         Probe::Command { argv, shell } => {
             command(executor, target.container, argv, *shell, check.timeout).await
         }
         Probe::Http { port, path } => match address(target, *port) {
             Ok(address) => of(within(check.timeout, http::get(address, path)).await),
-            Err(answer) => answer,
+            Err(response) => response,
         },
         Probe::Tcp { port } => match address(target, *port) {
             Ok(address) => of(within(check.timeout, connect(address)).await),
-            Err(answer) => answer,
+            Err(response) => response,
         },
     };
-    match answer {
+    match response {
         ProbeResult::Fail(why) => ProbeResult::Fail(cut(why, Evidence::TEXT_BYTES_MAX)),
         other @ (ProbeResult::Pass | ProbeResult::Unknown(_)) => other,
     }
@@ -62,7 +62,7 @@ fn of(result: Result<(), String>) -> ProbeResult {
     result.map_or_else(ProbeResult::Fail, |()| ProbeResult::Pass)
 }
 
-fn address(target: Target<'_>, port: u16) -> Result<SocketAddr, ProbeResult> {
+fn address(target: ProbeTarget<'_>, port: u16) -> Result<SocketAddr, ProbeResult> {
     let ip = target
         .address
         .ok_or_else(|| ProbeResult::Fail("the container has no address to probe".to_owned()))?;
@@ -75,7 +75,7 @@ async fn within(
 ) -> Result<(), String> {
     timeout(limit, probe)
         .await
-        .unwrap_or_else(|_elapsed| Err(format!("no answer within {} ms", limit.as_millis())))
+        .unwrap_or_else(|_elapsed| Err(format!("no response within {} ms", limit.as_millis())))
 }
 
 async fn connect(address: SocketAddr) -> Result<(), String> {
@@ -109,11 +109,11 @@ async fn command(
             let text = output.text.trim();
             let colon = if text.is_empty() { "" } else { ": " };
             ProbeResult::Fail(format!(
-                "health command ended with exit code {}{colon}{text}",
+                "health command exited with code {}{colon}{text}",
                 output.code
             ))
         }
-        Err(error @ (ExecutorError::Refused(_) | ExecutorError::Failed(_))) => {
+        Err(error @ (ExecutorError::Rejected(_) | ExecutorError::Failed(_))) => {
             ProbeResult::Fail(error.to_string())
         }
         Err(error @ (ExecutorError::Unavailable(_) | ExecutorError::Gone)) => {

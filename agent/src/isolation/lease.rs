@@ -1,4 +1,4 @@
-//! End of the node's lease, and the number of times that it has ended. Pure: times are since boot,
+//! Expiry of the node's lease, and the number of times that it has expired. Pure: times are since boot,
 //! and are arguments.
 
 use std::time::Duration;
@@ -10,8 +10,8 @@ pub(crate) struct Lease {
     /// The lease was found to be over and has not been renewed since.
     is_over: bool,
     outages: u64,
-    /// Time at which the lease last ended.
-    ended_at: Duration,
+    /// Time at which the lease last expired.
+    expired_at: Duration,
 }
 
 impl Lease {
@@ -20,16 +20,16 @@ impl Lease {
             until,
             is_over: false,
             outages: 0,
-            ended_at: Duration::ZERO,
+            expired_at: Duration::ZERO,
         }
     }
 
-    /// Checks whether the lease is over. Each end is counted once.
-    pub(super) fn look(&mut self, now: Duration) {
+    /// Checks whether the lease is over. Each expiry is counted once.
+    pub(super) fn check(&mut self, now: Duration) {
         if !self.is_over && self.until.is_none_or(|until| until <= now) {
             self.is_over = true;
             self.outages += 1;
-            self.ended_at = self.until.unwrap_or(now);
+            self.expired_at = self.until.unwrap_or(now);
         }
     }
 
@@ -48,8 +48,8 @@ impl Lease {
         self.outages
     }
 
-    pub(super) fn ended_at(&self) -> Duration {
-        self.ended_at
+    pub(super) fn expired_at(&self) -> Duration {
+        self.expired_at
     }
 
     pub(super) fn until(&self) -> Option<Duration> {
@@ -66,25 +66,25 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_begins_when_the_heartbeat_was_sent_and_each_end_counts_once() {
+    fn lease_begins_at_heartbeat_send_and_each_expiry_counts_once() {
         let mut lease = Lease::new(Some(s(3)));
-        lease.look(s(2));
+        lease.check(s(2));
         assert_eq!(lease.outages(), 0);
         lease.renew(s(2), s(3), s(4));
-        lease.look(s(4));
+        lease.check(s(4));
         assert_eq!(lease.outages(), 0);
-        lease.look(s(5));
-        lease.look(s(6));
+        lease.check(s(5));
+        lease.check(s(6));
         assert_eq!(lease.outages(), 1);
         lease.renew(s(3), s(3), s(7));
-        lease.look(s(8));
+        lease.check(s(8));
         assert_eq!(
             lease.outages(),
             1,
-            "an answer that comes too late renews nothing"
+            "a response that comes too late renews nothing"
         );
         lease.renew(s(8), s(3), s(8));
-        lease.look(s(11));
+        lease.check(s(11));
         assert_eq!(lease.outages(), 2);
     }
 
@@ -96,14 +96,14 @@ mod tests {
         lease.renew(s(0), s(30), s(0));
         lease.renew(s(1), s(3), s(1));
         assert_eq!(lease.until(), Some(s(4)));
-        lease.look(s(4));
+        lease.check(s(4));
         assert_eq!(lease.outages(), 1);
     }
 
     #[test]
     fn a_lease_that_was_never_granted_is_over() {
         let mut lease = Lease::new(None);
-        lease.look(s(0));
+        lease.check(s(0));
         assert_eq!(lease.outages(), 1);
     }
 }

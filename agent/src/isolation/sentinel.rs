@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-use super::{Isolation, Readiness, stamp::Stamp};
+use super::{GuardReadiness, Isolation, stamp::LeaseStamp};
 use crate::{clock, guard};
 
 /// Time between two checks. The delay that this causes is a part of
@@ -64,7 +64,7 @@ impl Sentinel {
             let (work, awake_at) = (this.clone(), self.isolation.now());
             let settled = tokio::task::spawn_blocking(move || {
                 let (data_dir, guard, boot_id) = &*work;
-                Stamp {
+                LeaseStamp {
                     boot_id: boot_id.clone(),
                     until,
                     awake_at,
@@ -75,55 +75,56 @@ impl Sentinel {
                     .map_or(Ok(true), |guard| is_guarded(data_dir, guard))
             });
             let readiness = match settled.await {
-                Ok(Ok(true)) => Readiness::Ready,
+                Ok(Ok(true)) => GuardReadiness::Ready,
                 Ok(Ok(false)) => self.await_guard().await,
                 Ok(Err(error)) => {
-                    Readiness::Hindered(format!("the node's guard cannot be started: {error}"))
+                    GuardReadiness::Hindered(format!("the node's guard cannot be started: {error}"))
                 }
-                Err(broken) => {
-                    Readiness::Hindered(format!("the node's guard cannot be started: {broken}"))
-                }
+                Err(broken) => GuardReadiness::Hindered(format!(
+                    "the node's guard cannot be started: {broken}"
+                )),
             };
-            self.tell(readiness);
+            self.publish(readiness);
             sleep(TICK).await;
         }
         self.isolation
             .shared
             .readiness
-            .send_replace(Readiness::Unknown);
+            .send_replace(GuardReadiness::Unknown);
     }
 
-    fn tell(&self, readiness: Readiness) {
+    fn publish(&self, readiness: GuardReadiness) {
         self.isolation.shared.readiness.send_if_modified(|held| {
             let changed = *held != readiness;
             match (&readiness, changed) {
-                (Readiness::Hindered(why), true) => {
+                (GuardReadiness::Hindered(why), true) => {
                     error!(
                         reason = why,
                         "tasks cannot be kept from running in isolation"
                     )
                 }
-                (Readiness::Ready, true) => {
+                (GuardReadiness::Ready, true) => {
                     info!("a guard stops tasks in isolation if this daemon cannot")
                 }
-                (Readiness::Hindered(_) | Readiness::Ready, false) | (Readiness::Unknown, _) => {}
+                (GuardReadiness::Hindered(_) | GuardReadiness::Ready, false)
+                | (GuardReadiness::Unknown, _) => {}
             }
             *held = readiness;
             changed
         });
     }
 
-    async fn await_guard(&self) -> Readiness {
+    async fn await_guard(&self) -> GuardReadiness {
         let at_work = async {
             while !guard::is_at_work(&self.data_dir).unwrap_or(false) {
                 sleep(TICK).await;
             }
         };
         match timeout(GUARD_START_MAX, at_work).await {
-            Ok(()) => Readiness::Ready,
+            Ok(()) => GuardReadiness::Ready,
             Err(_elapsed) => {
                 let log = guard::log_path(&self.data_dir);
-                Readiness::Hindered(format!(
+                GuardReadiness::Hindered(format!(
                     "the node's guard does not start; see {}",
                     log.display()
                 ))
@@ -145,8 +146,8 @@ fn is_guarded(data_dir: &Path, command: &GuardCommand) -> io::Result<bool> {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(log)
-        // Signals that end the daemon's process group, such as from a key in a terminal, must not
-        // end its guard.
+        // Signals that terminate the daemon's process group, such as from a key in a terminal, must not
+        // terminate its guard.
         .process_group(0)
         .spawn()?;
     // The guard usually outlives this daemon. If it does not, it must not remain as a zombie.

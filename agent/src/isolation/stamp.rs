@@ -1,4 +1,4 @@
-//! The lease as stored on disk for the guard and for the next daemon: its end, and the last time at
+//! The lease as stored on disk for the guard and for the next daemon: its expiry, and the last time at
 //! which this agent was awake. The file is one short line that is overwritten in place. This needs
 //! neither a journal nor free space, and half a line is not a valid stamp. The file is not synced,
 //! because it need not outlast the host's kernel, just like the containers.
@@ -15,9 +15,9 @@ const FILE: &str = "lease";
 const HEAD: &str = "muster-lease-1";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Stamp {
+pub(crate) struct LeaseStamp {
     pub(crate) boot_id: String,
-    /// End of the lease, as time since boot.
+    /// Expiry of the lease, as time since boot.
     pub(crate) until: Duration,
     /// Last time at which the agent was awake, as time since boot.
     pub(crate) awake_at: Duration,
@@ -31,7 +31,7 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl Stamp {
+impl LeaseStamp {
     fn line(&self) -> String {
         format!(
             "{HEAD} {} {:020} {:020}\n",
@@ -76,18 +76,18 @@ mod tests {
     #[test]
     fn a_stamp_is_read_as_written_and_half_of_it_is_none() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Stamp::read(dir.path()), None);
+        assert_eq!(LeaseStamp::read(dir.path()), None);
         let at = Duration::from_millis;
-        let stamp = |until, awake_at| Stamp {
+        let stamp = |until, awake_at| LeaseStamp {
             boot_id: crate::clock::boot_id(),
             until: at(until),
             awake_at: at(awake_at),
         };
         for stamp in [stamp(u64::MAX, 1), stamp(5, u64::MAX)] {
             stamp.write(dir.path()).unwrap();
-            assert_eq!(Stamp::read(dir.path()), Some(stamp.clone()));
+            assert_eq!(LeaseStamp::read(dir.path()), Some(stamp.clone()));
             let line = stamp.line();
-            (0..line.len()).for_each(|end| assert_eq!(Stamp::parse(&line[..end]), None));
+            (0..line.len()).for_each(|end| assert_eq!(LeaseStamp::parse(&line[..end]), None));
         }
     }
 }

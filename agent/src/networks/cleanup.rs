@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, future::Future, sync::Arc, time::Duration};
 
-use muster_network::Wanted;
+use muster_network::DesiredView;
 use muster_types::id::NetworkId;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -16,11 +16,11 @@ const RETRY: Duration = Duration::from_secs(60);
 
 pub(crate) async fn clean_up(
     executor: Arc<dyn Executor>,
-    mut wanted: watch::Receiver<Wanted>,
+    mut wanted: watch::Receiver<DesiredView>,
     shutdown: CancellationToken,
 ) {
     // Networks of earlier runs of this agent may be left.
-    let mut known: Option<Kept> = None;
+    let mut known: Option<RetainedNetworks> = None;
     let work = async {
         loop {
             let now = of(&wanted.borrow_and_update());
@@ -36,7 +36,7 @@ pub(crate) async fn clean_up(
             } else {
                 known = Some(now);
             }
-            // A closed channel means that the agent ends.
+            // A closed channel means that the agent is stopping.
             if let Ok(Err(_closed)) = timeout(RETRY, wanted.changed()).await {
                 return;
             }
@@ -52,14 +52,14 @@ pub(crate) async fn clean_up(
 /// kept. A container is connected only after it was added to `wanted`. The work therefore never sees
 /// a connection that it would wrongly take for a leftover.
 pub(super) async fn while_complete<T>(
-    kept: &Kept,
-    mut wanted: watch::Receiver<Wanted>,
+    kept: &RetainedNetworks,
+    mut wanted: watch::Receiver<DesiredView>,
     work: impl Future<Output = T>,
 ) -> Option<T> {
     let outdated = async {
-        let is_more = |wanted: &Wanted| !of(wanted).is_part_of(kept);
+        let is_more = |wanted: &DesiredView| !of(wanted).is_part_of(kept);
         if wanted.wait_for(is_more).await.is_err() {
-            // The agent ends, which ends the caller too.
+            // The agent is stopping, which stops the caller too.
             std::future::pending::<()>().await;
         }
     };
@@ -71,19 +71,19 @@ pub(super) async fn while_complete<T>(
 }
 
 #[derive(Debug)]
-pub(super) struct Kept {
+pub(super) struct RetainedNetworks {
     networks: BTreeSet<NetworkId>,
     /// Containers that were started without Muster.
     connected: BTreeSet<Connection>,
 }
 
-impl Kept {
+impl RetainedNetworks {
     fn is_part_of(&self, other: &Self) -> bool {
         self.networks.is_subset(&other.networks) && self.connected.is_subset(&other.connected)
     }
 }
 
-pub(super) fn of(wanted: &Wanted) -> Kept {
+pub(super) fn of(wanted: &DesiredView) -> RetainedNetworks {
     let view = &wanted.view;
     let connected = view.networks.iter().flat_map(|network| {
         let containers = network.containers.iter();
@@ -91,7 +91,7 @@ pub(super) fn of(wanted: &Wanted) -> Kept {
     });
     let of_tasks = view.tasks.iter().flat_map(|task| &task.addresses);
     let listed = view.networks.iter().map(|network| network.id);
-    Kept {
+    RetainedNetworks {
         networks: listed.chain(of_tasks.map(|at| at.network_id)).collect(),
         connected: connected.collect(),
     }

@@ -2,31 +2,31 @@
 
 use std::{future::pending, time::Duration};
 
-use muster_network::{Wanted, plumbing};
+use muster_network::{DesiredView, plumbing};
 use muster_types::network::{Networking, Subnet};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// Interval between two looks. A missing program is usually installed within minutes, and the routes
+/// Interval between two checks. A missing executable is usually installed within minutes, and the routes
 /// of a host rarely change.
-const LOOK: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The node's ability to take tasks in networks.
 #[derive(Debug)]
-pub(crate) struct Support {
+pub(crate) struct NetworkSupport {
     networking: watch::Sender<Networking>,
     /// Simulated containers need no networks.
     is_simulated: bool,
     /// The kernel has made the interfaces of a network once.
     has_links: bool,
-    wanted: Option<watch::Receiver<Wanted>>,
+    wanted: Option<watch::Receiver<DesiredView>>,
     /// Routes of the host that have overlapped with a network of this node.
     in_the_way: Vec<Subnet>,
 }
 
-impl Support {
-    /// Looks once before it returns.
+impl NetworkSupport {
+    /// Checks once before it returns.
     pub(crate) async fn begin(is_simulated: bool) -> Self {
         let mut support = Self {
             networking: watch::Sender::new(Networking {
@@ -38,7 +38,7 @@ impl Support {
             wanted: None,
             in_the_way: Vec::new(),
         };
-        support.look().await;
+        support.check().await;
         support
     }
 
@@ -46,14 +46,14 @@ impl Support {
         self.networking.subscribe()
     }
 
-    /// Looks again whenever the node gets or loses a network. The managers then hear of a route in its
+    /// Checks again whenever the node gets or loses a network. The managers then learn of a route in its
     /// way at once.
-    pub(crate) fn follow(&mut self, wanted: watch::Receiver<Wanted>) {
+    pub(crate) fn follow(&mut self, wanted: watch::Receiver<DesiredView>) {
         self.wanted = Some(wanted);
     }
 
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
-        let looks = async {
+        let checks = async {
             loop {
                 let wanted = self.wanted.as_ref();
                 let known = wanted.map_or(0, |wanted| wanted.borrow().view.networks.len());
@@ -66,27 +66,27 @@ impl Support {
                         None => pending().await,
                     }
                 };
-                // A closed channel means that the agent ends.
-                if let Ok(Err(_closed)) = timeout(LOOK, another).await {
+                // A closed channel means that the agent is stopping.
+                if let Ok(Err(_closed)) = timeout(POLL_INTERVAL, another).await {
                     return;
                 }
-                self.look().await;
+                self.check().await;
             }
         };
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = looks => {}
+            () = checks => {}
         }
     }
 
-    async fn look(&mut self) {
+    async fn check(&mut self) {
         if self.is_simulated {
             return;
         }
         let mut subnets = plumbing::routes_of_host().await.unwrap_or_default();
         let unavailable = plumbing::probe(self.has_links).await.err();
         self.has_links |= unavailable.is_none();
-        // A host may have more routes than a description. Those in the way of a network come first, and stay
+        // A host may have more routes than a description. Those that conflict with a network come first, and stay
         // there, because the managers would otherwise send the tasks back.
         let view = self
             .wanted

@@ -159,11 +159,11 @@ fn container(id: u128, last: u8) -> AttachedContainer {
 
 #[test]
 fn a_container_in_two_networks_is_one_task() {
-    let mut told = delta(&[1, 2], &[]);
-    told.networks[0].containers = vec![container(8, 5)];
-    told.networks[1].containers = vec![container(9, 6)];
+    let mut sent = delta(&[1, 2], &[]);
+    sent.networks[0].containers = vec![container(8, 5)];
+    sent.networks[1].containers = vec![container(9, 6)];
     let networks = Networks::new(NODE, NetworkList::default(), None);
-    networks.apply(Extent::Complete, told);
+    networks.apply(Extent::Complete, sent);
     let view = networks.wanted().borrow().view.clone();
     let [task] = &view.tasks[..] else {
         panic!("one task: {view:?}")
@@ -177,20 +177,20 @@ fn a_container_in_two_networks_is_one_task() {
 }
 
 #[tokio::test]
-async fn a_clean_up_ends_before_it_sees_a_later_connection() {
+async fn cleanup_finishes_before_it_sees_a_later_connection() {
     let networks = Networks::new(NODE, NetworkList::default(), None);
     let mut with_container = delta(&[1], &[]);
     with_container.networks[0].containers = vec![container(8, 5)];
-    let tell = |delta: &NetworkDelta| drop(networks.apply(Extent::Complete, delta.clone()));
+    let send = |delta: &NetworkDelta| drop(networks.apply(Extent::Complete, delta.clone()));
     for (before, after, result) in [
         (delta(&[1], &[]), &with_container, None),
         (delta(&[], &[]), &with_container, None),
         (with_container.clone(), &delta(&[1], &[]), Some(())),
     ] {
-        tell(&before);
+        send(&before);
         let kept = cleanup::of(&networks.wanted().borrow());
         let work = async {
-            tell(after);
+            send(after);
             tokio::task::yield_now().await;
         };
         let done = cleanup::while_complete(&kept, networks.wanted(), work).await;
@@ -208,7 +208,7 @@ fn after(change: impl FnOnce(&mut Status)) -> Option<Status> {
 
 #[tokio::test(start_paused = true)]
 async fn a_task_waits_for_its_networks_and_its_connections() {
-    let (told, status) = watch::channel(None);
+    let (sent, status) = watch::channel(None);
     let networks = Networks::new(NODE, NetworkList::default(), Some(status));
     let assignment = assignment(7);
     let reasons = Mutex::new(Vec::new());
@@ -218,17 +218,17 @@ async fn a_task_waits_for_its_networks_and_its_connections() {
     let soon = Duration::from_secs(1);
     assert!(timeout(soon, &mut ready).await.is_err());
     let id = assignment.networks[0].id;
-    told.send_replace(after(|status| {
+    sent.send_replace(after(|status| {
         status.problems = [(id, "no nft".to_owned())].into()
     }));
     assert!(timeout(soon, &mut ready).await.is_err());
     // The process may have removed the network since.
-    told.send_replace(after(|status| {
+    sent.send_replace(after(|status| {
         status.ready = [id].into();
         status.number = 1;
     }));
     assert!(timeout(soon, &mut ready).await.is_err());
-    told.send_replace(after(|status| status.ready = [id].into()));
+    sent.send_replace(after(|status| status.ready = [id].into()));
     timeout(soon, ready)
         .await
         .expect("in time")
@@ -243,14 +243,14 @@ async fn a_task_waits_for_its_networks_and_its_connections() {
     let drained = networks.drain(task);
     assert!(networks.wanted().borrow().view.tasks[0].is_leaving);
     let mut drained = std::pin::pin!(drained);
-    told.send_replace(after(|status| status.connections = [(task, 2)].into()));
+    sent.send_replace(after(|status| status.connections = [(task, 2)].into()));
     assert!(timeout(soon, &mut drained).await.is_err());
-    told.send_replace(after(|status| status.connections = [(task, 0)].into()));
+    sent.send_replace(after(|status| status.connections = [(task, 0)].into()));
     timeout(soon, drained).await.expect("no connection is left");
 
     // Late connections to an address that the managers still list go on to other tasks.
     networks.apply(Extent::Difference, listing(&[task]));
-    networks.end(task);
+    networks.finish(task);
     assert!(networks.wanted().borrow().view.tasks[0].is_leaving);
     networks.apply(Extent::Difference, listing(&[]));
     assert!(networks.wanted().borrow().view.tasks.is_empty());

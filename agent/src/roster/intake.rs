@@ -1,4 +1,4 @@
-//! Assignments that are not on disk yet. They wait here, so that a full disk delays neither orders
+//! Assignments that are not on disk yet. They wait here so that a full disk delays neither orders
 //! to stop nor changes of the ingress. One write is in flight at a time, with all assignments that
 //! waited.
 
@@ -12,22 +12,22 @@ use tokio::{
 
 use crate::store::{Store, StoreError};
 
-/// Pause before assignments are written again to a disk that refused them.
+/// Delay before assignments are written again to a disk that rejected them.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Tells whether the task's actor already knows the assignment.
+/// Whether the task's actor already knows the assignment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Acted {
+pub(super) enum DeliveryState {
     Already,
     /// The actor will also get the number of lease outages at the time of the request. See
     /// [`crate::task::actor::Order`].
     NotYet {
-        asked_after: Option<u64>,
+        ordered_after: Option<u64>,
     },
 }
 
-/// A write that has ended.
-pub(super) struct Written {
+/// A write that has completed.
+pub(super) struct CompletedWrite {
     batch: Vec<Arc<Assignment>>,
     pub(super) result: Result<(), Arc<StoreError>>,
 }
@@ -35,9 +35,9 @@ pub(super) struct Written {
 #[derive(Debug, Default)]
 pub(super) struct Intake {
     /// Newest assignment of each task.
-    waiting: BTreeMap<TaskId, (Arc<Assignment>, Acted)>,
+    waiting: BTreeMap<TaskId, (Arc<Assignment>, DeliveryState)>,
     /// At most one write.
-    under_way: JoinSet<Written>,
+    under_way: JoinSet<CompletedWrite>,
     not_before: Option<Instant>,
 }
 
@@ -50,7 +50,7 @@ impl Intake {
         self.waiting.keys().copied().collect()
     }
 
-    pub(super) fn put(&mut self, assignment: Arc<Assignment>, acted: Acted) {
+    pub(super) fn put(&mut self, assignment: Arc<Assignment>, acted: DeliveryState) {
         self.waiting.insert(assignment.task_id, (assignment, acted));
     }
 
@@ -65,7 +65,7 @@ impl Intake {
 
     /// Writes the waiting assignments and returns the result. Pending while there is nothing to
     /// write. Cancel-safe.
-    pub(super) async fn written(&mut self, store: &Store) -> Written {
+    pub(super) async fn written(&mut self, store: &Store) -> CompletedWrite {
         if self.under_way.is_empty() {
             if self.waiting.is_empty() {
                 return std::future::pending().await;
@@ -83,7 +83,7 @@ impl Intake {
         }
         let written = match self.under_way.join_next().await {
             Some(Ok(written)) => written,
-            Some(Err(_)) | None => Written {
+            Some(Err(_)) | None => CompletedWrite {
                 batch: Vec::new(),
                 result: Err(Arc::new(StoreError::Closed)),
             },
@@ -100,7 +100,7 @@ impl Intake {
         &mut self,
         batch: Vec<Arc<Assignment>>,
     ) -> Vec<(Arc<Assignment>, Option<u64>)> {
-        let mut unheard = Vec::new();
+        let mut undelivered = Vec::new();
         for assignment in batch {
             let Some((waiting, acted)) = self.waiting.get(&assignment.task_id) else {
                 continue;
@@ -109,22 +109,24 @@ impl Intake {
                 continue;
             }
             match acted {
-                Acted::Already => {}
-                Acted::NotYet { asked_after } => unheard.push((assignment.clone(), *asked_after)),
+                DeliveryState::Already => {}
+                DeliveryState::NotYet { ordered_after } => {
+                    undelivered.push((assignment.clone(), *ordered_after))
+                }
             }
             self.waiting.remove(&assignment.task_id);
         }
-        unheard
+        undelivered
     }
 }
 
-impl Written {
+impl CompletedWrite {
     pub(super) fn into_batch(self) -> Vec<Arc<Assignment>> {
         self.batch
     }
 }
 
-async fn write(store: Store, batch: Vec<Arc<Assignment>>) -> Written {
+async fn write(store: Store, batch: Vec<Arc<Assignment>>) -> CompletedWrite {
     let result = store.assign(batch.clone()).await;
-    Written { batch, result }
+    CompletedWrite { batch, result }
 }

@@ -7,7 +7,7 @@ use muster_types::{container::ContainerSpec, id::TaskId};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{Broken, Leave, Roster};
+use super::{Leave, Roster, RosterPanic};
 use crate::{
     executor::{self, ExecutorError},
     networks::NetworkList,
@@ -25,9 +25,9 @@ impl Roster {
     /// Removes everything and accepts no more messages. Returns at shutdown.
     pub(super) async fn leave(
         mut self,
-        answer: Leave,
+        reply: Leave,
         shutdown: &CancellationToken,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), RosterPanic> {
         self.actors.shutdown().await;
         self.orphans.shutdown().await;
         self.kept_routes.set(IngressList::default());
@@ -47,7 +47,7 @@ impl Roster {
             }
         }
         // The caller may have given up.
-        let _ = answer.send(removed);
+        let _ = reply.send(removed);
         shutdown.cancelled().await;
         Ok(())
     }
@@ -76,7 +76,7 @@ impl Roster {
     }
 
     fn grace(&self, task: TaskId) -> Duration {
-        let asked = self.orders.get(&task).map(|order| {
+        let requested = self.orders.get(&task).map(|order| {
             order
                 .borrow()
                 .assignment
@@ -85,6 +85,6 @@ impl Roster {
                 .container
                 .stop_grace_period
         });
-        asked.unwrap_or(ContainerSpec::STOP_GRACE_PERIOD)
+        requested.unwrap_or(ContainerSpec::STOP_GRACE_PERIOD)
     }
 }

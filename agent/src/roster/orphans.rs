@@ -1,6 +1,6 @@
 //! Orphaned containers of this node, which no assignment covers. Their record was damaged, a
 //! manager that was restored from a backup does not know them, or the engine created them after the
-//! daemon that asked for them had been killed. They keep running until the managers' first complete
+//! daemon that requested them had been killed. They keep running until the managers' first complete
 //! set of assignments shows that they are not wanted.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -12,7 +12,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::executor::{ContainerId, ContainerState, Executor, ExecutorError, Found};
+use crate::executor::{ContainerId, ContainerState, Executor, ExecutorError, FoundContainer};
 
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -32,8 +32,8 @@ impl Orphans {
     pub(super) fn remove(
         &mut self,
         executor: &Arc<dyn Executor>,
-        census: &[Found],
-        known: impl Fn(&Found) -> bool,
+        census: &[FoundContainer],
+        known: impl Fn(&FoundContainer) -> bool,
     ) {
         if !self.complete_set_seen {
             return;
@@ -59,7 +59,7 @@ impl Orphans {
     }
 }
 
-async fn remove(executor: Arc<dyn Executor>, found: Found) {
+async fn remove(executor: Arc<dyn Executor>, found: FoundContainer) {
     loop {
         match stop_and_remove(&*executor, &found, ContainerSpec::STOP_GRACE_PERIOD).await {
             Ok(()) | Err(ExecutorError::Gone) => return,
@@ -73,7 +73,7 @@ async fn remove(executor: Arc<dyn Executor>, found: Found) {
 
 pub(super) async fn stop_and_remove(
     executor: &dyn Executor,
-    found: &Found,
+    found: &FoundContainer,
     grace: Duration,
 ) -> Result<(), ExecutorError> {
     match found.state {

@@ -1,28 +1,28 @@
-//! Decides which manager to ask next, and after which pause. Pure: random numbers are arguments.
+//! Decides which manager to try next, and after which delay. Pure: random numbers are arguments.
 //!
-//! All known managers are asked one after the other with hardly any pause. Then there is a pause,
-//! which doubles each time. A manager that does not answer does not block the others. The next one
-//! is asked while it is silent, and it is asked again when its turn comes. The reason is that
+//! All known managers are tried one after the other with hardly any delay. Then there is a backoff,
+//! which doubles each time. A manager that does not respond does not block the others. The next one
+//! is tried while it is silent, and it is tried again when its turn comes. The reason is that
 //! packets sent into a network cut are lost for good, and the kernel repeats them only long after
 //! the network is back. A manager that names the leader is believed a few times only, because it
 //! may be behind.
 
 use std::{collections::BTreeSet, time::Duration};
 
-/// Pause after the first round in which no manager served. An election takes about a second, and a
-/// manager that is asked during an election holds its answer until it is over.
-const PAUSE_FIRST: Duration = Duration::from_millis(100);
-/// Longest pause. It is well under the lease of 3 s, so that an agent that can reach a manager
+/// Backoff after the first round in which no manager served. An election takes about a second, and a
+/// manager that is contacted during an election holds its response until it is over.
+const BACKOFF_FIRST: Duration = Duration::from_millis(100);
+/// Longest backoff. It is well under the lease of 3 s so that an agent that can reach a manager
 /// again does so before it is taken for dead.
-const PAUSE_LONGEST: Duration = Duration::from_secs(1);
-/// Maximum pause within a round and after a session that ended. The random part keeps a thousand
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Maximum delay within a round and after a session that closed. The random part keeps a thousand
 /// agents from arriving at the same moment.
 const JITTER: Duration = Duration::from_millis(50);
-/// Time to wait for a manager before another one is asked at the same time. After a network cut, an
+/// Time to wait for a manager before another one is tried at the same time. After a network cut, an
 /// agent waits at most this long, which is a small part of what is then left of the lease.
 const BESIDE: Duration = Duration::from_millis(200);
 /// Number of tries at that pace. They last for as long as the lease may still hold. Later tries
-/// come at the longest pause.
+/// come at the longest backoff.
 const HURRIED_TRIES: u32 = 15;
 /// Maximum number of redirects. Managers that send an agent on to one another do not agree on the
 /// leader.
@@ -30,17 +30,17 @@ const REDIRECTS_MAX: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct Candidates {
-    /// Addresses in the order in which they are asked. Never empty once one was known.
+    /// Addresses in the order in which they are tried. Never empty once one was known.
     addresses: Vec<String>,
-    /// Index of the manager that is asked next.
+    /// Index of the manager that is tried next.
     turn: usize,
-    /// Number of managers that refused since the last pause or session.
-    refused: usize,
-    /// Number of managers asked since the last session.
-    asked: u32,
+    /// Number of managers that rejected this node since the last backoff or session.
+    rejected: usize,
+    /// Number of managers tried since the last session.
+    tried: u32,
     redirects: u32,
     limit: Duration,
-    /// Manager that is asked next, out of turn.
+    /// Manager that is tried next, out of turn.
     leader: Option<String>,
 }
 
@@ -49,10 +49,10 @@ impl Candidates {
         Self {
             addresses: each_once(addresses),
             turn: 0,
-            refused: 0,
-            asked: 0,
+            rejected: 0,
+            tried: 0,
             redirects: 0,
-            limit: PAUSE_FIRST,
+            limit: BACKOFF_FIRST,
             leader: None,
         }
     }
@@ -67,7 +67,7 @@ impl Candidates {
     }
 
     /// Like [`Candidates::learn`], for addresses from a manager that called. If one of them was not
-    /// known, it is asked next, the hurried tries begin again, and the function returns true.
+    /// known, it is tried next, the hurried tries begin again, and the function returns true.
     pub(super) fn called(&mut self, addresses: Vec<String>) -> bool {
         let news = addresses
             .iter()
@@ -79,53 +79,53 @@ impl Candidates {
         else {
             return false;
         };
-        (self.turn, self.asked, self.limit) = (place, 0, PAUSE_FIRST);
+        (self.turn, self.tried, self.limit) = (place, 0, BACKOFF_FIRST);
         true
     }
 
-    /// Returns `None` if no manager is known that may be asked.
-    pub(super) fn next(&mut self, may_be_asked: impl Fn(&str) -> bool) -> Option<String> {
+    /// Returns `None` if no manager is known that may be tried.
+    pub(super) fn next(&mut self, may_be_tried: impl Fn(&str) -> bool) -> Option<String> {
         let count = self.addresses.len();
         let in_turn = || (self.turn..self.turn + count).map(|place| &self.addresses[place % count]);
-        let leader = self.leader.take().filter(|leader| may_be_asked(leader));
-        let next = leader.or_else(|| in_turn().find(|address| may_be_asked(address)).cloned())?;
+        let leader = self.leader.take().filter(|leader| may_be_tried(leader));
+        let next = leader.or_else(|| in_turn().find(|address| may_be_tried(address)).cloned())?;
         if let Some(place) = self.addresses.iter().position(|known| *known == next) {
             self.turn = (place + 1) % count;
         }
-        self.asked = self.asked.saturating_add(1);
+        self.tried = self.tried.saturating_add(1);
         Some(next)
     }
 
-    /// Returns the pause before another manager is asked while the earlier ones are silent.
+    /// Returns the delay before another manager is tried while the earlier ones are silent.
     pub(super) fn beside(&self) -> Duration {
-        if self.asked < HURRIED_TRIES {
+        if self.tried < HURRIED_TRIES {
             BESIDE
         } else {
-            PAUSE_LONGEST
+            BACKOFF_MAX
         }
     }
 
-    /// Handles a manager's redirect to the leader. Returns the pause before the next manager is
-    /// asked. `chance`, here and below, is any number.
+    /// Handles a manager's redirect to the leader. Returns the delay before the next manager is
+    /// tried. `chance`, here and below, is any number.
     pub(super) fn redirected(&mut self, leader: String, chance: u32) -> Duration {
         if self.redirects == REDIRECTS_MAX {
-            return self.refused(chance);
+            return self.rejected(chance);
         }
         self.redirects += 1;
         self.leader = Some(leader);
         Duration::ZERO
     }
 
-    pub(super) fn refused(&mut self, chance: u32) -> Duration {
-        self.refused += 1;
-        if self.refused < self.addresses.len() {
+    pub(super) fn rejected(&mut self, chance: u32) -> Duration {
+        self.rejected += 1;
+        if self.rejected < self.addresses.len() {
             JITTER.mul_f64(part(chance))
         } else {
-            self.pause(chance)
+            self.delay(chance)
         }
     }
 
-    /// Handles the end of a session. `leader` is the manager that leads instead, if one was named.
+    /// Handles a closed session. `leader` is the manager that leads instead, if one was named.
     /// The next session is sought in a hurry only after a session that lasted.
     pub(super) fn served(
         &mut self,
@@ -134,19 +134,19 @@ impl Candidates {
         chance: u32,
     ) -> Duration {
         self.leader = leader;
-        self.asked = 0;
+        self.tried = 0;
         if was_stable {
-            (self.refused, self.redirects, self.limit) = (0, 0, PAUSE_FIRST);
+            (self.rejected, self.redirects, self.limit) = (0, 0, BACKOFF_FIRST);
             return JITTER.mul_f64(part(chance));
         }
-        self.pause(chance)
+        self.delay(chance)
     }
 
-    fn pause(&mut self, chance: u32) -> Duration {
-        (self.refused, self.redirects) = (0, 0);
-        let pause = self.limit / 2 + (self.limit / 2).mul_f64(part(chance));
-        self.limit = (self.limit * 2).min(PAUSE_LONGEST);
-        pause
+    fn delay(&mut self, chance: u32) -> Duration {
+        (self.rejected, self.redirects) = (0, 0);
+        let delay = self.limit / 2 + (self.limit / 2).mul_f64(part(chance));
+        self.limit = (self.limit * 2).min(BACKOFF_MAX);
+        delay
     }
 }
 
@@ -176,15 +176,15 @@ mod tests {
         candidates.next(|_any| true).expect("one is known")
     }
 
-    /// Returns the manager that was asked and the pause after its refusal.
-    fn refused(candidates: &mut Candidates) -> (String, u128) {
-        (next(candidates), candidates.refused(CHANCE).as_millis())
+    /// Returns the manager that was tried and the delay after its rejection.
+    fn rejected(candidates: &mut Candidates) -> (String, u128) {
+        (next(candidates), candidates.rejected(CHANCE).as_millis())
     }
 
     #[test]
-    fn a_round_goes_without_pauses_and_pauses_double_to_their_limit() {
+    fn round_has_no_delays_and_backoff_doubles_to_its_limit() {
         let mut candidates = three();
-        let asked: Vec<_> = (0..8).map(|_| refused(&mut candidates)).collect();
+        let tried: Vec<_> = (0..8).map(|_| rejected(&mut candidates)).collect();
         let expected = [
             ("a", 50),
             ("b", 50),
@@ -196,28 +196,28 @@ mod tests {
             ("b", 50),
         ];
         assert_eq!(
-            asked[..],
-            expected.map(|(manager, pause)| (manager.to_owned(), pause))
+            tried[..],
+            expected.map(|(manager, delay)| (manager.to_owned(), delay))
         );
-        let longest = (0..30).map(|_| refused(&mut candidates).1).max();
-        assert_eq!(longest, Some(PAUSE_LONGEST.as_millis()));
+        let longest = (0..30).map(|_| rejected(&mut candidates).1).max();
+        assert_eq!(longest, Some(BACKOFF_MAX.as_millis()));
     }
 
     #[test]
     fn silent_managers_are_tried_in_turn_and_less_often_after_a_while() {
         let mut candidates = three();
-        let mut pauses = Vec::new();
-        let asked: Vec<_> = (0..20)
+        let mut delays = Vec::new();
+        let tried: Vec<_> = (0..20)
             .map(|_| {
-                let asked = next(&mut candidates);
-                pauses.push(candidates.beside());
-                asked
+                let tried = next(&mut candidates);
+                delays.push(candidates.beside());
+                tried
             })
             .collect();
-        assert_eq!(asked[..4], ["a", "b", "c", "a"]);
+        assert_eq!(tried[..4], ["a", "b", "c", "a"]);
         assert_eq!(
-            (pauses[0], pauses[13], pauses[14], pauses[19]),
-            (BESIDE, BESIDE, PAUSE_LONGEST, PAUSE_LONGEST)
+            (delays[0], delays[13], delays[14], delays[19]),
+            (BESIDE, BESIDE, BACKOFF_MAX, BACKOFF_MAX)
         );
         candidates.served(true, None, CHANCE);
         assert_eq!(candidates.beside(), BESIDE);
@@ -230,12 +230,12 @@ mod tests {
     }
 
     #[test]
-    fn a_named_leader_is_asked_at_once_and_not_for_ever() {
+    fn named_leader_is_tried_at_once_but_not_forever() {
         let mut candidates = three();
         let mut to = |leader: &str| {
-            let asked = next(&mut candidates);
+            let tried = next(&mut candidates);
             (
-                asked,
+                tried,
                 candidates.redirected(leader.to_owned(), CHANCE).as_millis(),
             )
         };
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_session_another_manager_is_asked_or_the_leader_it_named() {
+    fn after_a_session_another_manager_or_the_named_leader_is_tried() {
         let mut candidates = three();
         assert_eq!(next(&mut candidates), "a");
         assert_eq!(candidates.served(true, None, CHANCE), JITTER);
@@ -256,18 +256,18 @@ mod tests {
         assert_eq!(next(&mut candidates), "a");
         let mut alone = Candidates::new(vec!["a".to_owned()]);
         alone.served(true, None, CHANCE);
-        assert_eq!(refused(&mut alone), ("a".to_owned(), 100));
+        assert_eq!(rejected(&mut alone), ("a".to_owned(), 100));
         assert_eq!(Candidates::new(Vec::new()).next(|_any| true), None);
     }
 
     #[test]
-    fn sessions_that_end_at_once_are_sought_with_growing_pauses() {
+    fn sessions_that_close_at_once_are_retried_with_backoff() {
         let mut candidates = three();
-        let pauses: Vec<_> = (0..10)
+        let delays: Vec<_> = (0..10)
             .map(|_| candidates.served(false, None, CHANCE).as_millis())
             .collect();
         assert_eq!(
-            pauses,
+            delays,
             [100, 200, 400, 800, 1_000, 1_000, 1_000, 1_000, 1_000, 1_000]
         );
         assert_eq!(
@@ -275,19 +275,19 @@ mod tests {
             JITTER,
             "this one lasted"
         );
-        assert_eq!(candidates.served(false, None, CHANCE), PAUSE_FIRST);
+        assert_eq!(candidates.served(false, None, CHANCE), BACKOFF_FIRST);
     }
 
     #[test]
-    fn a_manager_that_called_is_asked_next() {
+    fn manager_that_called_is_tried_next() {
         let mut candidates = three();
         (0..20).for_each(|_| drop(next(&mut candidates)));
-        assert_eq!(candidates.beside(), PAUSE_LONGEST);
+        assert_eq!(candidates.beside(), BACKOFF_MAX);
         assert!(
             !candidates.called(["b", "a", "c"].map(str::to_owned).into()),
             "nothing new"
         );
-        assert_eq!(candidates.beside(), PAUSE_LONGEST);
+        assert_eq!(candidates.beside(), BACKOFF_MAX);
         assert!(candidates.called(["b", "d", "a", "c"].map(str::to_owned).into()));
         assert_eq!(
             (candidates.beside(), next(&mut candidates)),

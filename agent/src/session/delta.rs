@@ -24,7 +24,7 @@ pub(crate) struct Delta {
     pub(crate) networks: NetworkDelta,
     /// Number of outages of this node's lease when the message arrived. `None` means that the lease
     /// was over at that time, so the managers may be about to revoke the message.
-    pub(crate) heard_after: Option<u64>,
+    pub(crate) received_after: Option<u64>,
 }
 
 impl Delta {
@@ -36,7 +36,7 @@ impl Delta {
             *self = later;
             return Ok(());
         }
-        if self.heard_after != later.heard_after {
+        if self.received_after != later.received_after {
             return Err(Box::new(later));
         }
         let tasks: BTreeSet<TaskId> = (later.assign.iter().map(|new| new.task_id))
@@ -69,9 +69,9 @@ fn id<T: std::str::FromStr>(field: &str, text: &str) -> Result<T, ConvertError> 
 }
 
 impl Delta {
-    pub(super) fn hear(
+    pub(super) fn receive(
         wire: manager_message::Assignments,
-        heard_after: Option<u64>,
+        received_after: Option<u64>,
     ) -> Result<Self, ConvertError> {
         Ok(Self {
             extent: if wire.complete {
@@ -105,7 +105,7 @@ impl Delta {
                 wire.network_services,
                 &wire.network_services_gone,
             )?,
-            heard_after,
+            received_after,
         })
     }
 }
@@ -145,7 +145,7 @@ mod tests {
             ingress: assign.iter().copied().map(service).collect(),
             ingress_gone: forget.iter().copied().map(ServiceId::from_bits).collect(),
             networks: NetworkDelta::default(),
-            heard_after: Some(1),
+            received_after: Some(1),
         }
     }
 
@@ -184,17 +184,17 @@ mod tests {
     #[test]
     fn deltas_before_and_after_an_outage_stay_apart() {
         let mut waiting = delta(Extent::Difference, &[1], &[]);
-        let later = |extent, heard_after| Delta {
-            heard_after,
+        let later = |extent, received_after| Delta {
+            received_after,
             ..delta(extent, &[2], &[])
         };
-        for heard_after in [Some(2), None] {
-            let apart = waiting.merge(later(Extent::Difference, heard_after));
+        for received_after in [Some(2), None] {
+            let apart = waiting.merge(later(Extent::Difference, received_after));
             assert_eq!(numbers(&apart.unwrap_err()), (vec![2], vec![]));
             assert_eq!(numbers(&waiting), (vec![1], vec![]));
         }
         waiting.merge(later(Extent::Complete, Some(2))).unwrap();
-        assert_eq!(waiting.heard_after, Some(2));
+        assert_eq!(waiting.received_after, Some(2));
         assert_eq!(numbers(&waiting), (vec![2], vec![]));
     }
 }

@@ -7,7 +7,7 @@ use muster_types::{id::NodeId, node::NodeOrders};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::store::kept::Kept;
+use crate::store::kept::PersistedValue;
 
 /// The information as stored on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,17 +25,17 @@ pub(crate) struct StoredManagers {
 
 #[derive(Debug)]
 pub(crate) struct KnownManagers {
-    pub(crate) known: Kept<StoredManagers>,
+    pub(crate) known: PersistedValue<StoredManagers>,
     /// `None` until a manager has spoken to this agent.
     pub(crate) orders: watch::Sender<Option<NodeOrders>>,
     /// Same value as in `known`.
     pub(crate) managers: watch::Sender<Vec<String>>,
     pub(crate) removed: watch::Sender<BTreeSet<NodeId>>,
-    pub(crate) calls: Calls,
+    pub(crate) calls: ManagerHints,
 }
 
 impl KnownManagers {
-    pub(crate) fn new(known: Kept<StoredManagers>) -> Self {
+    pub(crate) fn new(known: PersistedValue<StoredManagers>) -> Self {
         let StoredManagers {
             managers, removed, ..
         } = known.get();
@@ -43,17 +43,17 @@ impl KnownManagers {
             orders: watch::Sender::new(None),
             managers: watch::Sender::new(managers),
             removed: watch::Sender::new(removed.into_iter().collect()),
-            calls: Calls::new(known.clone()),
+            calls: ManagerHints::new(known.clone()),
             known,
         }
     }
 }
 
 /// Addresses that a manager without a session named when it called at this node's port. Everybody
-/// with a manager's certificate can call, so a call only adds managers to ask.
+/// with a manager's certificate can call, so a call only adds managers to try.
 #[derive(Clone, Debug)]
-pub(crate) struct Calls {
-    known: Kept<StoredManagers>,
+pub(crate) struct ManagerHints {
+    known: PersistedValue<StoredManagers>,
     /// `None` while there is a session. Calls are then ignored.
     named: watch::Sender<Option<Vec<String>>>,
 }
@@ -69,8 +69,8 @@ pub struct LeftBehind {
     called: u64,
 }
 
-impl Calls {
-    fn new(known: Kept<StoredManagers>) -> Self {
+impl ManagerHints {
+    fn new(known: PersistedValue<StoredManagers>) -> Self {
         Self {
             known,
             named: watch::Sender::new(None),
@@ -102,7 +102,7 @@ impl Calls {
         self.named.subscribe()
     }
 
-    pub(super) fn end(&self) {
+    pub(super) fn close(&self) {
         self.named.send_replace(None);
     }
 
@@ -112,8 +112,8 @@ impl Calls {
 }
 
 impl KnownManagers {
-    /// Returns addresses from a call and from the last session alternately, so that neither group
-    /// keeps the other from being asked.
+    /// Returns addresses from a call and from the last session alternately so that neither group
+    /// keeps the other from being tried.
     pub(super) fn managers(&self) -> Vec<String> {
         let (mut called, mut known) = (
             self.calls.named().into_iter(),
@@ -159,8 +159,8 @@ impl KnownManagers {
 }
 
 /// Wakes the receivers only if the value has changed.
-fn replace<T: PartialEq>(told: &watch::Sender<T>, value: T) {
-    told.send_if_modified(|held| {
+fn replace<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|held| {
         let changed = *held != value;
         *held = value;
         changed

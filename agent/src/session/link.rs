@@ -1,11 +1,15 @@
-//! One session with one manager. Everything that can wake it is an [`Event`]. Handling an event
+//! One session with one manager. Everything that can wake it is an [`SessionEvent`]. Handling an event
 //! only takes data in. Outgoing messages wait in a queue until the connection has room, heartbeats
 //! first and log lines last.
 
-use muster_types::assignment::AGENT_MESSAGE_BYTES_MAX;
+use muster_types::{
+    assignment::AGENT_MESSAGE_BYTES_MAX,
+    route::{report::RouteReport, table::RouteTable},
+};
 use prost::Message as _;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
     time::Duration,
 };
 use tokio::task::JoinSet;
@@ -24,32 +28,34 @@ use tonic::Status;
 use super::{
     Sessions,
     delta::Delta,
-    logs::Readers,
-    open::{Opened, SessionError},
+    logs::LogReaders,
+    open::{OpenSession, SessionError},
 };
-use crate::shutdown::Successors;
+use crate::shutdown::SuccessorState;
 
 /// Statuses that follow one another faster than this go out together.
-const REPORT_PAUSE: Duration = Duration::from_millis(5);
+const REPORT_INTERVAL: Duration = Duration::from_millis(5);
 /// In-flight limit: maximum number of report messages without an ack. Beyond it, reports gather in
 /// the outbox.
 const REPORTS_IN_FLIGHT_MAX: usize = 8;
 /// Maximum number of messages that wait for the connection. Beyond it, reports stay in the outbox.
 const QUEUE_MAX: usize = 16;
-/// Minimum for the periods that a manager asks for, as a protection against impossible values.
+/// Maximum number of routes in a report. It fits into a message with the longest names.
+const REPORTED_ROUTES_MAX: usize = 5_000;
+/// Minimum for the periods that a manager requests, as a protection against impossible values.
 const PERIOD_MIN: Duration = Duration::from_millis(50);
 
-/// A session that ended.
-pub(super) struct Ended {
+/// A session that has closed.
+pub(super) struct ClosedSession {
     pub(super) why: SessionError,
     /// The session lasted longer than a lease.
     pub(super) was_stable: bool,
 }
 
 /// Everything that can wake a session.
-enum Event {
-    Heard(Result<Option<v1::ManagerMessage>, Status>),
-    /// No ack from the manager for longer than [`patience`].
+enum SessionEvent {
+    Received(Result<Option<v1::ManagerMessage>, Status>),
+    /// No ack from the manager for longer than [`ack_timeout`].
     Silence,
     Beat,
     Described,
@@ -62,18 +68,18 @@ enum Event {
     ConnectionLost,
     /// The roster has room for changes again.
     TakenIn,
-    /// The roster has ended, and with it the agent.
+    /// The roster has stopped, and with it the agent.
     Stopping,
 }
 
-pub(super) struct Link<'a> {
+pub(super) struct SessionLink<'a> {
     sessions: &'a Sessions,
     out: mpsc::Sender<v1::AgentMessage>,
     queue: VecDeque<Message>,
-    patience: Duration,
+    ack_timeout: Duration,
     acked_at: Instant,
     heartbeats: u64,
-    /// Send times of the heartbeats that have no answer yet, on the boot clock.
+    /// Send times of the heartbeats that have no ack yet, on the boot clock.
     beats_sent: BTreeMap<u64, Duration>,
     lease: Duration,
     reports: u64,
@@ -81,13 +87,16 @@ pub(super) struct Link<'a> {
     in_flight: BTreeSet<u64>,
     /// Changes of assignments that the roster has no room for yet.
     deltas: VecDeque<Delta>,
-    readers: Readers,
+    readers: LogReaders,
     volume_requests: JoinSet<v1::VolumeResponse>,
+    /// As received and sent in this session.
+    route_table: Arc<RouteTable>,
+    route_report: RouteReport,
 }
 
-impl<'a> Link<'a> {
-    pub(super) async fn serve(sessions: &'a Sessions, opened: Opened) -> Ended {
-        let Opened {
+impl<'a> SessionLink<'a> {
+    pub(super) async fn serve(sessions: &'a Sessions, opened: OpenSession) -> ClosedSession {
+        let OpenSession {
             out,
             mut inbound,
             welcome,
@@ -97,13 +106,16 @@ impl<'a> Link<'a> {
         } = opened;
         let (began, lease) = (Instant::now(), Duration::from_millis(welcome.lease_ms));
         sessions.outbox.rewind();
+        if !welcome.has_routes {
+            sessions.routes.set(Arc::default());
+        }
         let (readers, mut chunks) =
-            Readers::new(sessions.executor.clone(), sessions.directory.clone());
+            LogReaders::new(sessions.executor.clone(), sessions.directory.clone());
         let mut link = Self {
             sessions,
             out,
             queue: VecDeque::new(),
-            patience: patience(lease),
+            ack_timeout: ack_timeout(lease),
             acked_at: Instant::now(),
             heartbeats: 0,
             beats_sent: BTreeMap::new(),
@@ -114,6 +126,8 @@ impl<'a> Link<'a> {
             deltas: VecDeque::new(),
             readers,
             volume_requests: JoinSet::new(),
+            route_table: Arc::default(),
+            route_report: RouteReport::default(),
         };
         let mut beats = beats(Duration::from_millis(welcome.heartbeat_ms).max(PERIOD_MIN));
         let why = loop {
@@ -121,63 +135,66 @@ impl<'a> Link<'a> {
             let may_report =
                 link.in_flight.len() < REPORTS_IN_FLIGHT_MAX && link.queue.len() < QUEUE_MAX;
             let event = tokio::select! {
-                heard = inbound.message(), if link.may_listen() => Event::Heard(heard),
+                received = inbound.message(), if link.may_listen() => SessionEvent::Received(received),
                 room = sessions.deltas.reserve(), if !link.deltas.is_empty() => match room {
                     Ok(room) => {
                         if let Some(delta) = link.deltas.pop_front() {
                             room.send(delta);
                         }
-                        Event::TakenIn
+                        SessionEvent::TakenIn
                     }
-                    Err(_closed) => Event::Stopping,
+                    Err(_closed) => SessionEvent::Stopping,
                 },
-                () = sleep_until(link.acked_at + link.patience) => Event::Silence,
-                _ = beats.tick() => Event::Beat,
-                Ok(()) = description.changed() => Event::Described,
-                Ok(()) = closed_ports.changed() => Event::PortsChanged,
-                () = sessions.outbox.filled() => Event::Filled,
-                () = due(reports_due), if may_report => Event::ReportsDue,
-                Some(chunk) = chunks.recv(), if link.queue.is_empty() => Event::Log(chunk),
-                Some(Ok(response)) = link.volume_requests.join_next() => Event::Volumes(response),
+                () = sleep_until(link.acked_at + link.ack_timeout) => SessionEvent::Silence,
+                _ = beats.tick() => SessionEvent::Beat,
+                Ok(()) = description.changed() => SessionEvent::Described,
+                Ok(()) = closed_ports.changed() => SessionEvent::PortsChanged,
+                () = sessions.outbox.filled() => SessionEvent::Filled,
+                () = due(reports_due), if may_report => SessionEvent::ReportsDue,
+                Some(chunk) = chunks.recv(), if link.queue.is_empty() => SessionEvent::Log(chunk),
+                Some(Ok(response)) = link.volume_requests.join_next() => SessionEvent::Volumes(response),
                 room = out.reserve(), if !link.queue.is_empty() => match room {
                     Ok(room) => {
                         room.send(v1::AgentMessage { message: link.queue.pop_front() });
-                        Event::MaySend
+                        SessionEvent::MaySend
                     }
-                    Err(_closed) => Event::ConnectionLost,
+                    Err(_closed) => SessionEvent::ConnectionLost,
                 },
             };
-            if let Err(refusal) = link.handle(event) {
-                break refusal;
+            if let Err(rejection) = link.handle(event) {
+                break rejection;
             }
         };
         link.hand_over_deltas();
-        Ended {
+        ClosedSession {
             why,
             was_stable: began.elapsed() > lease,
         }
     }
 
-    fn handle(&mut self, event: Event) -> Result<(), SessionError> {
+    fn handle(&mut self, event: SessionEvent) -> Result<(), SessionError> {
         match event {
-            Event::Heard(Ok(Some(message))) => self.hear(message)?,
-            Event::Heard(Ok(None)) | Event::ConnectionLost => {
-                return Err("the manager ended the session".into());
+            SessionEvent::Received(Ok(Some(message))) => self.receive(message)?,
+            SessionEvent::Received(Ok(None)) | SessionEvent::ConnectionLost => {
+                return Err("the manager closed the session".into());
             }
-            Event::Heard(Err(status)) => return Err(status.into()),
-            Event::Silence => {
+            SessionEvent::Received(Err(status)) => return Err(status.into()),
+            SessionEvent::Silence => {
                 return Err(format!(
                     "no message from the manager for {} ms",
-                    self.patience.as_millis()
+                    self.ack_timeout.as_millis()
                 )
                 .into());
             }
-            Event::Beat => self.beat(None, None),
-            Event::Described => {
+            SessionEvent::Beat => {
+                self.beat(None, None);
+                self.report_routes();
+            }
+            SessionEvent::Described => {
                 let description = v1::NodeDescription::from(&*self.sessions.description.borrow());
                 self.beat(Some(description), None);
             }
-            Event::PortsChanged => {
+            SessionEvent::PortsChanged => {
                 let ports = self
                     .sessions
                     .closed_ports
@@ -187,15 +204,17 @@ impl<'a> Link<'a> {
                     .collect();
                 self.beat(None, Some(ClosedPorts { ports }));
             }
-            Event::Filled => {
-                let soon = Instant::now() + REPORT_PAUSE;
+            SessionEvent::Filled => {
+                let soon = Instant::now() + REPORT_INTERVAL;
                 self.reports_due = Some(self.reports_due.map_or(soon, |due| due.min(soon)));
             }
-            Event::ReportsDue => self.report(),
-            Event::Log(chunk) => self.queue.push_back(Message::Log(chunk)),
-            Event::Volumes(response) => self.queue.push_back(Message::Volumes(limited(response))),
-            Event::Stopping => return Err("the agent is stopping".into()),
-            Event::MaySend | Event::TakenIn => {}
+            SessionEvent::ReportsDue => self.report(),
+            SessionEvent::Log(chunk) => self.queue.push_back(Message::Log(chunk)),
+            SessionEvent::Volumes(response) => {
+                self.queue.push_back(Message::Volumes(limited(response)))
+            }
+            SessionEvent::Stopping => return Err("the agent is stopping".into()),
+            SessionEvent::MaySend | SessionEvent::TakenIn => {}
         }
         Ok(())
     }
@@ -209,8 +228,8 @@ impl<'a> Link<'a> {
         }
     }
 
-    /// Returns false while the roster is behind, so that the connection fills up and the manager
-    /// sends fewer and larger changes. Answers to heartbeats come on the same stream, and the
+    /// Returns false while the roster is behind so that the connection fills up and the manager
+    /// sends fewer and larger changes. Heartbeat acks come on the same stream, and the
     /// node's lease depends on them. The session therefore reads on until it has the last one.
     fn may_listen(&self) -> bool {
         self.deltas.is_empty() || !self.beats_sent.is_empty()
@@ -238,9 +257,28 @@ impl<'a> Link<'a> {
                 beat.closed_ports = beat.closed_ports.take().or(earlier.closed_ports.take());
                 false
             }
-            Message::Hello(_) | Message::Reports(_) | Message::Volumes(_) | Message::Log(_) => true,
+            Message::Hello(_)
+            | Message::Reports(_)
+            | Message::Volumes(_)
+            | Message::Routes(_)
+            | Message::Log(_) => true,
         });
         self.queue.push_front(Message::Heartbeat(beat));
+    }
+
+    fn report_routes(&mut self) {
+        let mut report = self.sessions.routes.ingress.route_report();
+        if report == self.route_report || self.queue.len() >= QUEUE_MAX {
+            return;
+        }
+        self.route_report.clone_from(&report);
+        report.routes = report
+            .routes
+            .into_iter()
+            .take(REPORTED_ROUTES_MAX)
+            .collect();
+        self.queue
+            .extend(serde_json::to_vec(&report).map(Message::Routes));
     }
 
     fn report(&mut self) {
@@ -258,7 +296,7 @@ impl<'a> Link<'a> {
         }));
     }
 
-    fn hear(&mut self, message: v1::ManagerMessage) -> Result<(), String> {
+    fn receive(&mut self, message: v1::ManagerMessage) -> Result<(), String> {
         match message.message {
             Some(manager_message::Message::Welcome(_)) => {
                 return Err("the manager welcomed this node twice".to_owned());
@@ -267,12 +305,12 @@ impl<'a> Link<'a> {
                 self.acked_at = Instant::now();
                 if ack.may_shut_down {
                     let successors = &self.sessions.shutdown.successors;
-                    successors.send_replace(Successors::Settled);
+                    successors.send_replace(SuccessorState::Settled);
                 }
-                // An answer to a heartbeat also answers the earlier ones.
+                // The ack of a heartbeat also covers the earlier ones.
                 let later = self.beats_sent.split_off(&(ack.sequence.saturating_add(1)));
-                let answered = std::mem::replace(&mut self.beats_sent, later);
-                if let Some(sent_at) = answered.get(&ack.sequence) {
+                let acked = std::mem::replace(&mut self.beats_sent, later);
+                if let Some(sent_at) = acked.get(&ack.sequence) {
                     self.sessions.isolation.renew(*sent_at, self.lease);
                 }
             }
@@ -282,14 +320,21 @@ impl<'a> Link<'a> {
                 self.sessions.outbox.ack(ack.sequence);
             }
             Some(manager_message::Message::Assignments(assignments)) => {
-                let heard_after = self.sessions.isolation.held();
-                let delta = Delta::hear(assignments, heard_after)
-                    .map_err(|error| format!("assignments refused: {error}"))?;
+                let received_after = self.sessions.isolation.held();
+                let delta = Delta::receive(assignments, received_after)
+                    .map_err(|error| format!("assignments rejected: {error}"))?;
                 let apart = match self.deltas.back_mut() {
                     Some(waiting) => waiting.merge(delta).err().map(|later| *later),
                     None => Some(delta),
                 };
                 self.deltas.extend(apart);
+            }
+            Some(manager_message::Message::Routes(delta)) => {
+                // The parser's message can quote a key.
+                let delta = serde_json::from_slice(&delta.bytes)
+                    .map_err(|_| "the routes are of a later version; upgrade this node")?;
+                Arc::make_mut(&mut self.route_table).apply(delta);
+                self.sessions.routes.set(self.route_table.clone());
             }
             Some(manager_message::Message::OpenLog(open)) => self.readers.open(open),
             Some(manager_message::Message::LogCredit(credit)) => {
@@ -297,9 +342,12 @@ impl<'a> Link<'a> {
             }
             Some(manager_message::Message::CloseLog(close)) => self.readers.close(close.stream),
             Some(manager_message::Message::Volumes(request)) => {
-                let volumes = self.sessions.volumes.clone();
+                let (volumes, jobs) = (
+                    self.sessions.volumes.clone(),
+                    self.sessions.volume_jobs.clone(),
+                );
                 self.volume_requests
-                    .spawn(async move { volumes.respond(request).await });
+                    .spawn(async move { volumes.respond(request, &jobs).await });
             }
             Some(manager_message::Message::Orders(orders)) => self.sessions.take_orders(orders)?,
             // Message of a later minor version, which this version cannot act on.
@@ -309,7 +357,7 @@ impl<'a> Link<'a> {
     }
 }
 
-/// Replaces a response that would end the session by its size.
+/// Replaces a response that would break the session by its size.
 fn limited(mut response: v1::VolumeResponse) -> v1::VolumeResponse {
     if response.encoded_len() + 16 > AGENT_MESSAGE_BYTES_MAX {
         let count = std::mem::take(&mut response.volumes).len();
@@ -322,7 +370,7 @@ fn limited(mut response: v1::VolumeResponse) -> v1::VolumeResponse {
 
 /// Returns the time after which a silent manager is given up. If a manager vanishes without a word,
 /// or a network comes back, half a lease is left to find the next manager.
-fn patience(lease: Duration) -> Duration {
+fn ack_timeout(lease: Duration) -> Duration {
     (lease / 2).max(PERIOD_MIN)
 }
 

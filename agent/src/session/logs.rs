@@ -13,11 +13,12 @@ use tokio::{
 
 use crate::{
     executor::{self, Executor, LogItem, LogOptions},
-    task::Directory,
+    task::ContainerDirectory,
 };
 
-/// Maximum number of readers in one session. Each holds a connection to the engine.
-const STREAMS_MAX: usize = 128;
+/// Maximum number of readers in one session. Each holds a file or a connection to the engine. A
+/// manager opens up to 1,024 for one caller, and all tasks of a stack may be on this node.
+const STREAMS_MAX: usize = 2048;
 /// A chunk ends with the line that reaches one of these limits.
 const CHUNK_LINES_MAX: usize = 256;
 const CHUNK_BYTES_MAX: usize = 64 << 10;
@@ -26,24 +27,24 @@ const CHUNKS_MAX: usize = 16;
 
 type Records = BoxStream<'static, executor::Result<LogItem>>;
 
-struct Reader {
+struct LogReader {
     credit: Arc<Semaphore>,
     task: AbortHandle,
 }
 
-/// Readers of a session. They end when this value is dropped.
-pub(super) struct Readers {
+/// Readers of a session. They stop when this value is dropped.
+pub(super) struct LogReaders {
     executor: Arc<dyn Executor>,
-    directory: Arc<Directory>,
+    directory: Arc<ContainerDirectory>,
     chunks: mpsc::Sender<LogChunk>,
-    open: BTreeMap<u64, Reader>,
+    open: BTreeMap<u64, LogReader>,
     tasks: JoinSet<u64>,
 }
 
-impl Readers {
+impl LogReaders {
     pub(super) fn new(
         executor: Arc<dyn Executor>,
-        directory: Arc<Directory>,
+        directory: Arc<ContainerDirectory>,
     ) -> (Self, mpsc::Receiver<LogChunk>) {
         let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
         (
@@ -59,8 +60,8 @@ impl Readers {
     }
 
     pub(super) fn open(&mut self, request: OpenLog) {
-        while let Some(ended) = self.tasks.try_join_next() {
-            if let Ok(stream) = ended {
+        while let Some(finished) = self.tasks.try_join_next() {
+            if let Ok(stream) = finished {
                 self.open.remove(&stream);
             }
         }
@@ -76,7 +77,7 @@ impl Readers {
         let task = self
             .tasks
             .spawn(read(stream, records, credit.clone(), self.chunks.clone()));
-        if let Some(earlier) = self.open.insert(stream, Reader { credit, task }) {
+        if let Some(earlier) = self.open.insert(stream, LogReader { credit, task }) {
             earlier.task.abort();
         }
     }
@@ -84,7 +85,7 @@ impl Readers {
     fn records(&self, request: &OpenLog) -> Result<Records, String> {
         if self.open.len() >= STREAMS_MAX {
             return Err(format!(
-                "this node reads {STREAMS_MAX} logs already; end one of them"
+                "this node reads {STREAMS_MAX} logs already; close one of them"
             ));
         }
         let task: TaskId = request
@@ -130,7 +131,7 @@ async fn read(
     chunks: mpsc::Sender<LogChunk>,
 ) -> u64 {
     loop {
-        // Reading waits for credit, so that lines without a recipient stay in the engine.
+        // Reading waits for credit so that lines without a recipient stay in the engine.
         let Ok(permit) = credit.acquire().await else {
             return stream;
         };

@@ -31,28 +31,28 @@ use tower::service_fn;
 
 use super::Sessions;
 
-/// Maximum time for the connection, and again for the welcome on it. Other managers are asked in
+/// Maximum time for the connection, and again for the welcome on it. Other managers are tried in
 /// the meantime. The time allows for a lost packet, and for an election, during which a manager
-/// holds its answer.
+/// holds its response.
 const OPEN_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of messages handed to the connection that it has not sent. The number is small,
 /// because messages that wait behind them can still be reordered.
 const OUT_MAX: usize = 4;
 
-/// Reason why a session was not opened or has ended.
+/// Reason why a session was not opened or has closed.
 #[derive(Clone, Debug)]
 pub(super) struct SessionError {
     pub(super) why: String,
-    pub(super) by: By,
-    /// Manager to ask instead.
+    pub(super) by: ErrorOrigin,
+    /// Manager to try instead.
     pub(super) leader: Option<String>,
 }
 
 /// Origin of a [`SessionError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum By {
+pub(super) enum ErrorOrigin {
     Manager,
-    /// This node itself. It heard nothing from the manager, or nothing that it could use.
+    /// This node itself. It received nothing from the manager, or nothing that it could use.
     Node,
 }
 
@@ -60,7 +60,7 @@ impl From<String> for SessionError {
     fn from(why: String) -> Self {
         Self {
             why,
-            by: By::Node,
+            by: ErrorOrigin::Node,
             leader: None,
         }
     }
@@ -80,19 +80,19 @@ impl From<Status> for SessionError {
             .and_then(|leader| leader.to_str().ok())
             .map(str::to_owned);
         let by = if status.source().is_none() {
-            By::Manager
+            ErrorOrigin::Manager
         } else {
-            By::Node
+            ErrorOrigin::Node
         };
         Self {
-            why: told(&status),
+            why: status_message(&status),
             by,
             leader,
         }
     }
 }
 
-pub(super) struct Opened {
+pub(super) struct OpenSession {
     pub(super) manager: String,
     /// Connection to the manager, for calls beside the session.
     pub(super) channel: Channel,
@@ -105,7 +105,7 @@ pub(super) struct Opened {
     pub(super) closed_ports: watch::Receiver<Vec<ClosedPort>>,
 }
 
-/// Returns `None` if the manager does not answer in time.
+/// Returns `None` if the manager does not respond in time.
 pub(super) async fn connect(
     sessions: &Sessions,
     manager: &str,
@@ -114,12 +114,12 @@ pub(super) async fn connect(
     Some(connected.map_err(SessionError::from))
 }
 
-/// Returns `None` if the manager does not answer in time.
+/// Returns `None` if the manager does not respond in time.
 pub(super) async fn greet(
     sessions: &Sessions,
     manager: &str,
     channel: Channel,
-) -> Option<Result<Opened, SessionError>> {
+) -> Option<Result<OpenSession, SessionError>> {
     timeout(OPEN_MAX, welcomed(sessions, manager, channel))
         .await
         .ok()
@@ -129,7 +129,7 @@ async fn welcomed(
     sessions: &Sessions,
     manager: &str,
     channel: Channel,
-) -> Result<Opened, SessionError> {
+) -> Result<OpenSession, SessionError> {
     let mut client = DispatcherClient::new(channel.clone())
         .max_decoding_message_size(MANAGER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(AGENT_MESSAGE_BYTES_MAX);
@@ -146,6 +146,7 @@ async fn welcomed(
         incarnation: sessions.known_managers.incarnation(),
         advertise_addr: sessions.advertise_addr.clone(),
         reports_volumes: true,
+        serves_routes: true,
         is_shutting_down: sessions.shutdown.begun.is_cancelled(),
         closed_ports: closed_ports.borrow().iter().map(Into::into).collect(),
     };
@@ -165,7 +166,7 @@ async fn welcomed(
             sessions
                 .isolation
                 .renew(sent_at, Duration::from_millis(welcome.lease_ms));
-            Ok(Opened {
+            Ok(OpenSession {
                 manager: manager.to_owned(),
                 channel,
                 out,
@@ -197,7 +198,7 @@ impl Sessions {
 
     pub(super) fn take_orders(&self, orders: v1::NodeOrders) -> Result<(), String> {
         let orders =
-            NodeOrders::try_from(orders).map_err(|error| format!("orders refused: {error}"))?;
+            NodeOrders::try_from(orders).map_err(|error| format!("orders rejected: {error}"))?;
         self.known_managers.ordered(orders);
         Ok(())
     }
@@ -233,7 +234,7 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-fn told(status: &Status) -> String {
+fn status_message(status: &Status) -> String {
     match status.source() {
         Some(source) => chain(source),
         None => status.message().to_owned(),

@@ -1,17 +1,18 @@
-//! Finds a manager that serves this node. Several managers are asked at the same time, until the
+//! Finds a manager that serves this node. Several managers are tried at the same time, until the
 //! first one serves.
 //!
-//! [`Candidates`] decides which manager is asked when. A manager that has accepted a connection
-//! gets one greeting at a time, because the newer of two sessions of a node ends the older one. A
-//! manager that named it as the leader is not asked again in the meantime.
+//! [`Candidates`] decides which manager is tried when. A manager that has accepted a connection
+//! gets one greeting at a time, because the newer of two sessions of a node closes the older one. A
+//! manager that named it as the leader is not tried again in the meantime.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use muster_types::lock::MutexExt;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},
@@ -21,88 +22,92 @@ use tracing::{debug, warn};
 use super::{
     Sessions,
     candidates::Candidates,
-    open::{self, By, Opened, SessionError},
+    open::{self, ErrorOrigin, OpenSession, SessionError},
 };
 
-/// Maximum number of tries at the same time. Tries end after a few seconds, so more than a handful
+/// Maximum number of tries at the same time. Tries time out after a few seconds, so more than a handful
 /// means that managers send this node in circles.
 const TRIES_MAX: usize = 16;
 /// Minimum time between two calls that this node considers. The leader calls once a second.
 const CALLS_APART: Duration = Duration::from_millis(500);
-/// Maximum number of managers whose last refusal is remembered.
+/// Maximum number of managers whose last rejection is remembered.
 const WORDS_MAX: usize = 64;
 
 /// Result of a try.
-enum Outcome {
-    Opened(Box<Opened>),
-    Refused(SessionError),
+enum AttemptOutcome {
+    Opened(Box<OpenSession>),
+    Rejected(SessionError),
     Silent,
-    /// Another try already waits for an answer from the same manager.
+    /// Another try already waits for a response from the same manager.
     Superseded,
 }
 
-/// The last refusal that was logged for each manager. A repeated refusal gets no further warning,
+/// The last rejection that was logged for each manager. A repeated rejection gets no further warning
 /// so that a manager that is away for an hour does not fill the log.
 #[derive(Debug)]
-pub(super) struct Words {
-    told: BTreeMap<String, SessionError>,
-    /// The refusal that says most, for queries on this host.
-    trouble: watch::Sender<Option<String>>,
+pub(super) struct RejectionLog {
+    logged: BTreeMap<String, SessionError>,
+    /// The rejection that says most, for queries on this host.
+    session_problem: watch::Sender<Option<String>>,
 }
 
-impl Words {
-    pub(super) fn new(trouble: watch::Sender<Option<String>>) -> Self {
+impl RejectionLog {
+    pub(super) fn new(session_problem: watch::Sender<Option<String>>) -> Self {
         Self {
-            told: BTreeMap::new(),
-            trouble,
+            logged: BTreeMap::new(),
+            session_problem,
         }
     }
 
-    pub(super) fn tell(&mut self, manager: &str, refusal: &SessionError) {
-        let why = &refusal.why;
-        if self.told.get(manager).is_some_and(|told| told.why == *why) {
+    pub(super) fn record(&mut self, manager: &str, rejection: &SessionError) {
+        let why = &rejection.why;
+        if self
+            .logged
+            .get(manager)
+            .is_some_and(|logged| logged.why == *why)
+        {
             debug!(%manager, reason = why, "still no session");
         } else {
-            if self.told.len() >= WORDS_MAX {
-                self.told.clear();
+            if self.logged.len() >= WORDS_MAX {
+                self.logged.clear();
             }
-            self.told.insert(manager.to_owned(), refusal.clone());
+            self.logged.insert(manager.to_owned(), rejection.clone());
             warn!(%manager, reason = why, "no session; trying again, and containers keep running");
         }
-        self.trouble.send_replace(self.most_telling());
+        self.session_problem.send_replace(self.most_relevant());
     }
 
     /// Prefers a reason that a manager gave, because it most likely applies to the other managers
     /// too. The absence of a manager concerns only that manager.
-    fn most_telling(&self) -> Option<String> {
+    fn most_relevant(&self) -> Option<String> {
         let said = self
-            .told
+            .logged
             .iter()
-            .find(|(_, refusal)| refusal.by == By::Manager)
-            .or_else(|| self.told.iter().next());
-        said.map(|(manager, refusal)| format!("no session with {manager}: {}", refusal.why))
+            .find(|(_, rejection)| rejection.by == ErrorOrigin::Manager)
+            .or_else(|| self.logged.iter().next());
+        said.map(|(manager, rejection)| format!("no session with {manager}: {}", rejection.why))
     }
 
-    /// Clears the reported trouble, because there is a session.
+    /// Clears the reported problem, because there is a session.
     pub(super) fn hush(&self) {
-        self.trouble.send_replace(None);
+        self.session_problem.send_replace(None);
     }
 
     pub(super) fn forget(&mut self) {
-        self.told.clear();
+        self.logged.clear();
     }
 }
 
 /// Managers that are being greeted.
 #[derive(Debug, Default)]
-struct Greeted(Mutex<BTreeSet<String>>);
+struct PendingGreetings(Mutex<BTreeSet<String>>);
 
 /// The right to greet a manager. It is returned when this value is dropped.
-struct Turn<'a>(&'a Greeted, &'a str);
+struct GreetingPermit<'a>(&'a PendingGreetings, &'a str);
 
-impl Greeted {
+impl PendingGreetings {
     fn locked(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     fn contains(&self, manager: &str) -> bool {
@@ -110,24 +115,28 @@ impl Greeted {
     }
 
     /// Returns `None` if another try has the right.
-    fn turn<'a>(&'a self, manager: &'a str) -> Option<Turn<'a>> {
+    fn turn<'a>(&'a self, manager: &'a str) -> Option<GreetingPermit<'a>> {
         let is_first = self.locked().insert(manager.to_owned());
         // The value is created only together with the right, because dropping it takes the manager
         // off the list.
-        is_first.then(|| Turn(self, manager))
+        is_first.then(|| GreetingPermit(self, manager))
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for GreetingPermit<'_> {
     fn drop(&mut self) {
         self.0.locked().remove(self.1);
     }
 }
 
 impl Sessions {
-    /// Asks managers until one serves, then gives up the other tries.
-    pub(super) async fn reach(&self, candidates: &mut Candidates, words: &mut Words) -> Opened {
-        let greeted = Greeted::default();
+    /// Contacts managers until one serves, then gives up the other tries.
+    pub(super) async fn reach(
+        &self,
+        candidates: &mut Candidates,
+        rejections: &mut RejectionLog,
+    ) -> OpenSession {
+        let greeted = PendingGreetings::default();
         // Managers that named a leader, with that leader.
         let mut named = BTreeMap::<String, String>::new();
         let mut tries = FuturesUnordered::new();
@@ -136,7 +145,7 @@ impl Sessions {
         let mut heeds_from = Instant::now();
         loop {
             let (manager, outcome) = tokio::select! {
-                Some(ended) = tries.next() => ended,
+                Some(finished) = tries.next() => finished,
                 Ok(()) = calls.changed(), if Instant::now() >= heeds_from => {
                     calls.mark_unchanged();
                     heeds_from = Instant::now() + CALLS_APART;
@@ -158,17 +167,17 @@ impl Sessions {
                 }
             };
             candidates.learn(self.candidates());
-            let pause = match outcome {
-                Outcome::Opened(opened) => {
-                    self.known_managers.calls.end();
+            let delay = match outcome {
+                AttemptOutcome::Opened(opened) => {
+                    self.known_managers.calls.close();
                     return *opened;
                 }
-                Outcome::Superseded => continue,
-                Outcome::Silent => {
-                    words.tell(&manager, &"no answer in time".into());
+                AttemptOutcome::Superseded => continue,
+                AttemptOutcome::Silent => {
+                    rejections.record(&manager, &"no response in time".into());
                     continue;
                 }
-                Outcome::Refused(SessionError {
+                AttemptOutcome::Rejected(SessionError {
                     leader: Some(leader),
                     ..
                 }) => {
@@ -177,38 +186,42 @@ impl Sessions {
                     let is_circle = leader == manager || named.contains_key(&leader);
                     named.insert(manager, leader.clone());
                     if is_circle {
-                        candidates.refused(rand::random())
+                        candidates.rejected(rand::random())
                     } else {
                         candidates.redirected(leader, rand::random())
                     }
                 }
-                Outcome::Refused(refusal) => {
-                    words.tell(&manager, &refusal);
-                    candidates.refused(rand::random())
+                AttemptOutcome::Rejected(rejection) => {
+                    rejections.record(&manager, &rejection);
+                    candidates.rejected(rand::random())
                 }
             };
-            next_at = Instant::now() + pause;
+            next_at = Instant::now() + delay;
         }
     }
 
-    async fn attempt(&self, manager: String, greeted: &Greeted) -> (String, Outcome) {
+    async fn attempt(
+        &self,
+        manager: String,
+        greeted: &PendingGreetings,
+    ) -> (String, AttemptOutcome) {
         let outcome = self.outcome(&manager, greeted).await;
         (manager, outcome)
     }
 
-    async fn outcome(&self, manager: &str, greeted: &Greeted) -> Outcome {
+    async fn outcome(&self, manager: &str, greeted: &PendingGreetings) -> AttemptOutcome {
         let channel = match open::connect(self, manager).await {
             Some(Ok(channel)) => channel,
-            Some(Err(refusal)) => return Outcome::Refused(refusal),
-            None => return Outcome::Silent,
+            Some(Err(rejection)) => return AttemptOutcome::Rejected(rejection),
+            None => return AttemptOutcome::Silent,
         };
         let Some(_turn) = greeted.turn(manager) else {
-            return Outcome::Superseded;
+            return AttemptOutcome::Superseded;
         };
         match open::greet(self, manager, channel).await {
-            Some(Ok(opened)) => Outcome::Opened(Box::new(opened)),
-            Some(Err(refusal)) => Outcome::Refused(refusal),
-            None => Outcome::Silent,
+            Some(Ok(opened)) => AttemptOutcome::Opened(Box::new(opened)),
+            Some(Err(rejection)) => AttemptOutcome::Rejected(rejection),
+            None => AttemptOutcome::Silent,
         }
     }
 }
@@ -219,32 +232,32 @@ mod tests {
 
     #[test]
     fn the_message_of_a_manager_is_shown_rather_than_a_failed_connection() {
-        let (trouble, told) = watch::channel(None);
-        let mut words = Words::new(trouble);
-        words.tell("a", &"no answer in time".into());
+        let (session_problem, logged) = watch::channel(None);
+        let mut rejections = RejectionLog::new(session_problem);
+        rejections.record("a", &"no response in time".into());
         assert_eq!(
-            told.borrow().as_deref(),
-            Some("no session with a: no answer in time")
+            logged.borrow().as_deref(),
+            Some("no session with a: no response in time")
         );
         let removed = tonic::Status::permission_denied("this node was removed");
-        words.tell("b", &removed.into());
-        words.tell("a", &"no connection".into());
+        rejections.record("b", &removed.into());
+        rejections.record("a", &"no connection".into());
         assert_eq!(
-            told.borrow().as_deref(),
+            logged.borrow().as_deref(),
             Some("no session with b: this node was removed")
         );
-        words.hush();
-        assert_eq!(*told.borrow(), None);
-        words.tell("b", &"no answer in time".into());
+        rejections.hush();
+        assert_eq!(*logged.borrow(), None);
+        rejections.record("b", &"no response in time".into());
         assert_eq!(
-            told.borrow().as_deref(),
+            logged.borrow().as_deref(),
             Some("no session with a: no connection")
         );
     }
 
     #[test]
     fn a_manager_is_greeted_once_at_a_time() {
-        let greeted = Greeted::default();
+        let greeted = PendingGreetings::default();
         let first = greeted.turn("a").expect("nobody greets it");
         assert!(greeted.turn("a").is_none() && greeted.turn("a").is_none());
         assert!(greeted.contains("a") && greeted.turn("b").is_some());

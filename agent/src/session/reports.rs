@@ -7,25 +7,27 @@ mod loops;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
-use loops::Loops;
+use loops::CrashLoops;
 pub(crate) use loops::SlotKey;
-use muster_types::{assignment::TaskReport, id::TaskId, task::TaskStatus, task_state::TaskState};
+use muster_types::{
+    assignment::TaskReport, id::TaskId, lock::MutexExt, task::TaskStatus, task_state::TaskState,
+};
 use tokio::{sync::Notify, time::Instant};
 
 /// Maximum number of reports in one message. A report with full evidence takes about 8 KiB, so a
 /// batch stays well under [`muster_types::assignment::AGENT_MESSAGE_BYTES_MAX`].
 pub(super) const BATCH_MAX: usize = 256;
 
-/// Pause between two reports of one task if the second changes no decision. Each report is an entry
+/// Interval between two reports of one task if the second changes no decision. Each report is an entry
 /// in the managers' log.
-const WORDS_PAUSE: Duration = Duration::from_secs(1);
+const MESSAGE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-struct Entry {
+struct OutboxEntry {
     place: SlotKey,
     report: TaskReport,
     /// Message that carried the report in the current session. `None` if it still has to be sent.
@@ -34,17 +36,17 @@ struct Entry {
 
 /// The last report of a task, and its time.
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct SentReport {
     at: Instant,
     state: TaskState,
     removed: bool,
 }
 
 #[derive(Debug, Default)]
-struct Unacked {
-    entries: BTreeMap<TaskId, Entry>,
-    told: BTreeMap<TaskId, Told>,
-    loops: Loops,
+struct UnackedReports {
+    entries: BTreeMap<TaskId, OutboxEntry>,
+    sent: BTreeMap<TaskId, SentReport>,
+    loops: CrashLoops,
 }
 
 /// Returns whether managers decide something by this state, which is then reported immediately. The
@@ -68,21 +70,21 @@ fn is_decisive(state: TaskState) -> bool {
 }
 
 /// Returns the time at which the status may be reported. `None` means immediately.
-fn due(status: &TaskStatus, told: Option<&Told>) -> Option<Instant> {
-    let told = told?;
-    let is_news = (status.state, status.removed) != (told.state, told.removed);
+fn due(status: &TaskStatus, sent: Option<&SentReport>) -> Option<Instant> {
+    let sent = sent?;
+    let is_news = (status.state, status.removed) != (sent.state, sent.removed);
     if is_news && is_decisive(status.state) {
         None
     } else {
-        Some(told.at + WORDS_PAUSE)
+        Some(sent.at + MESSAGE_INTERVAL)
     }
 }
 
-impl Unacked {
+impl UnackedReports {
     fn put(&mut self, place: SlotKey, report: TaskReport) {
         self.entries.insert(
             report.task_id,
-            Entry {
+            OutboxEntry {
                 place,
                 report,
                 sent: None,
@@ -95,23 +97,23 @@ impl Unacked {
         let (mut chosen, mut later) = (BTreeSet::new(), None::<Instant>);
         let Self {
             entries,
-            told,
+            sent,
             loops,
         } = self;
-        let waits_until = |entry: &Entry, told: Option<&Told>, loops: &Loops| {
+        let waits_until = |entry: &OutboxEntry, sent: Option<&SentReport>, loops: &CrashLoops| {
             let status = &entry.report.status;
-            due(status, told)
-                .max(loops.due(entry.place, status, told, now))
+            due(status, sent)
+                .max(loops.due(entry.place, status, sent, now))
                 .filter(|due| *due > now)
         };
-        let is_told = |(task, entry): &(&TaskId, &Entry)| {
+        let is_due_now = |(task, entry): &(&TaskId, &OutboxEntry)| {
             entry.sent.is_none()
                 && loops.has(entry.place)
-                && waits_until(entry, told.get(task), loops).is_none()
+                && waits_until(entry, sent.get(task), loops).is_none()
         };
         let mut looped: BTreeMap<SlotKey, Vec<TaskId>> = entries
             .iter()
-            .filter(is_told)
+            .filter(is_due_now)
             .map(|(_, entry)| (entry.place, Vec::new()))
             .collect();
         for (task, entry) in entries.iter().filter(|(_, entry)| entry.sent.is_none()) {
@@ -119,7 +121,7 @@ impl Unacked {
                 tasks.push(*task);
                 continue;
             }
-            match waits_until(entry, told.get(task), loops) {
+            match waits_until(entry, sent.get(task), loops) {
                 Some(due) => later = Some(later.map_or(due, |later| later.min(due))),
                 None if chosen.len() == BATCH_MAX => later = Some(now),
                 None => drop(chosen.insert(*task)),
@@ -130,7 +132,7 @@ impl Unacked {
         for (place, tasks) in looped {
             let has_room = chosen.len() + tasks.len() <= BATCH_MAX;
             if has_room {
-                loops.told(place, now);
+                loops.sent(place, now);
             } else {
                 later = Some(now);
             }
@@ -141,9 +143,9 @@ impl Unacked {
         let mut taken = Vec::new();
         for (task, entry) in entries.iter_mut().filter(|(task, _)| chosen.contains(task)) {
             let TaskStatus { state, removed, .. } = entry.report.status;
-            told.insert(
+            sent.insert(
                 *task,
-                Told {
+                SentReport {
                     at: now,
                     state,
                     removed,
@@ -165,20 +167,20 @@ impl Unacked {
         self.entries
             .values_mut()
             .for_each(|entry| entry.sent = None);
-        self.told.clear();
+        self.sent.clear();
     }
 }
 
 /// Carries reports from the tasks to the session. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox {
-    unacked: Arc<Mutex<Unacked>>,
+    unacked: Arc<Mutex<UnackedReports>>,
     filled: Arc<Notify>,
 }
 
 impl Outbox {
-    fn locked(&self) -> MutexGuard<'_, Unacked> {
-        self.unacked.lock().unwrap_or_else(PoisonError::into_inner)
+    fn locked(&self) -> MutexGuard<'_, UnackedReports> {
+        self.unacked.locked()
     }
 
     pub(crate) fn put(&self, place: SlotKey, report: TaskReport) {
@@ -186,7 +188,7 @@ impl Outbox {
         self.filled.notify_one();
     }
 
-    /// Records that a task of the slot failed soon after it began. Call this before the task's end
+    /// Records that a task of the slot failed soon after it began. Call this before the task's exit
     /// is put in.
     pub(crate) fn crashed(&self, place: SlotKey) {
         self.locked().loops.crashed(place, Instant::now());
@@ -206,7 +208,7 @@ impl Outbox {
     pub(crate) fn forget(&self, task: TaskId) {
         let mut unacked = self.locked();
         unacked.entries.remove(&task);
-        unacked.told.remove(&task);
+        unacked.sent.remove(&task);
     }
 
     /// Returns when a report has been put in since the last call. For one reader.
@@ -220,11 +222,11 @@ impl Outbox {
         self.locked().take(sequence, Instant::now())
     }
 
-    /// Returns all unsent reports, due or not, so that tests see every status.
+    /// Returns all unsent reports, due or not so that tests see every status.
     #[cfg(test)]
     pub(crate) fn everything(&self, sequence: u64) -> Vec<TaskReport> {
         let mut unacked = self.locked();
-        unacked.told.clear();
+        unacked.sent.clear();
         let loops = std::mem::take(&mut unacked.loops);
         let everything = unacked.take(sequence, Instant::now()).0;
         unacked.loops = loops;
@@ -265,23 +267,23 @@ mod tests {
 
     const PLACE: SlotKey = (ServiceId::from_bits(1), Slot::Number(1));
 
-    fn put(unacked: &mut Unacked, report: TaskReport) {
+    fn put(unacked: &mut UnackedReports, report: TaskReport) {
         unacked.put(PLACE, report);
     }
 
-    fn take(unacked: &mut Unacked, sequence: u64) -> Vec<TaskReport> {
+    fn take(unacked: &mut UnackedReports, sequence: u64) -> Vec<TaskReport> {
         unacked.take(sequence, Instant::now()).0
     }
 
     #[test]
     fn progress_reports_wait_up_to_a_second_and_decisive_states_do_not() {
-        let (mut unacked, begin) = (Unacked::default(), Instant::now());
+        let (mut unacked, begin) = (UnackedReports::default(), Instant::now());
         let mut said = |state, message: &str, after_ms| {
             let mut report = report(1, state);
             report.status.message = message.to_owned();
             put(&mut unacked, report);
-            let (told, later) = unacked.take(1, begin + Duration::from_millis(after_ms));
-            (told.len(), later.map(|at| (at - begin).as_millis()))
+            let (sent, later) = unacked.take(1, begin + Duration::from_millis(after_ms));
+            (sent.len(), later.map(|at| (at - begin).as_millis()))
         };
         assert_eq!(said(Accepted, "", 0), (1, None));
         assert_eq!(said(Preparing, "", 10), (0, Some(1_000)));
@@ -307,8 +309,8 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_status_is_told() {
-        let mut unacked = Unacked::default();
+    fn only_the_last_status_is_reported() {
+        let mut unacked = UnackedReports::default();
         put(&mut unacked, report(1, Starting));
         put(&mut unacked, report(1, Running));
         assert_eq!(take(&mut unacked, 1), [report(1, Running)]);
@@ -317,7 +319,7 @@ mod tests {
 
     #[test]
     fn an_ack_confirms_what_was_sent_and_not_what_came_after() {
-        let mut unacked = Unacked::default();
+        let mut unacked = UnackedReports::default();
         put(&mut unacked, report(1, Running));
         put(&mut unacked, report(2, Running));
         take(&mut unacked, 1);
@@ -329,7 +331,7 @@ mod tests {
 
     #[test]
     fn a_new_session_gets_what_the_old_one_had_no_ack_for() {
-        let mut unacked = Unacked::default();
+        let mut unacked = UnackedReports::default();
         put(&mut unacked, report(1, Running));
         take(&mut unacked, 1);
         unacked.rewind();
@@ -338,7 +340,7 @@ mod tests {
 
     #[test]
     fn batches_are_bounded() {
-        let mut unacked = Unacked::default();
+        let mut unacked = UnackedReports::default();
         (0..300).for_each(|task| put(&mut unacked, report(task, Running)));
         assert_eq!(
             (take(&mut unacked, 1).len(), take(&mut unacked, 2).len()),
@@ -353,7 +355,7 @@ mod tests {
 
     #[test]
     fn crash_loops_beyond_a_full_batch_are_in_the_next_one_and_no_slot_is_split() {
-        let (mut unacked, begin) = (Unacked::default(), Instant::now());
+        let (mut unacked, begin) = (UnackedReports::default(), Instant::now());
         for task in 0..300 {
             unacked.loops.crashed(of_its_own(task), begin);
             unacked.put(of_its_own(task), report(task, Failed));
@@ -365,13 +367,13 @@ mod tests {
         assert_eq!((first.len(), later), (BATCH_MAX, Some(begin)));
         let (second, later) = unacked.take(2, begin);
         assert_eq!((second.len(), later), (300 - BATCH_MAX, None));
-        let is_of_last = |told: &TaskReport| [0, 299].contains(&told.task_id.bits());
-        assert_eq!(second.iter().filter(|told| is_of_last(told)).count(), 2);
+        let is_of_last = |sent: &TaskReport| [0, 299].contains(&sent.task_id.bits());
+        assert_eq!(second.iter().filter(|sent| is_of_last(sent)).count(), 2);
     }
 
     #[test]
-    fn a_slot_with_more_than_a_batch_is_told_of_all_the_same() {
-        let (mut unacked, begin) = (Unacked::default(), Instant::now());
+    fn slot_with_more_than_a_batch_is_still_reported() {
+        let (mut unacked, begin) = (UnackedReports::default(), Instant::now());
         unacked.loops.crashed(PLACE, begin);
         (0..300).for_each(|task| put(&mut unacked, report(task, Failed)));
         assert_eq!(
@@ -383,23 +385,23 @@ mod tests {
         );
     }
 
-    /// Records the reports of tasks and their times in milliseconds. The reader looks after every
+    /// Records the reports of tasks and their times in milliseconds. The reader polls after every
     /// event.
     #[derive(Debug)]
-    struct Slots {
-        unacked: Unacked,
+    struct ReportRecorder {
+        unacked: UnackedReports,
         begin: Instant,
         sequence: u64,
-        told: Vec<(u64, Vec<(u128, TaskState)>)>,
+        sent: Vec<(u64, Vec<(u128, TaskState)>)>,
     }
 
-    impl Slots {
+    impl ReportRecorder {
         fn new() -> Self {
             Self {
-                unacked: Unacked::default(),
+                unacked: UnackedReports::default(),
                 begin: Instant::now(),
                 sequence: 0,
-                told: Vec::new(),
+                sent: Vec::new(),
             }
         }
 
@@ -412,31 +414,31 @@ mod tests {
                 self.unacked.loops.crashed(place, self.at(millis));
             }
             self.unacked.put(place, report(task, state));
-            self.look(millis);
+            self.poll(millis);
         }
 
-        fn look(&mut self, millis: u64) -> Option<Instant> {
+        fn poll(&mut self, millis: u64) -> Option<Instant> {
             self.sequence += 1;
             let (taken, later) = self.unacked.take(self.sequence, self.at(millis));
             self.unacked.ack(self.sequence);
             if !taken.is_empty() {
                 let brief = |report: &TaskReport| (report.task_id.bits(), report.status.state);
-                self.told.push((millis, taken.iter().map(brief).collect()));
+                self.sent.push((millis, taken.iter().map(brief).collect()));
             }
             later
         }
 
-        /// Looks whenever a report is due, as the session does.
-        fn look_until(&mut self, mut millis: u64, end: u64) {
-            while let Some(later) = self.look(millis).filter(|later| *later < self.at(end)) {
+        /// Polls whenever a report is due, as the session does.
+        fn poll_until(&mut self, mut millis: u64, end: u64) {
+            while let Some(later) = self.poll(millis).filter(|later| *later < self.at(end)) {
                 millis = u64::try_from((later - self.begin).as_millis()).expect("small");
             }
         }
     }
 
     #[test]
-    fn a_crash_loop_is_told_of_once_a_second_and_every_end_is() {
-        let mut slots = Slots::new();
+    fn crash_loop_is_reported_once_a_second_with_every_exit() {
+        let mut slots = ReportRecorder::new();
         for attempt in 0..5_u64 {
             let (task, begin) = (u128::from(attempt), attempt * 700);
             for (after, state) in [
@@ -446,11 +448,11 @@ mod tests {
                 (200, Running),
                 (300, Failed),
             ] {
-                slots.look_until((begin + after).saturating_sub(100), begin + after);
+                slots.poll_until((begin + after).saturating_sub(100), begin + after);
                 slots.said(begin + after, PLACE, task, state);
             }
         }
-        slots.look_until(3_100, 60_000);
+        slots.poll_until(3_100, 60_000);
         let first = [
             (0, (0, Accepted)),
             (100, (0, Ready)),
@@ -463,44 +465,44 @@ mod tests {
             (3_300, vec![(3, Failed), (4, Failed)]),
         ];
         let all: Vec<_> = first
-            .map(|(at, told)| (at, vec![told]))
+            .map(|(at, sent)| (at, vec![sent]))
             .into_iter()
             .chain(looped)
             .collect();
-        assert_eq!(slots.told, all);
+        assert_eq!(slots.sent, all);
     }
 
     #[test]
     fn a_crash_loop_delays_no_other_slots_and_no_later_tasks() {
-        let mut slots = Slots::new();
+        let mut slots = ReportRecorder::new();
         let other = (ServiceId::from_bits(1), Slot::Number(2));
         slots.said(0, PLACE, 1, Failed);
         slots.said(10, other, 2, Ready);
         slots.said(20, other, 2, Running);
         slots.said(200_000, PLACE, 3, Ready);
         slots.said(200_010, PLACE, 3, Running);
-        let told: Vec<u64> = slots.told.iter().map(|(at, _)| *at).collect();
-        assert_eq!(told, [0, 10, 20, 200_000, 200_010]);
+        let sent: Vec<u64> = slots.sent.iter().map(|(at, _)| *at).collect();
+        assert_eq!(sent, [0, 10, 20, 200_000, 200_010]);
     }
 
     #[test]
     fn progress_reports_do_not_delay_decisive_states() {
-        let mut slots = Slots::new();
+        let mut slots = ReportRecorder::new();
         slots.said(0, PLACE, 1, Failed);
         slots.said(900, PLACE, 2, Starting);
-        slots.look_until(900, 1_050);
+        slots.poll_until(900, 1_050);
         slots.said(1_050, PLACE, 2, Running);
         assert_eq!(
-            slots.told,
+            slots.sent,
             [(0, vec![(1, Failed)]), (1_050, vec![(2, Running)])]
         );
         slots.said(1_060, PLACE, 2, Failed);
         slots.said(1_100, PLACE, 3, Starting);
-        slots.look_until(1_100, 2_100);
+        slots.poll_until(1_100, 2_100);
         slots.said(2_100, PLACE, 4, Preparing);
-        slots.look_until(2_100, 60_000);
+        slots.poll_until(2_100, 60_000);
         assert_eq!(
-            slots.told[2..],
+            slots.sent[2..],
             [
                 (2_050, vec![(2, Failed), (3, Starting)]),
                 (4_050, vec![(4, Preparing)])
@@ -510,15 +512,15 @@ mod tests {
 
     #[test]
     fn the_removal_of_a_container_is_reported_with_the_next_attempt() {
-        let mut slots = Slots::new();
+        let mut slots = ReportRecorder::new();
         slots.said(0, PLACE, 1, Failed);
         let mut gone = report(1, Failed);
         gone.status.removed = true;
         put(&mut slots.unacked, gone);
         slots.said(100, PLACE, 2, Ready);
-        slots.look_until(100, 60_000);
+        slots.poll_until(100, 60_000);
         assert_eq!(
-            slots.told,
+            slots.sent,
             [
                 (0, vec![(1, Failed)]),
                 (1_000, vec![(1, Failed), (2, Ready)])
@@ -527,8 +529,8 @@ mod tests {
     }
 
     #[test]
-    fn a_new_session_tells_of_a_loop_all_that_the_old_one_did_not() {
-        let (mut unacked, begin) = (Unacked::default(), Instant::now());
+    fn new_session_sends_the_unsent_reports_of_a_loop() {
+        let (mut unacked, begin) = (UnackedReports::default(), Instant::now());
         unacked.loops.crashed(PLACE, begin);
         put(&mut unacked, report(1, Failed));
         assert_eq!(unacked.take(1, begin).0, [report(1, Failed)]);
@@ -536,9 +538,9 @@ mod tests {
         let soon = begin + Duration::from_millis(100);
         assert_eq!(unacked.take(2, soon).0, []);
         unacked.rewind();
-        let (told, later) = unacked.take(1, soon);
+        let (sent, later) = unacked.take(1, soon);
         assert_eq!(
-            (told, later),
+            (sent, later),
             (Vec::new(), Some(begin + Duration::from_secs(1)))
         );
         assert_eq!(

@@ -9,12 +9,12 @@ use muster_types::{
 /// Tasks of one stage stop together, after those of all smaller stages. The order of the fields is the policy:
 /// a proxy stops before its application, and a database after both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Stage {
+pub(super) struct ShutdownStage {
     keeps_data: bool,
     publishes_no_port: bool,
 }
 
-impl Stage {
+impl ShutdownStage {
     pub(super) fn of(assignment: &Assignment, published: &[IngressService]) -> Self {
         let template = &assignment.template;
         let has_ingress = published
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
     use crate::task::fixture;
 
-    fn stage(mount: &str, is_published: bool) -> Stage {
+    fn stage(mount: &str, is_published: bool) -> ShutdownStage {
         let mut assignment = Assignment::clone(&fixture::assignment(1));
         let container = &mut Arc::make_mut(&mut assignment.template).spec.container;
         container.mounts = vec![parse::mount(mount).unwrap()];
@@ -45,7 +45,7 @@ mod tests {
             ports: Vec::new(),
             backends: Vec::new(),
         });
-        Stage::of(&assignment, published.as_slice())
+        ShutdownStage::of(&assignment, published.as_slice())
     }
 
     #[test]

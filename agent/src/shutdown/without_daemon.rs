@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use muster_types::container::ContainerSpec;
 use tracing::warn;
 
-use super::{Stopped, stage::Stage};
+use super::{ShutdownResult, stage::ShutdownStage};
 use crate::{
     agent::ROUTES_FILE,
     executor::{self, ContainerState, Executor, ExecutorError},
@@ -21,7 +21,7 @@ use crate::{
 pub async fn stop_containers(
     data_dir: &Path,
     executor: &dyn Executor,
-) -> executor::Result<Stopped> {
+) -> executor::Result<ShutdownResult> {
     let records = store::open(data_dir).map_or_else(
         |error| {
             warn!(%error, "cannot read the tasks; their containers get the default grace period");
@@ -32,7 +32,7 @@ pub async fn stop_containers(
     let published = kept::open::<IngressList>(data_dir, ROUTES_FILE)
         .map(|(routes, _)| routes.get().services)
         .unwrap_or_default();
-    let mut stages = BTreeMap::<Option<Stage>, Vec<_>>::new();
+    let mut stages = BTreeMap::<Option<ShutdownStage>, Vec<_>>::new();
     for found in executor.list().await? {
         if !matches!(found.state, ContainerState::Running { .. }) {
             continue;
@@ -42,10 +42,10 @@ pub async fn stop_containers(
         let grace = assignment.map_or(ContainerSpec::STOP_GRACE_PERIOD, |assignment| {
             assignment.template.spec.container.stop_grace_period
         });
-        let stage = assignment.map(|assignment| Stage::of(assignment, &published));
+        let stage = assignment.map(|assignment| ShutdownStage::of(assignment, &published));
         stages.entry(stage).or_default().push((found, grace));
     }
-    let mut stopped = Stopped::default();
+    let mut stopped = ShutdownResult::default();
     for containers in stages.values() {
         let stops = containers
             .iter()

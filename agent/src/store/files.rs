@@ -1,6 +1,6 @@
 //! Files of the tasks: `tasks/<task id>.json`, each [`super::sealed`].
 //!
-//! The folder is synced once for a batch. After a power loss, each task has either its old record
+//! The directory is synced once for a batch. After a power loss, each task has either its old record
 //! or its new one. All functions block and are independent of the async runtime.
 
 use std::{
@@ -13,13 +13,13 @@ use tracing::error;
 
 use super::{
     Record,
-    sealed::{Content, Damage, FORMAT, parse, replace, sync_folder},
+    sealed::{Content, CorruptionReason, FORMAT, parse, replace, sync_dir},
 };
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
     #[error(
-        "{path} cannot be {verb}; make sure that the folder exists, is writable and has space left"
+        "{path} cannot be {verb}; make sure that the directory exists, is writable and has space left"
     )]
     Io {
         verb: &'static str,
@@ -69,7 +69,7 @@ impl Files {
                 None => remove(&path)?,
             }
         }
-        sync_folder(&self.dir)
+        sync_dir(&self.dir)
     }
 }
 
@@ -101,7 +101,7 @@ fn read(path: &Path) -> Result<Option<Record>, StoreError> {
         Content::<Record>::Value(record) if named == Some(record.assignment.task_id) => {
             Ok(Some(*record))
         }
-        Content::Value(_) => set_aside(path, &Damage::Name),
+        Content::Value(_) => set_aside(path, &CorruptionReason::Name),
         Content::Damaged(damage) => set_aside(path, &damage),
         Content::OtherFormat(found) => Err(StoreError::Version {
             path: path.to_owned(),
@@ -112,7 +112,7 @@ fn read(path: &Path) -> Result<Option<Record>, StoreError> {
 
 /// Renames a damaged file. The task then counts as unknown, and the managers' first complete set of
 /// assignments decides what becomes of its container.
-fn set_aside(path: &Path, damage: &Damage) -> Result<Option<Record>, StoreError> {
+fn set_aside(path: &Path, damage: &CorruptionReason) -> Result<Option<Record>, StoreError> {
     let aside = path.with_extension("json.damaged");
     fs::rename(path, &aside).map_err(failed("renamed", path))?;
     error!(file = %aside.display(), reason = %damage, cause = ?std::error::Error::source(damage),
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn another_format_is_refused_and_left_alone() {
+    fn another_format_is_rejected_and_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         kept(dir.path(), &[]);
         let text = r#"{"format":2}"#;

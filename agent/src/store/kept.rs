@@ -2,7 +2,7 @@
 //! is meant for data that helps a restarted agent and can be learnt again, because a damaged value
 //! counts as never written.
 //!
-//! [`Kept`] is for the parts that change the value. [`Keeper::run`] is the only writer.
+//! [`PersistedValue`] is for the parts that change the value. [`ValueWriter::run`] is the only writer.
 
 use std::{
     fs, io,
@@ -21,18 +21,18 @@ use super::{
     sealed::{self, Content},
 };
 
-/// Pause between two writes, so that a value that changes all the time does not keep the disk busy.
-const WRITE_PAUSE: Duration = Duration::from_millis(200);
-/// Pause after a failed write.
+/// Interval between two writes so that a value that changes all the time does not keep the disk busy.
+const WRITE_INTERVAL: Duration = Duration::from_millis(200);
+/// Delay after a failed write.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// Handle to the value. Cheap to clone.
 #[derive(Debug)]
-pub(crate) struct Kept<T> {
+pub(crate) struct PersistedValue<T> {
     value: Arc<watch::Sender<T>>,
 }
 
-impl<T> Clone for Kept<T> {
+impl<T> Clone for PersistedValue<T> {
     fn clone(&self) -> Self {
         Self {
             value: self.value.clone(),
@@ -41,14 +41,17 @@ impl<T> Clone for Kept<T> {
 }
 
 #[derive(Debug)]
-pub(crate) struct Keeper<T> {
+pub(crate) struct ValueWriter<T> {
     path: PathBuf,
     seen: watch::Receiver<T>,
 }
 
 /// Reads the value. Blocking. A file that is damaged or of another version is ignored, and the
 /// first write replaces it.
-pub(crate) fn open<T>(data_dir: &Path, name: &str) -> Result<(Kept<T>, Keeper<T>), StoreError>
+pub(crate) fn open<T>(
+    data_dir: &Path,
+    name: &str,
+) -> Result<(PersistedValue<T>, ValueWriter<T>), StoreError>
 where
     T: Default + DeserializeOwned,
 {
@@ -70,14 +73,14 @@ where
     };
     let (sender, seen) = watch::channel(value);
     Ok((
-        Kept {
+        PersistedValue {
             value: Arc::new(sender),
         },
-        Keeper { path, seen },
+        ValueWriter { path, seen },
     ))
 }
 
-impl<T: Clone + PartialEq> Kept<T> {
+impl<T: Clone + PartialEq> PersistedValue<T> {
     pub(crate) fn get(&self) -> T {
         self.value.borrow().clone()
     }
@@ -91,10 +94,10 @@ impl<T: Clone + PartialEq> Kept<T> {
     }
 }
 
-impl<T: Clone + Serialize + Send + Sync + 'static> Keeper<T> {
+impl<T: Clone + Serialize + Send + Sync + 'static> ValueWriter<T> {
     /// Runs until `shutdown`, and then writes the value once more if it has changed.
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
-        let mut told = false;
+        let mut is_logged = false;
         loop {
             let stopping = tokio::select! {
                 biased;
@@ -107,21 +110,21 @@ impl<T: Clone + Serialize + Send + Sync + 'static> Keeper<T> {
                     false
                 }
             };
-            // The last handle may already be gone, and then the channel does not tell whether the
+            // The last handle may already be gone, and then the channel does not show whether the
             // value has changed.
             if stopping && !self.seen.has_changed().unwrap_or(true) {
                 return;
             }
-            let pause = match self.write().await {
+            let delay = match self.write().await {
                 Ok(()) => {
-                    told = false;
-                    WRITE_PAUSE
+                    is_logged = false;
+                    WRITE_INTERVAL
                 }
                 Err(error) => {
-                    if !told {
+                    if !is_logged {
                         warn!(%error, "cannot save data from the managers; trying again");
                     }
-                    told = true;
+                    is_logged = true;
                     self.seen.mark_changed();
                     RETRY
                 }
@@ -131,7 +134,7 @@ impl<T: Clone + Serialize + Send + Sync + 'static> Keeper<T> {
             }
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                () = sleep(pause) => {}
+                () = sleep(delay) => {}
             }
         }
     }
@@ -140,7 +143,7 @@ impl<T: Clone + Serialize + Send + Sync + 'static> Keeper<T> {
         let (value, path) = (self.seen.borrow_and_update().clone(), self.path.clone());
         let written = tokio::task::spawn_blocking(move || {
             sealed::replace(&path, &value)?;
-            path.parent().map_or(Ok(()), sealed::sync_folder)
+            path.parent().map_or(Ok(()), sealed::sync_dir)
         });
         written.await.unwrap_or(Err(StoreError::Closed))
     }

@@ -18,7 +18,7 @@ pub(super) const FORMAT: u32 = 1;
 
 /// Reason why a file holds no value.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Damage {
+pub(super) enum CorruptionReason {
     #[error("its checksum does not match its content")]
     Checksum,
     #[error("its content is not valid")]
@@ -28,7 +28,7 @@ pub(super) enum Damage {
 }
 
 #[derive(Serialize)]
-struct Out<'a, T> {
+struct VersionedValue<'a, T> {
     format: u32,
     #[serde(flatten)]
     value: &'a T,
@@ -41,13 +41,13 @@ struct Format {
 
 pub(super) enum Content<T> {
     Value(Box<T>),
-    Damaged(Damage),
+    Damaged(CorruptionReason),
     OtherFormat(u32),
 }
 
-/// Replaces the file. The caller still has to sync the folder.
+/// Replaces the file. The caller still has to sync the directory.
 pub(super) fn replace(path: &Path, value: &impl Serialize) -> Result<(), StoreError> {
-    let mut text = serde_json::to_string(&Out {
+    let mut text = serde_json::to_string(&VersionedValue {
         format: FORMAT,
         value,
     })
@@ -62,26 +62,26 @@ pub(super) fn replace(path: &Path, value: &impl Serialize) -> Result<(), StoreEr
     fs::rename(&temporary, path).map_err(failed("written", path))
 }
 
-pub(super) fn sync_folder(dir: &Path) -> Result<(), StoreError> {
+pub(super) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
     File::open(dir)
-        .and_then(|folder| folder.sync_all())
+        .and_then(|dir| dir.sync_all())
         .map_err(failed("synced", dir))
 }
 
 pub(super) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Content<T> {
     let Some((text, sum)) = split(bytes) else {
-        return Content::Damaged(Damage::Checksum);
+        return Content::Damaged(CorruptionReason::Checksum);
     };
     if crc32fast::hash(text.as_bytes()) != sum {
-        return Content::Damaged(Damage::Checksum);
+        return Content::Damaged(CorruptionReason::Checksum);
     }
     match serde_json::from_str::<Format>(text) {
         Ok(Format { format: FORMAT }) => match serde_json::from_str(text) {
             Ok(value) => Content::Value(Box::new(value)),
-            Err(error) => Content::Damaged(Damage::Content(error)),
+            Err(error) => Content::Damaged(CorruptionReason::Content(error)),
         },
         Ok(Format { format }) => Content::OtherFormat(format),
-        Err(error) => Content::Damaged(Damage::Content(error)),
+        Err(error) => Content::Damaged(CorruptionReason::Content(error)),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The life of one task. The actor asks the machine for the next step and carries it out, until the
+//! The life of one task. The actor queries the machine for the next step and carries it out, until the
 //! task is to be forgotten.
 //!
 //! The roster starts one actor for each assignment. The actor reports to the outbox and not to the
@@ -20,39 +20,39 @@ use tracing::debug;
 
 use super::{
     context::Context,
-    machine::{Phase, TaskStep, Wanted, next},
+    machine::{Phase, TaskGoal, TaskStep, next},
 };
 use crate::{
     executor::{ContainerId, ExecutorError},
     health,
-    isolation::Guarded,
+    isolation::GuardRegistration,
     task::{
-        after_error::{self, AfterError, Doing},
+        after_error::{self, AfterError, TaskOperation},
         status_reporter::StatusReporter,
     },
 };
 
 /// The roster's order to an actor.
 #[derive(Clone, Debug)]
-pub(crate) struct Order {
+pub(crate) struct TaskOrder {
     pub(crate) assignment: Arc<Assignment>,
     /// Number of lease outages when a manager requested the task. If there is another one, the
     /// managers replace the task, so it must not run however long it waited for the disk. `None`
     /// means that the lease was over at the time of the request, or that the task was read from
     /// disk.
-    pub(crate) asked_after: Option<u64>,
+    pub(crate) ordered_after: Option<u64>,
     /// The managers do not know the task.
     pub(crate) forget: bool,
 }
 
-impl Order {
+impl TaskOrder {
     pub(crate) fn is_stop(&self) -> bool {
         self.wanted().is_stop()
     }
 
-    fn wanted(&self) -> Wanted {
+    fn wanted(&self) -> TaskGoal {
         if self.forget {
-            Wanted::Forget
+            TaskGoal::Forget
         } else {
             self.assignment.desired.into()
         }
@@ -65,7 +65,7 @@ impl Order {
     clippy::large_enum_variant,
     reason = "one for each task, moved straight into its actor"
 )]
-pub(crate) enum Beginning {
+pub(crate) enum ActorOrigin {
     /// Just assigned. Either the task has no container, or its preparation finds the existing one.
     New,
     /// Read from disk, or the record of the task may have been lost.
@@ -77,7 +77,7 @@ pub(crate) enum Beginning {
 
 /// Possible remains of the task at the executor.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Leftover {
+pub(super) enum LeftoverState {
     Nothing,
     /// A preparation was interrupted, and may have created a container.
     Perhaps,
@@ -87,10 +87,10 @@ pub(super) enum Leftover {
 #[derive(Debug)]
 pub(crate) struct Actor {
     pub(super) context: Arc<Context>,
-    pub(super) orders: watch::Receiver<Order>,
+    pub(super) orders: watch::Receiver<TaskOrder>,
     pub(super) phase: Phase,
     pub(super) reporter: StatusReporter,
-    pub(super) leftover: Leftover,
+    pub(super) leftover: LeftoverState,
     /// Start of the container's process, or the time at which this agent found it running.
     pub(super) started: Instant,
     /// Start of the stop grace period: the time at which the task left the ingress, or the end of
@@ -100,9 +100,9 @@ pub(crate) struct Actor {
     pub(super) unhealthy: Option<String>,
     /// Held from the preparation on, until the end of a start that follows at once.
     pub(super) permit: Option<OwnedSemaphorePermit>,
-    /// Held until the end of a task that must not run in isolation.
-    pub(super) guarded: Option<Guarded>,
-    pub(super) asked_after: Option<u64>,
+    /// Held until the exit of a task that must not run in isolation.
+    pub(super) guarded: Option<GuardRegistration>,
+    pub(super) ordered_after: Option<u64>,
     /// Lease outages from before this task was assigned. They do not stop it.
     pub(super) outages_before: u64,
     /// Cancelled when the task has to stop because its host shuts down.
@@ -112,7 +112,7 @@ pub(crate) struct Actor {
 /// Signals that a task must stop, for whatever reason.
 #[derive(Debug)]
 pub(super) struct StopSignal {
-    orders: watch::Receiver<Order>,
+    orders: watch::Receiver<TaskOrder>,
     /// Set for a task that must not run in isolation. Holds the outages, and how many of them do
     /// not count.
     outages: Option<(watch::Receiver<u64>, u64)>,
@@ -127,7 +127,7 @@ impl StopSignal {
             outages,
             host_shutdown,
         } = self;
-        let ordered = async { orders.wait_for(Order::is_stop).await.is_ok() };
+        let ordered = async { orders.wait_for(TaskOrder::is_stop).await.is_ok() };
         let cut_off = async {
             match outages {
                 Some((outages, before)) => outages.wait_for(|count| count > before).await.is_ok(),
@@ -140,7 +140,7 @@ impl StopSignal {
             () = host_shutdown.cancelled() => true,
         };
         if !given {
-            // The senders of all orders are gone, and this actor ends with them.
+            // The senders of all orders are gone, and this actor exits with them.
             std::future::pending().await
         }
     }
@@ -149,19 +149,24 @@ impl StopSignal {
 impl Actor {
     pub(crate) fn new(
         context: Arc<Context>,
-        orders: watch::Receiver<Order>,
-        beginning: Beginning,
+        orders: watch::Receiver<TaskOrder>,
+        beginning: ActorOrigin,
     ) -> Self {
-        let Order {
+        let TaskOrder {
             assignment,
-            asked_after,
+            ordered_after,
             forget: _,
         } = orders.borrow().clone();
         let (phase, status, image_health, outages_before) = match beginning {
-            Beginning::New => (Phase::Accepted, None, None, asked_after.unwrap_or_default()),
+            ActorOrigin::New => (
+                Phase::Accepted,
+                None,
+                None,
+                ordered_after.unwrap_or_default(),
+            ),
             // Every outage counts, including the one from before this agent started, if the lease
             // was over at the start.
-            Beginning::Resumed {
+            ActorOrigin::Resumed {
                 status,
                 image_health,
             } => (Phase::Unknown, status, image_health, 0),
@@ -169,12 +174,12 @@ impl Actor {
         // This call counts an outage from before this agent started, if nobody has checked the
         // lease yet.
         context.isolation.outages();
-        let has_ended = status
+        let has_finished = status
             .as_ref()
             .is_some_and(|status| status.state.is_final());
         let must_stop = assignment.template.spec.on_isolation == OnIsolation::Stop;
-        let guarded = (must_stop && !has_ended).then(|| context.isolation.guard());
-        // A session may begin before the engine has listed its containers, and ask for the log at once.
+        let guarded = (must_stop && !has_finished).then(|| context.isolation.guard());
+        // A session may begin before the engine has listed its containers, and request the log at once.
         let stored = status.as_ref().filter(|status| !status.removed);
         if let Some(container) = stored.and_then(|status| status.container_id.clone()) {
             let container = Some(ContainerId(container));
@@ -188,13 +193,13 @@ impl Actor {
             orders,
             phase,
             reporter,
-            leftover: Leftover::Nothing,
+            leftover: LeftoverState::Nothing,
             started: now,
             leaving_since: now,
             unhealthy: None,
             permit: None,
             guarded,
-            asked_after,
+            ordered_after,
             outages_before,
         }
     }
@@ -209,8 +214,10 @@ impl Actor {
             debug!(task = %order.assignment.task_id, phase = ?self.phase, ?wanted, ?step);
             let directory = &self.context.directory;
             directory.set_running(order.assignment.task_id, self.phase.has_process());
-            if matches!(self.phase, Phase::Ended | Phase::Removed) {
-                self.context.shutdown.note_ended(order.assignment.task_id);
+            if matches!(self.phase, Phase::Finished | Phase::Removed) {
+                self.context
+                    .shutdown
+                    .note_finished(order.assignment.task_id);
             }
             if step != TaskStep::Start {
                 self.permit = None;
@@ -219,7 +226,7 @@ impl Actor {
                 TaskStep::Find => self.find().await,
                 TaskStep::Prepare => self.prepare(&order.assignment).await,
                 TaskStep::Start => self.start().await,
-                TaskStep::Probe | TaskStep::Watch => self.attend().await,
+                TaskStep::Probe | TaskStep::Watch => self.supervise().await,
                 TaskStep::Drain => self.drain().await,
                 TaskStep::Stop => self.stop().await,
                 TaskStep::Cancel => self.cancel().await,
@@ -228,7 +235,7 @@ impl Actor {
                     let mut stop = self.stop_signal();
                     let removal = self.context.directory.removal(self.task());
                     tokio::select! {
-                        () = removal, if self.phase == Phase::Ended => self.remove().await,
+                        () = removal, if self.phase == Phase::Finished => self.remove().await,
                         changed = self.orders.changed() => if changed.is_err() {
                             // The roster is gone, so there will be no more orders.
                             return order.assignment.task_id;
@@ -245,12 +252,12 @@ impl Actor {
         self.orders.borrow().assignment.clone()
     }
 
-    pub(super) fn wanted(&self) -> Wanted {
+    pub(super) fn wanted(&self) -> TaskGoal {
         let ordered = self.orders.borrow().wanted();
         if self.host_shutdown.is_cancelled() {
-            ordered.max(Wanted::Shutdown)
+            ordered.max(TaskGoal::Shutdown)
         } else if self.is_cut_off() {
-            ordered.max(Wanted::Isolated)
+            ordered.max(TaskGoal::Isolated)
         } else {
             ordered
         }
@@ -296,41 +303,43 @@ impl Actor {
     /// Returns the container, if one is known to have been created.
     pub(super) fn container(&self) -> Option<ContainerId> {
         match &self.leftover {
-            Leftover::Container(container) => Some(container.clone()),
-            Leftover::Nothing | Leftover::Perhaps => None,
+            LeftoverState::Container(container) => Some(container.clone()),
+            LeftoverState::Nothing | LeftoverState::Perhaps => None,
         }
     }
 
-    pub(super) fn holds(&mut self, leftover: Leftover) {
+    pub(super) fn holds(&mut self, leftover: LeftoverState) {
         self.leftover = leftover;
         self.context.directory.set(self.task(), self.container());
     }
 
-    /// Judges an error. If the error calls for another try, pauses and returns `None`. An order to
-    /// stop ends the pause, unless the task is already being stopped or removed.
+    /// Judges an error. If the error calls for another try, sleeps and returns `None`. An order to
+    /// stop cuts the delay short, unless the task is already being stopped or removed.
     pub(super) async fn judged(
         &mut self,
-        doing: Doing,
+        doing: TaskOperation,
         error: &ExecutorError,
         tries: u32,
     ) -> Option<AfterError> {
         match after_error::of_error(doing, error, tries) {
             AfterError::Retry(message) => {
                 self.reporter.hindered(message);
-                let pause = sleep(after_error::pause(tries));
+                let delay = sleep(after_error::delay(tries));
                 match doing {
-                    Doing::Preparing | Doing::Starting | Doing::Watching => {
+                    TaskOperation::Preparing
+                    | TaskOperation::Starting
+                    | TaskOperation::Watching => {
                         let mut stop = self.stop_signal();
                         tokio::select! {
                             () = stop.given() => {}
-                            () = pause => {}
+                            () = delay => {}
                         }
                     }
-                    Doing::Stopping | Doing::Removing => pause.await,
+                    TaskOperation::Stopping | TaskOperation::Removing => delay.await,
                 }
                 None
             }
-            verdict @ (AfterError::End(_) | AfterError::Gone) => Some(verdict),
+            verdict @ (AfterError::Finish(_) | AfterError::Gone) => Some(verdict),
         }
     }
 

@@ -3,25 +3,28 @@
 use crate::volumes::Volumes;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
-use muster_types::id::{ServiceId, TaskId};
+use muster_types::{
+    id::{ServiceId, TaskId},
+    lock::MutexExt,
+};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     api_sockets::ApiSockets,
-    cleanup::{Cleanup, ImageLedger},
+    cleanup::{ImageCleanup, ImageLedger},
     clock::Clock,
-    executor::{ContainerId, Executor, Found},
+    executor::{ContainerId, Executor, FoundContainer},
     files::Files,
     ingress,
     isolation::Isolation,
     networks::Networks,
     session::reports::Outbox,
     shutdown::ShutdownState,
-    store::{Store, kept::Kept},
+    store::{Store, kept::PersistedValue},
 };
 
 /// Maximum number of tasks that are prepared or started at the same time. Docker Engine starts four
@@ -29,17 +32,17 @@ use crate::{
 /// of them, and fewer leave the engine idle.
 const STARTS_MAX: usize = 8;
 
-/// The executor's containers when it was last asked. `None` until it has answered once.
-pub(crate) type Census = watch::Receiver<Option<Arc<Vec<Found>>>>;
+/// The executor's containers when it was last queried. `None` until it has responded once.
+pub(crate) type Census = watch::Receiver<Option<Arc<Vec<FoundContainer>>>>;
 
 /// Containers of this node's tasks, for readers of logs and for monitoring.
 #[derive(Debug, Default)]
-pub(crate) struct Directory {
-    containers: Mutex<BTreeMap<TaskId, Entry>>,
+pub(crate) struct ContainerDirectory {
+    containers: Mutex<BTreeMap<TaskId, DirectoryEntry>>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct DirectoryEntry {
     container: ContainerId,
     runs: bool,
     /// Cancelled when a clean-up has removed the container.
@@ -49,15 +52,13 @@ struct Entry {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ContainerCounts {
     pub running: usize,
-    /// Containers that have ended and are kept for their logs, and those that have not started yet.
+    /// Containers that have exited and are kept for their logs, and those that have not started yet.
     pub stopped: usize,
 }
 
-impl Directory {
-    fn locked(&self) -> MutexGuard<'_, BTreeMap<TaskId, Entry>> {
-        self.containers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+impl ContainerDirectory {
+    fn locked(&self) -> MutexGuard<'_, BTreeMap<TaskId, DirectoryEntry>> {
+        self.containers.locked()
     }
 
     pub(crate) fn get(&self, task: TaskId) -> Option<ContainerId> {
@@ -74,7 +75,7 @@ impl Directory {
                     .is_some_and(|entry| entry.container == container) => {}
             Some(container) => {
                 let runs = containers.get(&task).is_some_and(|entry| entry.runs);
-                let entry = Entry {
+                let entry = DirectoryEntry {
                     container,
                     runs,
                     removed: CancellationToken::new(),
@@ -92,7 +93,7 @@ impl Directory {
         }
     }
 
-    /// Resolves after [`Directory::note_removal`]. Pending for a task without a container.
+    /// Resolves after [`ContainerDirectory::note_removal`]. Pending for a task without a container.
     pub(super) fn removal(&self, task: TaskId) -> impl Future<Output = ()> + Send + use<> {
         let removed = self.locked().get(&task).map(|entry| entry.removed.clone());
         removed.unwrap_or_default().cancelled_owned()
@@ -122,7 +123,7 @@ pub(crate) struct Context {
     pub(crate) outbox: Outbox,
     pub(crate) store: Store,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) directory: Arc<Directory>,
+    pub(crate) directory: Arc<ContainerDirectory>,
     pub(crate) census: Census,
     pub(crate) isolation: Isolation,
     pub(crate) networks: Networks,
@@ -130,7 +131,7 @@ pub(crate) struct Context {
     pub(crate) volumes: Volumes,
     pub(crate) shutdown: Arc<ShutdownState>,
     pub(crate) api_sockets: ApiSockets,
-    pub(crate) cleanup: Cleanup,
+    pub(crate) cleanup: ImageCleanup,
     starts: Arc<Semaphore>,
 }
 
@@ -142,12 +143,17 @@ impl Context {
         clock: Arc<dyn Clock>,
         census: Census,
         isolation: Isolation,
-        (networks, files, api_sockets, images): (Networks, Files, ApiSockets, Kept<ImageLedger>),
+        (networks, files, api_sockets, images): (
+            Networks,
+            Files,
+            ApiSockets,
+            PersistedValue<ImageLedger>,
+        ),
     ) -> Self {
-        let directory = Arc::<Directory>::default();
+        let directory = Arc::<ContainerDirectory>::default();
         Self {
             volumes: Volumes::new(Arc::clone(&executor), Arc::clone(&directory)),
-            cleanup: Cleanup::new(executor.clone(), directory.clone(), files.clone(), images),
+            cleanup: ImageCleanup::new(executor.clone(), directory.clone(), files.clone(), images),
             api_sockets,
             executor,
             ingress,

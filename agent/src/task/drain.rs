@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::executor::{ContainerId, Executor};
 
-/// Maximum wait for connections. Longer requests have to end in the stop grace period.
+/// Maximum wait for connections. Longer requests have to finish in the stop grace period.
 pub(crate) const DRAIN_MAX: Duration = Duration::from_secs(10);
 /// A connection is idle after this time without data, unless it waits for a response.
 const IDLE_AFTER: Duration = Duration::from_secs(2);

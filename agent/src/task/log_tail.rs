@@ -11,7 +11,7 @@ use crate::{
     words::cut,
 };
 
-/// Maximum time to read the lines. If this takes longer, the end is reported without them.
+/// Maximum time to read the lines. If this takes longer, the exit is reported without them.
 const LOG_TAIL_MAX: Duration = Duration::from_secs(2);
 
 pub(super) async fn log_tail(executor: &dyn Executor, container: &ContainerId) -> Vec<String> {

@@ -2,14 +2,14 @@
 //! one screen. Pure.
 //!
 //! The actor calls it before every step. This module knows no containers, clocks or reasons.
-//! [`crate::task::after_error`] decides what an answer means.
+//! [`crate::task::after_error`] decides what an error means.
 
 use muster_types::task_state::DesiredState;
 
 /// Desired state from the managers, with two additions: the node is cut off, and the task is to be
 /// forgotten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Wanted {
+pub(super) enum TaskGoal {
     Ready,
     Running,
     /// Like Shutdown, but decided by this agent. The task must not run while the managers are
@@ -21,27 +21,27 @@ pub(super) enum Wanted {
     Forget,
 }
 
-impl From<DesiredState> for Wanted {
+impl From<DesiredState> for TaskGoal {
     fn from(desired: DesiredState) -> Self {
         match desired {
-            DesiredState::Ready => Wanted::Ready,
-            DesiredState::Running => Wanted::Running,
-            DesiredState::Shutdown => Wanted::Shutdown,
-            DesiredState::Remove => Wanted::Remove,
+            DesiredState::Ready => TaskGoal::Ready,
+            DesiredState::Running => TaskGoal::Running,
+            DesiredState::Shutdown => TaskGoal::Shutdown,
+            DesiredState::Remove => TaskGoal::Remove,
         }
     }
 }
 
-impl Wanted {
+impl TaskGoal {
     pub(super) fn is_stop(self) -> bool {
-        self >= Wanted::Isolated
+        self >= TaskGoal::Isolated
     }
 }
 
 /// Progress of this agent with a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Read from disk after a restart of the daemon. The agent has not looked for a container yet.
+    /// Read from disk after a restart of the daemon. The agent has not searched for a container yet.
     Unknown,
     /// The assignment is on disk, and no step has been taken.
     Accepted,
@@ -50,11 +50,11 @@ pub(super) enum Phase {
     /// The container runs, but has not shown that it is ready.
     Starting,
     Running,
-    /// Out of the ingress for good. The process must end.
+    /// Out of the ingress for good. The process must exit.
     Leaving,
-    /// No process runs, and the end has been reported. The container may still exist.
-    Ended,
-    /// Like Ended, but without a container.
+    /// No process runs, and the exit has been reported. The container may still exist.
+    Finished,
+    /// Like Finished, but without a container.
     Removed,
 }
 
@@ -63,37 +63,39 @@ impl Phase {
     pub(super) fn has_process(self) -> bool {
         match self {
             Phase::Starting | Phase::Running | Phase::Leaving => true,
-            Phase::Unknown | Phase::Accepted | Phase::Prepared | Phase::Ended | Phase::Removed => {
-                false
-            }
+            Phase::Unknown
+            | Phase::Accepted
+            | Phase::Prepared
+            | Phase::Finished
+            | Phase::Removed => false,
         }
     }
 }
 
-/// One thing to do. Each step ends in a phase, and all steps can be repeated.
+/// One thing to do. Each step leads to a phase, and all steps can be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TaskStep {
-    /// Look for an existing container.
+    /// Search for an existing container.
     Find,
     Prepare,
     Start,
     /// Wait until the task is ready.
     Probe,
-    /// Wait until the container ends.
+    /// Wait until the container exits.
     Watch,
     Drain,
     Stop,
-    /// Report the end of a task that never ran.
+    /// Report the final state of a task that never ran.
     Cancel,
     Remove,
     /// Wait until the desired state changes.
     Wait,
-    /// End the actor.
+    /// Stop the actor.
     Finish,
 }
 
-pub(super) fn next(wanted: Wanted, phase: Phase) -> TaskStep {
-    use Wanted::{Forget, Isolated, Ready, Remove, Running, Shutdown};
+pub(super) fn next(wanted: TaskGoal, phase: Phase) -> TaskStep {
+    use TaskGoal::{Forget, Isolated, Ready, Remove, Running, Shutdown};
     match (phase, wanted) {
         (Phase::Unknown, Ready | Running | Isolated | Shutdown | Remove | Forget) => TaskStep::Find,
 
@@ -112,8 +114,8 @@ pub(super) fn next(wanted: Wanted, phase: Phase) -> TaskStep {
 
         (Phase::Leaving, Ready | Running | Isolated | Shutdown | Remove | Forget) => TaskStep::Stop,
 
-        (Phase::Ended, Ready | Running | Isolated | Shutdown) => TaskStep::Wait,
-        (Phase::Ended, Remove | Forget) => TaskStep::Remove,
+        (Phase::Finished, Ready | Running | Isolated | Shutdown) => TaskStep::Wait,
+        (Phase::Finished, Remove | Forget) => TaskStep::Remove,
 
         (Phase::Removed, Ready | Running | Isolated | Shutdown | Remove) => TaskStep::Wait,
         (Phase::Removed, Forget) => TaskStep::Finish,
@@ -132,16 +134,16 @@ mod tests {
         Phase::Starting,
         Phase::Running,
         Phase::Leaving,
-        Phase::Ended,
+        Phase::Finished,
         Phase::Removed,
     ];
-    const WANTED: [Wanted; 6] = [
-        Wanted::Ready,
-        Wanted::Running,
-        Wanted::Isolated,
-        Wanted::Shutdown,
-        Wanted::Remove,
-        Wanted::Forget,
+    const WANTED: [TaskGoal; 6] = [
+        TaskGoal::Ready,
+        TaskGoal::Running,
+        TaskGoal::Isolated,
+        TaskGoal::Shutdown,
+        TaskGoal::Remove,
+        TaskGoal::Forget,
     ];
 
     #[test]
@@ -149,13 +151,15 @@ mod tests {
         for phase in PHASES {
             for wanted in WANTED {
                 match next(wanted, phase) {
-                    TaskStep::Prepare => assert!(wanted <= Wanted::Running, "{phase:?} {wanted:?}"),
-                    TaskStep::Start => assert_eq!(wanted, Wanted::Running, "{phase:?}"),
+                    TaskStep::Prepare => {
+                        assert!(wanted <= TaskGoal::Running, "{phase:?} {wanted:?}")
+                    }
+                    TaskStep::Start => assert_eq!(wanted, TaskGoal::Running, "{phase:?}"),
                     TaskStep::Drain | TaskStep::Cancel => {
                         assert!(wanted.is_stop(), "{phase:?} {wanted:?}")
                     }
-                    TaskStep::Remove => assert!(wanted >= Wanted::Remove, "{phase:?} {wanted:?}"),
-                    TaskStep::Finish => assert_eq!(wanted, Wanted::Forget, "{phase:?}"),
+                    TaskStep::Remove => assert!(wanted >= TaskGoal::Remove, "{phase:?} {wanted:?}"),
+                    TaskStep::Finish => assert_eq!(wanted, TaskGoal::Forget, "{phase:?}"),
                     TaskStep::Find
                     | TaskStep::Probe
                     | TaskStep::Watch
@@ -174,14 +178,14 @@ mod tests {
             TaskStep::Start => Phase::Starting,
             TaskStep::Probe => Phase::Running,
             TaskStep::Drain => Phase::Leaving,
-            TaskStep::Watch | TaskStep::Stop | TaskStep::Cancel => Phase::Ended,
+            TaskStep::Watch | TaskStep::Stop | TaskStep::Cancel => Phase::Finished,
             TaskStep::Remove => Phase::Removed,
             TaskStep::Wait | TaskStep::Finish => phase,
         }
     }
 
     proptest! {
-        /// A task that is to be forgotten comes to its end from any phase, whatever was wanted
+        /// A task that is to be forgotten finishes from any phase, whatever was wanted
         /// before, and starts nothing on the way.
         #[test]
         fn a_forgotten_task_finishes_from_any_phase(
@@ -195,7 +199,7 @@ mod tests {
             }
             let mut steps = Vec::new();
             while steps.last() != Some(&TaskStep::Finish) {
-                let step = next(Wanted::Forget, phase);
+                let step = next(TaskGoal::Forget, phase);
                 steps.push(step);
                 prop_assert!(steps.len() <= PHASES.len(), "{steps:?}");
                 phase = well(step, phase);

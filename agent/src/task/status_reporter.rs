@@ -3,13 +3,14 @@
 
 use std::{
     net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use muster_types::{
     assignment::{Assignment, TaskReport},
     health::HealthCheck,
+    lock::MutexExt,
     restart::RestartPolicy,
     task::{Evidence, TaskStatus},
     task_state::TaskState,
@@ -17,12 +18,12 @@ use muster_types::{
 use tokio::time::Instant;
 use tracing::info;
 
-use super::{context::Context, ending::Ending};
+use super::{context::Context, outcome::TaskOutcome};
 use crate::{executor::ContainerId, session::reports::SlotKey, store::Progress, words::cut};
 
-/// Pause between two reports of one task that differ only in their message, such as the progress of
+/// Interval between two reports of one task that differ only in their message, such as the progress of
 /// a pull.
-const CHATTER_PAUSE: Duration = Duration::from_secs(1);
+const MESSAGE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct StatusReporter {
@@ -124,8 +125,9 @@ impl StatusReporter {
     /// Reports a message about the current state. Only the last message matters, so they are
     /// reported no faster than people read.
     pub(super) fn chat(&self, message: String) {
-        let mut chatted = self.chatted.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.status.state.is_final() || chatted.is_some_and(|at| at.elapsed() < CHATTER_PAUSE) {
+        let mut chatted = self.chatted.locked();
+        if self.status.state.is_final() || chatted.is_some_and(|at| at.elapsed() < MESSAGE_INTERVAL)
+        {
             return;
         }
         *chatted = Some(Instant::now());
@@ -162,17 +164,17 @@ impl StatusReporter {
         }
     }
 
-    /// Reports the end of the task, with the evidence that explains a failure. Only the first call
+    /// Reports the final state of the task, with the evidence that explains a failure. Only the first call
     /// has an effect.
-    pub(super) async fn end(&mut self, ending: Ending, log_tail: Vec<String>) {
+    pub(super) async fn finalize(&mut self, outcome: TaskOutcome, log_tail: Vec<String>) {
         if self.status.state.is_final() {
             return;
         }
-        let state = ending.state;
-        self.status.error = ending
+        let state = outcome.state;
+        self.status.error = outcome
             .error
             .map(|error| cut(error, TaskStatus::MESSAGE_BYTES_MAX));
-        self.status.exit_code = ending.exit_code;
+        self.status.exit_code = outcome.exit_code;
         self.status.address = None;
         if self.was_stable() {
             self.context.outbox.ran_stably(self.place());
@@ -180,19 +182,19 @@ impl StatusReporter {
             self.context.outbox.crashed(self.place());
         }
         if self.is_failure(state) {
-            let (health, oom_killed) = (ending.health, ending.oom_killed);
+            let (health, oom_killed) = (outcome.health, outcome.oom_killed);
             self.status.evidence = Some(Box::new(Evidence {
                 log_tail,
                 health,
                 oom_killed,
             }));
         }
-        info!(task = %self.assignment.task_id, %state, error = self.status.error.as_deref(), "task ended");
-        self.advance(state, ending.message);
+        info!(task = %self.assignment.task_id, %state, error = self.status.error.as_deref(), "task finished");
+        self.advance(state, outcome.message);
         self.keep().await;
     }
 
-    /// Returns whether a task that ends in this state has failed. Evidence is kept only for
+    /// Returns whether a task that finishes in this state has failed. Evidence is kept only for
     /// failures.
     pub(super) fn is_failure(&self, state: TaskState) -> bool {
         state.failed_by_itself(self.assignment.template.spec.restart.condition)

@@ -1,11 +1,11 @@
 //! Steps that create, stop and remove a task's container. Each one sets the phase that it has
-//! reached. A step that is told to stop midway returns early, and the machine then decides how to
+//! reached. A step that is ordered to stop midway returns early, and the machine then decides how to
 //! continue.
 //!
-//! [`attend`] is for the time in which the container runs.
+//! [`supervise`] is for the time in which the container runs.
 
-mod attend;
 mod files;
+mod supervise;
 mod volumes;
 
 use std::{net::IpAddr, time::Duration};
@@ -14,20 +14,23 @@ use muster_types::{assignment::Assignment, task_state::TaskState};
 use tokio::time::{Instant, timeout};
 
 use super::{
-    actor::{Actor, Leftover},
+    actor::{Actor, LeftoverState},
     drain,
-    ending::Ending,
     log_tail::log_tail,
     machine::Phase,
+    outcome::TaskOutcome,
 };
 use crate::{
-    executor::{self, ContainerId, ContainerState, Executor, ExecutorError, Exit, Found, Prepared},
-    isolation::Readiness,
-    task::after_error::{AfterError, Doing},
+    executor::{
+        self, ContainerId, ContainerState, Executor, ExecutorError, Exit, FoundContainer,
+        PreparedContainer,
+    },
+    isolation::GuardReadiness,
+    task::after_error::{AfterError, TaskOperation},
 };
 
 enum Preparation {
-    Done(Prepared),
+    Done(PreparedContainer),
     /// The managers would not have chosen this node if they had known the reason.
     Misplaced(String),
 }
@@ -56,7 +59,7 @@ impl Actor {
             Some(found) => self.resume(found).await,
             None if self.reporter.status.state.is_final() => self.gone_for_good().await,
             None if self.reporter.status.state == TaskState::Running => {
-                self.without_container(Ending::unseen()).await;
+                self.without_container(TaskOutcome::unseen()).await;
             }
             None => self.begin_anew(),
         }
@@ -66,23 +69,23 @@ impl Actor {
     /// not count. For a task that was read from disk, the time of the request is unknown, so all
     /// outages count.
     fn begin_anew(&mut self) {
-        self.holds(Leftover::Nothing);
-        self.outages_before = self.asked_after.unwrap_or_default();
+        self.holds(LeftoverState::Nothing);
+        self.outages_before = self.ordered_after.unwrap_or_default();
         self.phase = Phase::Accepted;
     }
 
-    async fn resume(&mut self, found: Found) {
-        self.holds(Leftover::Container(found.container.clone()));
-        let ended = self.reporter.status.state.is_final();
+    async fn resume(&mut self, found: FoundContainer) {
+        self.holds(LeftoverState::Container(found.container.clone()));
+        let finished = self.reporter.status.state.is_final();
         match found.state {
-            ContainerState::Created | ContainerState::Exited(_) if ended => {
-                self.phase = Phase::Ended
+            ContainerState::Created | ContainerState::Exited(_) if finished => {
+                self.phase = Phase::Finished
             }
             // The next preparation finds this container. It also returns the image's health check,
             // which a crash may have kept from the disk.
             ContainerState::Created => self.phase = Phase::Accepted,
             ContainerState::Exited(exit) => self.finish(&exit).await,
-            ContainerState::Running { .. } if ended => self.phase = Phase::Leaving,
+            ContainerState::Running { .. } if finished => self.phase = Phase::Leaving,
             ContainerState::Running { address } => {
                 self.reporter.container(&found.container, address);
                 self.started = Instant::now();
@@ -123,11 +126,11 @@ impl Actor {
                 // A container that exists so far is found and removed together with the task.
                 None => return self.leave_preparation().await,
                 Some(Ok(Preparation::Misplaced(why))) => {
-                    return self.without_container(Ending::misplaced(why)).await;
+                    return self.without_container(TaskOutcome::misplaced(why)).await;
                 }
                 Some(Ok(Preparation::Done(prepared))) => {
                     self.reporter.container(&prepared.container, None);
-                    self.holds(Leftover::Container(prepared.container));
+                    self.holds(LeftoverState::Container(prepared.container));
                     if prepared.image_health.is_some() {
                         self.reporter.image_health = prepared.image_health;
                         self.reporter.keep().await;
@@ -137,19 +140,21 @@ impl Actor {
                     self.phase = Phase::Prepared;
                     return;
                 }
-                Some(Err(error)) => match self.judged(Doing::Preparing, &error, tries).await {
-                    None if self.wanted().is_stop() => return self.leave_preparation().await,
-                    None | Some(AfterError::Gone | AfterError::Retry(_)) => {}
-                    Some(AfterError::End(ending)) => {
-                        // An earlier try whose answer was lost may have created a container.
-                        self.holds(if tries > 1 {
-                            Leftover::Perhaps
-                        } else {
-                            Leftover::Nothing
-                        });
-                        return self.end(ending).await;
+                Some(Err(error)) => {
+                    match self.judged(TaskOperation::Preparing, &error, tries).await {
+                        None if self.wanted().is_stop() => return self.leave_preparation().await,
+                        None | Some(AfterError::Gone | AfterError::Retry(_)) => {}
+                        Some(AfterError::Finish(outcome)) => {
+                            // An earlier try whose response was lost may have created a container.
+                            self.holds(if tries > 1 {
+                                LeftoverState::Perhaps
+                            } else {
+                                LeftoverState::Nothing
+                            });
+                            return self.finalize(outcome).await;
+                        }
                     }
-                },
+                }
             }
         }
     }
@@ -189,14 +194,14 @@ impl Actor {
     }
 
     async fn leave_preparation(&mut self) {
-        self.holds(Leftover::Perhaps);
+        self.holds(LeftoverState::Perhaps);
         self.cancel().await;
     }
 
     /// Removes the container too, because a container that never ran has no history to show, and
     /// the guard would keep watching over it.
     pub(super) async fn cancel(&mut self) {
-        self.end(Ending::cancelled()).await;
+        self.finalize(TaskOutcome::cancelled()).await;
         if self.phase != Phase::Removed {
             self.remove().await;
         }
@@ -208,13 +213,13 @@ impl Actor {
         let (mut readiness, mut stop) = (self.context.isolation.readiness(), self.stop_signal());
         while self.must_stop_in_isolation() {
             let now = readiness.borrow_and_update().clone();
-            if now != Readiness::Ready {
+            if now != GuardReadiness::Ready {
                 self.permit = None;
             }
             match now {
-                Readiness::Ready => break,
-                Readiness::Hindered(why) => self.reporter.hindered(why),
-                Readiness::Unknown => {}
+                GuardReadiness::Ready => break,
+                GuardReadiness::Hindered(why) => self.reporter.hindered(why),
+                GuardReadiness::Unknown => {}
             }
             tokio::select! {
                 biased;
@@ -244,7 +249,7 @@ impl Actor {
             match self.try_start(&container, tries).await {
                 Ok(address) => {
                     if !self.assignment().networks.is_empty() {
-                        self.context.networks.look_again();
+                        self.context.networks.recheck();
                     }
                     self.reporter.container(&container, address);
                     self.started = Instant::now();
@@ -254,13 +259,13 @@ impl Actor {
                 }
                 Err(error) => {
                     may_have_run |= matches!(error, ExecutorError::Unavailable(_));
-                    match self.judged(Doing::Starting, &error, tries).await {
+                    match self.judged(TaskOperation::Starting, &error, tries).await {
                         // The container may be running or not. Stopping it is right in both cases.
                         None if self.wanted().is_stop() => return self.leave(),
                         None | Some(AfterError::Retry(_)) => {}
-                        Some(AfterError::End(ending)) => return self.end(ending).await,
+                        Some(AfterError::Finish(outcome)) => return self.finalize(outcome).await,
                         Some(AfterError::Gone) if may_have_run => {
-                            return self.without_container(Ending::by_engine()).await;
+                            return self.without_container(TaskOutcome::by_engine()).await;
                         }
                         Some(AfterError::Gone) => return self.make_again(),
                     }
@@ -272,15 +277,15 @@ impl Actor {
     /// Prepares the task again after its container was removed before it ran, for example by a
     /// clean-up of stopped containers. This costs the task nothing but time.
     fn make_again(&mut self) {
-        self.holds(Leftover::Nothing);
+        self.holds(LeftoverState::Nothing);
         self.reporter.hindered(
             "its container was removed before it was started; creating it again".to_owned(),
         );
         self.phase = Phase::Accepted;
     }
 
-    /// Checks the container before a repeated try. An earlier try whose answer was lost may have
-    /// started it, and it may have ended since. A task never runs twice.
+    /// Checks the container before a repeated try. An earlier try whose response was lost may have
+    /// started it, and it may have exited since. A task never runs twice.
     async fn try_start(
         &self,
         container: &ContainerId,
@@ -305,7 +310,7 @@ impl Actor {
     }
 
     /// Returns the rest of the stop grace period. It begins with the stop signal, but for a task that must
-    /// not run in isolation with the end of the lease, even if this agent noticed the end later.
+    /// not run in isolation with the expiry of the lease, even if this agent noticed it later.
     fn grace_left(&self) -> Duration {
         let mut spent = self.leaving_since.elapsed();
         if self.is_cut_off() {
@@ -323,7 +328,7 @@ impl Actor {
         let is_last = !context.has_other_ready_task(task, self.assignment().service_id);
         let closed = context.drain(task);
         self.reporter
-            .hindered("waits for its connections to end before it is stopped".to_owned());
+            .hindered("waits for its connections to close before it is stopped".to_owned());
         let idle = async {
             context.ingress.out_of_rotation(task).await;
             context.networks.out_of_rotation(task).await;
@@ -356,9 +361,9 @@ impl Actor {
             match stopped(&*executor, &container, left).await {
                 Ok(Some(exit)) => return self.finish(&exit).await,
                 Ok(None) => return self.cancel().await,
-                Err(error) => match self.judged(Doing::Stopping, &error, tries).await {
+                Err(error) => match self.judged(TaskOperation::Stopping, &error, tries).await {
                     None | Some(AfterError::Retry(_)) => {}
-                    Some(AfterError::End(ending)) => return self.end(ending).await,
+                    Some(AfterError::Finish(outcome)) => return self.finalize(outcome).await,
                     Some(AfterError::Gone) => return self.vanished().await,
                 },
             }
@@ -371,9 +376,9 @@ impl Actor {
             tries += 1;
             match self.remove_leftover().await {
                 Ok(()) => return self.gone_for_good().await,
-                Err(error) => match self.judged(Doing::Removing, &error, tries).await {
+                Err(error) => match self.judged(TaskOperation::Removing, &error, tries).await {
                     None | Some(AfterError::Retry(_)) => {}
-                    Some(AfterError::End(_) | AfterError::Gone) => {
+                    Some(AfterError::Finish(_) | AfterError::Gone) => {
                         return self.gone_for_good().await;
                     }
                 },
@@ -384,9 +389,9 @@ impl Actor {
     async fn remove_leftover(&self) -> crate::executor::Result<()> {
         let executor = &self.context.executor;
         match &self.leftover {
-            Leftover::Nothing => Ok(()),
-            Leftover::Container(container) => executor.remove(container).await,
-            Leftover::Perhaps => {
+            LeftoverState::Nothing => Ok(()),
+            LeftoverState::Container(container) => executor.remove(container).await,
+            LeftoverState::Perhaps => {
                 let task = self.task();
                 for found in executor
                     .list()
@@ -402,55 +407,57 @@ impl Actor {
     }
 
     async fn gone_for_good(&mut self) {
-        self.holds(Leftover::Nothing);
+        self.holds(LeftoverState::Nothing);
         self.reporter.removed().await;
         self.phase = Phase::Removed;
     }
 
-    /// Ends a task whose process has ended.
+    /// Finishes a task whose process has exited.
     pub(super) async fn finish(&mut self, exit: &Exit) {
-        let ending = match self.unhealthy.take() {
-            Some(output) => Ending::unhealthy(output, Some(exit)),
-            None if self.host_shutdown.is_cancelled() => Ending::with_host(exit),
-            None => Ending::of_exit(exit, self.wanted(), self.assignment().limits.memory_bytes),
+        let outcome = match self.unhealthy.take() {
+            Some(output) => TaskOutcome::unhealthy(output, Some(exit)),
+            None if self.host_shutdown.is_cancelled() => TaskOutcome::with_host(exit),
+            None => {
+                TaskOutcome::of_exit(exit, self.wanted(), self.assignment().limits.memory_bytes)
+            }
         };
-        self.end(ending).await;
+        self.finalize(outcome).await;
     }
 
-    /// Ends a task whose container is missing, although this agent did not remove it.
+    /// Finishes a task whose container is missing, although this agent did not remove it.
     pub(super) async fn vanished(&mut self) {
-        let ending = match self.unhealthy.take() {
-            Some(output) => Ending::unhealthy(output, None),
-            None => Ending::of_gone(self.wanted()),
+        let outcome = match self.unhealthy.take() {
+            Some(output) => TaskOutcome::unhealthy(output, None),
+            None => TaskOutcome::of_gone(self.wanted()),
         };
-        self.without_container(ending).await;
+        self.without_container(outcome).await;
     }
 
-    pub(super) async fn without_container(&mut self, ending: Ending) {
-        self.holds(Leftover::Nothing);
-        self.end(ending).await;
+    pub(super) async fn without_container(&mut self, outcome: TaskOutcome) {
+        self.holds(LeftoverState::Nothing);
+        self.finalize(outcome).await;
     }
 
-    async fn end(&mut self, ending: Ending) {
+    async fn finalize(&mut self, outcome: TaskOutcome) {
         // The restart policy may have changed while the container ran.
         self.reporter.reassigned(self.assignment());
-        // Takes the task out of rotation. This agent can no longer ensure that its connections end
+        // Takes the task out of rotation. This agent can no longer ensure that its connections close
         // in order.
         drop(self.context.drain(self.task()));
         let log_tail = match self.container() {
-            Some(container) if self.reporter.is_failure(ending.state) => {
+            Some(container) if self.reporter.is_failure(outcome.state) => {
                 log_tail(&*self.context.executor, &container).await
             }
             Some(_) | None => Vec::new(),
         };
-        self.reporter.end(ending, log_tail).await;
-        self.context.networks.end(self.task());
+        self.reporter.finalize(outcome, log_tail).await;
+        self.context.networks.finish(self.task());
         self.context.files.release(self.task());
         self.context.ingress.set_mounts(self.task(), Vec::new());
         self.guarded = None;
         match self.leftover {
-            Leftover::Nothing => self.gone_for_good().await,
-            Leftover::Perhaps | Leftover::Container(_) => self.phase = Phase::Ended,
+            LeftoverState::Nothing => self.gone_for_good().await,
+            LeftoverState::Perhaps | LeftoverState::Container(_) => self.phase = Phase::Finished,
         }
     }
 }

@@ -2,8 +2,9 @@
 
 mod isolated;
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use muster_types::{
     assignment::Assignment,
     health::{HealthCheck, HealthPolicy, Probe},
@@ -24,15 +25,16 @@ use tokio::{
 };
 
 use super::{
-    actor::{Actor, Beginning, Order},
+    actor::{Actor, ActorOrigin, TaskOrder},
     context::Context,
     fixture,
 };
 use crate::{
     clock::Clock,
+    dial::{DialNode, Stream},
     executor::{
-        Executor, Found, Identity,
-        sim::{Engine, Sim},
+        Executor, FoundContainer, Identity,
+        sim::{EngineState, Sim},
     },
     files::Files,
     ingress::{self, Ingress},
@@ -43,8 +45,17 @@ use crate::{
 
 const NODE: NodeId = NodeId::from_bits(1);
 
+#[derive(Debug)]
+struct NoOtherNodes;
+
+impl DialNode for NoOtherNodes {
+    fn node(&self, _node: NodeId, _address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+        Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) })
+    }
+}
+
 /// Longer than anything in these tests takes, in paused time.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 struct PausedClock(Instant);
@@ -60,11 +71,11 @@ impl Clock for PausedClock {
 }
 
 /// One task at work, and everything that it reported.
-struct Bench {
+struct TaskHarness {
     sim: Arc<Sim>,
     context: Arc<Context>,
-    order: watch::Sender<Order>,
-    told: watch::Receiver<Vec<TaskStatus>>,
+    order: watch::Sender<TaskOrder>,
+    reported: watch::Receiver<Vec<TaskStatus>>,
     /// Number of reports that earlier waits have passed.
     seen: usize,
     actor: JoinHandle<TaskId>,
@@ -105,22 +116,22 @@ fn sim() -> Arc<Sim> {
     }))
 }
 
-impl Bench {
+impl TaskHarness {
     fn new(assignment: Arc<Assignment>) -> Self {
-        Self::with(sim(), assignment, Beginning::New, Some(Vec::new()))
+        Self::with(sim(), assignment, ActorOrigin::New, Some(Vec::new()))
     }
 
     fn with(
         sim: Arc<Sim>,
         assignment: Arc<Assignment>,
-        beginning: Beginning,
-        census: Option<Vec<Found>>,
+        beginning: ActorOrigin,
+        census: Option<Vec<FoundContainer>>,
     ) -> Self {
         let clock = Arc::new(PausedClock(Instant::now()));
         let isolation = Isolation::new(clock.clone(), None);
-        let order = Order {
+        let order = TaskOrder {
             assignment,
-            asked_after: None,
+            ordered_after: None,
             forget: false,
         };
         Self::begin(sim, order, beginning, census, clock, isolation)
@@ -128,9 +139,9 @@ impl Bench {
 
     fn begin(
         sim: Arc<Sim>,
-        order: Order,
-        beginning: Beginning,
-        census: Option<Vec<Found>>,
+        order: TaskOrder,
+        beginning: ActorOrigin,
+        census: Option<Vec<FoundContainer>>,
         clock: Arc<PausedClock>,
         isolation: Isolation,
     ) -> Self {
@@ -140,7 +151,7 @@ impl Bench {
         parts.spawn(writer.run());
         let ingress = Ingress::new(ingress::Config {
             node: NODE,
-            dial: Arc::<ingress::fake::Nodes>::default().seen_from(NODE),
+            dial: Arc::new(NoOtherNodes),
             ip: [127, 0, 0, 1].into(),
             removed_nodes: watch::Sender::default().subscribe(),
             process: None,
@@ -163,7 +174,7 @@ impl Bench {
         ));
         let (order, orders) = watch::channel(order);
         let actor = tokio::spawn(Actor::new(context.clone(), orders, beginning).run());
-        let (teller, told) = watch::channel(Vec::new());
+        let (sender, reported) = watch::channel(Vec::new());
         let outbox = context.outbox.clone();
         parts.spawn(async move {
             let mut sequence = 0;
@@ -174,14 +185,14 @@ impl Bench {
                     .everything(sequence)
                     .into_iter()
                     .map(|report| report.status);
-                teller.send_modify(|told| told.extend(statuses));
+                sender.send_modify(|reported| reported.extend(statuses));
             }
         });
         Self {
             sim,
             context,
             order,
-            told,
+            reported,
             seen: 0,
             actor,
             _parts: parts,
@@ -200,10 +211,15 @@ impl Bench {
 
     /// Returns the first matching status after those that earlier waits have passed.
     async fn until(&mut self, reached: impl Fn(&TaskStatus) -> bool) -> TaskStatus {
-        let mut told = self.told.clone();
-        let place = |told: &Vec<TaskStatus>| told.iter().skip(self.seen).position(&reached);
-        let Ok(found) = timeout(PATIENCE, told.wait_for(|told| place(told).is_some())).await else {
-            panic!("{:#?}", self.told.borrow());
+        let mut reported = self.reported.clone();
+        let place = |reported: &Vec<TaskStatus>| reported.iter().skip(self.seen).position(&reached);
+        let Ok(found) = timeout(
+            TIMEOUT,
+            reported.wait_for(|reported| place(reported).is_some()),
+        )
+        .await
+        else {
+            panic!("{:#?}", self.reported.borrow());
         };
         let found = found.unwrap();
         self.seen += place(&found).unwrap() + 1;
@@ -216,9 +232,9 @@ impl Bench {
 
     async fn finished(self) {
         self.forget();
-        timeout(PATIENCE, self.actor)
+        timeout(TIMEOUT, self.actor)
             .await
-            .expect("the actor does not end")
+            .expect("the actor does not exit")
             .unwrap();
         assert_eq!(self.sim.list().await.unwrap(), [], "containers are left");
     }
@@ -226,7 +242,7 @@ impl Bench {
 
 #[tokio::test(start_paused = true)]
 async fn a_whole_life() {
-    let mut bench = Bench::new(assignment(&["MUSTER_SIM_START_MS=250"], |a| {
+    let mut bench = TaskHarness::new(assignment(&["MUSTER_SIM_START_MS=250"], |a| {
         a.desired = DesiredState::Ready
     }));
     let ready = bench.until_state(TaskState::Ready).await;
@@ -249,7 +265,7 @@ async fn a_whole_life() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_process_that_ends_by_itself() {
+async fn process_exits_by_itself() {
     for (how, state, error) in [
         ("3@100", Failed, Some("exit code 3")),
         ("0@100", Complete, None),
@@ -260,26 +276,27 @@ async fn a_process_that_ends_by_itself() {
         ),
     ] {
         let exit = format!("MUSTER_SIM_EXIT={how}");
-        let mut bench = Bench::new(assignment(&[&exit, "MUSTER_SIM_LOG=about to end"], |_| {}));
-        let ended = bench.until(|status| status.state.is_final()).await;
-        assert_eq!((ended.state, ended.error.as_deref()), (state, error));
-        let evidence = ended.evidence.expect("nobody asked for the end");
+        let mut bench =
+            TaskHarness::new(assignment(&[&exit, "MUSTER_SIM_LOG=about to end"], |_| {}));
+        let finished = bench.until(|status| status.state.is_final()).await;
+        assert_eq!((finished.state, finished.error.as_deref()), (state, error));
+        let evidence = finished.evidence.expect("nobody requested the exit");
         assert!(
             evidence.log_tail.contains(&"about to end".to_owned()),
             "{evidence:?}"
         );
         assert_eq!(evidence.oom_killed, how.starts_with("oom"));
         assert_eq!(
-            ended.exit_code.is_some_and(|code| code == 0),
+            finished.exit_code.is_some_and(|code| code == 0),
             state == Complete
         );
         bench.finished().await;
     }
 }
 
-/// Returns whether the slot is in a crash loop after a task that ends this way, and the evidence
+/// Returns whether the slot is in a crash loop after a task that exits this way, and the evidence
 /// that was kept.
-async fn after_end(
+async fn after_exit(
     how: &str,
     condition: RestartCondition,
     is_in_loop: bool,
@@ -288,7 +305,7 @@ async fn after_end(
         format!("MUSTER_SIM_EXIT={how}"),
         "MUSTER_SIM_LOG=about to end".to_owned(),
     ];
-    let mut bench = Bench::new(assignment(
+    let mut bench = TaskHarness::new(assignment(
         &env.each_ref().map(String::as_str),
         |assignment| {
             Arc::make_mut(&mut assignment.template)
@@ -304,32 +321,32 @@ async fn after_end(
     if is_in_loop {
         outbox.crashed(place);
     }
-    let ended = bench.until(|status| status.state.is_final()).await;
+    let finished = bench.until(|status| status.state.is_final()).await;
     bench.finished().await;
     (
         outbox.is_in_loop(place),
-        ended.evidence.map(|evidence| *evidence),
+        finished.evidence.map(|evidence| *evidence),
     )
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_successful_exit_is_a_failure_only_with_restart_condition_any() {
-    let (is_in_loop, evidence) = after_end("0@100", RestartCondition::Any, false).await;
+    let (is_in_loop, evidence) = after_exit("0@100", RestartCondition::Any, false).await;
     assert!(is_in_loop && evidence.is_some());
     for condition in [RestartCondition::OnFailure, RestartCondition::None] {
         assert_eq!(
-            after_end("0@100", condition, false).await,
+            after_exit("0@100", condition, false).await,
             (false, None),
             "{condition}"
         );
-        let (is_in_loop, evidence) = after_end("3@100", condition, false).await;
+        let (is_in_loop, evidence) = after_exit("3@100", condition, false).await;
         assert!(is_in_loop && evidence.is_some(), "{condition}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stable_run_ends_a_crash_loop() {
-    let is_in_loop = async |how, before| after_end(how, RestartCondition::Any, before).await.0;
+async fn stable_run_clears_a_crash_loop() {
+    let is_in_loop = async |how, before| after_exit(how, RestartCondition::Any, before).await.0;
     assert!(is_in_loop("3@59000", false).await);
     assert!(!is_in_loop("3@60100", false).await);
     assert!(!is_in_loop("3@60100", true).await);
@@ -338,7 +355,7 @@ async fn a_stable_run_ends_a_crash_loop() {
 
 #[tokio::test(start_paused = true)]
 async fn a_task_that_can_never_start_is_rejected() {
-    let mut bench = Bench::new(assignment(
+    let mut bench = TaskHarness::new(assignment(
         &["MUSTER_SIM_PREPARE_ERROR=no such image"],
         |_| {},
     ));
@@ -349,7 +366,7 @@ async fn a_task_that_can_never_start_is_rejected() {
     );
     bench.finished().await;
 
-    let mut bench = Bench::new(assignment(
+    let mut bench = TaskHarness::new(assignment(
         &["MUSTER_SIM_START_ERROR=no such command"],
         |_| {},
     ));
@@ -364,7 +381,7 @@ async fn a_task_that_can_never_start_is_rejected() {
 #[tokio::test(start_paused = true)]
 async fn running_means_ready_and_is_noticed_soon() {
     let env = ["MUSTER_SIM_HEALTH=pass@3200"];
-    let mut bench = Bench::new(assignment(&env, with_check(3)));
+    let mut bench = TaskHarness::new(assignment(&env, with_check(3)));
     let running = bench.until_state(Running).await;
     assert!(
         (3_200..3_800).contains(&running.at.millis()),
@@ -376,7 +393,7 @@ async fn running_means_ready_and_is_noticed_soon() {
 
 #[tokio::test(start_paused = true)]
 async fn a_task_that_never_passes_fails_with_what_its_check_said() {
-    let mut bench = Bench::new(assignment(&["MUSTER_SIM_HEALTH=fail"], with_check(2)));
+    let mut bench = TaskHarness::new(assignment(&["MUSTER_SIM_HEALTH=fail"], with_check(2)));
     let failed = bench.until_state(Failed).await;
     assert!(
         failed.at.millis() >= 4_000,
@@ -385,7 +402,7 @@ async fn a_task_that_never_passes_fails_with_what_its_check_said() {
     );
     assert_eq!(
         failed.error.as_deref(),
-        Some("unhealthy: health command ended with exit code 1: check fails as scripted")
+        Some("unhealthy: health command exited with code 1: check fails as scripted")
     );
     assert!(
         failed
@@ -401,7 +418,7 @@ async fn a_task_that_never_passes_fails_with_what_its_check_said() {
 
 #[tokio::test(start_paused = true)]
 async fn a_task_that_becomes_unhealthy_fails() {
-    let mut bench = Bench::new(assignment(&["MUSTER_SIM_HEALTH=fail@5000"], with_check(2)));
+    let mut bench = TaskHarness::new(assignment(&["MUSTER_SIM_HEALTH=fail@5000"], with_check(2)));
     bench.until_state(Running).await;
     bench
         .until(|status| {
@@ -417,7 +434,7 @@ async fn a_task_that_becomes_unhealthy_fails() {
 }
 
 /// Creates a task whose image has a HEALTHCHECK with Docker's own timing.
-fn with_check_of_image(env: &[&str]) -> Bench {
+fn with_check_of_image(env: &[&str]) -> TaskHarness {
     let check = HealthCheck {
         interval: Duration::from_secs(30),
         timeout: Duration::from_secs(30),
@@ -426,11 +443,11 @@ fn with_check_of_image(env: &[&str]) -> Bench {
             shell: false,
         })
     };
-    let beginning = Beginning::Resumed {
+    let beginning = ActorOrigin::Resumed {
         status: None,
         image_health: Some(check),
     };
-    Bench::with(sim(), assignment(env, |_| {}), beginning, Some(Vec::new()))
+    TaskHarness::with(sim(), assignment(env, |_| {}), beginning, Some(Vec::new()))
 }
 
 #[tokio::test(start_paused = true)]
@@ -460,7 +477,7 @@ async fn a_probe_that_hangs_does_not_hide_that_the_task_is_ready() {
     let silent = bench.until(|status| status.error.is_some()).await;
     assert_eq!(
         silent.error.as_deref(),
-        Some("not ready yet: the health check has not answered for 10 s")
+        Some("not ready yet: the health check has not responded for 10 s")
     );
     let running = bench.until_state(Running).await;
     assert!(
@@ -473,7 +490,7 @@ async fn a_probe_that_hangs_does_not_hide_that_the_task_is_ready() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_check_that_fails_is_told_while_the_task_starts() {
+async fn failing_check_is_reported_while_the_task_starts() {
     let began = Instant::now();
     let mut bench = with_check_of_image(&["MUSTER_SIM_HEALTH=pass@60000"]);
     let failing = bench.until(|status| status.error.is_some()).await;
@@ -481,28 +498,28 @@ async fn a_check_that_fails_is_told_while_the_task_starts() {
     let error = failing.error.expect("waited for");
     assert_eq!(
         error,
-        "not ready yet: health command ended with exit code 1: check fails as scripted"
+        "not ready yet: health command exited with code 1: check fails as scripted"
     );
     assert!(
         began.elapsed() < Duration::from_secs(2),
-        "told after {:?}",
+        "reported after {:?}",
         began.elapsed()
     );
     bench.until_state(Running).await;
-    let told = bench
-        .told
+    let reported = bench
+        .reported
         .borrow()
         .iter()
         .filter(|status| status.error.is_some())
         .count();
-    assert_eq!(told, 1, "each is an entry in the managers' log");
+    assert_eq!(reported, 1, "each is an entry in the managers' log");
     bench.finished().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_order_to_stop_before_the_start_starts_nothing() {
     for env in [&["MUSTER_SIM_PREPARE_MS=60000"][..], &[]] {
-        let mut bench = Bench::new(assignment(env, |a| a.desired = DesiredState::Ready));
+        let mut bench = TaskHarness::new(assignment(env, |a| a.desired = DesiredState::Ready));
         if env.is_empty() {
             bench.until_state(TaskState::Ready).await;
         } else {
@@ -525,7 +542,8 @@ async fn an_order_to_stop_before_the_start_starts_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_task_whose_start_failed_is_removed_when_it_shall_go() {
     for desired in [DesiredState::Shutdown, DesiredState::Remove] {
-        let mut bench = Bench::new(assignment(&["MUSTER_SIM_START_FAILURE=port taken"], |_| {}));
+        let mut bench =
+            TaskHarness::new(assignment(&["MUSTER_SIM_START_FAILURE=port taken"], |_| {}));
         bench
             .until(|status| status.error.as_deref() == Some("tries again: port taken"))
             .await;
@@ -541,7 +559,7 @@ async fn a_task_whose_start_failed_is_removed_when_it_shall_go() {
 
 #[tokio::test(start_paused = true)]
 async fn a_container_that_is_removed_before_it_ran_is_made_again() {
-    let mut bench = Bench::new(assignment(&[], |a| a.desired = DesiredState::Ready));
+    let mut bench = TaskHarness::new(assignment(&[], |a| a.desired = DesiredState::Ready));
     bench.until_state(TaskState::Ready).await;
     for found in bench.sim.list().await.unwrap() {
         bench.sim.remove(&found.container).await.unwrap();
@@ -557,7 +575,7 @@ async fn a_container_that_is_removed_before_it_ran_is_made_again() {
 
 #[tokio::test(start_paused = true)]
 async fn the_process_is_killed_when_its_grace_is_over() {
-    let mut bench = Bench::new(assignment(&["MUSTER_SIM_STOP_MS=60000"], |_| {}));
+    let mut bench = TaskHarness::new(assignment(&["MUSTER_SIM_STOP_MS=60000"], |_| {}));
     let running = bench.until_state(Running).await;
     bench.want(DesiredState::Remove);
     let shut = bench.until(|status| status.removed).await;
@@ -568,9 +586,9 @@ async fn the_process_is_killed_when_its_grace_is_over() {
 
 #[tokio::test(start_paused = true)]
 async fn an_engine_that_goes_away_fails_no_task() {
-    let mut bench = Bench::new(assignment(&["MUSTER_SIM_EXIT=7@120000"], with_check(1)));
+    let mut bench = TaskHarness::new(assignment(&["MUSTER_SIM_EXIT=7@120000"], with_check(1)));
     bench.until_state(Running).await;
-    bench.sim.set_engine(Engine::Away);
+    bench.sim.set_engine(EngineState::Away);
     bench
         .until(|status| {
             status
@@ -580,7 +598,7 @@ async fn an_engine_that_goes_away_fails_no_task() {
         })
         .await;
     sleep(Duration::from_secs(60)).await;
-    bench.sim.set_engine(Engine::Up);
+    bench.sim.set_engine(EngineState::Up);
     let back = bench.until(|status| status.error.is_none()).await;
     assert_eq!((back.state, back.message.as_str()), (Running, "running"));
     assert_eq!(bench.until_state(Failed).await.exit_code, Some(7));
@@ -603,33 +621,37 @@ async fn a_task_that_its_engine_stopped_has_neither_finished_nor_failed() {
                 .restart
                 .condition = condition;
         });
-        let mut bench = Bench::new(assignment.clone());
+        let mut bench = TaskHarness::new(assignment.clone());
         let running = bench.until_state(Running).await;
-        bench.sim.set_engine(Engine::Stopped);
+        bench.sim.set_engine(EngineState::Stopped);
         bench.until(|status| status.error.is_some()).await;
-        bench.sim.set_engine(Engine::Up);
-        let is_in_loop = |bench: &Bench| {
+        bench.sim.set_engine(EngineState::Up);
+        let is_in_loop = |bench: &TaskHarness| {
             bench
                 .context
                 .outbox
                 .is_in_loop((ServiceId::from_bits(1), Slot::Number(1)))
         };
-        let ended = bench.until(|status| status.state.is_final()).await;
+        let finished = bench.until(|status| status.state.is_final()).await;
         assert_eq!(
-            (ended.state, ended.exit_code, ended.evidence.clone()),
+            (
+                finished.state,
+                finished.exit_code,
+                finished.evidence.clone()
+            ),
             (Shutdown, Some(0), None),
             "{condition}"
         );
-        assert_eq!(ended.message, "shut down: its engine was stopped");
+        assert_eq!(finished.message, "shut down: its engine was stopped");
         assert!(!is_in_loop(&bench), "{condition}");
 
         // The result is the same if the daemon was stopped first, as in a restart of the host.
         let census = bench.sim.list().await.unwrap();
-        let resumed = Beginning::Resumed {
+        let resumed = ActorOrigin::Resumed {
             status: Some(running),
             image_health: None,
         };
-        let mut late = Bench::with(bench.sim.clone(), assignment, resumed, Some(census));
+        let mut late = TaskHarness::with(bench.sim.clone(), assignment, resumed, Some(census));
         assert_eq!(
             late.until(|status| status.state.is_final()).await.state,
             Shutdown,
@@ -641,12 +663,12 @@ async fn a_task_that_its_engine_stopped_has_neither_finished_nor_failed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_container_that_is_cleaned_up_after_its_engine_stopped_it_fails_no_task() {
-    let mut bench = Bench::new(assignment(&[], |_| {}));
+    let mut bench = TaskHarness::new(assignment(&[], |_| {}));
     bench.until_state(Running).await;
-    bench.sim.set_engine(Engine::Stopped);
+    bench.sim.set_engine(EngineState::Stopped);
     bench.until(|status| status.error.is_some()).await;
-    // The agent looks again only after its pause.
-    bench.sim.set_engine(Engine::Up);
+    // The agent checks again only after its delay.
+    bench.sim.set_engine(EngineState::Up);
     for found in bench.sim.list().await.unwrap() {
         bench.sim.remove(&found.container).await.unwrap();
     }
@@ -658,16 +680,16 @@ async fn a_container_that_is_cleaned_up_after_its_engine_stopped_it_fails_no_tas
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_start_whose_answer_was_lost_is_not_done_twice() {
-    let mut bench = Bench::new(assignment(
+async fn a_start_whose_response_was_lost_is_not_done_twice() {
+    let mut bench = TaskHarness::new(assignment(
         &["MUSTER_SIM_START_MS=1000", "MUSTER_SIM_EXIT=3@100"],
         |_| {},
     ));
     bench.until_state(TaskState::Starting).await;
     sleep(Duration::from_millis(700)).await;
-    bench.sim.set_engine(Engine::Away);
+    bench.sim.set_engine(EngineState::Away);
     bench.until(|status| status.error.is_some()).await;
-    bench.sim.set_engine(Engine::Up);
+    bench.sim.set_engine(EngineState::Up);
     assert_eq!(bench.until_state(Failed).await.exit_code, Some(3));
     assert_eq!(bench.sim.starts().len(), 1);
 }
@@ -675,11 +697,11 @@ async fn a_start_whose_answer_was_lost_is_not_done_twice() {
 #[tokio::test(start_paused = true)]
 async fn a_task_waits_for_an_engine_that_is_not_there_yet() {
     let sim = sim();
-    sim.set_engine(Engine::Away);
-    let mut bench = Bench::with(
+    sim.set_engine(EngineState::Away);
+    let mut bench = TaskHarness::with(
         sim,
         assignment(&[], |_| {}),
-        Beginning::New,
+        ActorOrigin::New,
         Some(Vec::new()),
     );
     let waits = bench
@@ -691,7 +713,7 @@ async fn a_task_waits_for_an_engine_that_is_not_there_yet() {
         })
         .await;
     assert_eq!(waits.state, TaskState::Preparing);
-    bench.sim.set_engine(Engine::Up);
+    bench.sim.set_engine(EngineState::Up);
     bench.until_state(Running).await;
     bench.finished().await;
 }
@@ -699,16 +721,16 @@ async fn a_task_waits_for_an_engine_that_is_not_there_yet() {
 #[tokio::test(start_paused = true)]
 async fn a_running_container_is_taken_up_again() {
     let assignment = assignment(&[], |_| {});
-    let mut first = Bench::new(assignment.clone());
+    let mut first = TaskHarness::new(assignment.clone());
     let status = first.until_state(Running).await;
     let (sim, census) = (first.sim.clone(), first.sim.list().await.unwrap());
     first.actor.abort();
     for status in [Some(status), None] {
-        let resumed = Beginning::Resumed {
+        let resumed = ActorOrigin::Resumed {
             status: status.clone(),
             image_health: None,
         };
-        let mut bench = Bench::with(
+        let mut bench = TaskHarness::with(
             sim.clone(),
             assignment.clone(),
             resumed,
@@ -730,15 +752,15 @@ async fn a_running_container_is_taken_up_again() {
 #[tokio::test(start_paused = true)]
 async fn a_stored_container_is_known_before_the_engine_has_listed_it() {
     let assignment = assignment(&[], |_| {});
-    let mut first = Bench::new(assignment.clone());
+    let mut first = TaskHarness::new(assignment.clone());
     let status = first.until_state(Running).await;
     first.actor.abort();
-    let resumed = Beginning::Resumed {
+    let resumed = ActorOrigin::Resumed {
         status: Some(status),
         image_health: None,
     };
-    let known = |bench: &Bench| bench.context.directory.get(assignment.task_id);
-    let second = Bench::with(first.sim.clone(), assignment.clone(), resumed, None);
+    let known = |bench: &TaskHarness| bench.context.directory.get(assignment.task_id);
+    let second = TaskHarness::with(first.sim.clone(), assignment.clone(), resumed, None);
     assert_eq!(known(&second), Some(known(&first).unwrap()));
 }
 
@@ -746,29 +768,29 @@ async fn a_stored_container_is_known_before_the_engine_has_listed_it() {
 async fn a_container_that_was_removed_unseen_is_no_failure_of_its_task() {
     let mut status = TaskStatus::new(Running, Timestamp::EPOCH, "running");
     status.running_at = Some(Timestamp::EPOCH);
-    let resumed = Beginning::Resumed {
+    let resumed = ActorOrigin::Resumed {
         status: Some(status),
         image_health: None,
     };
-    let mut bench = Bench::with(sim(), assignment(&[], |_| {}), resumed, Some(Vec::new()));
-    let ended = bench.until(|status| status.removed).await;
-    assert_eq!((ended.state, ended.error), (Shutdown, None));
+    let mut bench = TaskHarness::with(sim(), assignment(&[], |_| {}), resumed, Some(Vec::new()));
+    let finished = bench.until(|status| status.removed).await;
+    assert_eq!((finished.state, finished.error), (Shutdown, None));
     bench.finished().await;
 }
 
 /// The value of a placeholder may be longer on one node than on another.
 #[tokio::test(start_paused = true)]
-async fn a_host_name_that_is_too_long_is_refused_in_words() {
+async fn a_host_name_that_is_too_long_is_rejected_in_words() {
     let long = |assignment: &mut Assignment| {
         Arc::make_mut(&mut assignment.template)
             .spec
             .container
             .hostname = Some("h".repeat(64));
     };
-    let mut bench = Bench::new(assignment(&[], long));
-    let refused = bench.until(|status| status.state.is_final()).await;
-    let error = refused.error.unwrap_or_default();
-    assert_eq!(refused.state, Rejected, "{error}");
+    let mut bench = TaskHarness::new(assignment(&[], long));
+    let rejected = bench.until(|status| status.state.is_final()).await;
+    let error = rejected.error.unwrap_or_default();
+    assert_eq!(rejected.state, Rejected, "{error}");
     assert!(
         error.ends_with(
             "is longer than 63 characters; shorten it with `muster service update --hostname`"
@@ -778,13 +800,13 @@ async fn a_host_name_that_is_too_long_is_refused_in_words() {
 }
 
 #[derive(Clone, Debug)]
-enum Deed {
+enum TestAction {
     Want(DesiredState),
-    Engine(Engine),
+    Engine(EngineState),
     Pass(u64),
 }
 
-fn deed() -> impl Strategy<Value = Deed> {
+fn deed() -> impl Strategy<Value = TestAction> {
     prop_oneof![
         prop::sample::select(
             &[
@@ -794,10 +816,10 @@ fn deed() -> impl Strategy<Value = Deed> {
                 DesiredState::Remove
             ][..]
         )
-        .prop_map(Deed::Want),
-        prop::sample::select(&[Engine::Away, Engine::Stopped, Engine::Up][..])
-            .prop_map(Deed::Engine),
-        (0u64..3_000).prop_map(Deed::Pass),
+        .prop_map(TestAction::Want),
+        prop::sample::select(&[EngineState::Away, EngineState::Stopped, EngineState::Up][..])
+            .prop_map(TestAction::Engine),
+        (0u64..3_000).prop_map(TestAction::Pass),
     ]
 }
 
@@ -816,46 +838,49 @@ fn script() -> impl Strategy<Value = Vec<&'static str>> {
     prop::sample::subsequence(entries.to_vec(), 0..4)
 }
 
-async fn play(env: Vec<&str>, deeds: Vec<Deed>, checked: bool) {
+async fn play(env: Vec<&str>, deeds: Vec<TestAction>, checked: bool) {
     let change = |assignment: &mut Assignment| {
         assignment.desired = DesiredState::Ready;
         if checked {
             with_check(2)(assignment);
         }
     };
-    let bench = Bench::new(assignment(&env, change));
+    let bench = TaskHarness::new(assignment(&env, change));
     let mut wanted = DesiredState::Ready;
     let mut was_wanted_to_run = false;
     for deed in deeds {
         match deed {
-            Deed::Want(desired) if desired > wanted => {
+            TestAction::Want(desired) if desired > wanted => {
                 wanted = desired;
                 was_wanted_to_run |= desired == DesiredState::Running;
                 bench.want(desired);
             }
-            Deed::Want(_) => {}
-            Deed::Engine(engine) => bench.sim.set_engine(engine),
-            Deed::Pass(ms) => sleep(Duration::from_millis(ms)).await,
+            TestAction::Want(_) => {}
+            TestAction::Engine(engine) => bench.sim.set_engine(engine),
+            TestAction::Pass(ms) => sleep(Duration::from_millis(ms)).await,
         }
     }
-    bench.sim.set_engine(Engine::Up);
+    bench.sim.set_engine(EngineState::Up);
     bench.forget();
-    let (sim, mut told) = (bench.sim.clone(), bench.told.clone());
+    let (sim, mut reported) = (bench.sim.clone(), bench.reported.clone());
     bench.finished().await;
     assert!(
         sim.starts().len() <= usize::from(was_wanted_to_run),
         "started {} times",
         sim.starts().len()
     );
-    let last_is_final =
-        |told: &Vec<TaskStatus>| told.last().is_some_and(|s| s.state.is_final() && s.removed);
+    let last_is_final = |reported: &Vec<TaskStatus>| {
+        reported
+            .last()
+            .is_some_and(|s| s.state.is_final() && s.removed)
+    };
     // The task that gathers the reports may be a step behind the actor.
-    let told = timeout(PATIENCE, told.wait_for(last_is_final))
+    let reported = timeout(TIMEOUT, reported.wait_for(last_is_final))
         .await
-        .expect("the end was not told")
+        .expect("the final state was not reported")
         .unwrap()
         .clone();
-    for pair in told.windows(2) {
+    for pair in reported.windows(2) {
         let [before, after] = pair else {
             unreachable!("windows of two")
         };
@@ -880,7 +905,7 @@ proptest! {
     /// move forward. A task that was never wanted to run is not started, no task is started twice,
     /// and nothing is left at the end.
     #[test]
-    fn any_life_ends_clean(env in script(), deeds in prop::collection::vec(deed(), 0..12), checked: bool) {
+    fn every_lifecycle_finishes_cleanly(env in script(), deeds in prop::collection::vec(deed(), 0..12), checked: bool) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(play(env, deeds, checked));
     }

@@ -38,30 +38,26 @@ async fn a_task_waits_for_its_secret_and_says_so() {
     let (manager, sim) = (Manager::start().await, Arc::new(Sim::new(IDENTITY)));
     let mut config = config(dir.path(), &sim, vec![manager.address.to_string()]);
     config.files = memory.path().join("files");
-    let folder = config.files.clone();
+    let dir = config.files.clone();
     let node = Node::start_with(config).await;
     manager.assign(with_secret());
     let said = manager
-        .until("a reason", |heard| heard.error(task(1)))
+        .until("a reason", |received| received.error(task(1)))
         .await;
     assert_eq!(
         said,
-        "waits for secret db: the manager answers: there is no such secret"
+        "waits for secret db: the manager responded: there is no such secret"
     );
 
     manager.keep_secret(b"hunter2");
     let status = manager.until_state(task(1), TaskState::Running).await;
     assert_eq!(status.error, None);
-    let files = || {
-        fs::read_dir(&folder)
-            .unwrap()
-            .map(|file| file.unwrap().path())
-    };
+    let files = || fs::read_dir(&dir).unwrap().map(|file| file.unwrap().path());
     assert_eq!(fs::read(files().next().unwrap()).unwrap(), b"hunter2");
 
     manager.want(task(1), DesiredState::Shutdown);
     manager.until_state(task(1), TaskState::Shutdown).await;
-    // The agent reports the end before it removes the file.
+    // The agent reports the exit before it removes the file.
     while files().count() > 0 {
         tokio::task::yield_now().await;
     }
@@ -76,10 +72,10 @@ async fn a_prepared_task_gets_its_secret_again_after_a_start_of_the_host() {
         tempfile::tempdir_in("/dev/shm").unwrap(),
     );
     let (manager, sim) = (Manager::start().await, Arc::new(Sim::new(IDENTITY)));
-    let folder = memory.path().join("files");
+    let files = memory.path().join("files");
     let start = async || {
         let mut config = config(dir.path(), &sim, vec![manager.address.to_string()]);
-        config.files = folder.clone();
+        config.files = files.clone();
         Node::start_with(config).await
     };
     manager.keep_secret(b"hunter2");
@@ -90,16 +86,16 @@ async fn a_prepared_task_gets_its_secret_again_after_a_start_of_the_host() {
     manager.until_state(task(1), TaskState::Ready).await;
     node.stop().await;
 
-    fs::remove_dir_all(&folder).unwrap();
+    fs::remove_dir_all(&files).unwrap();
     manager.keep_secret(b"");
     manager.want(task(1), DesiredState::Running);
     let node = start().await;
     let said = manager
-        .until("a reason", |heard| heard.error(task(1)))
+        .until("a reason", |received| received.error(task(1)))
         .await;
     assert!(said.starts_with("waits for secret db: "), "{said}");
     manager.keep_secret(b"hunter2");
     manager.until_state(task(1), TaskState::Running).await;
-    assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(&files).unwrap().count(), 1);
     node.stop().await;
 }

@@ -21,8 +21,8 @@ use tokio::{
 };
 
 use crate::fake::{
-    Manager, PATIENCE, assignment,
-    dial::Nodes,
+    Manager, TIMEOUT, assignment,
+    dial::FakeNetwork,
     node::{IDENTITY, Node, config},
     task,
 };
@@ -38,7 +38,7 @@ fn address(last: u8) -> Ipv4Addr {
     Ipv4Addr::new(127, process[2] | 128, process[3], last)
 }
 
-/// Answers each request with the server's number, until the client disconnects.
+/// Responds to each request with the server's number, until the client disconnects.
 async fn serve(number: u8, connections: &mut JoinSet<()>) {
     let listener = TcpListener::bind((address(number), TARGET)).await.unwrap();
     connections.spawn(async move {
@@ -47,8 +47,8 @@ async fn serve(number: u8, connections: &mut JoinSet<()>) {
             tokio::spawn(async move {
                 let mut read = [0; 512];
                 while stream.read(&mut read).await.is_ok_and(|count| count > 0) {
-                    let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{number}");
-                    if stream.write_all(answer.as_bytes()).await.is_err() {
+                    let response = format!("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{number}");
+                    if stream.write_all(response.as_bytes()).await.is_err() {
                         return;
                     }
                 }
@@ -86,22 +86,22 @@ async fn connect(node: u8, port: u16) -> TcpStream {
             }
         }
     };
-    timeout(PATIENCE, connecting)
+    timeout(TIMEOUT, connecting)
         .await
         .expect("the port is not open")
 }
 
 async fn get(client: &mut TcpStream) -> String {
     client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    let mut answer = vec![0; "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n11".len()];
-    timeout(PATIENCE, client.read_exact(&mut answer))
+    let mut response = vec![0; "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n11".len()];
+    timeout(TIMEOUT, client.read_exact(&mut response))
         .await
         .expect("in time")
-        .expect("an answer");
-    String::from_utf8(answer[answer.len() - 2..].to_vec()).unwrap()
+        .expect("a response");
+    String::from_utf8(response[response.len() - 2..].to_vec()).unwrap()
 }
 
-async fn start(nodes: &Nodes, node: NodeId, last: u8, dir: &Path, manager: &Manager) -> Node {
+async fn start(nodes: &FakeNetwork, node: NodeId, last: u8, dir: &Path, manager: &Manager) -> Node {
     let identity = Identity {
         node_id: node,
         ..IDENTITY
@@ -120,8 +120,8 @@ async fn start(nodes: &Nodes, node: NodeId, last: u8, dir: &Path, manager: &Mana
 }
 
 #[tokio::test]
-async fn a_task_that_stops_loses_no_request_of_a_node_that_hears_of_it_late() {
-    let (nodes, mut servers) = (Nodes::default(), JoinSet::new());
+async fn stopping_task_loses_no_request_of_a_node_notified_late() {
+    let (nodes, mut servers) = (FakeNetwork::default(), JoinSet::new());
     let dirs = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (near, far) = (Manager::start().await, Manager::start().await);
     let here = start(&nodes, HERE, 1, dirs.0.path(), &near).await;
@@ -142,18 +142,20 @@ async fn a_task_that_stops_loses_no_request_of_a_node_that_hears_of_it_late() {
     // The task's own node learns of the change first. The other node continues as before.
     far.list(published(8001, &[(12, THERE)]));
     far.want(task(11), DesiredState::Shutdown);
-    far.until("a drain", |heard| heard.hindered(task(11)).then_some(()))
-        .await;
+    far.until("a drain", |received| {
+        received.hindered(task(11)).then_some(())
+    })
+    .await;
     assert_eq!(
         get(&mut client).await,
         "11",
-        "what was connected is served to its end"
+        "what was connected is served to completion"
     );
     let mut late = connect(1, 8001).await;
-    let (answer, ()) = tokio::join!(get(&mut late), async {
+    let (response, ()) = tokio::join!(get(&mut late), async {
         near.list(published(8001, &[(12, THERE)]))
     });
-    assert_eq!(answer, "12");
+    assert_eq!(response, "12");
     far.until_state(task(11), Shutdown).await;
     assert_eq!(
         get(&mut client).await,
@@ -165,8 +167,8 @@ async fn a_task_that_stops_loses_no_request_of_a_node_that_hears_of_it_late() {
 }
 
 #[tokio::test]
-async fn published_ports_work_after_a_restart_while_no_manager_answers() {
-    let (nodes, mut servers) = (Nodes::default(), JoinSet::new());
+async fn published_ports_work_after_a_restart_while_no_manager_responds() {
+    let (nodes, mut servers) = (FakeNetwork::default(), JoinSet::new());
     let dirs = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (near, far) = (Manager::start().await, Manager::start().await);
     let here = start(&nodes, HERE, 3, dirs.0.path(), &near).await;

@@ -13,7 +13,7 @@ use muster_agent::{
     clock::SystemClock,
     executor::{
         ContainerState, Executor,
-        sim::{Engine, Sim},
+        sim::{EngineState, Sim},
     },
     guard,
 };
@@ -29,7 +29,7 @@ use muster_types::{
 use tokio::time::{sleep, timeout};
 
 use crate::fake::{
-    Manager, PATIENCE, assignment,
+    Manager, TIMEOUT, assignment,
     node::{IDENTITY, Node, config},
     task,
 };
@@ -60,7 +60,7 @@ async fn until_running(sim: &Sim, expected: &[TaskId]) {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    let waited = timeout(PATIENCE, wait).await;
+    let waited = timeout(TIMEOUT, wait).await;
     assert!(
         waited.is_ok(),
         "expected {expected:?}, and it is {:?}",
@@ -111,7 +111,7 @@ async fn a_restart_within_the_lease_changes_nothing_and_one_after_it_stops_first
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.until_sessions(2).await;
     manager.clear();
-    manager.end_sessions();
+    manager.close_sessions();
     manager.until_sessions(3).await;
     assert_eq!(running(&sim).await.len(), 2);
     assert_eq!(sim.starts().len(), 2);
@@ -125,24 +125,24 @@ async fn a_restart_within_the_lease_changes_nothing_and_one_after_it_stops_first
 }
 
 /// Makes writes fail as on a full disk, until it is dropped.
-struct Broken {
+struct FullDisk {
     tasks: PathBuf,
     away: PathBuf,
 }
 
-impl Broken {
+impl FullDisk {
     fn of(dir: &Path) -> Self {
         let broken = Self {
             tasks: dir.join("tasks"),
             away: dir.join("away"),
         };
         fs::rename(&broken.tasks, &broken.away).unwrap();
-        fs::write(&broken.tasks, "no folder").unwrap();
+        fs::write(&broken.tasks, "no directory").unwrap();
         broken
     }
 }
 
-impl Drop for Broken {
+impl Drop for FullDisk {
     fn drop(&mut self) {
         fs::remove_file(&self.tasks).unwrap();
         fs::rename(&self.away, &self.tasks).unwrap();
@@ -151,11 +151,11 @@ impl Drop for Broken {
 
 /// The managers replace such a task when the lease is over, whatever the task is waiting for.
 #[tokio::test]
-async fn a_task_that_waits_for_the_disk_while_the_lease_ends_is_not_started() {
+async fn task_waiting_for_the_disk_at_lease_expiry_is_not_started() {
     let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     both_run(&sim, &manager).await;
-    let disk = Broken::of(dir.path());
+    let disk = FullDisk::of(dir.path());
     let mut waits = stopping_and_kept()[0].clone();
     waits.task_id = task(3);
     manager.assign(waits);
@@ -167,13 +167,13 @@ async fn a_task_that_waits_for_the_disk_while_the_lease_ends_is_not_started() {
     until_running(&sim, &[task(2)]).await;
     drop(disk);
     let file = dir.path().join("tasks").join(format!("{}.json", task(3)));
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while !file.exists() {
             sleep(Duration::from_millis(5)).await;
         }
     })
     .await
-    .expect("it is written in the end");
+    .expect("it is written eventually");
     manager.lead();
     manager.until_state(task(3), Shutdown).await;
     assert_eq!(sim.starts(), [task(1), task(2)]);
@@ -183,17 +183,17 @@ async fn a_task_that_waits_for_the_disk_while_the_lease_ends_is_not_started() {
 /// Lease outages from before a task was assigned do not stop it, even if the agent started during
 /// one.
 #[tokio::test]
-async fn a_task_that_is_assigned_before_the_engine_answers_runs_once_it_does() {
+async fn task_assigned_before_the_engine_responds_runs_once_it_does() {
     let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
-    sim.set_engine(Engine::Away);
+    sim.set_engine(EngineState::Away);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(stopping_and_kept()[0].clone());
     manager
-        .until("a task that waits", |heard| {
-            heard.hindered(task(1)).then_some(())
+        .until("a task that waits", |received| {
+            received.hindered(task(1)).then_some(())
         })
         .await;
-    sim.set_engine(Engine::Up);
+    sim.set_engine(EngineState::Up);
     manager.until_state(task(1), Running).await;
     agent.stop().await;
 }
@@ -210,20 +210,20 @@ async fn a_guard_stops_what_a_dead_agent_cannot() {
         tokio::spawn(async move { guard::run(&path, executor, Arc::new(SystemClock)).await });
     // The guard has nothing to do while the agent is awake and in a session.
     let sessions = manager.sessions();
-    manager.end_sessions();
+    manager.close_sessions();
     manager.until_sessions(sessions + 1).await;
     agent.kill().await;
     until_running(&sim, &[task(2)]).await;
-    timeout(PATIENCE, guard)
+    timeout(TIMEOUT, guard)
         .await
         .expect("nothing is left to guard")
         .unwrap()
         .unwrap();
     timeout(
-        PATIENCE,
+        TIMEOUT,
         guard::run(&dir.path().join("none"), other, Arc::new(SystemClock)),
     )
     .await
     .expect("at once")
-    .expect_err("there is no such folder");
+    .expect_err("there is no such directory");
 }

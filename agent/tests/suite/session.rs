@@ -11,7 +11,7 @@ use std::{
 
 use muster_agent::executor::{
     ContainerState, Executor,
-    sim::{Engine, Sim},
+    sim::{EngineState, Sim},
 };
 use muster_proto::v1::{self, NodeDescription};
 use muster_types::{
@@ -27,7 +27,7 @@ use nix::{fcntl::OFlag, sys::stat::Mode, unistd::mkfifo};
 use tokio::time::{Instant, timeout};
 
 use crate::fake::{
-    Manager, PATIENCE, assignment,
+    Manager, TIMEOUT, assignment,
     node::{IDENTITY, Node, config},
     task,
 };
@@ -67,7 +67,7 @@ async fn a_task_comes_and_goes() {
     assert_eq!(sim.list().await.unwrap(), []);
     manager.forget(task(1));
     let file = dir.path().join("tasks").join(format!("{}.json", task(1)));
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while file.exists() {
             tokio::task::yield_now().await;
         }
@@ -94,7 +94,7 @@ async fn new_settings_reach_a_task_that_runs() {
         .stop_grace_period = Duration::from_secs(77);
     manager.assign(assigned);
     let file = dir.path().join("tasks").join(format!("{}.json", task(1)));
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while !fs::read_to_string(&file)
             .unwrap_or_default()
             .contains(r#""secs":77"#)
@@ -113,7 +113,7 @@ async fn new_settings_reach_a_task_that_runs() {
 }
 
 #[tokio::test]
-async fn a_lost_session_changes_nothing_and_what_it_missed_is_told() {
+async fn lost_session_changes_nothing_and_missed_reports_are_sent() {
     let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(assignment(1, &[]));
@@ -127,14 +127,14 @@ async fn a_lost_session_changes_nothing_and_what_it_missed_is_told() {
     manager.want(task(2), DesiredState::Shutdown);
     manager.until_sessions(2).await;
     manager.fall_silent(false);
-    manager.end_sessions();
+    manager.close_sessions();
     manager.until_state(task(2), Shutdown).await;
     assert_eq!(sim.starts().len(), 2);
     assert_eq!(running(&sim).await, 1);
     assert_eq!(
-        manager.times_told(task(1), Running),
+        manager.times_reported(task(1), Running),
         1,
-        "what was confirmed is not told again"
+        "what was confirmed is not sent again"
     );
     agent.stop().await;
 }
@@ -163,13 +163,13 @@ async fn a_restart_of_the_agent_takes_up_what_runs() {
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.until_state(task(1), Running).await;
     manager.until_state(task(3), Running).await;
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while sim.list().await.unwrap().len() > 2 {
             tokio::task::yield_now().await;
         }
     })
     .await
-    .expect("a container that nobody asks for stays");
+    .expect("a container that is not assigned stays");
     assert_eq!(sim.starts().len(), 3, "nothing was started again");
     assert_eq!(running(&sim).await, 2);
     agent.stop().await;
@@ -190,26 +190,26 @@ async fn a_container_without_a_record_runs_on_until_managers_say_that_nobody_wan
     manager.until_sessions(sessions + 2).await;
     assert_eq!(running(&sim).await, 1, "no manager has spoken yet");
     manager.fall_silent(false);
-    manager.end_sessions();
-    timeout(PATIENCE, async {
+    manager.close_sessions();
+    timeout(TIMEOUT, async {
         while !sim.list().await.unwrap().is_empty() {
             tokio::task::yield_now().await;
         }
     })
     .await
-    .expect("a container that nobody asks for stays");
+    .expect("a container that is not assigned stays");
     agent.stop().await;
 }
 
 #[tokio::test]
-async fn the_engines_health_is_told_at_once_and_leaving_removes_everything() {
+async fn engine_health_is_reported_at_once_and_leaving_removes_everything() {
     let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
-    sim.set_engine(Engine::Away);
+    sim.set_engine(EngineState::Away);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager
         .until_described(|description| description.engine_unavailable.is_some())
         .await;
-    sim.set_engine(Engine::Up);
+    sim.set_engine(EngineState::Up);
     manager
         .until_described(|description| description.engine_unavailable.is_none())
         .await;
@@ -245,17 +245,17 @@ async fn an_agent_goes_to_the_leader_that_it_is_sent_to_and_remembers_all_manage
     };
     let expected = named(&[&second, &third]);
     second.name_managers(&[&second, &third]);
-    let heard = orders.wait_for(|orders| {
+    let received = orders.wait_for(|orders| {
         orders
             .as_ref()
             .is_some_and(|orders| orders.managers == expected)
     });
-    timeout(PATIENCE, heard).await.expect("told").unwrap();
+    timeout(TIMEOUT, received).await.expect("reported").unwrap();
     let gone = NodeId::from_bits(77);
     second.remove_node(gone);
     let mut removed = agent.handle.removed();
-    let heard = removed.wait_for(|removed| removed.contains(&gone));
-    timeout(PATIENCE, heard).await.expect("told").unwrap();
+    let received = removed.wait_for(|removed| removed.contains(&gone));
+    timeout(TIMEOUT, received).await.expect("reported").unwrap();
     third.remove_node(gone);
     second.follow(&third);
     third.until_sessions(1).await;
@@ -275,7 +275,7 @@ async fn an_agent_goes_to_the_leader_that_it_is_sent_to_and_remembers_all_manage
 }
 
 #[tokio::test]
-async fn a_manager_of_an_earlier_incarnation_is_refused() {
+async fn a_manager_of_an_earlier_incarnation_is_rejected() {
     let (dir, sim) = (tempfile::tempdir().unwrap(), sim());
     let (recovered, left_behind) = (Manager::start().await, Manager::start().await);
     recovered.belong_to(2);
@@ -297,7 +297,7 @@ async fn a_manager_of_an_earlier_incarnation_is_refused() {
 }
 
 #[tokio::test]
-async fn a_manager_that_calls_is_asked_for_a_session_and_one_left_behind_is_not() {
+async fn calling_manager_is_tried_unless_left_behind() {
     let (dir, sim) = (tempfile::tempdir().unwrap(), sim());
     let (former, left_behind, restored) = (
         Manager::start().await,
@@ -311,10 +311,10 @@ async fn a_manager_that_calls_is_asked_for_a_session_and_one_left_behind_is_not(
     former.assign(assignment(1, &[]));
     former.until_state(task(1), Running).await;
 
-    // The former manager still accepts connections from the node, but the node refuses a session
+    // The former manager still accepts connections from the node, but the node rejects a session
     // with it.
     former.belong_to(1);
-    former.end_sessions();
+    former.close_sessions();
     let call = |manager: &Manager, incarnation| {
         agent
             .handle
@@ -361,7 +361,7 @@ async fn images_that_take_long_to_fetch_hold_up_no_other_task() {
 }
 
 #[tokio::test]
-async fn a_crash_loop_costs_one_message_a_second_and_every_end_is_told() {
+async fn crash_loop_costs_one_message_a_second_and_reports_every_exit() {
     let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     let begin = Instant::now();
@@ -370,7 +370,7 @@ async fn a_crash_loop_costs_one_message_a_second_and_every_end_is_told() {
     manager.until_state(task(1), Failed).await;
     let of_the_first = manager.messages();
     for attempt in 2..=4 {
-        // The restart delay is over long before the end of the previous attempt is reported.
+        // The restart delay is over long before the exit of the previous attempt is reported.
         manager.assign(assignment(attempt, &crash));
         let failed = manager.until_state(task(attempt), Failed).await;
         assert_eq!(failed.exit_code, Some(3));
@@ -393,7 +393,7 @@ async fn a_crash_loop_costs_one_message_a_second_and_every_end_is_told() {
     // confirm are sent with the others.
     for attempt in 5..=7 {
         manager.assign(assignment(attempt, &crash));
-        manager.end_sessions();
+        manager.close_sessions();
         assert_eq!(
             manager.until_state(task(attempt), Failed).await.exit_code,
             Some(3)
@@ -426,7 +426,7 @@ fn published(port: u16) -> IngressService {
 }
 
 #[tokio::test]
-async fn a_port_that_another_program_holds_is_told_as_a_value_until_it_is_free() {
+async fn occupied_port_is_reported_until_it_is_free() {
     let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
     let holder = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = holder.local_addr().unwrap().port();
@@ -438,50 +438,54 @@ async fn a_port_that_another_program_holds_is_told_as_a_value_until_it_is_free()
         error: None,
     };
     manager
-        .until("the closed port", |heard| {
-            (heard.closed_ports == [closed.clone()]).then_some(())
+        .until("the closed port", |received| {
+            (received.closed_ports == [closed.clone()]).then_some(())
         })
         .await;
     // The next session begins with the closed port.
     let sessions = manager.sessions();
-    manager.end_sessions();
+    manager.close_sessions();
     manager.until_sessions(sessions + 1).await;
     manager
-        .until("the closed port again", |heard| {
-            (heard.closed_ports == [closed.clone()]).then_some(())
+        .until("the closed port again", |received| {
+            (received.closed_ports == [closed.clone()]).then_some(())
         })
         .await;
     drop(holder);
     manager
-        .until("an open port", |heard| {
-            heard.closed_ports.is_empty().then_some(())
+        .until("an open port", |received| {
+            received.closed_ports.is_empty().then_some(())
         })
         .await;
     agent.stop().await;
 }
 
 /// Every write fails, as on a full disk.
-/// Waits until the agent has one more message with assignments, so that the next change comes in a
+/// Waits until the agent has one more message with assignments so that the next change comes in a
 /// message of its own.
-async fn told(manager: &Manager, change: impl FnOnce()) {
-    let before = manager.until("a count", |heard| Some(heard.told)).await;
+async fn sent(manager: &Manager, change: impl FnOnce()) {
+    let before = manager
+        .until("a count", |received| Some(received.sent))
+        .await;
     change();
     manager
-        .until("a message", |heard| (heard.told > before).then_some(()))
+        .until("a message", |received| {
+            (received.sent > before).then_some(())
+        })
         .await;
 }
 
 /// A write to this file hangs until the value is dropped.
-struct Hanging(PathBuf);
+struct HangingFile(PathBuf);
 
-impl Hanging {
+impl HangingFile {
     fn create(path: PathBuf) -> Self {
         mkfifo(&path, Mode::S_IRWXU).unwrap();
         Self(path)
     }
 }
 
-impl Drop for Hanging {
+impl Drop for HangingFile {
     fn drop(&mut self) {
         let mut reader = fs::OpenOptions::new();
         reader.read(true).custom_flags(OFlag::O_NONBLOCK.bits());
@@ -499,9 +503,9 @@ async fn a_roster_that_falls_behind_costs_neither_the_session_nor_a_task() {
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.until_sessions(1).await;
     let file = dir.path().join("tasks").join(format!("{}.tmp", task(1)));
-    let hanging = Hanging::create(file);
+    let hanging = HangingFile::create(file);
 
-    told(&manager, || manager.assign(assignment(1, &[]))).await;
+    sent(&manager, || manager.assign(assignment(1, &[]))).await;
     let port = TcpListener::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()
@@ -510,7 +514,7 @@ async fn a_roster_that_falls_behind_costs_neither_the_session_nor_a_task() {
         manager.assign(assignment(number, &[]));
     }
     manager.list(vec![published(port.port())]);
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while TcpStream::connect(port).is_err() {
             tokio::task::yield_now().await;
         }
@@ -519,16 +523,16 @@ async fn a_roster_that_falls_behind_costs_neither_the_session_nor_a_task() {
     .expect("the roster has taken the tasks in");
     WRITES.for_each(|number| manager.forget(task(number)));
     for number in LATER {
-        told(&manager, || manager.assign(assignment(number, &[]))).await;
+        sent(&manager, || manager.assign(assignment(number, &[]))).await;
         assert_eq!(manager.sessions(), 1);
     }
-    // Longer than the agent waits for a manager that does not answer.
+    // Longer than the agent waits for a manager that does not respond.
     let beats = manager
-        .until("a count", |heard| Some(heard.heartbeats))
+        .until("a count", |received| Some(received.heartbeats))
         .await;
     manager
-        .until("heartbeats", |heard| {
-            (heard.heartbeats > beats + 10).then_some(())
+        .until("heartbeats", |received| {
+            (received.heartbeats > beats + 10).then_some(())
         })
         .await;
     assert_eq!(manager.sessions(), 1);
@@ -543,7 +547,7 @@ async fn a_roster_that_falls_behind_costs_neither_the_session_nor_a_task() {
 }
 
 #[tokio::test]
-async fn a_disk_that_takes_nothing_holds_up_no_end_and_no_list() {
+async fn hung_disk_blocks_no_stop_and_no_list() {
     let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(assignment(1, &[]));
@@ -552,7 +556,7 @@ async fn a_disk_that_takes_nothing_holds_up_no_end_and_no_list() {
     manager.until_state(task(1), Running).await;
     let (tasks, away) = (dir.path().join("tasks"), dir.path().join("away"));
     fs::rename(&tasks, &away).unwrap();
-    fs::write(&tasks, "no folder").unwrap();
+    fs::write(&tasks, "no directory").unwrap();
 
     manager.assign(assignment(3, &[]));
     manager.until_described(is_hindered).await;
@@ -564,21 +568,21 @@ async fn a_disk_that_takes_nothing_holds_up_no_end_and_no_list() {
     manager.list(vec![published(port.port())]);
     manager.until_state(task(1), Shutdown).await;
     manager.forget(task(2));
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while running(&sim).await > 0 || TcpStream::connect(port).is_err() {
             tokio::task::yield_now().await;
         }
     })
     .await
-    .expect("a list that is not applied, or a container that nobody asks for");
+    .expect("a list that is not applied, or a container that is not assigned");
     assert_eq!(
-        manager.times_told(task(3), Running),
+        manager.times_reported(task(3), Running),
         0,
         "it is not on the disk"
     );
 
-    // Forgotten tasks stop waiting for the disk, whether they were about to start or to end. No
-    // manager would hear of them when there is space again.
+    // Forgotten tasks stop waiting for the disk, whether they were about to start or to finish. No
+    // manager would learn of them when there is space again.
     manager.forget(task(3));
     manager.forget(task(1));
     manager

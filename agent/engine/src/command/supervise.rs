@@ -20,7 +20,7 @@ use nix::{
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::Command;
-use crate::{Control, Order, ShimMessage, processes::descendants, shim};
+use crate::{Control, ControlRequest, ShimMessage, processes::descendants, shim};
 
 /// Interval at which the processes of a command are killed until none is left. They may fork meanwhile.
 const KILL_INTERVAL: Duration = Duration::from_millis(20);
@@ -58,7 +58,7 @@ impl<'a> Supervisor<'a> {
         output: Vec<File>,
     ) -> io::Result<Self> {
         let pid = rustix::process::Pid::from_raw(reaper.as_raw()).ok_or(io::ErrorKind::NotFound)?;
-        // The output ends when the command's processes have closed it.
+        // The output reaches EOF when the command's processes have closed it.
         let null = File::options().write(true).open("/dev/null")?;
         dup2_stdout(&null)?;
         dup2_stderr(&null)?;
@@ -143,12 +143,14 @@ impl<'a> Supervisor<'a> {
 
     fn obey(&mut self) {
         match self.control.receive() {
-            Ok(Some((Order::Signal(libc::SIGKILL), _))) => self.deadline = Some(Instant::now()),
-            Ok(Some((Order::Signal(number), _))) => {
+            Ok(Some((ControlRequest::Signal(libc::SIGKILL), _))) => {
+                self.deadline = Some(Instant::now())
+            }
+            Ok(Some((ControlRequest::Signal(number), _))) => {
                 let _ = Signal::from_named_raw(number)
                     .map(|signal| pidfd_send_signal(&self.pidfd, signal));
             }
-            Ok(Some((Order::Begin, _))) => {}
+            Ok(Some((ControlRequest::Begin, _))) => {}
             // The daemon has exited or has lost interest. A command with a timeout runs until then.
             Ok(None) | Err(_) => {
                 self.is_watched = false;

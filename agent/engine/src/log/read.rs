@@ -19,7 +19,7 @@ pub struct Line {
     pub is_stderr: bool,
     /// Nanoseconds since the Unix epoch.
     pub time: u64,
-    /// Without the end of the line.
+    /// Without the line terminator.
     pub text: Vec<u8>,
     /// False if the line goes on in the next record.
     pub is_whole: bool,
@@ -27,7 +27,7 @@ pub struct Line {
 
 #[derive(Debug)]
 pub struct Reader {
-    folder: PathBuf,
+    dir: PathBuf,
     /// `None` before the container's first output.
     file: Option<BufReader<File>>,
     /// The file after the present one. Nobody writes to the present one any more.
@@ -38,14 +38,14 @@ pub struct Reader {
 
 impl Reader {
     /// Begins with the oldest line, or `tail` lines before the end.
-    pub fn open(folder: &Path, tail: Option<usize>) -> io::Result<Self> {
-        let mut files = files(folder)?;
+    pub fn open(dir: &Path, tail: Option<usize>) -> io::Result<Self> {
+        let mut files = files(dir)?;
         let file = match tail {
             None => files.pop(),
             Some(tail) => begin_of_tail(files, tail)?,
         };
         Ok(Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             file: file.map(BufReader::new),
             newer: None,
             held: Vec::new(),
@@ -57,7 +57,7 @@ impl Reader {
     pub fn next(&mut self) -> io::Result<Option<Line>> {
         loop {
             let Some(file) = &mut self.file else {
-                self.file = files(&self.folder)?.pop().map(BufReader::new);
+                self.file = files(&self.dir)?.pop().map(BufReader::new);
                 if self.file.is_none() {
                     return Ok(None);
                 }
@@ -69,7 +69,7 @@ impl Reader {
                     self.file = Some(BufReader::new(newer));
                     continue;
                 }
-                self.newer = newer(&self.folder, file.get_ref())?;
+                self.newer = newer(&self.dir, file.get_ref())?;
                 match self.newer {
                     // The shim may have written between the end that we saw and its turn to a new
                     // file.
@@ -87,9 +87,9 @@ impl Reader {
 }
 
 /// Returns the file after `present`, if there is one.
-fn newer(folder: &Path, present: &File) -> io::Result<Option<File>> {
+fn newer(dir: &Path, present: &File) -> io::Result<Option<File>> {
     let inode = present.metadata()?.ino();
-    let mut files = files(folder)?;
+    let mut files = files(dir)?;
     let mut inodes = files.iter().map(|file| Ok(file.metadata()?.ino()));
     let place = inodes.position(|found: io::Result<u64>| found.is_ok_and(|found| found == inode));
     drop(inodes);
@@ -102,10 +102,10 @@ fn newer(folder: &Path, present: &File) -> io::Result<Option<File>> {
 }
 
 /// Returns the log's files, newest first.
-fn files(folder: &Path) -> io::Result<Vec<File>> {
+fn files(dir: &Path) -> io::Result<Vec<File>> {
     let (mut files, mut inodes) = (Vec::new(), BTreeSet::new());
     for age in 0..FILES_MAX {
-        match File::open(path(folder, age)) {
+        match File::open(path(dir, age)) {
             Ok(file) => {
                 // The shim may turn to a new file between two of these steps.
                 let inode = file.metadata()?.ino();

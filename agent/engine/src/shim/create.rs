@@ -14,14 +14,14 @@ use nix::{
 };
 use rustix::process::{PidfdFlags, pidfd_open};
 
-use super::{OCI, Started, mounts, prepare};
+use super::{OCI, StartedContainer, mounts, prepare};
 use crate::{
     Definition, Error, Network, Result, cgroup,
     command::Console,
     containers, devices,
     init::Reaper,
     network, ports, rlimits, root, spec, stdio, sysctls,
-    users::{self, Ids},
+    users::{self, UserIds},
     workload::{self, Workload},
 };
 
@@ -29,7 +29,7 @@ use crate::{
 const OOM_SCORE: &str = "/proc/self/oom_score_adj";
 
 /// A running container.
-pub(super) struct Created {
+pub(super) struct CreatedContainer {
     pub(super) process: Pid,
     /// Standard output and standard error, or a terminal.
     pub(super) output: Vec<OwnedFd>,
@@ -41,17 +41,17 @@ fn failed(error: impl std::fmt::Display) -> Error {
     Error::failed("cannot create the container", error)
 }
 
-pub(super) fn create(definition: &Definition, folder: &Path) -> Result<Created> {
-    prepare::write_own_files(definition, folder).map_err(failed)?;
+pub(super) fn create(definition: &Definition, dir: &Path) -> Result<CreatedContainer> {
+    prepare::write_own_files(definition, dir).map_err(failed)?;
     let (mut kept, ports) = match definition.network {
         Network::Own(_) => ports::reserve(&definition.ports)?,
         Network::Host => Default::default(),
     };
     rlimits::check(&definition.rlimits)?;
     root::enter_namespace()?;
-    let root = root::mount_layers(definition, folder)?;
+    let root = root::mount_layers(definition, dir)?;
     prepare::complete_image(&root).map_err(|error| failed(workload::causes(&error)))?;
-    let late = mounts::attach_all(definition, &root, folder)?;
+    let late = mounts::attach_all(definition, &root, dir)?;
     mounts::make_workdir(definition, &root)?;
     if let Network::Own(interfaces) = &definition.network {
         network::enter(interfaces, definition.dns_gateway)?;
@@ -59,13 +59,13 @@ pub(super) fn create(definition: &Definition, folder: &Path) -> Result<Created> 
     }
     let ids = users::find(&root, &definition.user, &definition.groups)?;
     let config = spec::container(definition, &root, &late, &ids);
-    containers::write_whole(&folder.join("config.json"), &config).map_err(failed)?;
+    containers::write_whole(&dir.join("config.json"), &config).map_err(failed)?;
 
     let score = fs::read_to_string(OOM_SCORE).map_err(failed)?;
-    let started = start(definition, folder, (ports, &ids), &mut kept);
+    let started = start(definition, dir, ports, &ids, &mut kept);
     fs::write(OOM_SCORE, score).map_err(failed)?;
     let (process, output) = started?;
-    Ok(Created {
+    Ok(CreatedContainer {
         process,
         output,
         _kept: kept,
@@ -74,8 +74,9 @@ pub(super) fn create(definition: &Definition, folder: &Path) -> Result<Created> 
 
 fn start(
     definition: &Definition,
-    folder: &Path,
-    (ports, ids): (Vec<crate::PortReservation>, &Ids),
+    dir: &Path,
+    ports: Vec<crate::PortReservation>,
+    ids: &UserIds,
     kept: &mut Vec<OwnedFd>,
 ) -> Result<(Pid, Vec<OwnedFd>)> {
     let this = rustix::process::getpid();
@@ -87,20 +88,20 @@ fn start(
         ..Workload::restricted(definition)
     };
     let builder = ContainerBuilder::new(definition.id.clone(), SyscallType::default())
-        .with_root_path(folder.join(OCI))
+        .with_root_path(dir.join(OCI))
         .map_err(|error| workload::error(&error))?
         .with_executor(workload);
     let others = kept.len();
-    let (builder, mut output, console) = connect(definition, folder, builder, (ids, kept))?;
+    let (builder, mut output, console) = connect(definition, dir, builder, ids, kept)?;
     let mut input = kept.get(others).map(AsRawFd::as_raw_fd);
     let built = builder
-        .as_init(folder)
+        .as_init(dir)
         .with_systemd(false)
         .with_detach(true)
         .build();
     let mut container = built.map_err(|error| workload::error(&error))?;
     if cgroup::is_unified()
-        && let Some(own) = cgroup::folders(&definition.id).first()
+        && let Some(own) = cgroup::dirs(&definition.id).first()
     {
         devices::restrict(own)
             .map_err(|error| Error::failed("cannot set the device rules", error))?;
@@ -120,29 +121,30 @@ fn start(
         output.push(terminal);
     }
     let number = |pid: i32| u32::try_from(pid).unwrap_or_default();
-    let started = Started {
+    let started = StartedContainer {
         boot_id: containers::boot_id(),
         shim: number(getpid().as_raw()),
         process: number(process),
         ports,
         input,
     };
-    // Before the program runs, so that nobody takes the container for one that never ran.
-    containers::write_whole(&folder.join("started.json"), &started).map_err(failed)?;
+    // Before the command runs, so nobody takes the container for one that never ran.
+    containers::write_whole(&dir.join("started.json"), &started).map_err(failed)?;
     container.start().map_err(|error| workload::error(&error))?;
     Ok((Pid::from_raw(process), output))
 }
 
-/// Gives the container's program its input and output. Returns the ends that this process reads, and keeps the
+/// Gives the container's command its input and output. Returns the ends that this process reads, and keeps the
 /// one that it could write to.
 fn connect(
     definition: &Definition,
-    folder: &Path,
+    dir: &Path,
     builder: ContainerBuilder,
-    (ids, kept): (&Ids, &mut Vec<OwnedFd>),
+    ids: &UserIds,
+    kept: &mut Vec<OwnedFd>,
 ) -> Result<(ContainerBuilder, Vec<OwnedFd>, Option<Console>)> {
     if definition.terminal {
-        let console = Console::listen(folder).map_err(failed)?;
+        let console = Console::listen(dir).map_err(failed)?;
         let builder = builder.with_console_socket(Some(console.path.clone()));
         return Ok((builder, Vec::new(), Some(console)));
     }

@@ -1,4 +1,4 @@
-//! Follows a running container to its end.
+//! Follows a running container until it exits.
 
 use std::{
     fs::{self, File},
@@ -21,25 +21,25 @@ use rustix::{
     process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal},
 };
 
-use super::{KILL, STOP, clean_up, code, create::Created};
+use super::{KILL, STOP, clean_up, code, create::CreatedContainer};
 use crate::{Definition, Exit, cgroup, containers, log::Writer};
 
 const BLOCK_BYTES: usize = 16 * 1024;
-/// Maximum wait for more output after the container has ended, in milliseconds. A process outside may
+/// Maximum wait for more output after the container has exited, in milliseconds. A process outside may
 /// hold its pipes open.
 const REST_MAX: u8 = 100;
 
-/// Space for the record of the container's end. The container itself may fill the disk.
-struct Record {
+/// Space for the record of the container's exit. The container itself may fill the disk.
+struct ExitRecord {
     file: File,
     path: PathBuf,
 }
 
-impl Record {
+impl ExitRecord {
     const BYTES: u64 = 4096;
 
-    fn reserve(folder: &Path) -> io::Result<Self> {
-        let path = folder.join("exit.reserved");
+    fn reserve(dir: &Path) -> io::Result<Self> {
+        let path = dir.join("exit.reserved");
         let file = File::create(&path)?;
         // Not every file system can do this.
         let _ = fallocate(&file, FallocateFlags::empty(), 0, Self::BYTES);
@@ -54,11 +54,11 @@ impl Record {
     }
 }
 
-/// Explains ends that nobody would understand from their exit codes.
-fn reason(ended: WaitStatus) -> Option<String> {
-    match ended {
+/// Explains exits that nobody would understand from their exit codes.
+fn reason(wait_status: WaitStatus) -> Option<String> {
+    match wait_status {
         WaitStatus::Signaled(_, Number::SIGSYS, _) => Some(
-            "the program made a 32-bit system call, which the embedded engine does not allow; run it on a node with Docker \
+            "the process made a 32-bit system call, which the embedded engine does not allow; run it on a node with Docker \
              Engine"
                 .to_owned(),
         ),
@@ -70,9 +70,9 @@ struct Follower {
     log: Writer,
     /// Open streams, with their number in the log.
     output: Vec<(usize, OwnedFd)>,
-    /// Becomes readable when the container's first process ends.
+    /// Becomes readable when the container's first process exits.
     process: OwnedFd,
-    has_ended: bool,
+    has_exited: bool,
     was_stopped: bool,
     stop_signal: Signal,
 }
@@ -83,7 +83,7 @@ pub(crate) fn signal(number: i32) -> Signal {
     const REAL_TIME: std::ops::RangeInclusive<i32> = 34..=64;
     match Signal::from_named_raw(number) {
         Some(signal) => signal,
-        // SAFETY: the signal is only sent. The libraries of the container's program handle it.
+        // SAFETY: the signal is only sent. The libraries of the container's process handle it.
         None if REAL_TIME.contains(&number) => unsafe { Signal::from_raw_unchecked(number) },
         None => Signal::TERM,
     }
@@ -91,42 +91,42 @@ pub(crate) fn signal(number: i32) -> Signal {
 
 pub(super) fn follow(
     definition: &Definition,
-    folder: &Path,
-    created: Created,
+    dir: &Path,
+    created: CreatedContainer,
     signals: &SignalFd,
 ) -> io::Result<()> {
     dup2_stdout(File::open("/dev/null")?)?;
     let pid = Pid::from_raw(created.process.as_raw()).ok_or(io::ErrorKind::NotFound)?;
     let mut follower = Follower {
-        log: Writer::open(folder, definition.log)?,
+        log: Writer::open(dir, definition.log)?,
         output: created.output.into_iter().enumerate().collect(),
         process: pidfd_open(pid, PidfdFlags::empty())?,
-        has_ended: false,
+        has_exited: false,
         was_stopped: false,
         stop_signal: signal(definition.stop_signal),
     };
-    let record = Record::reserve(folder)?;
+    let record = ExitRecord::reserve(dir)?;
     give_memory_back();
-    while !follower.has_ended || !follower.output.is_empty() {
+    while !follower.has_exited || !follower.output.is_empty() {
         if !follower.step(signals)? {
             break;
         }
     }
     follower.log.finish();
-    let ended = waitpid(created.process, None)?;
+    let wait_status = waitpid(created.process, None)?;
     let exit = Exit {
-        code: code(ended),
+        code: code(wait_status),
         oom_killed: cgroup::oom_kills(&definition.id) > 0,
-        error: reason(ended),
+        error: reason(wait_status),
         lost: None,
         was_stopped: follower.was_stopped,
     };
-    let path = folder.join(containers::EXIT);
+    let path = dir.join(containers::EXIT);
     if record.write(&exit, &path).is_err() {
         containers::write_whole(&path, &exit)?;
     }
     cgroup::remove(&definition.id);
-    clean_up(folder);
+    clean_up(dir);
     Ok(())
 }
 
@@ -140,12 +140,13 @@ impl Follower {
             .map(|(_, stream)| readable(stream.as_fd()))
             .collect();
         events.push(readable(signals.as_fd()));
-        if !self.has_ended {
+        if !self.has_exited {
             events.push(readable(self.process.as_fd()));
         }
-        let timeout = match self.has_ended {
-            true => PollTimeout::from(REST_MAX),
-            false => PollTimeout::NONE,
+        let timeout = if self.has_exited {
+            PollTimeout::from(REST_MAX)
+        } else {
+            PollTimeout::NONE
         };
         match poll(&mut events, timeout) {
             Ok(0) => return Ok(false),
@@ -158,7 +159,7 @@ impl Follower {
             .map(|event| event.any().unwrap_or(true))
             .collect();
         let (streams, others) = ready.split_at(self.output.len());
-        self.has_ended |= others.get(1) == Some(&true);
+        self.has_exited |= others.get(1) == Some(&true);
         if others.first() == Some(&true) {
             self.obey(signals)?;
         }
@@ -181,7 +182,7 @@ impl Follower {
                     true
                 }
                 Err(nix::Error::EINTR | nix::Error::EAGAIN) => true,
-                // A terminal reports its end as an error.
+                // A terminal reports EOF as an error.
                 Err(_) => false,
             }
         });
@@ -199,7 +200,7 @@ impl Follower {
             } else {
                 continue;
             };
-            // The container may have ended in the meantime.
+            // The container may have exited in the meantime.
             let _ = pidfd_send_signal(&self.process, signal);
         }
         Ok(())

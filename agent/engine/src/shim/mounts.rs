@@ -22,7 +22,7 @@ use rustix::{
 use super::prepare::{self, OWN_FILES};
 use crate::{
     Definition, Error, Mount, MountSource, Result,
-    filesystem::{Attributes, Depth},
+    filesystem::{MountAttributes, MountDepth},
     spec::{self, LateMount},
     workload,
 };
@@ -31,15 +31,15 @@ use crate::{
 const LINKS_MAX: usize = 40;
 const PRIVATE: &str = "rprivate";
 
-/// Returns the mounts that are left to `libcontainer`. `folder` is the container's.
+/// Returns the mounts that are left to `libcontainer`. `dir` is the container's.
 pub(super) fn attach_all(
     definition: &Definition,
     root: &Path,
-    folder: &Path,
+    dir: &Path,
 ) -> Result<Vec<LateMount>> {
     let files = OWN_FILES.map(|name| Mount {
         source: MountSource::Bind {
-            path: folder.join(name),
+            path: dir.join(name),
             propagation: PRIVATE.to_owned(),
             create: false,
         },
@@ -55,15 +55,13 @@ pub(super) fn attach_all(
     // A mount would hide those below it that came earlier.
     mounts.sort_by_key(|mount| Path::new(&mount.target).components().count());
     // Volumes are filled from the image, before any mount hides a part of it.
-    let sources = mounts
-        .iter()
-        .map(|mount| prepare::source(mount, root, folder));
+    let sources = mounts.iter().map(|mount| prepare::source(mount, root, dir));
     let sources: Vec<PathBuf> = sources.collect::<Result<_>>()?;
     let (mut late, mut to_protect) = (Vec::new(), Vec::new());
     for (mount, source) in mounts.into_iter().zip(sources) {
-        let refused =
-            |why| Error::Refused(format!("nothing can be mounted at {}: {why}", mount.target));
-        let target = resolve(root, &mount.target).map_err(refused)?;
+        let rejected =
+            |why| Error::Rejected(format!("nothing can be mounted at {}: {why}", mount.target));
+        let target = resolve(root, &mount.target).map_err(rejected)?;
         let (propagation, is_of_engine) = match &mount.source {
             MountSource::Bind { propagation, .. } => (propagation.as_str(), false),
             MountSource::Device { .. } => (PRIVATE, false),
@@ -79,7 +77,7 @@ pub(super) fn attach_all(
             });
             continue;
         }
-        let point = mount_point(root, &target, source.is_dir()).map_err(refused)?;
+        let point = mount_point(root, &target, source.is_dir()).map_err(rejected)?;
         // The engine's own directories take the mount points of later mounts first.
         let attached = attach(
             &source,
@@ -93,7 +91,7 @@ pub(super) fn attach_all(
         }
     }
     for (mount, attached) in to_protect {
-        let protected = Attributes::READ_ONLY.set(&attached, Depth::Top);
+        let protected = MountAttributes::READ_ONLY.set(&attached, MountDepth::Top);
         protected.map_err(|error| failed(mount, &error))?;
     }
     Ok(late)
@@ -196,12 +194,12 @@ fn attach(
     let tree = open_tree(CWD, source, flags)?;
     // A copy of a mount of this namespace is a slave of the host's already.
     match propagation {
-        "rprivate" => Attributes::PRIVATE.set(&tree, Depth::All)?,
-        "private" => Attributes::PRIVATE.set(&tree, Depth::Top)?,
+        "rprivate" => MountAttributes::PRIVATE.set(&tree, MountDepth::All)?,
+        "private" => MountAttributes::PRIVATE.set(&tree, MountDepth::Top)?,
         _ => {}
     }
     if read_only {
-        Attributes::READ_ONLY.set(&tree, Depth::All)?;
+        MountAttributes::READ_ONLY.set(&tree, MountDepth::All)?;
     }
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
     move_mount(&tree, "", point, "", flags)?;
@@ -212,7 +210,7 @@ fn attach(
 pub(super) fn make_workdir(definition: &Definition, root: &Path) -> Result<()> {
     let workdir = spec::workdir(&definition.workdir);
     if !workdir.starts_with('/') {
-        return Err(Error::Refused(format!(
+        return Err(Error::Rejected(format!(
             "the working directory {workdir} does not begin with /"
         )));
     }
@@ -225,7 +223,7 @@ pub(super) fn make_workdir(definition: &Definition, root: &Path) -> Result<()> {
         made.map(drop).map_err(|error| explain(&error))
     });
     made.map_err(|why| {
-        Error::Refused(format!(
+        Error::Rejected(format!(
             "the container cannot have the working directory {workdir}: {why}"
         ))
     })

@@ -14,14 +14,14 @@ use crate::{Definition, Error, Mount, MountSource, Result, filesystem, volume};
 /// Files in `/etc` that the engine writes for each container.
 pub(super) const OWN_FILES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
 
-pub(super) fn write_own_files(definition: &Definition, folder: &Path) -> io::Result<()> {
+pub(super) fn write_own_files(definition: &Definition, dir: &Path) -> io::Result<()> {
     let contents = [
         definition.hosts.clone(),
         format!("{}\n", definition.hostname),
         definition.resolv_conf.clone(),
     ];
     for (name, content) in OWN_FILES.into_iter().zip(contents) {
-        let path = folder.join(name);
+        let path = dir.join(name);
         fs::write(&path, content)?;
         // Every user in the container reads them.
         fs::set_permissions(path, Permissions::from_mode(0o644))?;
@@ -52,9 +52,9 @@ pub(super) fn complete_image(root: &Path) -> std::result::Result<(), pathrs::err
     Ok(())
 }
 
-/// Makes sure that the source of a mount exists, and returns its path. `folder` is the container's.
-pub(super) fn source(mount: &Mount, root: &Path, folder: &Path) -> Result<PathBuf> {
-    let (target, place) = (&mount.target, filesystem::place(folder, &mount.target));
+/// Makes sure that the source of a mount exists, and returns its path. `dir` is the container's.
+pub(super) fn source(mount: &Mount, root: &Path, dir: &Path) -> Result<PathBuf> {
+    let (target, place) = (&mount.target, filesystem::place(dir, &mount.target));
     let unprepared =
         |error| Error::failed(format_args!("cannot prepare the volume at {target}"), error);
     match &mount.source {
@@ -68,19 +68,19 @@ pub(super) fn source(mount: &Mount, root: &Path, folder: &Path) -> Result<PathBu
                 })?;
             }
             if !path.exists() {
-                return Err(Error::Refused(format!(
+                return Err(Error::Rejected(format!(
                     "this host has no {} to mount at {target}; create it here, or keep the service off this node",
                     path.display()
                 )));
             }
             Ok(path.clone())
         }
-        MountSource::Volume { folder, copies } => {
-            fs::create_dir_all(folder).map_err(unprepared)?;
+        MountSource::Volume { dir, copies } => {
+            fs::create_dir_all(dir).map_err(unprepared)?;
             if *copies {
-                volume::fill(folder, root, target).map_err(unprepared)?;
+                volume::fill(dir, root, target).map_err(unprepared)?;
             }
-            Ok(folder.clone())
+            Ok(dir.clone())
         }
         MountSource::Device {
             kind,

@@ -12,9 +12,9 @@ use tar::EntryType;
 use crate::{
     config::or_default,
     digest,
-    entries::{Entries, inside},
+    entries::{TarEntries, inside},
     error::LoadError,
-    manifest::{Document, Index, Manifest, Member},
+    manifest::{Document, Index, IndexEntry, Manifest},
     name::Name,
     registry::DOCUMENT_MAX,
 };
@@ -33,7 +33,7 @@ const SHORT_NAME: &str = "org.opencontainers.image.ref.name";
 
 /// An image in an archive.
 #[derive(Debug)]
-pub(crate) struct Packed {
+pub(crate) struct ArchivedImage {
     pub(crate) names: Vec<Name>,
     pub(crate) config: Vec<u8>,
     /// Lowest first.
@@ -54,13 +54,13 @@ pub(crate) struct Contents<R> {
     links: BTreeMap<PathBuf, PathBuf>,
     /// Size of the descriptions that were read.
     described: u64,
-    has_end: bool,
+    has_end_marker: bool,
 }
 
 /// An image in `manifest.json`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Row {
+struct ManifestRow {
     config: PathBuf,
     #[serde(default, deserialize_with = "or_default")]
     repo_tags: Vec<String>,
@@ -71,7 +71,7 @@ struct Row {
 impl<R: Read + Seek> Contents<R> {
     pub(crate) fn read(archive: R) -> Result<Self, LoadError> {
         let (mut files, mut links) = (BTreeMap::new(), BTreeMap::new());
-        let mut entries = Entries::seeking(archive);
+        let mut entries = TarEntries::seeking(archive);
         let mut names = 0;
         while let Some(entry) = entries.next().map_err(unreadable)? {
             let path = inside(&entry.path);
@@ -99,7 +99,7 @@ impl<R: Read + Seek> Contents<R> {
             }
         }
         Ok(Self {
-            has_end: entries.has_end(),
+            has_end_marker: entries.has_end_marker(),
             described: 0,
             archive: entries.into_inner(),
             files,
@@ -107,15 +107,15 @@ impl<R: Read + Seek> Contents<R> {
         })
     }
 
-    pub(crate) fn images(&mut self) -> Result<Vec<Packed>, LoadError> {
+    pub(crate) fn images(&mut self) -> Result<Vec<ArchivedImage>, LoadError> {
         match self.listed() {
             // The missing part was probably in the rest.
-            Err(LoadError::Archive(_)) if !self.has_end => Err(LoadError::CutOff),
+            Err(LoadError::Archive(_)) if !self.has_end_marker => Err(LoadError::CutOff),
             images => images,
         }
     }
 
-    fn listed(&mut self) -> Result<Vec<Packed>, LoadError> {
+    fn listed(&mut self) -> Result<Vec<ArchivedImage>, LoadError> {
         let images = if self.has("manifest.json") {
             self.docker()?
         } else if self.has("index.json") {
@@ -123,20 +123,21 @@ impl<R: Read + Seek> Contents<R> {
         } else {
             Vec::new()
         };
-        match images.is_empty() {
-            true => Err(LoadError::Archive("the archive has no images".to_owned())),
-            false => Ok(images),
+        if images.is_empty() {
+            Err(LoadError::Archive("the archive has no images".to_owned()))
+        } else {
+            Ok(images)
         }
     }
 
     /// Reads the format of `docker save`.
-    fn docker(&mut self) -> Result<Vec<Packed>, LoadError> {
-        let rows: Vec<Row> = parse(&self.document("manifest.json")?)?;
-        let image = |row: Row| {
+    fn docker(&mut self) -> Result<Vec<ArchivedImage>, LoadError> {
+        let rows: Vec<ManifestRow> = parse(&self.document("manifest.json")?)?;
+        let image = |row: ManifestRow| {
             let names = row.repo_tags.iter();
             let layers = row.layers.iter().map(|layer| self.place(layer));
             let layers = layers.collect::<Result<_, _>>()?;
-            Ok(Packed {
+            Ok(ArchivedImage {
                 names: names.filter_map(|name| Name::parse(name).ok()).collect(),
                 config: self.document(&row.config)?,
                 layers,
@@ -146,9 +147,9 @@ impl<R: Read + Seek> Contents<R> {
     }
 
     /// Reads the OCI format. Its index lists images, and each may be an index of platforms again.
-    fn oci(&mut self) -> Result<Vec<Packed>, LoadError> {
+    fn oci(&mut self) -> Result<Vec<ArchivedImage>, LoadError> {
         let index: Index = parse(&self.document("index.json")?)?;
-        let mut images: Vec<Packed> = Vec::new();
+        let mut images: Vec<ArchivedImage> = Vec::new();
         for member in index.candidates() {
             // A better variant has this name.
             if name(member)
@@ -162,7 +163,7 @@ impl<R: Read + Seek> Contents<R> {
                 .iter()
                 .map(|layer| self.place(blob(&layer.digest)?));
             let layers = blobs.collect::<Result<_, LoadError>>()?;
-            images.push(Packed {
+            images.push(ArchivedImage {
                 names: name(member).into_iter().collect(),
                 config: self.document(blob(&manifest.config.digest)?)?,
                 layers,
@@ -174,7 +175,7 @@ impl<R: Read + Seek> Contents<R> {
         Ok(images)
     }
 
-    fn manifest(&mut self, member: &Member) -> Result<Manifest, LoadError> {
+    fn manifest(&mut self, member: &IndexEntry) -> Result<Manifest, LoadError> {
         let mut digest = member.digest.clone();
         for _ in 0..Index::DOCUMENTS_MAX {
             match Document::parse(&self.document(blob(&digest)?)?)? {
@@ -241,7 +242,7 @@ fn blob(digest: &str) -> Result<PathBuf, LoadError> {
 }
 
 /// Returns the name of an image in an OCI archive. Some archives have only the tag, or none.
-fn name(member: &Member) -> Option<Name> {
+fn name(member: &IndexEntry) -> Option<Name> {
     let short = member.annotations.get(SHORT_NAME);
     let name = member.annotations.get(FULL_NAME);
     let name = name.or(short.filter(|name| name.contains([':', '/'])));

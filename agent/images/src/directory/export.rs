@@ -100,7 +100,7 @@ impl<W: Write> Archive<W> {
             FileType::Fifo => (EntryType::Fifo, Vec::new()),
             FileType::CharacterDevice => (EntryType::Char, Vec::new()),
             FileType::BlockDevice => (EntryType::Block, Vec::new()),
-            // The format has no sockets, and their programs create them again.
+            // The format has no sockets, and their applications create them again.
             FileType::Socket | FileType::Unknown => return Ok(()),
         };
         if found.nlink() > 1 && !found.is_dir() {

@@ -20,9 +20,9 @@ use tar::EntryType;
 
 use super::SELINUX_LABEL;
 use crate::{
-    entries::{Entries, Entry},
+    entries::{TarEntries, TarEntry},
     process::plain,
-    space::Space,
+    space::DiskSpaceGuard,
 };
 
 /// Space that an entry takes besides its content.
@@ -39,15 +39,15 @@ pub fn import(input: impl BufRead, directory: &Path) -> io::Result<()> {
         root: directory,
         checked: PathBuf::new(),
         directories: Vec::new(),
-        space: Space::new(directory.to_owned()),
+        space: DiskSpaceGuard::new(directory.to_owned()),
     };
-    let mut entries = Entries::new(plain(input).map_err(of_archive)?);
+    let mut entries = TarEntries::new(plain(input).map_err(of_archive)?);
     while let Some(entry) = entries.next().map_err(of_archive)? {
         let path = entry.path.clone();
         tree.put(entry, &mut entries)
             .map_err(|error| at(&path, &error))?;
     }
-    if !entries.has_end() {
+    if !entries.has_end_marker() {
         return Err(ErrorKind::UnexpectedEof.into());
     }
     // The checksum of a compressed archive comes last.
@@ -63,12 +63,12 @@ struct Tree<'a> {
     /// The last parent that was found to consist of real directories. No entry replaces a directory.
     checked: PathBuf,
     /// They get their attributes last, because their entries would change times and inherit ACLs.
-    directories: Vec<(PathBuf, Entry)>,
-    space: Space,
+    directories: Vec<(PathBuf, TarEntry)>,
+    space: DiskSpaceGuard,
 }
 
 impl Tree<'_> {
-    fn put(&mut self, entry: Entry, content: &mut impl Read) -> io::Result<()> {
+    fn put(&mut self, entry: TarEntry, content: &mut impl Read) -> io::Result<()> {
         self.space.take(ENTRY_BYTES)?;
         let path = self.resolve(&entry.path)?;
         let there = fs::symlink_metadata(&path).ok();
@@ -149,7 +149,7 @@ impl Tree<'_> {
         Ok(self.root.join(&self.checked).join(name))
     }
 
-    fn write(&mut self, path: &Path, entry: &Entry, content: &mut impl Read) -> io::Result<()> {
+    fn write(&mut self, path: &Path, entry: &TarEntry, content: &mut impl Read) -> io::Result<()> {
         let mut file = File::create_new(path)?;
         let whole = [(0, entry.size)];
         let (size, extents) = entry
@@ -189,7 +189,7 @@ fn create_directory(path: &Path) -> io::Result<()> {
 }
 
 /// The owner comes first, because a change of owner clears set-user-ID bits and capabilities.
-fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
+fn set_attributes(path: &Path, entry: &TarEntry) -> io::Result<()> {
     lchown(path, Some(entry.uid), Some(entry.gid))?;
     if entry.kind != EntryType::Symlink {
         fs::set_permissions(path, Permissions::from_mode(entry.mode))?;

@@ -1,4 +1,4 @@
-//! Directories that go through an archive, and archives that must be refused.
+//! Directories that go through an archive, and archives that must be rejected.
 
 use std::{
     fs::{self, File, Permissions},
@@ -90,7 +90,7 @@ fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
 }
 
 #[test]
-fn paths_that_lead_outside_are_refused() {
+fn paths_that_lead_outside_are_rejected() {
     use EntryType::{Directory, Link, Regular, Symlink};
     for entries in [
         &[(Regular, "../victim", "")][..],
@@ -111,7 +111,7 @@ fn paths_that_lead_outside_are_refused() {
         let victim = scratch.path().join("victim");
         fs::write(&victim, "kept").expect("written");
         let error = import(archive(entries).as_slice(), &scratch.path().join("volume"))
-            .expect_err("refused");
+            .expect_err("rejected");
         assert_eq!(error.kind(), ErrorKind::InvalidData, "{entries:?}: {error}");
         assert_eq!(fs::read_to_string(&victim).expect("there"), "kept");
         assert_eq!(fs::metadata(&victim).expect("there").nlink(), 1);
@@ -119,14 +119,14 @@ fn paths_that_lead_outside_are_refused() {
 }
 
 #[test]
-fn an_archive_that_ends_early_or_has_a_wrong_checksum_is_refused() {
+fn an_archive_that_is_truncated_or_has_a_wrong_checksum_is_rejected() {
     let scratch = tempfile::tempdir().expect("a directory");
     fs::create_dir(scratch.path().join("source")).expect("created");
     fs::write(scratch.path().join("source/rows"), "rows".repeat(300)).expect("written");
     let whole = exported(&scratch.path().join("source"));
     for length in (0..=whole.len() - 1024).step_by(256) {
         let error = import(&whole[..length], &scratch.path().join(length.to_string()))
-            .expect_err("refused");
+            .expect_err("rejected");
         assert_eq!(
             error.kind(),
             ErrorKind::UnexpectedEof,
@@ -143,7 +143,7 @@ fn an_archive_that_ends_early_or_has_a_wrong_checksum_is_refused() {
         .expect("stored as it is");
     compressed[at] ^= 1;
     let error =
-        import(compressed.as_slice(), &scratch.path().join("flipped")).expect_err("refused");
+        import(compressed.as_slice(), &scratch.path().join("flipped")).expect_err("rejected");
     assert_eq!(error.kind(), ErrorKind::InvalidData);
 }
 

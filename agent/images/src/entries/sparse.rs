@@ -11,7 +11,7 @@ use super::{BLOCK, damaged};
 const EXTENTS_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
-pub(crate) struct Sparse {
+pub(crate) struct SparseMap {
     /// Size of the file, with its holes.
     pub(crate) size: u64,
     /// Offset and length of each part.
@@ -57,12 +57,12 @@ impl Records {
     }
 
     /// Reads the map from the start of the content, if the format has it there.
-    pub(super) fn finish(mut self, content: &mut impl Read) -> io::Result<Sparse> {
+    pub(super) fn finish(mut self, content: &mut impl Read) -> io::Result<SparseMap> {
         if self.is_map_in_content {
             self.numbers = read_map(content)?;
         }
         let extents = self.numbers.chunks_exact(2).map(|pair| (pair[0], pair[1]));
-        Ok(Sparse {
+        Ok(SparseMap {
             size: self.size,
             extents: extents.collect(),
         })
@@ -91,7 +91,7 @@ fn read_map(content: &mut impl Read) -> io::Result<Vec<u64>> {
     }
 }
 
-impl Sparse {
+impl SparseMap {
     /// Reads the old format, whose map is in the header and in the blocks after it. Returns their size too.
     pub(super) fn of_header(header: &Header, input: &mut impl Read) -> io::Result<(Self, u64)> {
         let header = header.as_gnu().ok_or_else(malformed)?;

@@ -32,8 +32,8 @@ use crate::{
 };
 
 /// A directory in one layer.
-enum Found {
-    Folder(OwnedFd),
+enum DirLookup {
+    Directory(OwnedFd),
     /// The layers below may have it.
     Absent,
     /// The layer hides the directory of the layers below.
@@ -45,29 +45,29 @@ const LINKS_MAX: usize = 40;
 /// Maximum depth to which two directories of a layer are merged.
 const MERGE_DEPTH_MAX: usize = 64;
 
-/// Completes the layer that was unpacked in `folder`. `below` are the names of the lower layers in the
+/// Completes the layer that was unpacked in `dir`. `below` are the names of the lower layers in the
 /// directory `layers`, lowest first.
-pub(super) fn complete(folder: &Path, layers: &Path, below: &[String]) -> io::Result<()> {
-    let root = open(CWD, folder.join(ROOT).as_os_str())?;
+pub(super) fn complete(dir: &Path, layers: &Path, below: &[String]) -> io::Result<()> {
+    let root = open(CWD, dir.join(ROOT).as_os_str())?;
     let open_layer = |name: &String| open(CWD, layers.join(name).as_os_str());
     let below: Vec<OwnedFd> = below
         .iter()
         .rev()
         .map(open_layer)
         .collect::<Result<_, _>>()?;
-    for pair in paths(&folder.join(LINKS))?.chunks_exact(2) {
+    for pair in paths(&dir.join(LINKS))?.chunks_exact(2) {
         link(&root, &below, &pair[0], &pair[1])?;
     }
     let mut moved: Vec<(PathBuf, PathBuf)> = Vec::new();
-    for mut path in paths(&folder.join(UNLISTED))? {
+    for mut path in paths(&dir.join(UNLISTED))? {
         for (from, to) in &moved {
             if let Ok(rest) = path.strip_prefix(from) {
                 path = to.join(rest);
             }
         }
         if let Some(model) = model(&below, &path)? {
-            if let Found::Folder(folder) = look(&root, &path)? {
-                imitate(&folder, &model)?;
+            if let DirLookup::Directory(dir) = lookup(&root, &path)? {
+                imitate(&dir, &model)?;
             }
         } else if let Some(target) = follow_link(&root, &below, &path)? {
             moved.push((path, target));
@@ -76,7 +76,7 @@ pub(super) fn complete(folder: &Path, layers: &Path, below: &[String]) -> io::Re
     Ok(())
 }
 
-/// Reads a list of paths, each with a zero at its end.
+/// Reads a list of NUL-terminated paths.
 fn paths(list: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = BufReader::new(File::open(list)?).split(0);
     paths
@@ -86,9 +86,10 @@ fn paths(list: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Creates a hard link to a file that the layer does not have itself.
 fn link(root: &OwnedFd, below: &[OwnedFd], path: &Path, target: &Path) -> io::Result<()> {
-    let (Found::Folder(parent), Some(name)) =
-        (look(root, path.parent().unwrap_or(path))?, path.file_name())
-    else {
+    let (DirLookup::Directory(parent), Some(name)) = (
+        lookup(root, path.parent().unwrap_or(path))?,
+        path.file_name(),
+    ) else {
         return Ok(());
     };
     let directory = resolve(below, target.parent().unwrap_or(target))?;
@@ -121,12 +122,13 @@ fn follow_link(root: &OwnedFd, below: &[OwnedFd], path: &Path) -> io::Result<Opt
         return Ok(None);
     }
     for ancestor in path.ancestors() {
-        if !matches!(look(root, ancestor)?, Found::Folder(folder) if !is_opaque(&folder)) {
+        if !matches!(lookup(root, ancestor)?, DirLookup::Directory(dir) if !is_opaque(&dir)) {
             return Ok(None);
         }
     }
     let target = resolve(below, path)?;
-    let (Found::Folder(parent), Some(_)) = (look(root, parent)?, model(below, &target)?) else {
+    let (DirLookup::Directory(parent), Some(_)) = (lookup(root, parent)?, model(below, &target)?)
+    else {
         return Ok(None);
     };
     let (mut to, mut reached) = (root.try_clone()?, PathBuf::from("/"));
@@ -193,14 +195,14 @@ fn entry(
     name: &OsStr,
 ) -> io::Result<Option<(OwnedFd, FileType)>> {
     for layer in layers {
-        match look(layer, directory)? {
-            Found::Folder(folder) => match statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW) {
-                Ok(found) => return Ok(Some((folder, FileType::from_raw_mode(found.st_mode)))),
-                Err(_) if is_opaque(&folder) => break,
+        match lookup(layer, directory)? {
+            DirLookup::Directory(dir) => match statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW) {
+                Ok(found) => return Ok(Some((dir, FileType::from_raw_mode(found.st_mode)))),
+                Err(_) if is_opaque(&dir) => break,
                 Err(_) => {}
             },
-            Found::Absent => {}
-            Found::Hidden => break,
+            DirLookup::Absent => {}
+            DirLookup::Hidden => break,
         }
     }
     Ok(None)
@@ -209,30 +211,30 @@ fn entry(
 /// Returns the directory that a container without the new layer would see.
 fn model(below: &[OwnedFd], path: &Path) -> io::Result<Option<OwnedFd>> {
     for layer in below {
-        match look(layer, path)? {
-            Found::Folder(folder) => return Ok(Some(folder)),
-            Found::Absent => {}
-            Found::Hidden => break,
+        match lookup(layer, path)? {
+            DirLookup::Directory(dir) => return Ok(Some(dir)),
+            DirLookup::Absent => {}
+            DirLookup::Hidden => break,
         }
     }
     Ok(None)
 }
 
 /// Finds a directory in a layer. Follows no links, because they could lead out of the layer.
-fn look(layer: &OwnedFd, path: &Path) -> io::Result<Found> {
-    let mut folder = layer.try_clone()?;
+fn lookup(layer: &OwnedFd, path: &Path) -> io::Result<DirLookup> {
+    let mut dir = layer.try_clone()?;
     for part in path.components() {
         let Component::Normal(name) = part else {
             continue;
         };
-        folder = match open(folder.as_fd(), name) {
+        dir = match open(dir.as_fd(), name) {
             Ok(inner) => inner,
-            Err(Errno::NOENT) if !is_opaque(&folder) => return Ok(Found::Absent),
-            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(Found::Hidden),
+            Err(Errno::NOENT) if !is_opaque(&dir) => return Ok(DirLookup::Absent),
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(DirLookup::Hidden),
             Err(error) => return Err(error.into()),
         };
     }
-    Ok(Found::Folder(folder))
+    Ok(DirLookup::Directory(dir))
 }
 
 fn open(parent: impl AsFd, name: &OsStr) -> Result<OwnedFd, Errno> {
@@ -240,22 +242,22 @@ fn open(parent: impl AsFd, name: &OsStr) -> Result<OwnedFd, Errno> {
     openat(parent, name, flags, Mode::empty())
 }
 
-fn is_opaque(folder: &OwnedFd) -> bool {
+fn is_opaque(dir: &OwnedFd) -> bool {
     let mut value = [0; 1];
-    fgetxattr(folder, "trusted.overlay.opaque", &mut value[..]).is_ok()
+    fgetxattr(dir, "trusted.overlay.opaque", &mut value[..]).is_ok()
 }
 
-fn imitate(folder: &OwnedFd, model: &OwnedFd) -> io::Result<()> {
+fn imitate(dir: &OwnedFd, model: &OwnedFd) -> io::Result<()> {
     let stat = fstat(model)?;
     let owner = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
-    fchown(folder, Some(owner.0), Some(owner.1))?;
-    fchmod(folder, Mode::from_raw_mode(stat.st_mode & 0o7777))?;
+    fchown(dir, Some(owner.0), Some(owner.1))?;
+    fchmod(dir, Mode::from_raw_mode(stat.st_mode & 0o7777))?;
     let time = Timespec {
         tv_sec: stat.st_mtime,
         tv_nsec: stat.st_mtime_nsec as _,
     };
     futimens(
-        folder,
+        dir,
         &Timestamps {
             last_access: time,
             last_modification: time,

@@ -64,7 +64,7 @@ impl<R: BufRead> Frames<R> {
         }
     }
 
-    /// Converts an error of the decoder, which does not say whether the input has ended.
+    /// Converts an error of the decoder, which does not say whether the input is truncated.
     fn damage(&mut self, error: FrameDecoderError) -> io::Error {
         let kind = match self.input.fill_buf() {
             Ok([]) => ErrorKind::UnexpectedEof,
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn truncated_streams_are_errors() {
         for bytes in [gzip(b"some text"), zstd(b"some text")] {
-            let error = read(&bytes[..bytes.len() - 4]).expect_err("an end");
+            let error = read(&bytes[..bytes.len() - 4]).expect_err("truncated");
             assert_eq!(error.kind(), ErrorKind::UnexpectedEof);
         }
     }

@@ -1,5 +1,5 @@
-//! Writes the entries of a layer as a folder for overlayfs. The process must be chrooted into that
-//! folder, so that the kernel resolves every path and link inside.
+//! Writes the entries of a layer as a directory for overlayfs. The process must be chrooted into that
+//! directory, so the kernel resolves every path and link inside.
 
 use std::{
     collections::BTreeSet,
@@ -22,33 +22,33 @@ use rustix::{
 use tar::EntryType;
 
 use crate::{
-    entries::{Entries, Entry, Sparse, inside},
-    space::Space,
+    entries::{SparseMap, TarEntries, TarEntry, inside},
+    space::DiskSpaceGuard,
 };
 
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// Prefix of other files of AUFS, which are no content.
 const AUFS: &[u8] = b".wh..wh.";
-/// Space that a file, folder or link takes besides its content.
+/// Space that a file, directory or link takes besides its content.
 const ENTRY_BYTES: u64 = 4 << 10;
 
 /// A layer that is being written.
 pub(crate) struct Tree {
-    space: Space,
+    space: DiskSpaceGuard,
     pub(crate) bytes: u64,
-    /// Folders that have content, but that the layer does not list (yet).
+    /// Directories that have content, but that the layer does not list (yet).
     pub(crate) unlisted: BTreeSet<PathBuf>,
     /// Hard links whose targets may be in a layer below, each with its target.
     pub(crate) links: Vec<[PathBuf; 2]>,
-    /// Folders and their times, which are set last.
+    /// Directories and their times, which are set last.
     times: Vec<(PathBuf, Timespec)>,
 }
 
 impl Tree {
     pub(crate) fn new() -> Self {
         Self {
-            space: Space::new("/".into()),
+            space: DiskSpaceGuard::new("/".into()),
             bytes: 0,
             unlisted: BTreeSet::from([PathBuf::from("/")]),
             links: Vec::new(),
@@ -59,8 +59,8 @@ impl Tree {
     /// Writes the next entry, whose content `entries` returns.
     pub(crate) fn put<R: Read>(
         &mut self,
-        entry: &Entry,
-        entries: &mut Entries<R>,
+        entry: &TarEntry,
+        entries: &mut TarEntries<R>,
     ) -> io::Result<()> {
         let path = inside(&entry.path);
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
@@ -88,14 +88,14 @@ impl Tree {
         match entry.kind {
             EntryType::Directory => {
                 if !there.as_ref().is_some_and(Metadata::is_dir) {
-                    make_folder(&path, there.as_ref().is_some_and(is_whiteout))?;
+                    make_dir(&path, there.as_ref().is_some_and(is_whiteout))?;
                 }
             }
             EntryType::Regular | EntryType::Continuous => {
                 let mut file = File::create_new(&path)?;
                 match &entry.sparse {
                     None => self.bytes += self.space.copy(entries, &mut file)?,
-                    Some(Sparse { size, extents }) => {
+                    Some(SparseMap { size, extents }) => {
                         for (offset, length) in extents {
                             file.seek(SeekFrom::Start(*offset))?;
                             self.bytes += self.space.copy(&mut entries.take(*length), &mut file)?;
@@ -125,20 +125,20 @@ impl Tree {
         self.finish(entry, &path)
     }
 
-    /// Sets the times of the folders.
-    pub(crate) fn end(&self) {
+    /// Sets the times of the directories.
+    pub(crate) fn close(&self) {
         for (path, time) in &self.times {
-            // A later entry may have removed the folder.
+            // A later entry may have removed the directory.
             let _ = set_time(path, *time);
         }
     }
 
-    /// Removes what is at the path of a new entry. A folder remains for a folder.
-    fn make_room(&mut self, entry: &Entry, path: &Path, there: &Metadata) -> io::Result<()> {
+    /// Removes what is at the path of a new entry. A directory remains for a directory.
+    fn make_room(&mut self, entry: &TarEntry, path: &Path, there: &Metadata) -> io::Result<()> {
         match (there.is_dir(), entry.kind) {
             (true, EntryType::Directory) => Ok(()),
             (true, _) => {
-                self.unlisted.retain(|folder| !folder.starts_with(path));
+                self.unlisted.retain(|dir| !dir.starts_with(path));
                 fs::remove_dir_all(path)
             }
             (false, _) => fs::remove_file(path),
@@ -147,34 +147,34 @@ impl Tree {
 
     fn make_parents(&mut self, parent: &Path) -> io::Result<()> {
         let mut missing = Vec::new();
-        for folder in parent.ancestors() {
-            match fs::metadata(folder) {
+        for dir in parent.ancestors() {
+            match fs::metadata(dir) {
                 Ok(there) if there.is_dir() => break,
                 Ok(there) if is_whiteout(&there) => {
-                    missing.push((folder, true));
+                    missing.push((dir, true));
                     break;
                 }
                 Ok(_) => return Err(ErrorKind::NotADirectory.into()),
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    missing.push((folder, false));
+                    missing.push((dir, false));
                 }
                 Err(error) => return Err(error),
             }
         }
-        for (folder, hidden) in missing.into_iter().rev() {
+        for (dir, hidden) in missing.into_iter().rev() {
             if hidden {
-                fs::remove_file(folder)?;
+                fs::remove_file(dir)?;
             }
             self.space.take(ENTRY_BYTES)?;
-            make_folder(folder, hidden)?;
-            self.unlisted.insert(folder.to_owned());
+            make_dir(dir, hidden)?;
+            self.unlisted.insert(dir.to_owned());
         }
         Ok(())
     }
 
     /// Sets owner, mode, attributes and time, in this order. A change of owner removes set-user-ID
     /// bits and capabilities.
-    fn finish(&mut self, entry: &Entry, path: &Path) -> io::Result<()> {
+    fn finish(&mut self, entry: &TarEntry, path: &Path) -> io::Result<()> {
         lchown(path, Some(entry.uid), Some(entry.gid))?;
         if entry.kind != EntryType::Symlink {
             fs::set_permissions(path, Permissions::from_mode(entry.mode))?;
@@ -204,12 +204,12 @@ impl Tree {
     }
 }
 
-fn link(entry: &Entry) -> io::Result<&Path> {
+fn link(entry: &TarEntry) -> io::Result<&Path> {
     let missing = || io::Error::new(ErrorKind::InvalidData, "a link has no target");
     entry.link.as_deref().ok_or_else(missing)
 }
 
-/// Hides a file or folder of the layers below.
+/// Hides a file or directory of the layers below.
 fn hide(parent: &Path, name: &[u8]) -> io::Result<()> {
     if matches!(name, b"" | b"." | b"..") {
         let wrong = "the name of a removed file is not a file name";
@@ -231,19 +231,16 @@ fn is_whiteout(there: &Metadata) -> bool {
     there.file_type().is_char_device()
 }
 
-/// Hides the content that the folder has in the layers below.
-fn make_opaque(folder: &Path) -> io::Result<()> {
+/// Hides the content that the directory has in the layers below.
+fn make_opaque(dir: &Path) -> io::Result<()> {
     let name = "trusted.overlay.opaque";
-    Ok(lsetxattr(folder, name, b"y", XattrFlags::empty())?)
+    Ok(lsetxattr(dir, name, b"y", XattrFlags::empty())?)
 }
 
-fn make_folder(path: &Path, opaque: bool) -> io::Result<()> {
+fn make_dir(path: &Path, opaque: bool) -> io::Result<()> {
     fs::create_dir(path)?;
     fs::set_permissions(path, Permissions::from_mode(0o755))?;
-    match opaque {
-        true => make_opaque(path),
-        false => Ok(()),
-    }
+    if opaque { make_opaque(path) } else { Ok(()) }
 }
 
 fn set_time(path: &Path, time: Timespec) -> io::Result<()> {

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use crate::{
     digest::Digester,
     error::{ContentError, PullError, RegistryError},
-    layer::{Unpacked, Unpacking},
+    layer::{UnpackProcess, UnpackedLayer},
     manifest::Descriptor,
     registry::{Piece, Repository, compare},
     store::Store,
@@ -25,8 +25,8 @@ pub(super) struct Download<'a> {
     repository: &'a Repository,
     layer: &'a Descriptor,
     count: &'a (dyn Fn(u64) + Send + Sync),
-    unpacking: Unpacking,
-    /// Reason why the process that unpacks the layer has ended.
+    unpacking: UnpackProcess,
+    /// Reason why the process that unpacks the layer has exited.
     damage: Option<ContentError>,
     digester: Digester,
     received: u64,
@@ -35,15 +35,15 @@ pub(super) struct Download<'a> {
 }
 
 impl<'a> Download<'a> {
-    /// `folder` does not exist yet. `count` gets the number of bytes in each piece.
+    /// `dir` does not exist yet. `count` gets the number of bytes in each piece.
     pub(super) fn start(
         store: &'a Store,
         repository: &'a Repository,
         layer: &'a Descriptor,
-        folder: PathBuf,
+        dir: PathBuf,
         count: &'a (dyn Fn(u64) + Send + Sync),
     ) -> Result<Self, ContentError> {
-        let unpacking = Unpacking::start(store, folder, Stdio::piped(), None);
+        let unpacking = UnpackProcess::start(store, dir, Stdio::piped(), None);
         Ok(Self {
             store,
             repository,
@@ -58,7 +58,7 @@ impl<'a> Download<'a> {
     }
 
     /// Reads the layer to its end, in several attempts if necessary.
-    pub(super) async fn finish(mut self, diff_id: &str) -> Result<Unpacked, PullError> {
+    pub(super) async fn finish(mut self, diff_id: &str) -> Result<UnpackedLayer, PullError> {
         while self.received < self.layer.size {
             let before = self.received;
             let Err(error) = self.read_on().await else {
@@ -73,14 +73,14 @@ impl<'a> Download<'a> {
             }
             let (layer, at) = (&self.layer.digest, self.received);
             tracing::debug!(layer, at, %error, "reading a layer again");
-            sleep(self.store.shared.patience.pause * 2_u32.pow(self.failures - 1)).await;
+            sleep(self.store.shared.retry_policy.delay * 2_u32.pow(self.failures - 1)).await;
         }
         // A damaged layer with the wrong digest is the fault of the registry.
         compare(&self.layer.digest, &self.digester.finish(), "layer")?;
         if let Some(damage) = self.damage {
             return Err(damage.into());
         }
-        let unpacked = self.unpacking.end(self.store).await?;
+        let unpacked = self.unpacking.finish(self.store).await?;
         compare(diff_id, &unpacked.diff_id, "unpacked layer")?;
         Ok(unpacked)
     }
@@ -114,10 +114,10 @@ impl<'a> Download<'a> {
         self.digester.update(&piece);
         (self.count)(length);
         if self.damage.is_none() && self.unpacking.write(&piece).await.is_err() {
-            self.damage = Some(match self.unpacking.end(self.store).await {
+            self.damage = Some(match self.unpacking.finish(self.store).await {
                 Err(damage @ ContentError::Damaged(_)) => damage,
                 Err(error) => return Err(error.into()),
-                Ok(_) => ContentError::Damaged("a layer goes on after its end".to_owned()),
+                Ok(_) => ContentError::Damaged("a layer has trailing data".to_owned()),
             });
         }
         Ok(())

@@ -60,7 +60,7 @@ async fn pull_from(
     let plan = match Plan::read(&repository, &name.version).await {
         // Connections that were closed meanwhile are found out only when they are used.
         Err(PullError::Registry(RegistryError::Unreachable(_) | RegistryError::Unknown(_))) => {
-            sleep(store.shared.patience.pause).await;
+            sleep(store.shared.retry_policy.delay).await;
             Plan::read(&repository, &name.version).await?
         }
         result => result?,
@@ -73,7 +73,7 @@ async fn pull_from(
         Ok(scratch)
     })
     .await?;
-    let fetched = Fetch::new(store, &repository, &scratch, &plan, progress)
+    let fetched = LayerFetcher::new(store, &repository, &scratch, &plan, progress)
         .all()
         .await;
     let names = match &name.version {
@@ -95,28 +95,28 @@ impl Plan {
     /// Tries the members of an index in turn, because one without a platform may be for another.
     async fn read(repository: &Repository, version: &Version) -> Result<Self, PullError> {
         let (mut left, mut named) = (vec![version.clone()], None);
-        let mut refusal = ContentError::Damaged("its index leads to no image".to_owned());
+        let mut rejection = ContentError::Damaged("its index leads to no image".to_owned());
         for _ in 0..Index::DOCUMENTS_MAX {
             let Some(version) = left.pop() else { break };
             let (digest, document) = Self::document(repository, &version).await?;
             let named = named.get_or_insert(digest);
             match document {
                 Document::Index(index) => {
-                    refusal = index.own().err().unwrap_or(refusal);
+                    rejection = index.own().err().unwrap_or(rejection);
                     let members = index.candidates().into_iter().rev();
                     left.extend(members.map(|member| Version::Digest(member.digest.clone())));
                 }
                 Document::Image(manifest) => {
                     match Self::of(repository, named.clone(), manifest).await {
                         Err(PullError::Content(other @ ContentError::Platform { .. })) => {
-                            refusal = other
+                            rejection = other
                         }
                         result => return result,
                     }
                 }
             }
         }
-        Err(refusal.into())
+        Err(rejection.into())
     }
 
     async fn of(
@@ -157,7 +157,7 @@ impl Plan {
 }
 
 /// Fetches the layers of an image that are not here yet.
-struct Fetch<'a> {
+struct LayerFetcher<'a> {
     store: &'a Store,
     repository: &'a Repository,
     scratch: &'a Scratch,
@@ -167,7 +167,7 @@ struct Fetch<'a> {
     progress: &'a (dyn Fn(u64) + Send + Sync),
 }
 
-impl<'a> Fetch<'a> {
+impl<'a> LayerFetcher<'a> {
     fn new(
         store: &'a Store,
         repository: &'a Repository,
@@ -211,15 +211,15 @@ impl<'a> Fetch<'a> {
             self.count(layer.size);
         } else {
             let _turn = self.turns.acquire().await;
-            let folder = self.scratch.path().join(index.to_string());
+            let dir = self.scratch.path().join(index.to_string());
             let count = |bytes| self.count(bytes);
-            let download = Download::start(self.store, self.repository, layer, folder, &count)?;
+            let download = Download::start(self.store, self.repository, layer, dir, &count)?;
             unpacked = Some(download.finish(&self.plan.diff_ids[index]).await?);
         }
         if let Some(below) = below
             && below.await.is_err()
         {
-            // The error of that layer ends the pull.
+            // The error of that layer stops the pull.
             return pending().await;
         }
         if let Some(unpacked) = unpacked {

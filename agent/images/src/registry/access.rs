@@ -1,4 +1,4 @@
-//! Logins at registries.
+//! Authentication at registries.
 
 use std::fmt;
 
@@ -10,12 +10,12 @@ use serde::Deserialize;
 use super::{failure, server, server::Server};
 use crate::error::RegistryError;
 
-/// Maximum size of the answer with a token.
+/// Maximum size of the response with a token.
 const TOKEN_MAX: usize = 256 << 10;
-/// Name of this program at servers that issue tokens.
+/// Name of this client at servers that issue tokens.
 const CLIENT: &str = "muster";
 
-/// Login of a user at a registry.
+/// Credentials of a user at a registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credentials {
     pub username: String,
@@ -48,7 +48,7 @@ struct Challenge {
 
 /// Some servers use the one name and some the other.
 #[derive(Deserialize)]
-struct Issued {
+struct TokenResponse {
     token: Option<String>,
     access_token: Option<String>,
 }
@@ -68,15 +68,15 @@ impl Credentials {
 const REDIRECTS_MAX: usize = 5;
 
 fn secret_header(text: String) -> Result<HeaderValue, RegistryError> {
-    let wrong = |_| RegistryError::Unknown("its token is not a text".to_owned());
+    let wrong = |_| RegistryError::Unknown("its token is not a valid string".to_owned());
     let mut header = HeaderValue::try_from(text).map_err(wrong)?;
     header.set_sensitive(true);
     Ok(header)
 }
 
 impl Server {
-    /// Returns the header that answers the challenge among these headers, if there is one.
-    pub(super) async fn answer(
+    /// Returns the header that responds to the challenge among these headers, if there is one.
+    pub(super) async fn respond(
         &self,
         headers: &HeaderMap,
         access: Option<&Credentials>,
@@ -142,8 +142,8 @@ impl Server {
             }
             *request.url_mut() = next;
         };
-        let answer = server::whole(response, TOKEN_MAX).await?;
-        let issued: Issued = serde_json::from_slice(&answer).map_err(|_| unusable())?;
+        let body = server::whole(response, TOKEN_MAX).await?;
+        let issued: TokenResponse = serde_json::from_slice(&body).map_err(|_| unusable())?;
         let token = issued.token.or(issued.access_token);
         token.ok_or_else(unusable)
     }
@@ -151,8 +151,8 @@ impl Server {
 
 fn bearer_challenge(headers: &HeaderMap) -> Option<Challenge> {
     let headers = headers.get_all(WWW_AUTHENTICATE).iter();
-    let texts = headers.filter_map(|header| header.to_str().ok());
-    texts
+    let values = headers.filter_map(|header| header.to_str().ok());
+    values
         .flat_map(ChallengeParser::new)
         .flatten()
         .find_map(|challenge| {

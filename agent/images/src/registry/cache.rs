@@ -7,10 +7,10 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use muster_types::show;
+use muster_types::{lock::MutexExt, show};
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 
-use crate::{RegistryError, digest, store::locked};
+use crate::{RegistryError, digest};
 
 /// Limits of the kept documents. A manifest or configuration usually has a few KiB.
 const DOCUMENTS_MAX: usize = 256;
@@ -25,7 +25,7 @@ const DELAY_SHORT_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct Cache {
     /// Oldest first.
     documents: Mutex<VecDeque<Document>>,
-    /// Time until which each account must not ask.
+    /// Time until which each account must not send requests.
     limits: Mutex<BTreeMap<String, Instant>>,
 }
 
@@ -38,7 +38,7 @@ struct Document {
 
 impl Cache {
     pub(super) fn document(&self, repository: &str, digest: &str) -> Option<Arc<[u8]>> {
-        let documents = locked(&self.documents);
+        let documents = self.documents.locked();
         let found = documents
             .iter()
             .find(|one| one.digest == digest && one.repository == repository);
@@ -47,7 +47,7 @@ impl Cache {
 
     pub(super) fn keep(&self, repository: String, bytes: Vec<u8>) -> Arc<[u8]> {
         let (digest, bytes) = (digest::of(&bytes), Arc::<[u8]>::from(bytes));
-        let mut documents = locked(&self.documents);
+        let mut documents = self.documents.locked();
         documents.push_back(Document {
             repository,
             digest,
@@ -62,7 +62,7 @@ impl Cache {
     }
 
     pub(super) fn check_limit(&self, account: &str) -> Result<(), RegistryError> {
-        let (mut limits, now) = (locked(&self.limits), Instant::now());
+        let (mut limits, now) = (self.limits.locked(), Instant::now());
         limits.retain(|_, until| *until > now);
         limits
             .get(account)
@@ -72,12 +72,12 @@ impl Cache {
     /// `headers` are those of a response with status 429.
     pub(super) fn note_limit(&self, account: String, headers: &HeaderMap) -> RegistryError {
         let delay = retry_after(headers).unwrap_or(DELAY_DEFAULT).min(DELAY_MAX);
-        locked(&self.limits).insert(account, Instant::now() + delay);
+        self.limits.locked().insert(account, Instant::now() + delay);
         limited(delay)
     }
 }
 
-pub(super) fn asks_for_long_delay(headers: &HeaderMap) -> bool {
+pub(super) fn requests_long_delay(headers: &HeaderMap) -> bool {
     retry_after(headers).is_some_and(|delay| delay > DELAY_SHORT_MAX)
 }
 

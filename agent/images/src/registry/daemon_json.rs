@@ -30,7 +30,7 @@ pub(super) struct Proxies {
 
 /// The registries in `insecure-registries`.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Insecure {
+pub(super) struct InsecureRegistries {
     /// `host` or `host:port`, in lower case.
     hosts: Vec<String>,
     ranges: Vec<Range>,
@@ -71,12 +71,12 @@ impl DaemonJson {
         }
     }
 
-    pub(super) fn insecure(&self) -> Insecure {
-        Insecure::of(&self.insecure_registries)
+    pub(super) fn insecure(&self) -> InsecureRegistries {
+        InsecureRegistries::of(&self.insecure_registries)
     }
 }
 
-impl Insecure {
+impl InsecureRegistries {
     fn of(registries: &[String]) -> Self {
         let mut insecure = Self::default();
         for registry in registries {
@@ -142,9 +142,9 @@ impl Range {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Insecure {
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = folder.path().join("daemon.json");
+    fn read(text: &str) -> InsecureRegistries {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("daemon.json");
         fs::write(&file, text).expect("written");
         DaemonJson::read(&file).insecure()
     }
@@ -182,10 +182,10 @@ mod tests {
     fn missing_and_damaged_files_list_nothing() {
         assert_eq!(
             DaemonJson::read(Path::new("/none")).insecure(),
-            Insecure::default()
+            InsecureRegistries::default()
         );
         for text in ["", "{", "[]", r#"{"insecure-registries": 5}"#, "{}"] {
-            assert_eq!(read(text), Insecure::default(), "{text}");
+            assert_eq!(read(text), InsecureRegistries::default(), "{text}");
         }
     }
 

@@ -7,24 +7,24 @@ use serde::Deserialize;
 use super::tls::NoHostRoots;
 use crate::error::RegistryError;
 
-/// Maximum length of a text that came from outside.
+/// Maximum length of a message that came from outside.
 const TEXT_MAX: usize = 300;
 
 /// The body of an error, as the distribution specification has it.
 #[derive(Deserialize)]
 struct Envelope {
-    errors: Vec<Detail>,
+    errors: Vec<ErrorDetail>,
 }
 
 #[derive(Deserialize)]
-struct Detail {
+struct ErrorDetail {
     code: String,
     #[serde(default)]
     message: String,
 }
 
-/// Converts the status and the body of an answer that is not a success.
-pub(super) fn of_answer(status: u16, body: &[u8]) -> RegistryError {
+/// Converts the status and the body of a response that is not a success.
+pub(super) fn of_response(status: u16, body: &[u8]) -> RegistryError {
     match serde_json::from_slice::<Envelope>(body) {
         Ok(envelope) if !envelope.errors.is_empty() => of_envelope(status, &envelope),
         Ok(_) | Err(_) => of_status(status, &String::from_utf8_lossy(body)),
@@ -62,7 +62,7 @@ fn of_status(status: u16, body: &str) -> RegistryError {
     }
 }
 
-/// Converts an error without an answer.
+/// Converts an error without a response.
 pub(super) fn of_request(error: reqwest::Error) -> RegistryError {
     let text = cause(&error);
     match tls_error(&error) {
@@ -139,7 +139,7 @@ mod tests {
     fn codes_count_more_than_the_status() {
         let body =
             |code: &str| format!(r#"{{"errors":[{{"code":"{code}","message":"no\n{code}"}}]}}"#);
-        let of = |status, code: &str| of_answer(status, body(code).as_bytes());
+        let of = |status, code: &str| of_response(status, body(code).as_bytes());
         assert_eq!(
             of(404, "MANIFEST_UNKNOWN"),
             RegistryError::Missing("no MANIFEST_UNKNOWN".to_owned())
@@ -152,16 +152,16 @@ mod tests {
         assert!(matches!(of(403, "ODD"), RegistryError::Denied(_)));
         let silent = br#"{"errors":[{"code":"NAME_UNKNOWN"}]}"#;
         let missing = RegistryError::Missing("name unknown".to_owned());
-        assert_eq!(of_answer(404, silent), missing);
+        assert_eq!(of_response(404, silent), missing);
     }
 
     #[test]
     fn pages_and_control_characters_are_not_shown() {
-        let page = of_answer(502, b"<html>Bad Gateway</html>");
+        let page = of_response(502, b"<html>Bad Gateway</html>");
         assert_eq!(page, RegistryError::Unknown("status 502".to_owned()));
-        let RegistryError::Denied(text) = of_answer(401, "\u{1b}[2J no".repeat(200).as_bytes())
+        let RegistryError::Denied(text) = of_response(401, "\u{1b}[2J no".repeat(200).as_bytes())
         else {
-            panic!("a refused login")
+            panic!("rejected credentials")
         };
         assert!(!text.contains(char::is_control) && text.chars().count() == TEXT_MAX + 1);
     }

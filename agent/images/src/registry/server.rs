@@ -1,8 +1,9 @@
-//! The connection to a registry. It follows redirects, and answers the challenge of each host that refuses
+//! The connection to a registry. It follows redirects, and responds to the challenge of each host that rejects
 //! a request.
 
 use std::{collections::HashMap, net::IpAddr, path::Path, sync::Mutex, time::Duration};
 
+use muster_types::lock::MutexExt;
 use reqwest::{
     Method, NoProxy, Proxy, Response, StatusCode, Url,
     header::{AUTHORIZATION, HeaderName, HeaderValue, LOCATION},
@@ -13,18 +14,18 @@ use super::{
     Credentials, DaemonJson,
     daemon_json::Proxies,
     failure,
-    tls::{Files, Trust},
+    tls::{TlsFiles, TrustPolicy},
 };
-use crate::{error::RegistryError, store::locked};
+use crate::error::RegistryError;
 
-/// Certificates of registries, in the folder where Docker has them too.
+/// Certificates of registries, in the directory where Docker has them too.
 const CERTIFICATES: &str = "/etc/docker/certs.d";
 /// Maximum number of redirects and challenges of one request.
 const STEPS_MAX: usize = 12;
 const USER_AGENT: &str = concat!("muster/", env!("CARGO_PKG_VERSION"));
 /// Maximum size of an error.
 const ERROR_MAX: usize = 64 << 10;
-/// Docker Hub's name, and the host that answers for it.
+/// Docker Hub's name, and the host that serves it.
 const HUB: (&str, &str) = ("docker.io", "registry-1.docker.io");
 
 /// Maximum times without progress.
@@ -75,14 +76,14 @@ impl Server {
     ) -> Result<Self, RegistryError> {
         let (scheme, rest) = registry.split_once("://").unwrap_or(("", registry));
         let (host, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        let files = Files::read(&Path::new(CERTIFICATES).join(host))?;
+        let files = TlsFiles::read(&Path::new(CERTIFICATES).join(host))?;
         let is_insecure = scheme != "http" && settings.insecure().contains(host, name(host)).await;
         let is_plain =
             scheme == "http" || scheme.is_empty() && is_loopback(host) && files.is_empty();
         let tls = files.config(if is_insecure {
-            Trust::Any
+            TrustPolicy::Any
         } else {
-            Trust::HostRoots
+            TrustPolicy::HostRoots
         })?;
         let http =
             client(tls, timeouts, settings, is_loopback(host)).map_err(failure::of_request)?;
@@ -124,12 +125,13 @@ impl Server {
     }
 
     pub(super) fn forget_tokens(&self) {
-        locked(&self.origins)
+        self.origins
+            .locked()
             .values_mut()
             .for_each(|header| *header = None);
     }
 
-    /// Asks the registry whether it accepts the credentials.
+    /// Checks whether the registry accepts the credentials.
     pub(crate) async fn check(&self) -> Result<(), RegistryError> {
         success(self.exchange(&Self::ROOT).await?).await.map(drop)
     }
@@ -145,13 +147,13 @@ impl Server {
     pub(super) async fn send(&self, request: Request<'_>) -> Result<Response, RegistryError> {
         // Some registries hide private images from strangers without a challenge, and Docker Hub has a
         // lower rate limit for them. The root of the API says how to log in.
-        if self.access.is_some() && locked(&self.origins).is_empty() {
+        if self.access.is_some() && self.origins.locked().is_empty() {
             let root = self.exchange(&Self::ROOT).await?;
             if root.status().is_server_error() || root.status() == StatusCode::TOO_MANY_REQUESTS {
                 return Ok(root);
             }
             let basic = self.access.as_ref().and_then(Credentials::basic);
-            let mut origins = locked(&self.origins);
+            let mut origins = self.origins.locked();
             let known = origins.entry(origin(&self.base)).or_default();
             *known = known.take().or(basic);
         }
@@ -167,7 +169,7 @@ impl Server {
             let at = origin(&url);
             let is_downgraded = self.base.scheme() == "https" && url.scheme() != "https";
             let known = {
-                let mut origins = locked(&self.origins);
+                let mut origins = self.origins.locked();
                 if at == origin(&self.base) || !request.is_blob && !is_downgraded {
                     origins.entry(at.clone()).or_default();
                 }
@@ -197,12 +199,12 @@ impl Server {
                 return Ok(response);
             }
             let Some(header) = self
-                .answer(response.headers(), self.access.as_ref())
+                .respond(response.headers(), self.access.as_ref())
                 .await?
             else {
                 return Ok(response);
             };
-            locked(&self.origins).insert(at.clone(), Some(header));
+            self.origins.locked().insert(at.clone(), Some(header));
             challenged.push(at);
         }
         Err(RegistryError::Unknown("it redirects too often".to_owned()))
@@ -254,23 +256,23 @@ pub(super) fn redirect(response: &Response) -> Option<Url> {
     response.url().join(location.to_str().ok()?).ok()
 }
 
-/// Converts an answer that is not a success into an error.
-pub(super) async fn success(answer: Response) -> Result<Response, RegistryError> {
-    let status = answer.status();
+/// Converts a response that is not a success into an error.
+pub(super) async fn success(response: Response) -> Result<Response, RegistryError> {
+    let status = response.status();
     if status.is_success() {
-        return Ok(answer);
+        return Ok(response);
     }
-    let body = whole(answer, ERROR_MAX).await.unwrap_or_default();
-    Err(failure::of_answer(status.as_u16(), &body))
+    let body = whole(response, ERROR_MAX).await.unwrap_or_default();
+    Err(failure::of_response(status.as_u16(), &body))
 }
 
-/// Reads an answer of limited size.
-pub(super) async fn whole(mut answer: Response, max: usize) -> Result<Vec<u8>, RegistryError> {
+/// Reads a response of limited size.
+pub(super) async fn whole(mut response: Response, max: usize) -> Result<Vec<u8>, RegistryError> {
     let mut body = Vec::new();
-    while let Some(piece) = answer.chunk().await.map_err(failure::of_request)? {
+    while let Some(piece) = response.chunk().await.map_err(failure::of_request)? {
         body.extend_from_slice(&piece);
         if body.len() > max {
-            let wrong = format!("an answer is larger than {max} bytes");
+            let wrong = format!("a response is larger than {max} bytes");
             return Err(RegistryError::Unknown(wrong));
         }
     }

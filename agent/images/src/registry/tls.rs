@@ -42,21 +42,21 @@ fn host_roots() -> Vec<CertificateDer<'static>> {
 
 /// The certificates and keys for one registry.
 #[derive(Debug, Default)]
-pub(super) struct Files {
+pub(super) struct TlsFiles {
     /// From `*.crt`.
     trusted: Vec<CertificateDer<'static>>,
     /// From the first `*.cert` and its `*.key`.
     client: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 }
 
-/// The server certificates that are accepted beside those of [`Files`].
+/// The server certificates that are accepted beside those of [`TlsFiles`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trust {
+pub(super) enum TrustPolicy {
     HostRoots,
     Any,
 }
 
-impl Files {
+impl TlsFiles {
     pub(super) fn read(directory: &Path) -> Result<Self, RegistryError> {
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
@@ -71,7 +71,7 @@ impl Files {
                     .and_then(Iterator::collect::<Result<Vec<_>, _>>);
                 chain.map_err(|error| unreadable(&path, error))
             };
-            match path.extension().and_then(|ending| ending.to_str()) {
+            match path.extension().and_then(|suffix| suffix.to_str()) {
                 Some("crt") => files.trusted.extend(chain()?),
                 Some("cert") if files.client.is_none() => {
                     let key = path.with_extension("key");
@@ -89,14 +89,14 @@ impl Files {
         self.trusted.is_empty() && self.client.is_none()
     }
 
-    pub(super) fn config(self, trust: Trust) -> Result<ClientConfig, RegistryError> {
-        let roots = (trust == Trust::HostRoots).then(host_roots);
+    pub(super) fn config(self, trust: TrustPolicy) -> Result<ClientConfig, RegistryError> {
+        let roots = (trust == TrustPolicy::HostRoots).then(host_roots);
         self.config_with(trust, roots.unwrap_or_default())
     }
 
     fn config_with(
         self,
-        trust: Trust,
+        trust: TrustPolicy,
         host_roots: Vec<CertificateDer<'static>>,
     ) -> Result<ClientConfig, RegistryError> {
         let provider = Arc::new(crypto::ring::default_provider());
@@ -135,7 +135,7 @@ struct Verifier {
     pinned: Vec<CertificateDer<'static>>,
     has_host_roots: bool,
     provider: Arc<CryptoProvider>,
-    trust: Trust,
+    trust: TrustPolicy,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -147,7 +147,7 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.trust == Trust::Any {
+        if self.trust == TrustPolicy::Any {
             return Ok(ServerCertVerified::assertion());
         }
         let no_roots = || Error::Other(rustls::OtherError(Arc::new(NoHostRoots)));
@@ -176,7 +176,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        if self.trust == Trust::Any {
+        if self.trust == TrustPolicy::Any {
             return Ok(HandshakeSignatureValid::assertion());
         }
         crypto::verify_tls12_signature(
@@ -193,7 +193,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        if self.trust == Trust::Any {
+        if self.trust == TrustPolicy::Any {
             return Ok(HandshakeSignatureValid::assertion());
         }
         crypto::verify_tls13_signature(
@@ -252,9 +252,9 @@ mod tests {
         for (name, text) in files {
             fs::write(directory.path().join(name), text).unwrap();
         }
-        let client = Files::read(directory.path())
+        let client = TlsFiles::read(directory.path())
             .unwrap()
-            .config_with(Trust::HostRoots, Vec::new())
+            .config_with(TrustPolicy::HostRoots, Vec::new())
             .unwrap();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(clients.map(|ca| ca.der().clone()));

@@ -11,7 +11,7 @@ use crate::{config::ConfigFile, digest, error::RemoveError, layer, name::Name};
 
 /// Content that was removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pruned {
+pub struct PruneResult {
     /// Ids of the images.
     pub images: Vec<String>,
     /// Size of the files in the removed layers. Layers that other images use remain.
@@ -67,12 +67,12 @@ impl Store {
     ///
     /// # Errors
     /// If something cannot be removed.
-    pub fn prune(&self, all: bool, used: &BTreeSet<String>) -> io::Result<Pruned> {
+    pub fn prune(&self, all: bool, used: &BTreeSet<String>) -> io::Result<PruneResult> {
         self.prune_if(|id, has_tag| !used.contains(id) && (all || !has_tag))
     }
 
     /// Removes the images for which `is_unwanted` returns true. It gets the id, and whether the image has a tag.
-    pub fn prune_if(&self, is_unwanted: impl Fn(&str, bool) -> bool) -> io::Result<Pruned> {
+    pub fn prune_if(&self, is_unwanted: impl Fn(&str, bool) -> bool) -> io::Result<PruneResult> {
         let mut images = Vec::new();
         {
             let _lock = self.lock()?;
@@ -89,7 +89,7 @@ impl Store {
             }
         }
         let bytes = self.remove_layers()?;
-        Ok(Pruned { images, bytes })
+        Ok(PruneResult { images, bytes })
     }
 
     /// Removes the configuration and the names of an image, and returns them. The caller holds the

@@ -26,7 +26,7 @@ pub struct Image {
     pub tags: Vec<String>,
     /// `name@sha256:…` for each repository that the image was pulled from. Loaded images have none.
     pub digests: Vec<String>,
-    /// Folders in [`Store::layers`], topmost first, as overlayfs wants them.
+    /// Directories in [`Store::layers`], topmost first, as overlayfs wants them.
     pub layers: Vec<String>,
     pub config: Config,
     /// Size of the files in all layers.
@@ -35,9 +35,9 @@ pub struct Image {
     pub created_ms: Option<u64>,
 }
 
-/// A file in the folder of names.
+/// A file in the directory of names.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Named {
+pub(super) struct NameRecord {
     pub(super) name: String,
     pub(super) id: String,
     /// A task's image had this tag when it was pulled by its digest. Such a tag keeps no image from being pruned.
@@ -49,7 +49,7 @@ impl Store {
     /// Returns all images, ordered by their ids.
     ///
     /// # Errors
-    /// If the folder cannot be read.
+    /// If the directory cannot be read.
     pub fn images(&self) -> io::Result<Vec<Image>> {
         let names = self.names()?;
         let ids = self.ids()?;
@@ -59,7 +59,7 @@ impl Store {
     /// Returns the ids of images that were pulled or loaded within the last `span`.
     ///
     /// # Errors
-    /// If the folder cannot be read.
+    /// If the directory cannot be read.
     pub fn recent(&self, span: Duration) -> io::Result<Vec<String>> {
         let mut ids = self.ids()?;
         ids.retain(|id| {
@@ -130,7 +130,7 @@ impl Store {
         let file = self.config_file(id).ok_or(ErrorKind::InvalidInput)?;
         write_whole(&file, config)?;
         for name in names {
-            let named = Named {
+            let named = NameRecord {
                 name: name.to_string(),
                 id: id.to_owned(),
                 is_of_task: false,
@@ -163,7 +163,7 @@ impl Store {
         {
             return Ok(());
         }
-        let named = Named {
+        let named = NameRecord {
             name,
             id: id.to_owned(),
             is_of_task: true,
@@ -171,7 +171,7 @@ impl Store {
         write_whole(&self.name_file(&named.name), &serde_json::to_vec(&named)?)
     }
 
-    pub(super) fn named(&self, name: &str) -> Option<Named> {
+    pub(super) fn named(&self, name: &str) -> Option<NameRecord> {
         serde_json::from_slice(&fs::read(self.name_file(name)).ok()?).ok()
     }
 
@@ -191,12 +191,12 @@ impl Store {
         let mut names = BTreeMap::new();
         for entry in fs::read_dir(self.path(NAMES))? {
             let path = entry?.path();
-            if path.extension().is_some_and(|ending| ending == NEW) {
+            if path.extension().is_some_and(|suffix| suffix == NEW) {
                 continue;
             }
             // Another process may have removed the file meanwhile.
             let named = fs::read(path).ok();
-            let named = named.and_then(|bytes| serde_json::from_slice::<Named>(&bytes).ok());
+            let named = named.and_then(|bytes| serde_json::from_slice::<NameRecord>(&bytes).ok());
             names.extend(named.map(|named| (named.name, named.id)));
         }
         Ok(names)

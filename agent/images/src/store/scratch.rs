@@ -1,7 +1,7 @@
-//! Folders for work in progress.
+//! Directories for work in progress.
 //!
-//! The process that works in such a folder holds a lock on it, which the kernel releases when the
-//! process ends in any way. A folder without a lock is rubbish.
+//! The process that works in such a directory holds a lock on it, which the kernel releases when the
+//! process exits in any way. A directory without a lock is rubbish.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -16,10 +16,10 @@ use crate::{config::ConfigFile, digest, layer, remove};
 /// Prefix of the configurations of images whose layers are being fetched.
 const WANTED: &str = "wanted-";
 
-/// A folder that disappears with this value.
+/// A directory that disappears with this value.
 #[derive(Debug)]
 pub(crate) struct Scratch {
-    folder: PathBuf,
+    dir: PathBuf,
     lock: Option<File>,
 }
 
@@ -30,13 +30,13 @@ impl Scratch {
         let process = process::id();
         // Numbers may be taken by other threads, and by a dead process of the same id.
         for number in 0_u64.. {
-            let folder = parent.join(format!("{process}-{number}"));
-            match fs::create_dir(&folder) {
+            let dir = parent.join(format!("{process}-{number}"));
+            match fs::create_dir(&dir) {
                 Ok(()) => {
-                    let lock = File::open(&folder)?;
+                    let lock = File::open(&dir)?;
                     lock.lock()?;
                     return Ok(Self {
-                        folder,
+                        dir,
                         lock: Some(lock),
                     });
                 }
@@ -48,31 +48,31 @@ impl Scratch {
     }
 
     pub(crate) fn path(&self) -> &Path {
-        &self.folder
+        &self.dir
     }
 
-    /// Protects the layers of an image from [`Store::prune`] until this folder is removed.
+    /// Protects the layers of an image from [`Store::prune`] until this directory is removed.
     pub(crate) fn want(&self, store: &Store, id: &str, config: &[u8]) -> io::Result<()> {
         let _lock = store.lock()?;
         let name = format!("{WANTED}{}", digest::digits(id).unwrap_or_default());
-        fs::write(self.folder.join(name), config)
+        fs::write(self.dir.join(name), config)
     }
 
-    /// Removes the folder with everything in it. Blocks.
+    /// Removes the directory with everything in it. Blocks.
     pub(crate) fn remove(mut self) -> io::Result<()> {
         self.lock = None;
-        remove::tree(&self.folder)
+        remove::tree(&self.dir)
     }
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Some(lock) = self.lock.take() {
-            let folder = std::mem::take(&mut self.folder);
+            let dir = std::mem::take(&mut self.dir);
             // Dropped futures must not block their thread.
             thread::spawn(move || {
-                if let Err(error) = remove::tree(&folder) {
-                    tracing::warn!(%error, folder = %folder.display(), "a temporary folder remains until the next start");
+                if let Err(error) = remove::tree(&dir) {
+                    tracing::warn!(%error, dir = %dir.display(), "a temporary directory remains until the next start");
                 }
                 drop(lock);
             });
@@ -81,21 +81,21 @@ impl Drop for Scratch {
 }
 
 impl Store {
-    /// Removes the unfinished work of processes that have ended.
+    /// Removes the unfinished work of processes that have exited.
     pub(super) fn sweep(&self) -> io::Result<()> {
         let mut dead = Vec::new();
         {
             let _lock = self.lock()?;
             for entry in fs::read_dir(self.path(TMP))? {
-                let folder = entry?.path();
-                let file = match File::open(&folder) {
+                let dir = entry?.path();
+                let file = match File::open(&dir) {
                     Ok(file) => file,
                     // Its process has just removed it.
                     Err(error) if error.kind() == ErrorKind::NotFound => continue,
                     Err(error) => return Err(error),
                 };
                 match file.try_lock() {
-                    Ok(()) => dead.push((folder, file)),
+                    Ok(()) => dead.push((dir, file)),
                     Err(TryLockError::WouldBlock) => {}
                     Err(TryLockError::Error(error)) => return Err(error),
                 }
@@ -103,15 +103,15 @@ impl Store {
             for part in [CONFIGS, NAMES, LAYERS] {
                 for entry in fs::read_dir(self.path(part))? {
                     let path = entry?.path();
-                    if path.extension().is_some_and(|ending| ending == NEW) {
+                    if path.extension().is_some_and(|suffix| suffix == NEW) {
                         fs::remove_file(path)?;
                     }
                 }
             }
         }
-        // The locks prevent that another process removes the folders too.
-        for (folder, _lock) in dead {
-            remove::tree(&folder)?;
+        // The locks prevent that another process removes the directories too.
+        for (dir, _lock) in dead {
+            remove::tree(&dir)?;
         }
         Ok(())
     }
@@ -120,8 +120,8 @@ impl Store {
     /// store's lock.
     pub(super) fn wanted_layers(&self) -> io::Result<Vec<String>> {
         let mut layers = Vec::new();
-        for folder in fs::read_dir(self.path(TMP))? {
-            let Ok(entries) = fs::read_dir(folder?.path()) else {
+        for dir in fs::read_dir(self.path(TMP))? {
+            let Ok(entries) = fs::read_dir(dir?.path()) else {
                 continue;
             };
             for entry in entries {

@@ -1,4 +1,4 @@
-//! Archives of images in the formats that other programs write.
+//! Archives of images in the formats that other tools write.
 
 use std::{
     fs::File,
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tar::EntryType;
 
 use super::{
-    image::{Layer, Parts, gzip, zstd},
+    image::{ImageParts, Layer, gzip, zstd},
     open, silent,
 };
 use crate::{LoadError, archive::contents::Contents, digest};
@@ -24,7 +24,7 @@ pub(super) fn file(bytes: &[u8]) -> File {
 }
 
 /// Returns the newest format of `docker save`, which is an OCI archive too.
-pub(super) fn docker(images: &[(&str, &Parts)]) -> Vec<u8> {
+pub(super) fn docker(images: &[(&str, &ImageParts)]) -> Vec<u8> {
     let mut archive = Layer::new();
     let path = |blob: &[u8]| format!("blobs/sha256/{}", &digest::of(blob)[7..]);
     let mut rows = Vec::new();
@@ -44,7 +44,7 @@ pub(super) fn docker(images: &[(&str, &Parts)]) -> Vec<u8> {
     archive.file("manifest.json", rows.as_bytes()).bytes()
 }
 
-fn oci(image: &Parts, annotations: &Value) -> Vec<u8> {
+fn oci(image: &ImageParts, annotations: &Value) -> Vec<u8> {
     let member =
         json!({"digest": digest::of(&image.manifest), "size": 1, "annotations": annotations});
     let index = json!({"schemaVersion": 2, "manifests": [member]}).to_string();
@@ -55,9 +55,9 @@ fn oci(image: &Parts, annotations: &Value) -> Vec<u8> {
     archive.bytes()
 }
 
-fn image(content: &str) -> Parts {
+fn image(content: &str) -> ImageParts {
     let base = Layer::new().file("base", b"base").bytes();
-    Parts::new(&[base, Layer::new().file("top", content.as_bytes()).bytes()])
+    ImageParts::new(&[base, Layer::new().file("top", content.as_bytes()).bytes()])
 }
 
 #[tokio::test]
@@ -65,7 +65,7 @@ async fn archives_of_docker_hold_several_images() {
     let (one, two) = (image("one"), image("two"));
     let archive = docker(&[("web:1", &one), ("", &two)]);
     for bytes in [gzip(&archive), archive] {
-        let home = tempfile::tempdir().expect("a folder");
+        let home = tempfile::tempdir().expect("a directory");
         let store = open(home.path());
         let loaded = store.load(file(&bytes), &silent).await.expect("images");
         assert_eq!(loaded[0].id, one.id());
@@ -87,18 +87,18 @@ async fn old_archives_link_to_repeated_layers() {
     let config = json!({"rootfs": {"diff_ids": [id, id]}}).to_string();
     let rows = json!([{"Config": "c.json", "RepoTags": ["web:1"], "Layers": ["1/layer.tar", "2/layer.tar"]}]);
     let archive = Layer::new()
-        .folder("1/", 0o755)
+        .dir("1/", 0o755)
         .file("1/layer.tar", &layer)
         .link(EntryType::Symlink, "2/layer.tar", "../1/layer.tar")
         .file("c.json", config.as_bytes())
         .file("manifest.json", rows.to_string().as_bytes());
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let loaded = store
         .load(file(&archive.bytes()), &silent)
         .await
         .expect("an image");
-    // Overlayfs refuses the same folder twice.
+    // Overlayfs rejects the same directory twice.
     assert_ne!(loaded[0].layers[0], loaded[0].layers[1]);
 }
 
@@ -119,7 +119,7 @@ async fn oci_archives_name_images_in_annotations() {
         ),
         (Value::Null, vec![]),
     ] {
-        let home = tempfile::tempdir().expect("a folder");
+        let home = tempfile::tempdir().expect("a directory");
         let store = open(home.path());
         let archive = oci(&image("one"), &annotations);
         let loaded = store.load(file(&archive), &silent).await.expect("an image");
@@ -140,7 +140,7 @@ async fn bad_archives_say_what_is_missing() {
             "\"/etc/passwd\" is missing",
         ),
     ] {
-        let home = tempfile::tempdir().expect("a folder");
+        let home = tempfile::tempdir().expect("a directory");
         let store = open(home.path());
         let error = store.load(file(&bytes), &silent).await.expect_err(words);
         assert!(matches!(error, LoadError::Archive(_)), "{error:?}");
@@ -156,10 +156,13 @@ async fn an_archive_that_is_cut_off_anywhere_is_named() {
     let ends = (0..archive.len() - 1024).step_by(256);
     let plain = ends.map(|end| archive[..end].to_vec());
     let compressed = [&gzip, &zstd].map(|bytes| bytes[..bytes.len() / 2].to_vec());
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     for bytes in plain.chain(compressed) {
-        let error = store.load(file(&bytes), &silent).await.expect_err("an end");
+        let error = store
+            .load(file(&bytes), &silent)
+            .await
+            .expect_err("truncated");
         let text = error.to_string();
         assert_eq!(
             text,

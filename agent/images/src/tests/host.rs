@@ -13,35 +13,35 @@ use nix::{
 
 use super::{
     archive::file,
-    image::{Layer, Parts, gzip, noise},
+    image::{ImageParts, Layer, gzip, noise},
     open,
     registry::{Fault, Registry, blob_path},
     silent, until,
 };
 use crate::{ContentError, LoadError, PullError};
 
-/// A daemon that pulls an image. Its arguments are the folder and the name. Without them this test
+/// A daemon that pulls an image. Its arguments are the directory and the name. Without them this test
 /// does nothing.
 #[test]
 fn daemon_process() {
     let mut args = std::env::args().skip_while(|arg| arg != "--").skip(1);
-    if let (Some(folder), Some(name)) = (args.next(), args.next()) {
+    if let (Some(dir), Some(name)) = (args.next(), args.next()) {
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-        let store = open(folder.as_ref());
+        let store = open(dir.as_ref());
         let _ = runtime.block_on(store.pull(&name, None, &silent));
     }
 }
 
 #[tokio::test]
 async fn a_killed_daemon_leaves_nothing_but_whole_layers() {
-    let image = Parts::new(&[
+    let image = ImageParts::new(&[
         Layer::new().file("one", &noise(300_000)).bytes(),
         Layer::new().file("two", &noise(200_000)).bytes(),
     ]);
     let (one, two) = (blob_path(&image.layers[0]), blob_path(&image.layers[1]));
     // The first layer hangs, or has been kept and the second one hangs.
     for (path, kept) in [(&one, 0), (&two, 1)] {
-        let (home, registry) = (tempfile::tempdir().expect("a folder"), Registry::start());
+        let (home, registry) = (tempfile::tempdir().expect("a directory"), Registry::start());
         let name = registry.push("1", &image);
         registry.fail(path, &[Fault::Hang(150_000)]);
         let mut daemon = Command::new("/proc/self/exe")
@@ -61,12 +61,12 @@ async fn a_killed_daemon_leaves_nothing_but_whole_layers() {
         };
         until(|| !registry.requests(path).is_empty() && layers() == kept).await;
         daemon.kill().expect("killed");
-        daemon.wait().expect("ended");
+        daemon.wait().expect("exited");
         registry.fail(path, &[]);
         let before = registry.requests(&one).len();
         let store = open(home.path());
         let tmp = store.layers().with_file_name("tmp");
-        assert_eq!(fs::read_dir(tmp).expect("a folder").count(), 0);
+        assert_eq!(fs::read_dir(tmp).expect("a directory").count(), 0);
         assert_eq!(store.images().expect("a list"), []);
         store.pull(&name, None, &silent).await.expect("an image");
         assert_eq!(registry.requests(&one).len() - before, 1 - kept);
@@ -74,18 +74,18 @@ async fn a_killed_daemon_leaves_nothing_but_whole_layers() {
 }
 
 /// Mounts a small disk in a namespace of this thread, with which it disappears.
-fn mount_disk(folder: &Path, size: &str) {
+fn mount_disk(dir: &Path, size: &str) {
     unshare(CloneFlags::CLONE_NEWNS).expect("a namespace");
     let nothing = None::<&str>;
     let private = MsFlags::MS_PRIVATE | MsFlags::MS_REC;
     mount(nothing, "/", nothing, private, nothing).expect("private");
     let (kind, flags) = (Some("tmpfs"), MsFlags::empty());
-    mount(nothing, folder, kind, flags, Some(size)).expect("a disk");
+    mount(nothing, dir, kind, flags, Some(size)).expect("a disk");
 }
 
 #[tokio::test]
 async fn an_archive_that_unpacks_to_much_leaves_space_on_the_disk() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     mount_disk(home.path(), "size=100m");
     let store = open(home.path());
     fs::write(home.path().join("state"), vec![7; 90 << 20]).expect("a file");
@@ -102,16 +102,16 @@ async fn an_archive_that_unpacks_to_much_leaves_space_on_the_disk() {
 
 #[tokio::test]
 async fn a_full_disk_is_named_and_gets_its_space_back() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     mount_disk(home.path(), "size=1m");
     let (store, registry) = (open(home.path()), Registry::start());
     let small = registry.push(
         "small",
-        &Parts::new(&[Layer::new().file("a", b"a").bytes()]),
+        &ImageParts::new(&[Layer::new().file("a", b"a").bytes()]),
     );
     let large = registry.push(
         "large",
-        &Parts::new(&[Layer::new().file("a", &noise(2 << 20)).bytes()]),
+        &ImageParts::new(&[Layer::new().file("a", &noise(2 << 20)).bytes()]),
     );
     let error = store
         .pull(&large, None, &silent)
@@ -121,8 +121,8 @@ async fn a_full_disk_is_named_and_gets_its_space_back() {
         matches!(error, PullError::Content(ContentError::Full { .. })),
         "{error:?}"
     );
-    let folder = home.path().display().to_string();
-    assert!(error.to_string().contains(&folder), "{error}");
+    let dir = home.path().display().to_string();
+    assert!(error.to_string().contains(&dir), "{error}");
     store
         .pull(&small, None, &silent)
         .await

@@ -21,7 +21,7 @@ impl Layer {
         self.entry(EntryType::Regular, path, 0o644, content)
     }
 
-    pub(super) fn folder(self, path: &str, mode: u32) -> Self {
+    pub(super) fn dir(self, path: &str, mode: u32) -> Self {
         self.entry(EntryType::Directory, path, mode, b"")
     }
 
@@ -40,7 +40,7 @@ impl Layer {
         self.add(kind, path, |header| header.set_mode(mode), content)
     }
 
-    /// Adds an entry that `change` completes. The crate's own functions refuse paths such as `../x`.
+    /// Adds an entry that `change` completes. The crate's own functions reject paths such as `../x`.
     pub(super) fn add(
         mut self,
         kind: EntryType,
@@ -87,7 +87,7 @@ pub(super) fn zstd(bytes: &[u8]) -> Vec<u8> {
     compress_to_vec(bytes, CompressionLevel::Fastest)
 }
 
-/// Bytes that do not compress, so that a layer is as large as its content.
+/// Bytes that do not compress, so a layer is as large as its content.
 pub(super) fn noise(length: usize) -> Vec<u8> {
     let next = |state: &mut u64| {
         *state ^= *state << 13;
@@ -106,14 +106,14 @@ pub(super) fn noise(length: usize) -> Vec<u8> {
 
 /// Files of an image in a registry.
 #[derive(Clone, Debug)]
-pub(super) struct Parts {
+pub(super) struct ImageParts {
     pub(super) manifest: Vec<u8>,
     pub(super) config: Vec<u8>,
     /// Compressed, lowest first.
     pub(super) layers: Vec<Vec<u8>>,
 }
 
-impl Parts {
+impl ImageParts {
     /// `layers` are not compressed.
     pub(super) fn new(layers: &[Vec<u8>]) -> Self {
         let ids: Vec<String> = layers.iter().map(|layer| digest::of(layer)).collect();

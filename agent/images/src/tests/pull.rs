@@ -5,48 +5,45 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use muster_types::lock::MutexExt;
 use serde_json::json;
 
 use super::{
-    image::{Layer, Parts, noise},
+    image::{ImageParts, Layer, noise},
     impatient, open,
-    registry::{Fault, Guard, Registry, blob_path},
+    registry::{AuthScheme, Fault, Registry, blob_path},
     silent, until,
 };
 use crate::{
     ContentError, Credentials, PullError, RegistryError, Secret, Store, digest,
     registry::{DaemonJson, Server},
-    store::locked,
 };
 
 /// An image whose layer does not compress.
-fn large(bytes: usize) -> Parts {
-    Parts::new(&[Layer::new().file("data", &noise(bytes)).bytes()])
+fn large(bytes: usize) -> ImageParts {
+    ImageParts::new(&[Layer::new().file("data", &noise(bytes)).bytes()])
 }
 
 /// Checks that a failed pull left nothing behind.
 fn assert_empty(store: &Store) {
     assert_eq!(store.images().expect("a list"), []);
-    for folder in ["layers", "tmp"] {
-        let folder = store.layers().with_file_name(folder);
-        assert_eq!(fs::read_dir(folder).expect("a folder").count(), 0);
+    for dir in ["layers", "tmp"] {
+        let dir = store.layers().with_file_name(dir);
+        assert_eq!(fs::read_dir(dir).expect("a directory").count(), 0);
     }
 }
 
 #[tokio::test]
 async fn an_image_arrives_with_its_layers() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (open(home.path()), Registry::start());
-    let image = Parts::new(&[
-        Layer::new()
-            .folder("etc", 0o755)
-            .file("etc/a", b"one")
-            .bytes(),
+    let image = ImageParts::new(&[
+        Layer::new().dir("etc", 0o755).file("etc/a", b"one").bytes(),
         Layer::new().file("etc/b", b"two").bytes(),
     ]);
     let name = registry.push("1", &image);
-    let texts = Mutex::new(Vec::new());
-    let progress = |text| locked(&texts).push(text);
+    let messages = Mutex::new(Vec::new());
+    let progress = |text| messages.locked().push(text);
     let pulled = store.pull(&name, None, &progress).await.expect("an image");
     assert_eq!(pulled.id, image.id());
     assert_eq!(pulled.tags, std::slice::from_ref(&name));
@@ -62,7 +59,7 @@ async fn an_image_arrives_with_its_layers() {
         assert_eq!(store.find(reference).as_ref(), Some(&pulled));
     }
     assert_eq!(store.resolve(&name, None).await, Ok(digest));
-    assert_eq!(locked(&texts)[0], format!("pulling {name}"));
+    assert_eq!(messages.locked()[0], format!("pulling {name}"));
 }
 
 #[tokio::test]
@@ -71,7 +68,7 @@ async fn a_broken_connection_continues_at_its_offset() {
     // A registry without ranges begins anew each time.
     let whole = [100_000, 150_000, usize::MAX].map(Fault::Break);
     for (faults, ignores_ranges) in [(faults, false), (whole, true)] {
-        let home = tempfile::tempdir().expect("a folder");
+        let home = tempfile::tempdir().expect("a directory");
         let (store, registry) = (open(home.path()), Registry::start());
         let image = large(300_000);
         let name = registry.push("1", &image);
@@ -89,7 +86,7 @@ async fn a_broken_connection_continues_at_its_offset() {
 
 #[tokio::test]
 async fn a_connection_that_hangs_is_replaced() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (impatient(home.path()), Registry::start());
     let image = large(300_000);
     let name = registry.push("1", &image);
@@ -115,9 +112,9 @@ async fn bad_layers_leave_nothing_and_say_why() {
         ),
         (Fault::Status(404, ""), "does not have it"),
         (Fault::Status(500, "<html>"), "status 500"),
-        (Fault::Status(401, ""), "requires a login"),
+        (Fault::Status(401, ""), "requires credentials"),
     ] {
-        let home = tempfile::tempdir().expect("a folder");
+        let home = tempfile::tempdir().expect("a directory");
         let store = match fault {
             Fault::Hang(_) => impatient(home.path()),
             _ => open(home.path()),
@@ -132,7 +129,7 @@ async fn bad_layers_leave_nothing_and_say_why() {
 }
 
 #[tokio::test]
-async fn images_that_lie_about_themselves_are_refused() {
+async fn images_that_lie_about_themselves_are_rejected() {
     let layer = Layer::new().file("a", b"a").bytes();
     let id = digest::of(&layer);
     let config = |ids: &[&str]| json!({"rootfs": {"diff_ids": ids}});
@@ -141,21 +138,21 @@ async fn images_that_lie_about_themselves_are_refused() {
     let layers = [layer];
     for (image, words) in [
         (
-            Parts::with_config(&layers, &config(&[&other])),
+            ImageParts::with_config(&layers, &config(&[&other])),
             "unpacked layer has the digest",
         ),
         (
-            Parts::with_config(&layers, &config(&[&id, &id])),
+            ImageParts::with_config(&layers, &config(&[&id, &id])),
             "its configuration 2",
         ),
-        (Parts::with_config(&layers, &config(&[])), "no layers"),
+        (ImageParts::with_config(&layers, &config(&[])), "no layers"),
         (
-            Parts::with_config(&layers, &mips),
+            ImageParts::with_config(&layers, &mips),
             "linux/mips, and this host is linux/",
         ),
-        (Parts::new(&[b"no archive".to_vec()]), "damaged"),
+        (ImageParts::new(&[b"no archive".to_vec()]), "damaged"),
     ] {
-        let home = tempfile::tempdir().expect("a folder");
+        let home = tempfile::tempdir().expect("a directory");
         let (store, registry) = (open(home.path()), Registry::start());
         let name = registry.push("1", &image);
         let error = store.pull(&name, None, &silent).await.expect_err(words);
@@ -166,8 +163,8 @@ async fn images_that_lie_about_themselves_are_refused() {
 }
 
 #[tokio::test]
-async fn wrong_and_endless_documents_are_refused() {
-    let home = tempfile::tempdir().expect("a folder");
+async fn wrong_and_endless_documents_are_rejected() {
+    let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (open(home.path()), Registry::start());
     let image = large(10);
     registry.push("1", &image);
@@ -203,7 +200,7 @@ async fn wrong_and_endless_documents_are_refused() {
 
 #[tokio::test]
 async fn an_index_leads_to_the_image_of_this_platform() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (open(home.path()), Registry::start());
     let image = large(10);
     registry.push("own", &image);
@@ -237,7 +234,7 @@ async fn an_index_leads_to_the_image_of_this_platform() {
     );
 }
 
-fn login(secret: Secret) -> Credentials {
+fn credentials(secret: Secret) -> Credentials {
     Credentials {
         username: "anna".to_owned(),
         secret,
@@ -245,37 +242,40 @@ fn login(secret: Secret) -> Credentials {
 }
 
 #[tokio::test]
-async fn all_kinds_of_logins_are_accepted() {
+async fn all_kinds_of_credentials_are_accepted() {
     // "anna:hunter2" in base64.
     let basic = "Basic YW5uYTpodW50ZXIy".to_owned();
-    let token = |login: &str| Guard::Token {
-        login: login.to_owned(),
+    let token = |credentials: &str| AuthScheme::Token {
+        credentials: credentials.to_owned(),
         token: "t0k3n".to_owned(),
     };
     let password = Secret::Password("hunter2".to_owned());
     let identity = Secret::IdentityToken("id/1".to_owned());
     for (guard, secret) in [
-        (Guard::Basic(basic.clone()), password.clone()),
+        (AuthScheme::Basic(basic.clone()), password.clone()),
         (token(&basic), password),
         (token("refresh_token=id%2F1"), identity),
     ] {
-        let home = tempfile::tempdir().expect("a folder");
+        let home = tempfile::tempdir().expect("a directory");
         let (store, registry) = (open(home.path()), Registry::start());
         let name = registry.push("1", &large(10));
         registry.guard(guard);
-        let (good, wrong) = (login(secret), login(Secret::Password("wrong".to_owned())));
+        let (good, wrong) = (
+            credentials(secret),
+            credentials(Secret::Password("wrong".to_owned())),
+        );
         let host = registry.address.to_string();
-        assert_eq!(store.check_login(&host, &good).await, Ok(()));
-        let refused = store.check_login(&host, &wrong).await;
+        assert_eq!(store.check_credentials(&host, &good).await, Ok(()));
+        let rejected = store.check_credentials(&host, &wrong).await;
         assert!(
-            matches!(refused, Err(RegistryError::Denied(_))),
-            "{refused:?}"
+            matches!(rejected, Err(RegistryError::Denied(_))),
+            "{rejected:?}"
         );
         for access in [None, Some(&wrong)] {
             let error = store
                 .pull(&name, access, &silent)
                 .await
-                .expect_err("no login");
+                .expect_err("no credentials");
             let is_denied = matches!(error, PullError::Registry(RegistryError::Denied(_)));
             assert!(is_denied, "{error:?}");
         }
@@ -288,15 +288,15 @@ async fn all_kinds_of_logins_are_accepted() {
 }
 
 #[tokio::test]
-async fn an_overloaded_token_server_refuses_nobody() {
-    let home = tempfile::tempdir().expect("a folder");
+async fn an_overloaded_token_server_does_not_reject_credentials() {
+    let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (open(home.path()), Registry::start());
     let name = registry.push("1", &large(10));
-    registry.guard(Guard::Busy);
-    let answer = store.resolve(&name, None).await;
+    registry.guard(AuthScheme::Busy);
+    let response = store.resolve(&name, None).await;
     assert!(
-        matches!(answer, Err(RegistryError::Unknown(_))),
-        "{answer:?}"
+        matches!(response, Err(RegistryError::Unknown(_))),
+        "{response:?}"
     );
 }
 
@@ -305,9 +305,9 @@ async fn insecure_registries_need_no_tls() {
     let registry = Registry::start();
     // An address of this host that is not on loopback.
     let host = format!("0.0.0.0:{}", registry.address.port());
-    let home = tempfile::tempdir().expect("a folder");
-    let timeouts = open(home.path()).shared.patience.timeouts;
-    let access = login(Secret::Password("hunter2".to_owned()));
+    let home = tempfile::tempdir().expect("a directory");
+    let timeouts = open(home.path()).shared.retry_policy.timeouts;
+    let access = credentials(Secret::Password("hunter2".to_owned()));
     for (listed, is_usable) in [("0.0.0.0/32", true), (&*host, true), ("10.0.0.0/8", false)] {
         let file = home.path().join("daemon.json");
         let text = json!({"insecure-registries": [listed]}).to_string();
@@ -320,9 +320,9 @@ async fn insecure_registries_need_no_tls() {
 }
 
 #[tokio::test]
-async fn a_busy_registry_does_not_seem_to_want_a_login() {
+async fn a_busy_registry_does_not_seem_to_require_credentials() {
     for status in [429, 503] {
-        let home = tempfile::tempdir().expect("a folder");
+        let home = tempfile::tempdir().expect("a directory");
         let (store, registry) = (open(home.path()), Registry::start());
         let name = registry.push("1", &large(10));
         registry.fail("/v2/", &[Fault::Status(status, "slow down")]);
@@ -332,17 +332,20 @@ async fn a_busy_registry_does_not_seem_to_want_a_login() {
             error => matches!(error, RegistryError::Unknown(_)),
         };
         assert!(is_busy(store.resolve(&name, None).await.expect_err("busy")));
-        let access = login(Secret::Password("hunter2".to_owned()));
+        let access = credentials(Secret::Password("hunter2".to_owned()));
         let host = registry.address.to_string();
         assert!(is_busy(
-            store.check_login(&host, &access).await.expect_err("busy")
+            store
+                .check_credentials(&host, &access)
+                .await
+                .expect_err("busy")
         ));
     }
 }
 
 #[tokio::test]
-async fn registries_without_an_answer_are_told_apart() {
-    let home = tempfile::tempdir().expect("a folder");
+async fn unresponsive_registries_are_distinguished() {
+    let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (open(home.path()), Registry::start());
     let missing = store.resolve(&registry.name("none"), None).await;
     assert!(
@@ -367,7 +370,7 @@ async fn registries_without_an_answer_are_told_apart() {
 
 #[tokio::test]
 async fn everybody_who_wants_an_image_shares_one_pull() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (open(home.path()), Registry::start());
     let image = large(10_000);
     let name = registry.push("1", &image);
@@ -380,10 +383,11 @@ async fn everybody_who_wants_an_image_shares_one_pull() {
 
 #[tokio::test]
 async fn images_with_a_common_layer_fetch_it_once() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (open(home.path()), Registry::start());
     let base = Layer::new().file("base", &noise(10_000)).bytes();
-    let image = |name: &str| Parts::new(&[base.clone(), Layer::new().file(name, b"x").bytes()]);
+    let image =
+        |name: &str| ImageParts::new(&[base.clone(), Layer::new().file(name, b"x").bytes()]);
     let (one, two) = (
         registry.push("1", &image("one")),
         registry.push("2", &image("two")),
@@ -403,8 +407,8 @@ async fn images_with_a_common_layer_fetch_it_once() {
 }
 
 #[tokio::test]
-async fn a_pull_that_nobody_waits_for_ends_and_cleans_up() {
-    let home = tempfile::tempdir().expect("a folder");
+async fn a_pull_that_nobody_waits_for_stops_and_cleans_up() {
+    let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (open(home.path()), Registry::start());
     let image = large(300_000);
     let name = registry.push("1", &image);
@@ -420,6 +424,6 @@ async fn a_pull_that_nobody_waits_for_ends_and_cleans_up() {
         () = seen.notified() => {}
     }
     let tmp = store.layers().with_file_name("tmp");
-    until(|| fs::read_dir(&tmp).expect("a folder").count() == 0).await;
+    until(|| fs::read_dir(&tmp).expect("a directory").count() == 0).await;
     assert_empty(&store);
 }

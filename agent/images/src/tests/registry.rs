@@ -8,8 +8,10 @@ use std::{
     thread,
 };
 
-use super::image::Parts;
-use crate::{digest, store::locked};
+use muster_types::lock::MutexExt;
+
+use super::image::ImageParts;
+use crate::digest;
 
 /// Misbehaviour at one path.
 #[derive(Clone, Debug)]
@@ -31,18 +33,18 @@ struct State {
     /// Faults for the next requests of a path. The last one remains.
     faults: BTreeMap<String, Vec<Fault>>,
     requests: Vec<Request>,
-    guard: Option<Guard>,
+    guard: Option<AuthScheme>,
     ignores_ranges: bool,
     has_open_root: bool,
 }
 
-/// A demand for a login.
+/// A demand for credentials.
 #[derive(Clone, Debug)]
-pub(super) enum Guard {
+pub(super) enum AuthScheme {
     /// Header that is accepted.
     Basic(String),
     /// Header or text in the form that is accepted for a token, and the token.
-    Token { login: String, token: String },
+    Token { credentials: String, token: String },
     /// The token server has no time.
     Busy,
 }
@@ -70,14 +72,14 @@ impl Registry {
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let state = shared.clone();
-                thread::spawn(move || answer(stream, address, &state));
+                thread::spawn(move || respond(stream, address, &state));
             }
         });
         Self { address, state }
     }
 
     /// Adds an image as `web:TAG` and returns its name.
-    pub(super) fn push(&self, tag: &str, image: &Parts) -> String {
+    pub(super) fn push(&self, tag: &str, image: &ImageParts) -> String {
         for blob in image.layers.iter().chain([&image.config]) {
             self.put(&blob_path(blob), blob);
         }
@@ -92,7 +94,7 @@ impl Registry {
     }
 
     pub(super) fn put(&self, path: &str, body: &[u8]) {
-        let files = &mut locked(&self.state).files;
+        let files = &mut self.state.locked().files;
         files.insert(path.to_owned(), body.to_owned());
     }
 
@@ -101,26 +103,26 @@ impl Registry {
     }
 
     pub(super) fn fail(&self, path: &str, faults: &[Fault]) {
-        let all = &mut locked(&self.state).faults;
+        let all = &mut self.state.locked().faults;
         all.insert(path.to_owned(), faults.iter().rev().cloned().collect());
     }
 
-    pub(super) fn guard(&self, guard: Guard) {
-        locked(&self.state).guard = Some(guard);
+    pub(super) fn guard(&self, guard: AuthScheme) {
+        self.state.locked().guard = Some(guard);
     }
 
     /// Exempts `/v2/` from the guard.
     pub(super) fn open_root(&self) {
-        locked(&self.state).has_open_root = true;
+        self.state.locked().has_open_root = true;
     }
 
     pub(super) fn ignore_ranges(&self) {
-        locked(&self.state).ignores_ranges = true;
+        self.state.locked().ignores_ranges = true;
     }
 
     /// Returns the requests for this path so far.
     pub(super) fn requests(&self, path: &str) -> Vec<Request> {
-        let state = locked(&self.state);
+        let state = self.state.locked();
         let requests = state.requests.iter();
         requests
             .filter(|request| request.path == path)
@@ -133,16 +135,16 @@ pub(super) fn blob_path(blob: &[u8]) -> String {
     format!("/v2/web/blobs/{}", digest::of(blob))
 }
 
-fn answer(mut stream: TcpStream, address: SocketAddr, state: &Mutex<State>) -> Option<()> {
+fn respond(mut stream: TcpStream, address: SocketAddr, state: &Mutex<State>) -> Option<()> {
     let request = read(&stream)?;
-    let mut state = locked(state);
+    let mut state = state.locked();
     state.requests.push(request.clone());
     let guard = state
         .guard
         .as_ref()
         .filter(|_| request.path != "/v2/" || !state.has_open_root);
-    if let Some(answer) = demand(&request, address, guard) {
-        return stream.write_all(answer.as_bytes()).ok();
+    if let Some(response) = demand(&request, address, guard) {
+        return stream.write_all(response.as_bytes()).ok();
     }
     let fault = state
         .faults
@@ -187,35 +189,36 @@ fn answer(mut stream: TcpStream, address: SocketAddr, state: &Mutex<State>) -> O
     };
     stream.write_all(&rest[..sent]).ok()?;
     if hangs {
-        // Ends when the client closes the connection.
+        // Returns when the client closes the connection.
         let _ = stream.read(&mut [0]);
     }
     Some(())
 }
 
-/// Returns the answer to a request without the right login.
-fn demand(request: &Request, address: SocketAddr, guard: Option<&Guard>) -> Option<String> {
-    let refused = |challenge: &str| head(401, &format!("WWW-Authenticate: {challenge}\r\n"), 0);
+/// Returns the response to a request without the right credentials.
+fn demand(request: &Request, address: SocketAddr, guard: Option<&AuthScheme>) -> Option<String> {
+    let rejected = |challenge: &str| head(401, &format!("WWW-Authenticate: {challenge}\r\n"), 0);
     match guard? {
-        Guard::Basic(login) => {
-            (request.authorization != *login).then(|| refused("Basic realm=\"x\""))
+        AuthScheme::Basic(credentials) => {
+            (request.authorization != *credentials).then(|| rejected("Basic realm=\"x\""))
         }
-        Guard::Token { login, token } if request.path.starts_with("/token") => {
+        AuthScheme::Token { credentials, token } if request.path.starts_with("/token") => {
             let body = format!("{{\"access_token\":\"{token}\"}}");
-            let known = request.authorization == *login || request.body.contains(login);
-            Some(match known {
-                true => head(200, "", body.len()) + &body,
-                false => head(401, "", 0),
+            let known = request.authorization == *credentials || request.body.contains(credentials);
+            Some(if known {
+                head(200, "", body.len()) + &body
+            } else {
+                head(401, "", 0)
             })
         }
-        Guard::Busy if request.path.starts_with("/token") => Some(head(503, "", 0)),
-        Guard::Busy => {
+        AuthScheme::Busy if request.path.starts_with("/token") => Some(head(503, "", 0)),
+        AuthScheme::Busy => {
             let challenge = format!("Bearer realm=\"http://{address}/token\"");
-            Some(refused(&challenge))
+            Some(rejected(&challenge))
         }
-        Guard::Token { token, .. } => {
+        AuthScheme::Token { token, .. } => {
             let challenge = format!("Bearer realm=\"http://{address}/token\",service=\"tests\"");
-            (request.authorization != format!("Bearer {token}")).then(|| refused(&challenge))
+            (request.authorization != format!("Bearer {token}")).then(|| rejected(&challenge))
         }
     }
 }

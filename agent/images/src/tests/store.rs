@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, io};
 
 use super::{
     archive::{docker, file},
-    image::{Layer, Parts},
+    image::{ImageParts, Layer},
     open, silent,
 };
 use crate::{Image, RemoveError, Store, store::Scratch};
@@ -14,7 +14,7 @@ async fn two(store: &Store) -> (Image, Image) {
     let base = Layer::new().file("base", b"base").bytes();
     let image = |name: &str| {
         let top = Layer::new().file(name, name.as_bytes()).bytes();
-        Parts::new(&[base.clone(), top])
+        ImageParts::new(&[base.clone(), top])
     };
     let archive = docker(&[("web:1", &image("one")), ("web:2", &image("second"))]);
     let mut loaded = store.load(file(&archive), &silent).await.expect("images");
@@ -22,11 +22,10 @@ async fn two(store: &Store) -> (Image, Image) {
 }
 
 fn layers(store: &Store) -> BTreeSet<String> {
-    let entries = fs::read_dir(store.layers()).expect("a folder");
-    let folders = entries.map(|entry| entry.expect("an entry"));
-    let folders = folders.filter(|entry| entry.file_type().expect("a type").is_dir());
-    folders
-        .map(|entry| entry.file_name().into_string().expect("a text"))
+    let entries = fs::read_dir(store.layers()).expect("a directory");
+    let dirs = entries.map(|entry| entry.expect("an entry"));
+    let dirs = dirs.filter(|entry| entry.file_type().expect("a type").is_dir());
+    dirs.map(|entry| entry.file_name().into_string().expect("UTF-8"))
         .collect()
 }
 
@@ -36,7 +35,7 @@ fn set(ids: &[&String]) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn removal_spares_shared_layers_and_used_images() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let (one, two) = two(&store).await;
     let used = store.remove("web:1", &set(&[&one.id]));
@@ -59,7 +58,7 @@ async fn removal_spares_shared_layers_and_used_images() {
 
 #[tokio::test]
 async fn prune_removes_images_without_tags_or_all() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let (one, two) = two(&store).await;
     let config = fs::read(home.path().join("store/configs").join(&two.id[7..])).expect("a file");
@@ -83,11 +82,11 @@ async fn prune_removes_images_without_tags_or_all() {
 
 #[tokio::test]
 async fn layers_of_a_running_pull_are_not_pruned() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let (one, _) = two(&store).await;
     let config = fs::read(home.path().join("store/configs").join(&one.id[7..])).expect("a file");
-    let pull = Scratch::new(&store).expect("a folder");
+    let pull = Scratch::new(&store).expect("a directory");
     pull.want(&store, &one.id, &config).expect("written");
     store.prune(true, &set(&[])).expect("pruned");
     assert_eq!(layers(&store), one.layers.iter().cloned().collect());
@@ -98,17 +97,17 @@ async fn layers_of_a_running_pull_are_not_pruned() {
 
 #[tokio::test]
 async fn a_second_opener_removes_only_the_work_of_the_dead() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let (one, _) = two(&store).await;
-    let live = Scratch::new(&store).expect("a folder");
+    let live = Scratch::new(&store).expect("a directory");
     let tmp = home.path().join("store/tmp");
-    fs::create_dir_all(tmp.join("1-0/0/root/etc")).expect("a folder");
-    fs::create_dir_all(tmp.join("1-1.removed/5")).expect("a folder");
+    fs::create_dir_all(tmp.join("1-0/0/root/etc")).expect("a directory");
+    fs::create_dir_all(tmp.join("1-1.removed/5")).expect("a directory");
     fs::write(home.path().join("store/names/half.new"), "{").expect("a file");
     let second = open(home.path());
     let left: Vec<_> = fs::read_dir(tmp)
-        .expect("a folder")
+        .expect("a directory")
         .collect::<io::Result<_>>()
         .expect("entries");
     assert_eq!(left.len(), 1);
@@ -119,7 +118,7 @@ async fn a_second_opener_removes_only_the_work_of_the_dead() {
 
 #[tokio::test]
 async fn an_image_without_all_of_its_layers_does_not_exist() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let (one, two_) = two(&store).await;
     fs::rename(
@@ -136,7 +135,7 @@ async fn an_image_without_all_of_its_layers_does_not_exist() {
 
 #[tokio::test]
 async fn the_names_are_the_only_extra_fact() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let (one, _) = two(&store).await;
     fs::remove_dir_all(home.path().join("store/names")).expect("removed");

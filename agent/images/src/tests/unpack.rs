@@ -1,4 +1,4 @@
-//! Layers, good and hostile, and the folders that become of them.
+//! Layers, good and hostile, and the directories that become of them.
 
 use std::{
     fs,
@@ -12,27 +12,27 @@ use tar::EntryType;
 
 use super::{
     archive::{docker, file},
-    image::{Layer, Parts},
+    image::{ImageParts, Layer},
     open, silent,
 };
-use crate::{ContentError, LoadError, Store, entries::Entries};
+use crate::{ContentError, LoadError, Store, entries::TarEntries};
 
-/// Loads an image and returns the folders of its layers, lowest first.
+/// Loads an image and returns the directories of its layers, lowest first.
 async fn unpack(store: &Store, layers: Vec<Layer>) -> Result<Vec<PathBuf>, LoadError> {
     let layers: Vec<Vec<u8>> = layers.into_iter().map(Layer::bytes).collect();
-    let archive = docker(&[("web:1", &Parts::new(&layers))]);
+    let archive = docker(&[("web:1", &ImageParts::new(&layers))]);
     let image = store.load(file(&archive), &silent).await?.remove(0);
-    let folders = image.layers.iter().rev();
-    Ok(folders.map(|name| store.layers().join(name)).collect())
+    let dirs = image.layers.iter().rev();
+    Ok(dirs.map(|name| store.layers().join(name)).collect())
 }
 
 async fn unpack_one(home: &Path, layer: Layer) -> Result<PathBuf, LoadError> {
     Ok(unpack(&open(home), vec![layer]).await?.remove(0))
 }
 
-fn is_opaque(folder: &Path) -> bool {
+fn is_opaque(dir: &Path) -> bool {
     let mut value = [0; 1];
-    getxattr(folder, "trusted.overlay.opaque", &mut value[..]).is_ok()
+    getxattr(dir, "trusted.overlay.opaque", &mut value[..]).is_ok()
 }
 
 fn is_whiteout(path: &Path) -> bool {
@@ -42,7 +42,7 @@ fn is_whiteout(path: &Path) -> bool {
 
 #[tokio::test]
 async fn empty_numbers_are_zero() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let empty = |header: &mut tar::Header| {
         let fields = header.as_old_mut();
         fields.uid = [0; 8];
@@ -50,20 +50,20 @@ async fn empty_numbers_are_zero() {
         fields.mtime = [0; 12];
     };
     let layer = Layer::new().add(EntryType::Regular, "run", empty, b"program");
-    let folder = unpack_one(home.path(), layer).await.expect("unpacked");
-    let run = fs::metadata(folder.join("run")).expect("a file");
+    let dir = unpack_one(home.path(), layer).await.expect("unpacked");
+    let run = fs::metadata(dir.join("run")).expect("a file");
     assert_eq!((run.uid(), run.gid(), run.mtime()), (0, 0, 0));
 }
 
 #[tokio::test]
 async fn files_keep_owner_mode_time_and_attributes() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let capability = [
         1, 0, 0, 2, b'\n', b'\n', 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
     ];
     let long = format!("a/{}", "n".repeat(200));
     let layer = Layer::new()
-        .folder("a/", 0o1777)
+        .dir("a/", 0o1777)
         .entry(EntryType::Regular, "a/run", 0o4755, b"program")
         .extended(&[
             ("SCHILY.xattr.security.capability", &capability),
@@ -109,10 +109,10 @@ async fn files_keep_owner_mode_time_and_attributes() {
 
 #[tokio::test]
 async fn removed_files_become_whiteouts() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("a directory");
     let layer = Layer::new()
         .file("a/.wh.old", b"")
-        .folder("kept/", 0o755)
+        .dir("kept/", 0o755)
         .file("kept/.wh..wh..opq", b"")
         .file(".wh.first", b"")
         .file("first/new", b"")
@@ -123,25 +123,25 @@ async fn removed_files_become_whiteouts() {
         .file(".wh..wh.plnk", b"");
     let root = unpack_one(home.path(), layer).await.expect("a layer");
     assert!(is_whiteout(&root.join("a/old")));
-    for folder in ["kept", "first", "second"] {
-        assert!(is_opaque(&root.join(folder)), "{folder}");
+    for dir in ["kept", "first", "second"] {
+        assert!(is_opaque(&root.join(dir)), "{dir}");
     }
     assert!(!is_opaque(&root.join("a")));
     assert_eq!(fs::read(root.join("file")).expect("a file"), b"new");
-    assert_eq!(fs::read_dir(&root).expect("a folder").count(), 5);
+    assert_eq!(fs::read_dir(&root).expect("a directory").count(), 5);
 }
 
 #[tokio::test]
-async fn unlisted_folders_look_like_those_below() {
-    let home = tempfile::tempdir().expect("a folder");
+async fn unlisted_directories_look_like_those_below() {
+    let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let below = Layer::new()
-        .folder("./", 0o700)
-        .folder("tmp/", 0o1777)
-        .folder("gone/", 0o1777)
-        .folder("out/", 0o1777)
-        .folder("sub/", 0o700)
-        .folder("sub/sub/", 0o711);
+        .dir("./", 0o700)
+        .dir("tmp/", 0o1777)
+        .dir("gone/", 0o1777)
+        .dir("out/", 0o1777)
+        .dir("sub/", 0o700)
+        .dir("sub/sub/", 0o711);
     let middle = Layer::new().file(".wh.gone", b"").file("sub/file", b"");
     // A link must not lead the search out of the layer.
     let middle = middle.link(EntryType::Symlink, "out", "/etc");
@@ -155,7 +155,7 @@ async fn unlisted_folders_look_like_those_below() {
         .await
         .expect("layers");
     let mode = |path: &str| {
-        let there = fs::metadata(layers[2].join(path)).expect("a folder");
+        let there = fs::metadata(layers[2].join(path)).expect("a directory");
         (there.mode() & 0o7777, there.uid())
     };
     assert_eq!(mode(""), (0o700, 7));
@@ -167,18 +167,18 @@ async fn unlisted_folders_look_like_those_below() {
 }
 
 #[tokio::test]
-async fn nothing_leaves_the_folder_of_a_layer() {
-    let home = tempfile::tempdir().expect("a folder");
+async fn nothing_leaves_the_directory_of_a_layer() {
+    let home = tempfile::tempdir().expect("a directory");
     let outside = home.path().join("outside");
-    fs::create_dir(&outside).expect("a folder");
+    fs::create_dir(&outside).expect("a directory");
     fs::write(outside.join("secret"), "secret").expect("a file");
-    let target = outside.to_str().expect("a text");
+    let target = outside.to_str().expect("UTF-8");
     let inside = |path: &str| format!("{}/{path}", &target[1..]);
     for layer in [
         Layer::new().file("../../../../../../../../x", b"x"),
         Layer::new().file(&format!("{target}/x"), b"x"),
         Layer::new()
-            .folder(&inside(""), 0o755)
+            .dir(&inside(""), 0o755)
             .link(EntryType::Symlink, "l", target)
             .file("l/x", b"x"),
         Layer::new()
@@ -195,12 +195,12 @@ async fn nothing_leaves_the_folder_of_a_layer() {
         Layer::new().file(".wh..", b""),
         Layer::new().file(".wh...", b""),
     ] {
-        let store = tempfile::tempdir_in(home.path()).expect("a folder");
+        let store = tempfile::tempdir_in(home.path()).expect("a directory");
         let _ = unpack_one(store.path(), layer).await;
-        let names = fs::read_dir(&outside).expect("a folder").count();
+        let names = fs::read_dir(&outside).expect("a directory").count();
         assert_eq!(names, 1);
         let mode = fs::metadata(&outside)
-            .expect("a folder")
+            .expect("a directory")
             .permissions()
             .mode();
         assert_eq!(mode & 0o777, 0o755);
@@ -208,7 +208,7 @@ async fn nothing_leaves_the_folder_of_a_layer() {
 }
 
 #[tokio::test]
-async fn hostile_layers_end_with_a_sentence() {
+async fn hostile_layers_fail_with_a_message() {
     let endless = |kind| Layer::new().add(kind, "x", |header| header.set_size(1 << 40), b"");
     for (layer, words) in [
         (endless(EntryType::GNULongName), "above 1 MiB"),
@@ -224,7 +224,7 @@ async fn hostile_layers_end_with_a_sentence() {
             "\"a/b\"",
         ),
     ] {
-        let home = tempfile::tempdir().expect("a folder");
+        let home = tempfile::tempdir().expect("a directory");
         let error = unpack_one(home.path(), layer).await.expect_err(words);
         let is_damage = matches!(error, LoadError::Content(ContentError::Damaged(_)));
         assert!(
@@ -251,7 +251,7 @@ proptest! {
             bytes[place] = byte;
         }
         bytes.truncate(end.index(bytes.len()) + 1);
-        let mut entries = Entries::new(&bytes[..]);
+        let mut entries = TarEntries::new(&bytes[..]);
         while let Ok(Some(_)) = entries.next() {
             let _ = entries.whole();
         }

@@ -6,15 +6,15 @@ use serde_json::json;
 use tar::EntryType;
 
 use super::{
-    image::{Layer, Parts},
+    image::{ImageParts, Layer},
     open,
-    registry::{Fault, Guard, Registry, blob_path},
+    registry::{AuthScheme, Fault, Registry, blob_path},
     silent,
 };
 use crate::{Credentials, RegistryError, Secret, digest};
 
-fn image(content: &[u8]) -> Parts {
-    Parts::new(&[Layer::new().file("a", content).bytes()])
+fn image(content: &[u8]) -> ImageParts {
+    ImageParts::new(&[Layer::new().file("a", content).bytes()])
 }
 
 async fn pull(name: &str, access: Option<&Credentials>) -> String {
@@ -27,19 +27,19 @@ async fn pull(name: &str, access: Option<&Credentials>) -> String {
 }
 
 #[tokio::test]
-async fn the_challenge_of_each_request_is_answered() {
+async fn the_challenge_of_each_request_gets_a_response() {
     let parts = image(b"a");
     let anna = Credentials {
         username: "anna".to_owned(),
         secret: Secret::Password("a".to_owned()),
     };
-    let token = Guard::Token {
-        login: String::new(),
+    let token = AuthScheme::Token {
+        credentials: String::new(),
         token: "t".to_owned(),
     };
     for (guard, access) in [
         (token.clone(), None),
-        (Guard::Basic("Basic YW5uYTph".to_owned()), Some(&anna)),
+        (AuthScheme::Basic("Basic YW5uYTph".to_owned()), Some(&anna)),
     ] {
         for root in [200, 404] {
             let registry = Registry::start();
@@ -81,7 +81,7 @@ async fn the_challenge_of_each_request_is_answered() {
 }
 
 #[tokio::test]
-async fn a_registry_without_head_still_tells_the_digest() {
+async fn a_registry_without_head_still_returns_the_digest() {
     let (home, registry, parts) = (
         tempfile::tempdir().expect("a directory"),
         Registry::start(),
@@ -197,7 +197,7 @@ async fn layers_may_refer_to_those_below_and_have_sparse_files() {
     let (home, registry) = (tempfile::tempdir().expect("a directory"), Registry::start());
     let (store, name) = (
         open(home.path()),
-        registry.push("1", &Parts::new(&[lower.bytes(), upper.bytes()])),
+        registry.push("1", &ImageParts::new(&[lower.bytes(), upper.bytes()])),
     );
     let top = store.layers().join(
         &store

@@ -104,14 +104,14 @@ pub(super) fn message(bytes: &[u8]) -> Message {
     Message::from_vec(bytes).expect("a message")
 }
 
-/// Returns the addresses and names of an answer, in its order.
-pub(super) fn data(answer: &Message) -> Vec<String> {
+/// Returns the addresses and names of a response, in its order.
+pub(super) fn data(response: &Message) -> Vec<String> {
     let text = |data: &RData| match data {
         RData::A(address) => address.to_string(),
         RData::PTR(name) => name.to_string(),
-        other => panic!("an answer has {other:?}"),
+        other => panic!("a response has {other:?}"),
     };
-    answer
+    response
         .answers
         .iter()
         .map(|record| text(&record.data))

@@ -1,4 +1,4 @@
-//! Passes queries on to other name servers, and their answers back unchanged except for the id.
+//! Forwards queries to other DNS servers, and their responses back unchanged except for the id.
 
 use std::{
     io,
@@ -16,11 +16,11 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{MESSAGE_MAX, answer::Transport, frame};
+use super::{MESSAGE_MAX, frame, responder::Transport};
 
-/// Number of name servers that are tried for one query, as in the C library.
+/// Number of DNS servers that are tried for one query, as in the C library.
 const SERVERS_MAX: usize = 3;
-/// Time after which the next server is asked as well.
+/// Time after which the next server is queried as well.
 const NEXT_SERVER_DELAY: Duration = Duration::from_millis(1_500);
 /// Time for all servers to respond. Clients usually give up after five seconds.
 const RESPONSE_MAX: Duration = Duration::from_millis(4_800);
@@ -35,7 +35,11 @@ pub(super) async fn forward(
     let mut servers = servers.iter().take(SERVERS_MAX);
     let (mut pending, mut failed) = (FuturesUnordered::new(), None);
     loop {
-        pending.extend(servers.next().map(|server| ask(*server, query, transport)));
+        pending.extend(
+            servers
+                .next()
+                .map(|server| query_server(*server, query, transport)),
+        );
         let until = match servers.len() {
             0 => deadline,
             _ => Instant::now() + NEXT_SERVER_DELAY,
@@ -49,15 +53,16 @@ pub(super) async fn forward(
     }
 }
 
-async fn ask(server: SocketAddr, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+async fn query_server(server: SocketAddr, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
     let id = *query.first_chunk::<2>()?;
     let mut query = query.to_vec();
     set_id(&mut query, random().to_be_bytes());
     let response = match transport {
-        Transport::Udp => ask_udp(server, &query).await,
-        Transport::Tcp => ask_tcp(server, &query).await,
+        Transport::Udp => query_udp(server, &query).await,
+        Transport::Tcp => query_tcp(server, &query).await,
     };
-    let log = |error: &io::Error| tracing::debug!(%server, %error, "a name server cannot be asked");
+    let log =
+        |error: &io::Error| tracing::debug!(%server, %error, "a DNS server cannot be queried");
     let mut response = response.inspect_err(log).ok()?;
     set_id(&mut response, id);
     Some(response)
@@ -74,7 +79,7 @@ fn set_id(message: &mut [u8], id: [u8; 2]) {
     }
 }
 
-async fn ask_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let any: IpAddr = if server.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {
@@ -84,35 +89,35 @@ async fn ask_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     socket.connect(server).await?;
     socket.send(query).await?;
     loop {
-        let mut answer = Vec::with_capacity(MESSAGE_MAX);
-        socket.recv_buf(&mut answer).await?;
-        if answers(query, &answer) {
-            return Ok(answer);
+        let mut response = Vec::with_capacity(MESSAGE_MAX);
+        socket.recv_buf(&mut response).await?;
+        if is_response_to(query, &response) {
+            return Ok(response);
         }
     }
 }
 
-async fn ask_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     frame::write(&mut stream, query).await?;
-    let answer = frame::read(&mut stream).await?;
-    if answers(query, &answer) {
-        Ok(answer)
+    let response = frame::read(&mut stream).await?;
+    if is_response_to(query, &response) {
+        Ok(response)
     } else {
-        Err(io::Error::other("the answer belongs to another query"))
+        Err(io::Error::other("the response belongs to another query"))
     }
 }
 
-/// Returns whether the message answers the query: id and question are the same.
-fn answers(query: &[u8], answer: &[u8]) -> bool {
-    let (Some((asked, question)), Some((header, answered))) = (head(query), head(answer)) else {
+/// Returns whether the message is the response to the query: id and question are the same.
+fn is_response_to(query: &[u8], response: &[u8]) -> bool {
+    let (Some((request, question)), Some((header, echoed))) = (head(query), head(response)) else {
         return false;
     };
-    // Some servers leave the question out when they refuse a query.
-    let is_bare = header.counts.queries == 0 && is_failure(answer);
+    // Some servers leave the question out when they reject a query.
+    let is_bare = header.counts.queries == 0 && is_failure(response);
     header.metadata.message_type == MessageType::Response
-        && header.metadata.id == asked.metadata.id
-        && (is_bare || (answered.is_some() && answered == question))
+        && header.metadata.id == request.metadata.id
+        && (is_bare || (echoed.is_some() && echoed == question))
 }
 
 /// Returns the header and the first question.
@@ -125,9 +130,9 @@ fn head(message: &[u8]) -> Option<(Header, Option<Query>)> {
     Some((header, question))
 }
 
-/// Returns whether the server could not or would not answer, so that another one should be asked.
-fn is_failure(answer: &[u8]) -> bool {
-    Header::read(&mut BinDecoder::new(answer)).is_ok_and(|header| {
+/// Returns whether the server could not or would not resolve the query, so the next one is tried.
+fn is_failure(response: &[u8]) -> bool {
+    Header::read(&mut BinDecoder::new(response)).is_ok_and(|header| {
         matches!(
             header.metadata.response_code,
             ResponseCode::FormErr

@@ -1,4 +1,4 @@
-//! Tables made from a [`View`], so that a query costs a few look-ups however many services there
+//! Tables made from a [`View`], so a query costs a few lookups however many services there
 //! are.
 
 use std::{
@@ -21,7 +21,7 @@ pub(super) struct Index {
     clients: HashMap<NetworkAddress, Client>,
     /// Stacks of the tasks that have one.
     stacks: HashMap<TaskId, String>,
-    /// Addresses on which this process answers queries.
+    /// Addresses on which this process serves queries.
     own: HashSet<IpAddr>,
 }
 
@@ -39,7 +39,7 @@ pub(super) struct Zone {
     /// Services by their stack, and by their short names in it.
     short_names: HashMap<String, HashMap<Name, Addresses>>,
     /// Names of containers and their host names, in lower case, with the tasks that have the best claim.
-    tasks: HashMap<String, (Claim, Vec<Ipv4Addr>)>,
+    tasks: HashMap<String, (NamePriority, Vec<Ipv4Addr>)>,
     /// The name of each address.
     owners: HashMap<Ipv4Addr, String>,
     /// The ready tasks behind each virtual address that has some.
@@ -59,18 +59,18 @@ pub(super) struct Addresses {
 
 /// During an update, two tasks can have the same host name. The later variant gets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Claim {
+enum NamePriority {
     Leaving,
     Starting,
     Ready,
 }
 
-/// A container that may ask for names.
+/// A container that may send DNS queries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Client {
-    /// The network through which the container asks comes first.
+    /// The network through which the container queries comes first.
     networks: Vec<NetworkId>,
-    /// Name servers that the container's service asks for, instead of those of this host.
+    /// DNS servers that the container's service specifies, instead of those of this host.
     name_servers: Vec<IpAddr>,
     /// The container was started without Muster. It keeps its own way to the outside, also from an
     /// internal network, and all its queries are redirected to this process.
@@ -121,20 +121,20 @@ impl Index {
         self.networks.iter().map(|(id, zone)| (*id, zone))
     }
 
-    /// Returns whether this process answers queries on the address.
+    /// Returns whether this process serves queries on the address.
     pub(super) fn is_own(&self, address: IpAddr) -> bool {
         self.own.contains(&address.to_canonical())
     }
 
     /// Returns the container that sends from this address, unless it is none. A container that was
-    /// started without Muster knows the names of the network through which it asks.
+    /// started without Muster knows the names of the network through which it queries.
     pub(super) fn client(&self, from: NetworkAddress) -> Option<Client> {
         if let Some(client) = self.clients.get(&from) {
             return Some(client.clone());
         }
         let zone = self.networks.get(&from.network_id)?;
-        // Queries from gateways come from hosts. Answering them could send a query in circles, if
-        // the resolver of a host asks a gateway.
+        // Queries from gateways come from hosts. Serving them could send a query in circles, if
+        // the resolver of a host queries a gateway.
         let is_container =
             zone.subnet.contains(from.address) && !zone.gateways.contains(&from.address);
         is_container.then(|| Client {
@@ -153,7 +153,7 @@ impl Index {
             .map_or("", String::as_str)
     }
 
-    /// Returns the client's networks, beginning with the one through which it asks.
+    /// Returns the client's networks, beginning with the one through which it queries.
     pub(super) fn zones_of(&self, client: &Client) -> impl Iterator<Item = &Zone> {
         client
             .networks
@@ -161,11 +161,11 @@ impl Index {
             .filter_map(|id| self.networks.get(id))
     }
 
-    /// Returns the client's own name servers that it may reach. `turn` is a random number.
+    /// Returns the client's own DNS servers that it may reach. `turn` is a random number.
     ///
     /// A ready task takes the place of a virtual address, which the host translates for containers only.
     pub(super) fn name_servers(&self, client: &Client, turn: usize) -> Vec<IpAddr> {
-        let asked = |server: &IpAddr| {
+        let upstream = |server: &IpAddr| {
             let inside = match server.to_canonical() {
                 IpAddr::V4(address) => self
                     .zones_of(client)
@@ -177,7 +177,7 @@ impl Index {
         };
         let servers = client.name_servers.iter();
         let others = servers.filter(|server| !self.is_own(**server));
-        others.filter_map(asked).collect()
+        others.filter_map(upstream).collect()
     }
 
     /// Returns whether the client reaches nothing outside of its networks.
@@ -205,16 +205,21 @@ impl Zone {
 
     fn add(&mut self, service: &NetworkService, leaving: &HashSet<TaskId>) {
         let claim = |task: &NetworkTask| match (task.is_ready, task.presence) {
-            _ if leaving.contains(&task.task_id) => Claim::Leaving,
-            (true, _) => Claim::Ready,
-            (false, Presence::Active) => Claim::Starting,
-            (false, Presence::Stopping | Presence::NodeDown | Presence::Gone) => Claim::Leaving,
+            _ if leaving.contains(&task.task_id) => NamePriority::Leaving,
+            (true, _) => NamePriority::Ready,
+            (false, Presence::Active) => NamePriority::Starting,
+            (false, Presence::Stopping | Presence::NodeDown | Presence::Gone) => {
+                NamePriority::Leaving
+            }
         };
-        let with_claim = |least: Claim| -> Vec<Ipv4Addr> {
+        let with_claim = |least: NamePriority| -> Vec<Ipv4Addr> {
             let tasks = service.tasks.iter().filter(|task| claim(task) >= least);
             tasks.map(|task| task.address).collect()
         };
-        let (ready, all) = (with_claim(Claim::Ready), with_claim(Claim::Starting));
+        let (ready, all) = (
+            with_claim(NamePriority::Ready),
+            with_claim(NamePriority::Starting),
+        );
         let add_to = |addresses: &mut Addresses| {
             match service.virtual_address {
                 Some(address) => addresses.services.push(address),
@@ -239,7 +244,7 @@ impl Zone {
         {
             self.add_task(task, claim(task), own);
         }
-        // As in the packet rules, a leaving task is better than none.
+        // As in the nftables rules, a leaving task is better than none.
         let any = service.tasks.iter().find(|task| task.is_ready);
         if let Some((address, any)) = service.virtual_address.zip(any) {
             let tasks = if ready.is_empty() {
@@ -254,7 +259,7 @@ impl Zone {
     }
 
     /// Earlier managers send no names of tasks, and neither do containers that were started without Muster.
-    fn add_task(&mut self, task: &NetworkTask, claim: Claim, service: Option<&String>) {
+    fn add_task(&mut self, task: &NetworkTask, claim: NamePriority, service: Option<&String>) {
         let by_id =
             service.map(|service| format!("{service}.{}", task.task_id).to_ascii_lowercase());
         let names = if task.names.is_empty() {
@@ -378,7 +383,7 @@ fn clients(view: &View) -> HashMap<NetworkAddress, Client> {
     clients
 }
 
-/// Returns a complete domain name, unless the text cannot be one. Names are compared without regard
+/// Returns a complete domain name, unless the string cannot be one. Names are compared without regard
 /// to case.
 fn parse(text: &str) -> Option<Name> {
     let text = text.strip_suffix('.').unwrap_or(text);

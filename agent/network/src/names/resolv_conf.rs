@@ -1,4 +1,4 @@
-//! Reads the host's name servers from its `resolv.conf`.
+//! Reads the host's DNS servers from its `resolv.conf`.
 
 use std::{
     fs::{self, File},
@@ -10,7 +10,7 @@ use std::{
 /// Maximum number of bytes that are read. Real files have a few hundred.
 const FILE_MAX: u64 = 64 * 1024;
 
-/// Returns the name servers in the order of the file. A missing file has none.
+/// Returns the DNS servers in the order of the file. A missing file has none.
 pub(super) fn read(path: &Path, port: u16) -> io::Result<Vec<SocketAddr>> {
     let mut bytes = Vec::new();
     match File::open(path) {
@@ -79,8 +79,8 @@ mod tests {
 
     #[test]
     fn a_missing_file_has_no_servers() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let read = read(&folder.path().join("resolv.conf"), 53);
+        let dir = tempfile::tempdir().expect("a directory");
+        let read = read(&dir.path().join("resolv.conf"), 53);
         assert!(read.expect("no error").is_empty());
     }
 }

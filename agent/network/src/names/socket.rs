@@ -1,4 +1,4 @@
-//! The sockets of one gateway address, and the loops that answer queries on them.
+//! The sockets of one gateway address, and the loops that serve queries on them.
 
 use std::{
     io,
@@ -19,23 +19,22 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    MESSAGE_MAX, Shared,
-    answer::{Decision, Transport},
-    frame,
+    DnsState, MESSAGE_MAX, frame,
+    responder::{Decision, Transport},
 };
 
 /// Maximum number of TCP clients that the kernel queues while all connections are taken.
 const BACKLOG: i32 = 128;
 
-/// Maximum number of queries that are still answered when a socket closes. The kernel's queue holds
+/// Maximum number of queries that are still served when a socket closes. The kernel's queue holds
 /// some hundred.
 const LAST_QUERIES_MAX: usize = 1_024;
 
-/// Time that a TCP client has for its next query, and for taking an answer.
+/// Time that a TCP client has for its next query, and for reading a response.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// Pause after an error of a socket, such as a lack of file descriptors or memory.
-const ERROR_PAUSE: Duration = Duration::from_millis(50);
+/// Delay after an error of a socket, such as a lack of file descriptors or memory.
+const ERROR_DELAY: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(super) struct Sockets {
@@ -55,11 +54,11 @@ impl Sockets {
         })
     }
 
-    /// Answers queries until `closing`.
+    /// Serves queries until `closing`.
     pub(super) async fn serve(
         self,
         network: NetworkId,
-        shared: Arc<Shared>,
+        shared: Arc<DnsState>,
         closing: CancellationToken,
     ) {
         tokio::join!(
@@ -93,7 +92,7 @@ fn sender(network: NetworkId, from: SocketAddr) -> Option<NetworkAddress> {
 async fn serve_udp(
     socket: Arc<UdpSocket>,
     network: NetworkId,
-    shared: &Arc<Shared>,
+    shared: &Arc<DnsState>,
     closing: &CancellationToken,
 ) {
     let mut buffer = vec![0; MESSAGE_MAX];
@@ -103,27 +102,27 @@ async fn serve_udp(
             () = closing.cancelled() => break,
         };
         match received {
-            Ok((length, from)) => answer(&socket, network, shared, &buffer[..length], from).await,
+            Ok((length, from)) => respond(&socket, network, shared, &buffer[..length], from).await,
             Err(error) => {
                 tracing::warn!(%error, "a query for a name could not be received");
-                sleep(ERROR_PAUSE).await;
+                sleep(ERROR_DELAY).await;
             }
         }
     }
-    // The clients of these queries would only ask again after some seconds.
+    // The clients of these queries would only retry after some seconds.
     for _ in 0..LAST_QUERIES_MAX {
         let Some(Ok((length, from))) = socket.recv_from(&mut buffer).now_or_never() else {
             return;
         };
-        answer(&socket, network, shared, &buffer[..length], from).await;
+        respond(&socket, network, shared, &buffer[..length], from).await;
     }
 }
 
-/// Answers a datagram, in the background if other servers have to be asked.
-async fn answer(
+/// Responds to a datagram, in the background if other servers have to be queried.
+async fn respond(
     socket: &Arc<UdpSocket>,
     network: NetworkId,
-    shared: &Arc<Shared>,
+    shared: &Arc<DnsState>,
     query: &[u8],
     from: SocketAddr,
 ) {
@@ -147,14 +146,14 @@ async fn answer(
 
 async fn send(socket: &UdpSocket, reply: &[u8], to: SocketAddr) {
     if let Err(error) = socket.send_to(reply, to).await {
-        tracing::debug!(%to, %error, "an answer could not be sent");
+        tracing::debug!(%to, %error, "a response could not be sent");
     }
 }
 
 async fn serve_tcp(
     listener: TcpListener,
     network: NetworkId,
-    shared: &Arc<Shared>,
+    shared: &Arc<DnsState>,
     closing: &CancellationToken,
 ) {
     loop {
@@ -171,13 +170,13 @@ async fn serve_tcp(
                 let tracker = shared.tracker.clone();
                 tracker.spawn(async move {
                     // Clients close connections at any time, so an error means nothing here.
-                    let _ended = converse(stream, client, &shared, &closing).await;
+                    let _closed = converse(stream, client, &shared, &closing).await;
                     drop(slot);
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "a client that asks for names could not be accepted");
-                sleep(ERROR_PAUSE).await;
+                tracing::warn!(%error, "a DNS client could not be accepted");
+                sleep(ERROR_DELAY).await;
             }
         }
     }
@@ -185,7 +184,7 @@ async fn serve_tcp(
 
 async fn accept(
     listener: &TcpListener,
-    shared: &Shared,
+    shared: &DnsState,
 ) -> io::Result<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
     let (stream, from) = listener.accept().await?;
     stream.set_nodelay(true)?;
@@ -196,11 +195,11 @@ async fn accept(
     Ok((stream, from, slot))
 }
 
-/// Answers the queries of a connection one after the other.
+/// Serves the queries of a connection one after the other.
 pub(super) async fn converse(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     client: NetworkAddress,
-    shared: &Shared,
+    shared: &DnsState,
     closing: &CancellationToken,
 ) -> io::Result<()> {
     loop {

@@ -1,4 +1,4 @@
-//! The name servers with real sockets. Each test has addresses of its own, so that tests can use the
+//! The DNS servers with real sockets. Each test has addresses of its own, so tests can use the
 //! same port, even in two processes.
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
@@ -17,42 +17,42 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    CONNECTIONS_MAX, FORWARDED_MAX, Names, Ports,
+    CONNECTIONS_MAX, DnsPorts, DnsServer, FORWARDED_MAX,
     fixture::{at, bytes, data, ip, local, message, network, query, service, view},
     frame,
     socket::{Sockets, converse},
 };
 use crate::View;
 
-/// Port of the name servers under test, and of those that they ask.
+/// Port of the DNS servers under test, and of those that they query.
 const OWN: u16 = 15_353;
 const FORWARD: u16 = 15_354;
 
 /// A node with one network. Its addresses begin with 127, a number of this process, and `net`.
 struct Node {
     net: u8,
-    names: Names,
+    names: DnsServer,
     shutdown: CancellationToken,
     run: JoinHandle<()>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Node {
     fn start(net: u8) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let ports = Ports {
+        let dir = tempfile::tempdir().expect("a directory");
+        let ports = DnsPorts {
             own: OWN,
             forward: FORWARD,
         };
-        let names = Names::with_ports(folder.path().join("resolv.conf"), ports);
+        let names = DnsServer::with_ports(dir.path().join("resolv.conf"), ports);
         let shutdown = CancellationToken::new();
-        let (running, end) = (names.clone(), shutdown.clone());
+        let (running, stop) = (names.clone(), shutdown.clone());
         Self {
             net,
             names,
             shutdown,
-            run: tokio::spawn(async move { running.run(end).await }),
-            folder,
+            run: tokio::spawn(async move { running.run(stop).await }),
+            dir,
         }
     }
 
@@ -75,7 +75,7 @@ impl Node {
         view
     }
 
-    /// Applies a view, and waits until the name server answers.
+    /// Applies a view, and waits until the DNS server responds.
     async fn set(&self, view: View) {
         self.names.set(Arc::new(view));
         while TcpStream::connect(self.gateway()).await.is_err() {
@@ -86,7 +86,7 @@ impl Node {
     fn use_servers(&self, servers: &[u8]) {
         let line = |last: &u8| format!("nameserver {}\n", self.address(*last));
         let text: String = servers.iter().map(line).collect();
-        write(self.folder.path(), &text);
+        write(self.dir.path(), &text);
     }
 
     async fn udp(&self, query: &Message) -> Message {
@@ -95,7 +95,7 @@ impl Node {
         receive(&socket).await
     }
 
-    /// Returns a socket of task 10 that is connected to its name server.
+    /// Returns a socket of task 10 that is connected to its DNS server.
     async fn client(&self) -> UdpSocket {
         let socket = UdpSocket::bind((ip(&self.address(10)), 0)).await;
         let socket = socket.expect("a socket");
@@ -116,38 +116,38 @@ impl Node {
     }
 }
 
-fn write(folder: &Path, text: &str) {
-    std::fs::write(folder.join("resolv.conf"), text).expect("written");
+fn write(dir: &Path, text: &str) {
+    std::fs::write(dir.join("resolv.conf"), text).expect("written");
 }
 
 async fn receive(socket: &UdpSocket) -> Message {
     let mut buffer = vec![0; 65_536];
-    let length = socket.recv(&mut buffer).await.expect("an answer");
+    let length = socket.recv(&mut buffer).await.expect("a response");
     message(&buffer[..length])
 }
 
 async fn tcp(stream: &mut TcpStream, query: &Message) -> Message {
     frame::write(stream, &bytes(query)).await.expect("sent");
-    message(&frame::read(stream).await.expect("an answer"))
+    message(&frame::read(stream).await.expect("a response"))
 }
 
-fn answered(query: &Message, address: &str) -> Message {
-    let mut answer = query.clone().into_response();
+fn response_to(query: &Message, address: &str) -> Message {
+    let mut response = query.clone().into_response();
     let name = query.queries[0].name.clone();
-    answer.add_answer(Record::from_rdata(name, 300, RData::A(A(ip(address)))));
-    answer
+    response.add_answer(Record::from_rdata(name, 300, RData::A(A(ip(address)))));
+    response
 }
 
 fn failed(query: &Message, code: ResponseCode) -> Message {
-    let mut answer = query.clone().into_response();
-    answer.metadata.response_code = code;
-    answer
+    let mut response = query.clone().into_response();
+    response.metadata.response_code = code;
+    response
 }
 
-/// Starts another name server, which sends what `answers` returns. The receiver gets the queries.
+/// Starts another DNS server, which sends what `responses` returns. The receiver gets the queries.
 async fn upstream(
     address: &str,
-    answers: impl Fn(&Message) -> Vec<Message> + Send + 'static,
+    responses: impl Fn(&Message) -> Vec<Message> + Send + 'static,
 ) -> mpsc::UnboundedReceiver<Message> {
     let socket = UdpSocket::bind((ip(address), FORWARD)).await.expect("free");
     let (sender, receiver) = mpsc::unbounded_channel();
@@ -155,10 +155,10 @@ async fn upstream(
         let mut buffer = vec![0; 65_536];
         while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
             let query = message(&buffer[..length]);
-            for answer in answers(&query) {
-                socket.send_to(&bytes(&answer), from).await.expect("sent");
+            for response in responses(&query) {
+                socket.send_to(&bytes(&response), from).await.expect("sent");
             }
-            let _ended = sender.send(query);
+            let _closed = sender.send(query);
         }
     });
     receiver
@@ -168,10 +168,10 @@ async fn upstream(
 async fn a_change_counts_from_the_next_query() {
     let node = Node::start(1);
     node.set(node.view(200)).await;
-    let asked = query("db", RecordType::A);
-    assert_eq!(data(&node.udp(&asked).await), [node.address(200)]);
+    let request = query("db", RecordType::A);
+    assert_eq!(data(&node.udp(&request).await), [node.address(200)]);
     node.names.set(Arc::new(node.view(201)));
-    assert_eq!(data(&node.udp(&asked).await), [node.address(201)]);
+    assert_eq!(data(&node.udp(&request).await), [node.address(201)]);
     node.stop().await;
 }
 
@@ -181,8 +181,8 @@ async fn a_connection_takes_several_queries() {
     node.set(node.view(200)).await;
     let mut stream = node.connect().await;
     for _ in 0..3 {
-        let answer = tcp(&mut stream, &query("db", RecordType::A)).await;
-        assert_eq!(data(&answer), [node.address(200)]);
+        let response = tcp(&mut stream, &query("db", RecordType::A)).await;
+        assert_eq!(data(&response), [node.address(200)]);
     }
     node.stop().await;
 }
@@ -192,49 +192,49 @@ async fn other_names_are_forwarded() {
     let node = Node::start(3);
     node.set(node.view(200)).await;
     let mut queries = upstream(&node.address(53), |query| {
-        // Answers with another id or another question are not for this query.
-        let mut other_id = answered(query, "192.0.2.66");
+        // Responses with another id or another question are not for this query.
+        let mut other_id = response_to(query, "192.0.2.66");
         other_id.metadata.id = !query.id;
-        let mut other_question = answered(query, "192.0.2.67");
+        let mut other_question = response_to(query, "192.0.2.67");
         other_question.queries = super::fixture::query("evil.", RecordType::A).queries;
-        vec![other_id, other_question, answered(query, "192.0.2.1")]
+        vec![other_id, other_question, response_to(query, "192.0.2.1")]
     })
     .await;
     node.use_servers(&[53]);
-    let asked = query("example.com.", RecordType::A);
-    let answer = node.udp(&asked).await;
-    assert_eq!(answer, answered(&asked, "192.0.2.1"));
+    let request = query("example.com.", RecordType::A);
+    let response = node.udp(&request).await;
+    assert_eq!(response, response_to(&request, "192.0.2.1"));
     let forwarded = queries.recv().await.expect("a query");
-    assert_eq!(forwarded.queries, asked.queries);
+    assert_eq!(forwarded.queries, request.queries);
     node.stop().await;
 }
 
 #[tokio::test]
-async fn the_second_server_is_asked_if_the_first_fails() {
+async fn the_second_server_is_queried_if_the_first_fails() {
     let node = Node::start(4);
     node.set(node.view(200)).await;
-    let asked = query("example.com.", RecordType::A);
+    let request = query("example.com.", RecordType::A);
     let _first = upstream(&node.address(53), |query| {
         vec![failed(query, ResponseCode::Refused)]
     })
     .await;
     let _second = upstream(&node.address(54), |query| {
-        vec![answered(query, "192.0.2.1")]
+        vec![response_to(query, "192.0.2.1")]
     })
     .await;
     let _silent = upstream(&node.address(55), |_query| Vec::new()).await;
     // No server has the address that ends with 56. The file is read again after each change.
     for first in [53, 55, 56] {
         node.use_servers(&[first, 54]);
-        assert_eq!(data(&node.udp(&asked).await), ["192.0.2.1"], "{first}");
+        assert_eq!(data(&node.udp(&request).await), ["192.0.2.1"], "{first}");
     }
     node.use_servers(&[53, 56]);
-    let answer = node.udp(&asked).await;
-    assert_eq!(answer, failed(&asked, ResponseCode::Refused));
+    let response = node.udp(&request).await;
+    assert_eq!(response, failed(&request, ResponseCode::Refused));
     node.stop().await;
 }
 
-/// The first server responds only after the second one was asked, which never responds.
+/// The first server responds only after the second one was queried, which never responds.
 #[tokio::test]
 async fn the_late_response_of_an_earlier_server_counts() {
     let node = Node::start(31);
@@ -248,11 +248,11 @@ async fn the_late_response_of_an_earlier_server_counts() {
         let mut buffer = vec![0; 512];
         let (length, from) = slow.recv_from(&mut buffer).await.expect("a query");
         silent.recv().await.expect("the same query");
-        let response = answered(&message(&buffer[..length]), "192.0.2.1");
+        let response = response_to(&message(&buffer[..length]), "192.0.2.1");
         slow.send_to(&bytes(&response), from).await.expect("sent");
     };
-    let asked = query("example.com.", RecordType::A);
-    let (response, ()) = tokio::join!(node.udp(&asked), respond);
+    let request = query("example.com.", RecordType::A);
+    let (response, ()) = tokio::join!(node.udp(&request), respond);
     assert_eq!(data(&response), ["192.0.2.1"]);
     node.stop().await;
 }
@@ -261,11 +261,14 @@ async fn the_late_response_of_an_earlier_server_counts() {
 async fn without_a_server_other_names_fail() {
     let node = Node::start(5);
     node.set(node.view(200)).await;
-    let asked = query("example.com.", RecordType::A);
-    let code = async || node.udp(&asked).await.response_code;
+    let request = query("example.com.", RecordType::A);
+    let code = async || node.udp(&request).await.response_code;
     assert_eq!(code().await, ResponseCode::ServFail);
     // The node's own address is no server either: the query would come back.
-    let mut queries = upstream(&node.address(1), |query| vec![answered(query, "192.0.2.1")]).await;
+    let mut queries = upstream(&node.address(1), |query| {
+        vec![response_to(query, "192.0.2.1")]
+    })
+    .await;
     node.use_servers(&[1]);
     assert_eq!(code().await, ResponseCode::ServFail);
     assert!(queries.try_recv().is_err());
@@ -283,12 +286,12 @@ async fn queries_over_tcp_are_forwarded_over_tcp() {
     tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         let query = message(&frame::read(&mut stream).await.expect("a query"));
-        let answer = bytes(&answered(&query, "192.0.2.1"));
-        frame::write(&mut stream, &answer).await.expect("sent");
+        let response = bytes(&response_to(&query, "192.0.2.1"));
+        frame::write(&mut stream, &response).await.expect("sent");
     });
-    let asked = query("example.com.", RecordType::A);
-    let answer = tcp(&mut node.connect().await, &asked).await;
-    assert_eq!(answer, answered(&asked, "192.0.2.1"));
+    let request = query("example.com.", RecordType::A);
+    let response = tcp(&mut node.connect().await, &request).await;
+    assert_eq!(response, response_to(&request, "192.0.2.1"));
     node.stop().await;
 }
 
@@ -301,15 +304,15 @@ async fn a_port_that_another_server_holds_is_reported_until_it_is_free() {
     let known = problems.wait_for(|problems| !problems.is_empty()).await;
     let known = known.expect("running").clone();
     let expected = format!(
-        "names of network net1 cannot be served on {}: another program of this host holds port {OWN} there; let it listen only on the addresses that it needs, or stop it",
+        "names of network net1 cannot be served on {}: another process on this host holds port {OWN} there; let it listen only on the addresses that it needs, or stop it",
         node.address(1)
     );
     assert_eq!(known, [expected]);
     drop(other);
     let free = problems.wait_for(Vec::is_empty).await.map(drop);
     free.expect("running");
-    let answer = node.udp(&query("db", RecordType::A)).await;
-    assert_eq!(data(&answer), [node.address(200)]);
+    let response = node.udp(&query("db", RecordType::A)).await;
+    assert_eq!(data(&response), [node.address(200)]);
     node.stop().await;
 }
 
@@ -318,31 +321,31 @@ async fn the_next_process_takes_over_without_a_gap() {
     let (old, next) = (Node::start(8), Node::start(8));
     old.set(old.view(200)).await;
     next.names.set(Arc::new(next.view(201)));
-    let asked = query("db", RecordType::A);
-    // Both answer for a while. The kernel chooses by the port of the client.
-    while data(&next.udp(&asked).await) != [next.address(201)] {}
+    let request = query("db", RecordType::A);
+    // Both respond for a while. The kernel chooses by the port of the client.
+    while data(&next.udp(&request).await) != [next.address(201)] {}
     old.stop().await;
     for _ in 0..20 {
-        assert_eq!(data(&next.udp(&asked).await), [next.address(201)]);
+        assert_eq!(data(&next.udp(&request).await), [next.address(201)]);
     }
     next.stop().await;
 }
 
 #[tokio::test]
-async fn forwarded_queries_are_answered_before_the_end() {
+async fn forwarded_queries_complete_before_shutdown() {
     let node = Node::start(9);
     node.set(node.view(200)).await;
     node.use_servers(&[53]);
     let server = UdpSocket::bind((ip(&node.address(53)), FORWARD)).await;
     let server = server.expect("free");
     let client = node.client().await;
-    let asked = query("example.com.", RecordType::A);
-    client.send(&bytes(&asked)).await.expect("sent");
+    let request = query("example.com.", RecordType::A);
+    client.send(&bytes(&request)).await.expect("sent");
     let mut buffer = vec![0; 65_536];
     let (length, from) = server.recv_from(&mut buffer).await.expect("a query");
     node.shutdown.cancel();
-    let answer = answered(&message(&buffer[..length]), "192.0.2.1");
-    server.send_to(&bytes(&answer), from).await.expect("sent");
+    let response = response_to(&message(&buffer[..length]), "192.0.2.1");
+    server.send_to(&bytes(&response), from).await.expect("sent");
     assert_eq!(data(&receive(&client).await), ["192.0.2.1"]);
     node.stop().await;
 }
@@ -363,18 +366,18 @@ async fn queries_above_the_limit_fail_at_once() {
     let node = Node::start(11);
     node.set(node.view(200)).await;
     let mut queries = upstream(&node.address(53), |query| {
-        vec![answered(query, "192.0.2.1")]
+        vec![response_to(query, "192.0.2.1")]
     })
     .await;
     node.use_servers(&[53]);
-    let asked = query("example.com.", RecordType::A);
+    let request = query("example.com.", RecordType::A);
     let limit = u32::try_from(FORWARDED_MAX).expect("small");
     let all = node.names.shared.forwarded.try_acquire_many(limit);
-    let answer = node.udp(&asked).await;
-    assert_eq!(answer.response_code, ResponseCode::ServFail);
+    let response = node.udp(&request).await;
+    assert_eq!(response.response_code, ResponseCode::ServFail);
     assert!(queries.try_recv().is_err());
     drop(all);
-    assert_eq!(data(&node.udp(&asked).await), ["192.0.2.1"]);
+    assert_eq!(data(&node.udp(&request).await), ["192.0.2.1"]);
     node.stop().await;
 }
 
@@ -389,23 +392,23 @@ async fn networks_without_clients_take_no_connections() {
     view.services
         .push(service(2, &["db"], Some("10.2.0.200"), &[]));
     node.set(view).await;
-    let asked = query("db", RecordType::A);
-    let answer = tcp(&mut node.connect().await, &asked).await;
-    assert_eq!(data(&answer), [node.address(200)]);
-    let answer = tcp(&mut other.connect().await, &asked).await;
-    assert_eq!(data(&answer), ["10.2.0.200"]);
+    let request = query("db", RecordType::A);
+    let response = tcp(&mut node.connect().await, &request).await;
+    assert_eq!(data(&response), [node.address(200)]);
+    let response = tcp(&mut other.connect().await, &request).await;
+    assert_eq!(data(&response), ["10.2.0.200"]);
     node.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_connection_ends() {
-    let names = Names::new("resolv.conf".into());
+async fn an_idle_connection_is_closed() {
+    let names = DnsServer::new("resolv.conf".into());
     let (mut client, server) = tokio::io::duplex(64);
     // A part of a message does not keep the connection open.
     client.write_all(&[0, 100, 1]).await.expect("sent");
-    let end = CancellationToken::new();
-    let ended = converse(server, at(1, "10.1.0.10"), &names.shared, &end).await;
-    let error = ended.expect_err("it has no complete query");
+    let stop = CancellationToken::new();
+    let result = converse(server, at(1, "10.1.0.10"), &names.shared, &stop).await;
+    let error = result.expect_err("it has no complete query");
     assert_eq!(error.kind(), std::io::ErrorKind::TimedOut);
 }
 

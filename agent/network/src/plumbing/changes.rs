@@ -1,4 +1,4 @@
-//! Tells when another program has removed interfaces or packet rules, so that they are repaired at
+//! Reports when another process has removed interfaces or nftables rules so that they are repaired at
 //! once. Firewalls do this whenever they read their settings again.
 
 use std::{future::pending, io, time::Duration};
@@ -15,24 +15,24 @@ const RULES: u32 = 7;
 const LINK_REMOVED: u16 = 17;
 const TABLE_REMOVED: u16 = (10 << 8) | 2;
 
-/// Time in which further removals are awaited, so that one look at the host covers them.
+/// Time in which further removals are awaited so that one check of the host covers them.
 const SETTLE: Duration = Duration::from_millis(50);
-/// Pause after an error, so that a broken socket does not keep the processor busy.
-const ERROR_PAUSE: Duration = Duration::from_secs(1);
+/// Delay after an error so that a broken socket does not keep the CPU busy.
+const ERROR_DELAY: Duration = Duration::from_secs(1);
 
 /// Removals of interfaces and tables on this host, by whomever.
-pub(crate) struct Changes {
+pub(crate) struct RemovalWatcher {
     links: Option<TokioSocket>,
     rules: Option<TokioSocket>,
 }
 
-impl Changes {
-    /// Without the kernel's messages, damage is only found by the regular looks.
+impl RemovalWatcher {
+    /// Without the kernel's messages, damage is only found by the periodic checks.
     pub(crate) fn listen() -> Self {
         let open = |protocol, group| {
             let opened = subscribe(protocol, group);
             opened
-                .inspect_err(|error| tracing::debug!(%error, "the kernel tells no changes"))
+                .inspect_err(|error| tracing::debug!(%error, "the kernel does not report changes"))
                 .ok()
         };
         Self {
@@ -41,8 +41,8 @@ impl Changes {
         }
     }
 
-    /// Waits until something has been removed, and a moment longer, because the end of one container
-    /// removes several interfaces. After a dropped future, the host has to be looked at.
+    /// Waits until something has been removed, and a moment longer, because the exit of one container
+    /// removes several interfaces. After a dropped future, the host has to be checked.
     pub(crate) async fn next(&mut self) {
         self.one().await;
         let settled = Instant::now() + SETTLE;
@@ -73,7 +73,7 @@ async fn removed(socket: Option<&mut TokioSocket>, kind: u16) {
             Ok((datagram, _)) if !has(&datagram, kind) => {}
             Ok(_) => return,
             // Messages were lost.
-            Err(_) => return sleep(ERROR_PAUSE).await,
+            Err(_) => return sleep(ERROR_DELAY).await,
         }
     }
 }

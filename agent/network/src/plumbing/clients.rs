@@ -1,11 +1,11 @@
 //! Connections to containers from the addresses of their clients.
 //!
 //! The ingress relays connections, so a container would see this host as its client. Sockets of
-//! this module use the client's address instead (`IP_TRANSPARENT`). The container answers to an
-//! address that is not this host's. Packet rules therefore mark the packets that belong to such
+//! this module use the client's address instead (`IP_TRANSPARENT`). The container replies to an
+//! address that is not this host's. nftables rules therefore mark the packets that belong to such
 //! sockets, and a routing table delivers marked packets to this host.
 //!
-//! Nodes can share a host. Each has its own table of packet rules, and they share the route.
+//! Nodes can share a host. Each has its own table of nftables rules, and they share the route.
 
 use std::{
     io,
@@ -30,11 +30,11 @@ use super::{
     nft, rules,
 };
 
-/// Packet mark of the connections. No other program should use it.
+/// Packet mark of the connections. No other software should use it.
 const MARK: u32 = 0x4d02;
 /// Routing table that delivers every packet to this host.
 const TABLE: u32 = 102;
-/// Position of the rule that leads to the table. It is before the rules of VPN programs, which would
+/// Position of the rule that leads to the table. It is before the rules of VPN clients, which would
 /// send the packets elsewhere. Only marked packets match it.
 const PRIORITY: u32 = 102;
 /// Index of the loopback interface in each network namespace.
@@ -49,7 +49,7 @@ pub struct HostAddress {
     pub subnet: Subnet,
 }
 
-/// Makes the packet rules and the route if they are missing. Returns the addresses of this host. The
+/// Makes the nftables rules and the route if they are missing. Returns the addresses of this host. The
 /// error is a sentence with the remedy.
 pub async fn set_up(node: NodeId) -> Result<Vec<HostAddress>, String> {
     nft::run(&rules(node)).await.map_err(|error| {
@@ -57,7 +57,7 @@ pub async fn set_up(node: NodeId) -> Result<Vec<HostAddress>, String> {
             error.to_string()
         } else {
             format!(
-                "this host does not accept packet rules ({error}); run the daemon as root, with a \
+                "this host does not accept nftables rules ({error}); run the daemon as root, with a \
                  kernel that has nft_socket"
             )
         }
@@ -72,7 +72,7 @@ pub async fn set_up(node: NodeId) -> Result<Vec<HostAddress>, String> {
     })
 }
 
-/// Removes the node's packet rules, and the route unless another node of this host uses it.
+/// Removes the node's nftables rules, and the route unless another node of this host uses it.
 pub async fn remove(node: NodeId) -> io::Result<()> {
     let table = table(node);
     nft::run(&format!("add table ip {table}\ndelete table ip {table}\n")).await?;

@@ -1,7 +1,7 @@
 //! Forwarding entries and neighbours for addresses on other hosts.
 //!
 //! Each address has up to three entries: the VXLAN device knows the host, the bridge knows the port,
-//! and the host knows the Ethernet address, with which the bridge answers ARP requests itself.
+//! and the host knows the Ethernet address, with which the bridge replies to ARP requests itself.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,10 +25,10 @@ const IN_FLIGHT: usize = 32;
 
 /// All entries of this host at one moment.
 #[derive(Debug)]
-pub(super) struct Entries(Vec<NeighbourMessage>);
+pub(super) struct ForwardingEntries(Vec<NeighbourMessage>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Entry {
+enum ForwardingEntry {
     /// VXLAN device: frames for the address go to this host.
     Host(Ipv4Addr, Ipv4Addr),
     /// Bridge: frames for the address leave through the tunnel.
@@ -39,7 +39,7 @@ enum Entry {
 
 /// The interfaces that have the entries of one network.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ports<'a> {
+pub(super) struct NetworkPorts<'a> {
     pub(super) bridge: &'a Link,
     pub(super) tunnel: &'a Link,
     pub(super) is_vxlan: bool,
@@ -48,7 +48,7 @@ pub(super) struct Ports<'a> {
     pub(super) others: &'a BTreeSet<u32>,
 }
 
-impl Entries {
+impl ForwardingEntries {
     pub(super) async fn read(kernel: &Kernel) -> io::Result<Self> {
         let mut all = read(kernel, AddressFamily::Bridge).await?;
         all.extend(read(kernel, AddressFamily::Inet).await?);
@@ -60,7 +60,7 @@ impl Entries {
     pub(super) async fn settle(
         &self,
         kernel: &Kernel,
-        ports: Ports<'_>,
+        ports: NetworkPorts<'_>,
         remote: &BTreeMap<Ipv4Addr, Option<Ipv4Addr>>,
         is_stale: impl Fn(Ipv4Addr) -> bool,
     ) -> io::Result<BTreeSet<Ipv4Addr>> {
@@ -76,15 +76,18 @@ impl Entries {
                 stale.push(message.clone());
             }
         }
-        let missing: Vec<Entry> = remote
+        let missing: Vec<ForwardingEntry> = remote
             .iter()
             .flat_map(|(address, host)| {
                 let to_host = host
                     .filter(|_| ports.is_vxlan)
-                    .map(|host| Entry::Host(*address, host));
-                [Entry::Port(*address), Entry::Neighbour(*address)]
-                    .into_iter()
-                    .chain(to_host)
+                    .map(|host| ForwardingEntry::Host(*address, host));
+                [
+                    ForwardingEntry::Port(*address),
+                    ForwardingEntry::Neighbour(*address),
+                ]
+                .into_iter()
+                .chain(to_host)
             })
             .filter(|entry| !there.contains(entry))
             .collect();
@@ -133,7 +136,7 @@ async fn read(kernel: &Kernel, family: AddressFamily) -> io::Result<Vec<Neighbou
     request.execute().try_collect().await.map_err(io_error)
 }
 
-impl Entry {
+impl ForwardingEntry {
     fn address(self) -> Ipv4Addr {
         match self {
             Self::Host(address, _) | Self::Port(address) | Self::Neighbour(address) => address,
@@ -141,9 +144,9 @@ impl Entry {
     }
 }
 
-impl Ports<'_> {
+impl NetworkPorts<'_> {
     /// Returns the entry if it is one of this network and not a learned one.
-    fn entry(self, message: &NeighbourMessage) -> Option<Entry> {
+    fn entry(self, message: &NeighbourMessage) -> Option<ForwardingEntry> {
         let link = message.header.ifindex;
         let (mut mac, mut to) = (None, None);
         for attribute in &message.attributes {
@@ -157,43 +160,43 @@ impl Ports<'_> {
             let is_ours = link == self.bridge.index
                 && message.header.state == NeighbourState::Permanent
                 && to.is_some_and(|to| mac.is_some_and(|mac| *mac == ethernet_address(to)));
-            return is_ours.then_some(Entry::Neighbour(to?));
+            return is_ours.then_some(ForwardingEntry::Neighbour(to?));
         }
         let [0x02, 0x42, a, b, c, d] = mac?[..] else {
             return None;
         };
         let address = Ipv4Addr::new(a, b, c, d);
         if message.header.flags.contains(NeighbourFlags::Own) {
-            return (link == self.tunnel.index).then_some(Entry::Host(address, to?));
+            return (link == self.tunnel.index).then_some(ForwardingEntry::Host(address, to?));
         }
         let is_ours = (link == self.tunnel.index || self.others.contains(&link))
             && message.header.state == NeighbourState::Noarp;
-        is_ours.then_some(Entry::Port(address))
+        is_ours.then_some(ForwardingEntry::Port(address))
     }
 }
 
 fn ip(address: &NeighbourAddress) -> Option<Ipv4Addr> {
     match address {
         NeighbourAddress::Inet(address) => Some(*address),
-        // The kernel's answers about bridges do not say which kind of address it is.
+        // The kernel's responses about bridges do not say which kind of address it is.
         NeighbourAddress::Other(bytes) => <[u8; 4]>::try_from(&bytes[..]).ok().map(Ipv4Addr::from),
         _ => None,
     }
 }
 
-async fn add(kernel: &Kernel, ports: Ports<'_>, entry: Entry) -> io::Result<()> {
+async fn add(kernel: &Kernel, ports: NetworkPorts<'_>, entry: ForwardingEntry) -> io::Result<()> {
     let neighbours = kernel.handle.neighbours();
     let mac = ethernet_address(entry.address());
     let request = match entry {
-        Entry::Host(_, host) => neighbours
+        ForwardingEntry::Host(_, host) => neighbours
             .add_bridge(ports.tunnel.index, &mac)
             .flags(NeighbourFlags::Own)
             .destination(host.into()),
-        Entry::Port(_) => neighbours
+        ForwardingEntry::Port(_) => neighbours
             .add_bridge(ports.tunnel.index, &mac)
             .flags(NeighbourFlags::Controller)
             .state(NeighbourState::Noarp),
-        Entry::Neighbour(address) => neighbours
+        ForwardingEntry::Neighbour(address) => neighbours
             .add(ports.bridge.index, IpAddr::V4(address))
             .link_layer_address(&mac),
     };

@@ -26,7 +26,7 @@ use self::{
 };
 use super::{host_bridge::HostBridge, nft, published::TABLE_PREFIX, rules::table};
 
-/// Maximum time for opening the firewall to DNS queries. `iptables` waits for a lock that other programs
+/// Maximum time for opening the firewall to DNS queries. `iptables` waits for a lock that other processes
 /// can hold, and changes of networks wait meanwhile.
 const OPEN_MAX: Duration = Duration::from_secs(10);
 
@@ -80,7 +80,7 @@ pub(super) async fn open(node: NodeId, bridge: &HostBridge) -> Result<(), String
 }
 
 /// Accepts the DNS queries of containers in cluster networks. Returns a sentence with the remedy for each
-/// firewall that is still in the way of these networks.
+/// firewall that still blocks these networks.
 pub(super) async fn open_networks(node: NodeId) -> Vec<String> {
     let opened = async {
         let listing = list_chains().await?;
@@ -107,7 +107,7 @@ async fn accept(
 ) -> io::Result<()> {
     for (variant, drops) in variants(chains, hook).await {
         match variant.list().await {
-            // Nothing shows that the program is needed.
+            // Nothing shows that the command is needed.
             Err(error) if error.kind() == io::ErrorKind::NotFound && !drops => {}
             listing => {
                 let change = iptables::accept(&listing?, hook, &chain(node, hook), rules);
@@ -123,7 +123,7 @@ pub(super) async fn close(node: NodeId, hook: Hook) -> io::Result<()> {
     let listing = list_chains().await?;
     for (variant, _) in variants(&filtering(&listing), hook).await {
         match variant.list().await {
-            // Without the program, there never was a chain.
+            // Without the command, there never was a chain.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             listing => {
                 let change = iptables::remove(&listing?, hook, &chain(node, hook));
@@ -134,7 +134,7 @@ pub(super) async fn close(node: NodeId, hook: Hook) -> io::Result<()> {
     Ok(())
 }
 
-/// A node's chains have the end of its id in their names, like its nftables table.
+/// A node's chains have a suffix of its id in their names, like its nftables table.
 fn chain(node: NodeId, hook: Hook) -> String {
     match hook {
         Hook::Input => format!("{}-dns", table(node)),

@@ -1,6 +1,6 @@
 //! The node's default bridge, for containers without a cluster network.
 //!
-//! The container engine attaches containers to it. [`publish`](super::publish) makes the packet rules
+//! The container engine attaches containers to it. [`publish`](super::publish) makes the nftables rules
 //! that let them out and let published ports in. Nodes that share a host have a bridge each, with a
 //! subnet of its own.
 
@@ -11,7 +11,7 @@ use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec};
 
 use super::{
     firewall,
-    kernel::{Kernel, Kind, Link, Snapshot, addresses_of, io_error},
+    kernel::{Kernel, Link, LinkKind, Snapshot, addresses_of, io_error},
     links, published, routes,
     rules::table,
 };
@@ -55,7 +55,7 @@ pub async fn host_bridge(node: NodeId, known: Option<Subnet>) -> Result<HostBrid
     })
 }
 
-/// Removes the bridge and its packet rules. Containers that are still attached lose their network.
+/// Removes the bridge and its nftables rules. Containers that are still attached lose their network.
 pub async fn remove_host_bridge(node: NodeId) -> io::Result<()> {
     let name = name(node);
     let kernel = Kernel::connect()?;
@@ -66,7 +66,7 @@ pub async fn remove_host_bridge(node: NodeId) -> io::Result<()> {
     published::remove(&kernel, node).await.and(accepted)
 }
 
-/// The name does not begin like those of cluster networks, whose packet rules would apply.
+/// The name does not begin like those of cluster networks, whose nftables rules would apply.
 fn name(node: NodeId) -> String {
     table(node)
 }
@@ -99,8 +99,8 @@ async fn settle(node: NodeId, name: &str, known: Option<Subnet>) -> io::Result<H
 async fn bridge(kernel: &Kernel, snapshot: &Snapshot, name: &str) -> io::Result<(Link, bool)> {
     if let Some(link) = snapshot.link(name) {
         return match link.kind {
-            Kind::Bridge { .. } => Ok((link.clone(), false)),
-            Kind::Vxlan { .. } | Kind::Other => Err(io::Error::other(format!(
+            LinkKind::Bridge { .. } => Ok((link.clone(), false)),
+            LinkKind::Vxlan { .. } | LinkKind::Other => Err(io::Error::other(format!(
                 "another interface has its name; remove it with \"ip link del {name}\""
             ))),
         };
@@ -157,7 +157,7 @@ async fn settle_address(
     )))
 }
 
-/// Returns all subnets that the bridge can have. Nodes try them in different orders, so that nodes
+/// Returns all subnets that the bridge can have. Nodes try them in different orders so that nodes
 /// that start at the same time rarely choose the same one.
 fn subnets(node: NodeId) -> impl Iterator<Item = Subnet> {
     RANGES.into_iter().flat_map(move |(first, prefix)| {

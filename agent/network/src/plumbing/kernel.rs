@@ -30,22 +30,22 @@ pub(super) struct Kernel {
 pub(super) struct Link {
     pub(super) index: u32,
     pub(super) name: String,
-    /// Text that programs can give an interface for their own use.
+    /// String that applications can give an interface for their own use.
     pub(super) alias: String,
     pub(super) mac: Vec<u8>,
     pub(super) mtu: u32,
     pub(super) is_up: bool,
     /// Index of the bridge that the interface is in.
     pub(super) bridge: Option<u32>,
-    pub(super) kind: Kind,
+    pub(super) kind: LinkKind,
     /// Settings as a port of a bridge.
     pub(super) port: Port,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum LinkKind {
     Bridge {
-        /// Bridged packets pass the packet rules.
+        /// Bridged packets pass the nftables rules.
         is_filtered: bool,
     },
     Vxlan {
@@ -65,8 +65,8 @@ pub(super) struct Port {
     pub(super) learning: bool,
     /// Sends frames for unknown and for several receivers.
     pub(super) floods: bool,
-    /// The bridge itself answers ARP for the addresses behind the port.
-    pub(super) answers_arp: bool,
+    /// The bridge itself replies to ARP for the addresses behind the port.
+    pub(super) proxies_arp: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -223,9 +223,9 @@ fn link(message: LinkMessage) -> Link {
 
 fn read_info(link: &mut Link, info: LinkInfo) {
     match info {
-        LinkInfo::Kind(InfoKind::Bridge) => link.kind = Kind::Bridge { is_filtered: false },
+        LinkInfo::Kind(InfoKind::Bridge) => link.kind = LinkKind::Bridge { is_filtered: false },
         LinkInfo::Data(InfoData::Bridge(settings)) => {
-            link.kind = Kind::Bridge {
+            link.kind = LinkKind::Bridge {
                 is_filtered: settings.contains(&InfoBridge::NfCallIpTables(true)),
             };
         }
@@ -238,14 +238,14 @@ fn read_info(link: &mut Link, info: LinkInfo) {
                 floods: has(InfoBridgePort::UnicastFlood(true))
                     || has(InfoBridgePort::MulticastFlood(true))
                     || has(InfoBridgePort::BroadcastFlood(true)),
-                answers_arp: has(InfoBridgePort::NeighSupress(true)),
+                proxies_arp: has(InfoBridgePort::NeighSupress(true)),
             };
         }
         _ => {}
     }
 }
 
-fn vxlan(settings: &[InfoVxlan]) -> Kind {
+fn vxlan(settings: &[InfoVxlan]) -> LinkKind {
     let (mut number, mut source, mut port, mut learns) = (0, None, 0, false);
     for setting in settings {
         match setting {
@@ -256,7 +256,7 @@ fn vxlan(settings: &[InfoVxlan]) -> Kind {
             _ => {}
         }
     }
-    Kind::Vxlan {
+    LinkKind::Vxlan {
         number,
         source,
         port,

@@ -9,7 +9,7 @@ use super::{
     rules::Gateways,
 };
 
-/// Length of the end of a network's id in the name of a TAP device.
+/// Length of the suffix of a network's id in the name of a TAP device.
 const TAP_NETWORK_CHARS: usize = 7;
 
 /// Reads the map `gateways` in a listing of `nft`.
@@ -30,10 +30,10 @@ pub(super) fn gateways(listing: &str) -> Gateways {
 /// Returns true if the interface is a tunnel of the bridge's network.
 pub(super) fn is_tunnel(name: &str, bridge: &str) -> bool {
     let id = bridge.trim_start_matches("mu-");
-    let end = id.get(id.len().saturating_sub(TAP_NETWORK_CHARS)..);
+    let suffix = id.get(id.len().saturating_sub(TAP_NETWORK_CHARS)..);
     let is_tap = name.len() == 1 + 2 * TAP_NETWORK_CHARS
         && name.starts_with('t')
-        && name.get(1..=TAP_NETWORK_CHARS) == end;
+        && name.get(1..=TAP_NETWORK_CHARS) == suffix;
     is_tap || name.strip_prefix("mx-") == Some(id)
 }
 
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn tunnels_have_the_end_of_the_networks_id_in_their_names() {
+    fn tunnel_names_have_a_suffix_of_the_network_id() {
         let network = muster_types::id::NetworkId::from_bits(u128::MAX / 3);
         let other = muster_types::id::NetworkId::from_bits(u128::MAX / 5);
         let node = muster_types::id::NodeId::from_bits(u128::MAX / 7);

@@ -13,11 +13,11 @@ use rtnetlink::{
 };
 
 use super::{
+    desired::{DesiredNetwork, Tunnel},
     entries,
-    kernel::{Address, Kernel, Kind, Link, Port, Snapshot, addresses_of, io_error},
+    kernel::{Address, Kernel, Link, LinkKind, Port, Snapshot, addresses_of, io_error},
     leave::is_tunnel,
     rules::VXLAN_PORT,
-    wanted::{Tunnel, Wanted},
 };
 
 /// Settings of a port that leads to other hosts. Nothing is learned or sent to everybody there,
@@ -27,19 +27,19 @@ const TUNNEL: Port = Port {
     hairpin: true,
     learning: false,
     floods: false,
-    answers_arp: true,
+    proxies_arp: true,
 };
 
 /// Returns the bridge of the network, and whether it had to be made.
 pub(super) async fn bridge(
     kernel: &Kernel,
     snapshot: &Snapshot,
-    want: &Wanted,
+    want: &DesiredNetwork,
 ) -> io::Result<(Link, bool)> {
     if let Some(link) = snapshot.link(&want.bridge) {
         return match link.kind {
-            Kind::Bridge { .. } => Ok((link.clone(), false)),
-            Kind::Vxlan { .. } | Kind::Other => Err(io::Error::other(format!(
+            LinkKind::Bridge { .. } => Ok((link.clone(), false)),
+            LinkKind::Vxlan { .. } | LinkKind::Other => Err(io::Error::other(format!(
                 "the interface {} is not a bridge; remove it with \"ip link del {0}\"",
                 want.bridge
             ))),
@@ -67,13 +67,13 @@ pub(super) async fn present(kernel: &Kernel, name: &str) -> io::Result<Link> {
 pub(super) async fn set_up_bridge(
     kernel: &Kernel,
     bridge: &Link,
-    want: &Wanted,
+    want: &DesiredNetwork,
     is_new: bool,
 ) -> io::Result<Vec<&'static str>> {
     let checks = [
         (
-            "packet rules",
-            bridge.kind == Kind::Bridge { is_filtered: true },
+            "nftables rules",
+            bridge.kind == LinkKind::Bridge { is_filtered: true },
         ),
         ("MTU", bridge.mtu == want.mtu),
         ("state", bridge.is_up),
@@ -121,7 +121,7 @@ pub(super) async fn set_addresses(
     kernel: &Kernel,
     bridge: &Link,
     present: &[Address],
-    want: &Wanted,
+    want: &DesiredNetwork,
     is_stale: impl Fn(Ipv4Addr) -> bool,
 ) -> io::Result<Vec<Ipv4Addr>> {
     let virtual_addresses = want.virtual_addresses.iter().map(|address| (*address, 32));
@@ -199,7 +199,7 @@ pub(super) async fn set_mac(
 pub(super) async fn tunnel(
     kernel: &Kernel,
     snapshot: &Snapshot,
-    want: &Wanted,
+    want: &DesiredNetwork,
 ) -> io::Result<(Option<Link>, bool)> {
     let found = snapshot.link(want.tunnel.name());
     let (name, number, source) = match &want.tunnel {
@@ -212,7 +212,7 @@ pub(super) async fn tunnel(
             source,
         } => (name, *number, *source),
     };
-    let kind = Kind::Vxlan {
+    let kind = LinkKind::Vxlan {
         number,
         source,
         port: VXLAN_PORT,
@@ -239,7 +239,7 @@ pub(super) async fn tunnel(
 }
 
 /// Puts the interfaces of containers back into their bridge, from which the kernel releases them when
-/// somebody removes the bridge. Their aliases tell which ones they are, also after a restart of this
+/// somebody removes the bridge. Their aliases identify them, also after a restart of this
 /// process. Returns their number.
 pub(super) async fn attach_released(
     kernel: &Kernel,
@@ -264,7 +264,7 @@ pub(super) async fn set_up_tunnel(
     kernel: &Kernel,
     bridge: &Link,
     tunnel: &Link,
-    want: &Wanted,
+    want: &DesiredNetwork,
 ) -> io::Result<bool> {
     let is_attached = tunnel.bridge == Some(bridge.index);
     if !is_attached || tunnel.mtu != want.mtu || !tunnel.is_up {
@@ -282,7 +282,7 @@ pub(super) async fn set_up_tunnel(
         .flood(TUNNEL.floods)
         .mcast_flood(TUNNEL.floods)
         .bcast_flood(TUNNEL.floods)
-        .neigh_suppress(TUNNEL.answers_arp)
+        .neigh_suppress(TUNNEL.proxies_arp)
         .hairpin(TUNNEL.hairpin)
         .build();
     change(kernel, message).await?;
@@ -312,7 +312,7 @@ pub(super) async fn settle_ports(
     Ok(())
 }
 
-/// Changes the interface of a container, which may have ended in the meantime.
+/// Changes the interface of a container, which may have exited in the meantime.
 async fn change_port(kernel: &Kernel, message: LinkMessage) -> io::Result<()> {
     match change(kernel, message).await {
         Err(error) if is_gone(&error) => Ok(()),

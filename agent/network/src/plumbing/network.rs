@@ -3,35 +3,35 @@
 use std::{collections::BTreeSet, io, net::Ipv4Addr};
 
 use super::{
-    entries::{Entries, Ports},
+    desired::{DesiredNetwork, Tunnel},
+    entries::{ForwardingEntries, NetworkPorts},
     kernel::{Kernel, Link, Snapshot, addresses_of},
     leave::is_tunnel,
     links,
-    wanted::{Tunnel, Wanted},
 };
 
 /// State of a network after the last call.
 #[derive(Debug)]
-pub(super) struct Settled {
-    pub(super) want: Wanted,
-    /// Everything that the view asked for was there.
+pub(super) struct NetworkState {
+    pub(super) want: DesiredNetwork,
+    /// Everything that the view requires was there.
     pub(super) is_complete: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Work<'a> {
+pub(super) struct NetworkReconciler<'a> {
     pub(super) kernel: &'a Kernel,
     pub(super) snapshot: &'a Snapshot,
-    pub(super) entries: &'a Entries,
-    pub(super) want: &'a Wanted,
-    pub(super) old: Option<&'a Settled>,
+    pub(super) entries: &'a ForwardingEntries,
+    pub(super) want: &'a DesiredNetwork,
+    pub(super) old: Option<&'a NetworkState>,
     /// This node's address on the bridge before the call.
     pub(super) old_gateway: Option<Ipv4Addr>,
     /// The previous process had the bridge.
     pub(super) is_inherited: bool,
 }
 
-impl Work<'_> {
+impl NetworkReconciler<'_> {
     /// Adds a sentence to `repaired` for each thing that was there after the last call and is not any
     /// more.
     pub(super) async fn settle(self, repaired: &mut Vec<String>) -> io::Result<()> {
@@ -64,7 +64,7 @@ impl Work<'_> {
 
         let (tunnel, is_new_tunnel) = links::tunnel(kernel, self.snapshot, want).await?;
         let had_tunnel =
-            |before: &Wanted| !before.remote.is_empty() && before.tunnel == want.tunnel;
+            |before: &DesiredNetwork| !before.remote.is_empty() && before.tunnel == want.tunnel;
         if is_new_tunnel && before.is_some_and(had_tunnel) {
             let name = want.tunnel.name();
             repaired.push(format!(
@@ -86,7 +86,7 @@ impl Work<'_> {
     }
 
     /// Returns the network as it was after the last call, if that was complete.
-    fn before(&self) -> Option<&Wanted> {
+    fn before(&self) -> Option<&DesiredNetwork> {
         self.old.filter(|old| old.is_complete).map(|old| &old.want)
     }
 
@@ -102,7 +102,7 @@ impl Work<'_> {
         bridge: &Link,
         is_new: bool,
         is_shared: bool,
-        before: Option<&Wanted>,
+        before: Option<&DesiredNetwork>,
         repaired: &mut Vec<String>,
     ) -> io::Result<()> {
         let is_stale = |address: Ipv4Addr| {
@@ -117,7 +117,7 @@ impl Work<'_> {
         let missing =
             links::set_addresses(self.kernel, bridge, present, self.want, is_stale).await?;
         for address in &missing {
-            let was_there = |before: &Wanted| {
+            let was_there = |before: &DesiredNetwork| {
                 before.gateway == *address || before.virtual_addresses.contains(address)
             };
             if before.is_some_and(was_there) {
@@ -142,7 +142,7 @@ impl Work<'_> {
         bridge: &Link,
         tunnel: &Link,
         is_shared: bool,
-        before: Option<&Wanted>,
+        before: Option<&DesiredNetwork>,
         repaired: &mut Vec<String>,
     ) -> io::Result<()> {
         let others: BTreeSet<u32> = self
@@ -151,7 +151,7 @@ impl Work<'_> {
             .filter(|port| is_tunnel(&port.name, &self.want.bridge))
             .map(|port| port.index)
             .collect();
-        let ports = Ports {
+        let ports = NetworkPorts {
             bridge,
             tunnel,
             is_vxlan: matches!(self.want.tunnel, Tunnel::Vxlan { .. }),

@@ -10,12 +10,12 @@ use tokio::{
 /// Maximum length of the message of `nft` in an error. Its first lines name the cause.
 const MESSAGE_MAX: usize = 300;
 
-/// Carries out the text, completely or not at all.
+/// Applies the script atomically.
 pub(super) async fn run(text: &str) -> io::Result<()> {
     feed(&["-f", "-"], text).await
 }
 
-/// Checks whether the kernel would accept the text.
+/// Checks whether the kernel would accept the script.
 pub(super) async fn check(text: &str) -> io::Result<()> {
     feed(&["-c", "-f", "-"], text).await
 }
@@ -46,7 +46,7 @@ async fn listing(arguments: &[&str]) -> io::Result<Option<String>> {
 async fn feed(arguments: &[&str], text: &str) -> io::Result<()> {
     let mut child = start(arguments)?;
     if let Some(mut input) = child.stdin.take() {
-        // If `nft` ends early, its message says more than the error of the pipe.
+        // If `nft` exits early, its message says more than the error of the pipe.
         let _ = input.write_all(text.as_bytes()).await;
     }
     let output = child.wait_with_output().await?;
@@ -69,7 +69,7 @@ fn start(arguments: &[&str]) -> io::Result<Child> {
         .map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => io::Error::new(
                 error.kind(),
-                "this host has no program \"nft\"; install the package nftables, as with `apt install \
+                "this host has no executable \"nft\"; install the package nftables, as with `apt install \
                  nftables` or `dnf install nftables`",
             ),
             kind => io::Error::new(kind, format!("cannot start \"nft\": {error}")),

@@ -18,10 +18,10 @@ use tokio::{
 
 use crate::view::View;
 
-/// Time for the look-up of a host's name. It is shorter than the resolver's own, so that one missing
-/// name server does not hold up all networks.
+/// Time for the lookup of a host's name. It is shorter than the resolver's own so that one missing
+/// DNS server does not hold up all networks.
 const LOOKUP: Duration = Duration::from_secs(3);
-/// Time until a name is looked up again. Hosts rarely change their addresses, and a missing name
+/// Time until a name is resolved again. Hosts rarely change their addresses, and a missing DNS
 /// server must not delay every change of a task.
 const KEPT: Duration = Duration::from_secs(30);
 
@@ -39,16 +39,16 @@ pub(super) type PeerLocations = BTreeMap<NodeId, PeerLocation>;
 
 /// Addresses that the names of hosts had last.
 #[derive(Debug, Default)]
-pub(super) struct Names(BTreeMap<String, Name>);
+pub(super) struct HostAddressCache(BTreeMap<String, CachedAddress>);
 
 #[derive(Debug)]
-struct Name {
+struct CachedAddress {
     address: Option<IpAddr>,
-    /// Time of the last look-up.
+    /// Time of the last lookup.
     at: Instant,
 }
 
-impl Names {
+impl HostAddressCache {
     /// Returns the place of each peer in the view, and the networks that cannot reach one.
     pub(super) async fn places(
         &mut self,
@@ -64,11 +64,12 @@ impl Names {
         let due = hosts.into_iter().filter(is_due);
         let found = join_all(due.map(|name| async move { (name, find(name).await) })).await;
         for (name, address) in found {
-            // The last address stays while the name server does not answer.
+            // The last address stays while the DNS server does not respond.
             let old = self.0.get(name).and_then(|old| old.address);
             let address = address.or(old);
             let at = Instant::now();
-            self.0.insert(name.to_owned(), Name { address, at });
+            self.0
+                .insert(name.to_owned(), CachedAddress { address, at });
         }
         let places = peers()
             .filter_map(|peer| Some((peer.node_id, self.place(peer, own).ok()?)))
@@ -115,7 +116,7 @@ impl Names {
             Some(IpAddr::V4(address)) => Ok(PeerLocation::Host(address)),
             Some(IpAddr::V6(_)) => Ok(PeerLocation::Ipv6Host),
             None => Err(format!(
-                "the host name {host} of node {node} has no address; check the name servers of \
+                "the host name {host} of node {node} has no address; check the DNS servers of \
                  this host"
             )),
         }
@@ -197,7 +198,7 @@ mod tests {
         let own = BTreeSet::from(["192.0.2.1".parse().expect("an address")]);
         for (encrypted, count) in [(true, 1), (false, 2)] {
             let view = view(encrypted);
-            let (places, problems) = Names::default().places(&view, &own).await;
+            let (places, problems) = HostAddressCache::default().places(&view, &own).await;
             let expected = [
                 PeerLocation::Here,
                 PeerLocation::Here,

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::view::View;
 
-/// Switches with which all bridges of a host pass their packets to the packet rules.
+/// Switches with which all bridges of a host pass their packets to the nftables rules.
 const GLOBAL_SWITCHES: [&str; 3] = [
     "/proc/sys/net/bridge/bridge-nf-call-iptables",
     "/proc/sys/net/bridge/bridge-nf-call-ip6tables",
@@ -27,7 +27,7 @@ const TRIAL_PORT: u16 = 7378;
 ///
 /// It makes a bridge and a VXLAN device and removes them again, because only this shows the rights
 /// of the process and loads the kernel's modules. With `has_links` this has worked before, and is left
-/// out. Other programs on the host watch interfaces.
+/// out. Other processes on the host watch interfaces.
 pub async fn probe(has_links: bool) -> Result<(), String> {
     probe_modules(has_links).await?;
     probe_nft().await
@@ -51,7 +51,7 @@ pub fn probe_tap() -> Result<(), String> {
     })
 }
 
-/// The part of [`probe`] that concerns the program `nft` and the kernel's nftables.
+/// The part of [`probe`] that concerns the `nft` command and the kernel's nftables.
 pub async fn probe_nft() -> Result<(), String> {
     let node = NodeId::from_bits(0);
     let example = Rules::new(&View::empty(node), &BTreeMap::new(), &BTreeMap::new());
@@ -66,7 +66,7 @@ pub async fn probe_nft() -> Result<(), String> {
             error.to_string()
         } else {
             format!(
-                "this host does not accept packet rules ({error}); use nftables 1.0 or newer and a \
+                "this host does not accept nftables rules ({error}); use nftables 1.0 or newer and a \
                  kernel with nf_tables"
             )
         }
@@ -75,7 +75,7 @@ pub async fn probe_nft() -> Result<(), String> {
 
 async fn try_links() -> Result<(), String> {
     let kernel = Kernel::connect().map_err(|error| {
-        format!("this process cannot ask the kernel for interfaces ({error}); run it as root")
+        format!("this process cannot query the kernel for interfaces ({error}); run it as root")
     })?;
     let bridge = LinkMessageBuilder::<LinkBridge>::new("mu-probe").build();
     try_link(&kernel, "mu-probe", "bridge", bridge).await?;
@@ -121,7 +121,7 @@ async fn try_link(
         .map_err(|error| format!("cannot remove {name} ({error}); run \"ip link del {name}\""))
 }
 
-/// Loads `br_netfilter`, without which packets between containers pass no packet rules. The module
+/// Loads `br_netfilter`, without which packets between containers pass no nftables rules. The module
 /// begins to filter all bridges of the host, so this switches it off again. Muster's bridges have it
 /// on one by one.
 async fn load_bridge_filter() -> Result<(), String> {

@@ -1,4 +1,4 @@
-//! Packet rules for containers without a cluster network, and for ports that the host publishes.
+//! nftables rules for containers without a cluster network, and for ports that the host publishes.
 //!
 //! Containers of the default bridge reach everything but other networks of containers. From outside,
 //! only published ports lead to them. A published port can also lead to a container in a cluster
@@ -21,7 +21,7 @@ use muster_types::{endpoint::Protocol, id::NodeId, network::Subnet};
 use super::{
     firewall,
     host_bridge::HostBridge,
-    kernel::{Kernel, Kind, Link, Snapshot},
+    kernel::{Kernel, Link, LinkKind, Snapshot},
     links, nft,
     rules::table as cluster_table,
 };
@@ -81,10 +81,10 @@ impl PartialOrd for PublishedPort {
     }
 }
 
-/// Replaces the node's packet rules by those for these ports. The list is complete. Other programs
-/// flush packet rules, so this should be called every now and then, too.
+/// Replaces the node's nftables rules by those for these ports. The list is complete. Other tools
+/// flush nftables rules, so this should be called every now and then, too.
 ///
-/// The error is a sentence that tells what does not work. Everything else does.
+/// The error is a sentence that describes what does not work. Everything else does.
 pub async fn publish(
     node: NodeId,
     bridge: &HostBridge,
@@ -99,9 +99,7 @@ pub async fn publish(
         io::Result::Ok(snapshot)
     };
     let snapshot = snapshot.await.map_err(|error| {
-        format!(
-            "the kernel does not answer questions about interfaces: {error}; run the daemon as root"
-        )
+        format!("the kernel cannot be queried for interfaces: {error}; run the daemon as root")
     })?;
     let table = table(node);
     let text = rules::text(&table, bridge, ports, &docker_bridges(&snapshot));
@@ -113,14 +111,14 @@ pub async fn publish(
              not lead to containers: {error}"
         )
     })?;
-    // Only now do packet rules protect the services that listen on 127.0.0.1.
+    // Only now do nftables rules protect the services that listen on 127.0.0.1.
     let loopback = open_loopback(&snapshot, ports);
     let flows = forget_misled(&snapshot, &changed).await;
     accepted?;
     loopback.map_err(|error| format!("published ports do not work on 127.0.0.1: {error}"))?;
     flows.map_err(|error| {
         format!(
-            "UDP clients of published ports may have to pause for some minutes, because the kernel \
+            "UDP clients of published ports may have to stop sending for some minutes, because the kernel \
              does not forget their flows: {error}"
         )
     })?;
@@ -176,7 +174,7 @@ async fn forget_misled(
     Ok(())
 }
 
-/// Replaces the rules in one transaction. The table itself stays, because other processes look at the
+/// Replaces the rules in one transaction. The table itself stays, because other processes inspect the
 /// whole host when one is removed.
 async fn replace(table: &str, text: &str) -> io::Result<()> {
     let add = format!("add table ip {table}\n");
@@ -193,7 +191,7 @@ async fn replace(table: &str, text: &str) -> io::Result<()> {
 pub(super) async fn remove(kernel: &Kernel, node: NodeId) -> io::Result<()> {
     let table = table(node);
     let tables = match nft::list(&["tables", "ip"]).await {
-        // Without the program, there never was a table.
+        // Without the command, there never was a table.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?.unwrap_or_default(),
     };
@@ -238,7 +236,7 @@ fn bridge_of(snapshot: &Snapshot, container: Ipv4Addr) -> Option<&Link> {
     };
     snapshot.links.iter().find(|link| {
         let mut addresses = snapshot.addresses.iter().filter(|a| a.link == link.index);
-        matches!(link.kind, Kind::Bridge { .. })
+        matches!(link.kind, LinkKind::Bridge { .. })
             && addresses.any(|a| is_around(a.address, a.prefix))
     })
 }
@@ -254,7 +252,7 @@ fn docker_bridges(snapshot: &Snapshot) -> BTreeSet<&str> {
     let bridges = snapshot
         .links
         .iter()
-        .filter(|link| matches!(link.kind, Kind::Bridge { .. }));
+        .filter(|link| matches!(link.kind, LinkKind::Bridge { .. }));
     bridges
         .map(|link| link.name.as_str())
         .filter(is_docker)

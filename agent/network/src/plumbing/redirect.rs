@@ -1,7 +1,7 @@
-//! Sends the name queries of a container that was started without Muster to the name server of its
-//! network. The rule is in the container's own network namespace and ends with it.
+//! Sends the name queries of a container that was started without Muster to the DNS server of its
+//! network. The rule is in the container's own network namespace and disappears with it.
 //!
-//! Queries to the container itself are left alone. Docker Engine answers those for its own names, and
+//! Queries to the container itself are left alone. Docker Engine resolves those for its own names, and
 //! passes the others on from within the container, where the rule finds them.
 
 use std::{io, net::Ipv4Addr};
@@ -25,7 +25,7 @@ pub async fn redirect_names(process: i32, to: Option<Ipv4Addr>) -> io::Result<()
 fn rules(to: Option<Ipv4Addr>) -> String {
     let remove = format!("add table ip {TABLE}\ndelete table ip {TABLE}\n");
     let Some(to) = to else { return remove };
-    // The name server knows the container by its address in the network.
+    // The DNS server knows the container by its address in the network.
     format!(
         "{remove}table ip {TABLE} {{
   chain output {{

@@ -15,7 +15,7 @@ use super::kernel::{Kernel, Link, Snapshot, io_error};
 const LOCAL: u32 = 255;
 /// Length of names of TAP devices, which begin with `t` and continue with parts of ids.
 const TAP_CHARS: usize = 15;
-/// Routes with shorter prefixes stand for the default route. VPN programs split it into halves, so
+/// Routes with shorter prefixes stand for the default route. VPN clients split it into halves so
 /// that they do not have to replace it.
 const PREFIX_MIN: u8 = 2;
 
@@ -74,9 +74,10 @@ pub fn path_mtu(to: std::net::SocketAddr) -> io::Result<u32> {
     let socket =
         socket2::Socket::new(socket2::Domain::for_address(to), socket2::Type::DGRAM, None)?;
     socket.connect(&to.into())?;
-    Ok(match to.is_ipv4() {
-        true => ip_mtu(&socket)?,
-        false => ipv6_mtu(&socket)?,
+    Ok(if to.is_ipv4() {
+        ip_mtu(&socket)?
+    } else {
+        ipv6_mtu(&socket)?
     })
 }
 

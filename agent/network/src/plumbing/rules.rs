@@ -1,11 +1,11 @@
-//! Packet rules of a node, as text for `nft -f -`. Pure functions.
+//! nftables rules of a node, as text for `nft -f -`. Pure functions.
 //!
-//! Each node has one table. Nodes that share a host have one each, and the kernel asks all of them.
+//! Each node has one table. Nodes that share a host have one each, and the kernel evaluates all of them.
 //! A node that no longer runs must not spoil the traffic of the others, so a node's table comes
 //! first for its own tasks (chain `own`), and a rule that drops packets only concerns the node's own
 //! networks.
 //!
-//! Only ids, addresses and numbers get into the text. Names and labels of users never do.
+//! Only ids, addresses and numbers get into the script. Names and labels of users never do.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,7 +29,7 @@ pub(super) const VXLAN_PORT: u16 = 7377;
 /// VXLAN number of the network with the number 0. Docker Swarm counts from 4097.
 pub(super) const FIRST_VXLAN: u32 = 1 << 23;
 
-/// Length of the end of a node's id in the name of its table. A host has few nodes.
+/// Length of the suffix of a node's id in the name of its table. A host has few nodes.
 const NODE_CHARS: usize = 8;
 
 /// Sets and maps of the table with their types. Their elements can be replaced one set at a time.
@@ -172,7 +172,7 @@ impl Rules {
         self.services.insert(chain, balance(address, &takers));
     }
 
-    /// Returns the text that makes the table equal these rules, however it looks now.
+    /// Returns the script that makes the table equal these rules, whatever it contains now.
     pub(super) fn whole(&self) -> String {
         let table = &self.table;
         let mut text =
@@ -203,7 +203,7 @@ impl Rules {
         self.table == other.table && self.base == other.base
     }
 
-    /// Returns the text that turns the table of `old` into these rules. It is empty if they are the
+    /// Returns the script that turns the table of `old` into these rules. It is empty if they are the
     /// same.
     pub(super) fn change_from(&self, old: &Self) -> String {
         if !self.has_base_of(old) || !self.services.keys().eq(old.services.keys()) {
@@ -348,7 +348,7 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     text
 }
 
-/// Returns the chains that move queries to the port of the DNS server, so that port 53 stays free for
+/// Returns the chains that move queries to the port of the DNS server so that port 53 stays free for
 /// services. They change the port after all firewalls and back before them, so firewalls see port 53 only.
 fn dns_port() -> String {
     format!(
@@ -378,7 +378,7 @@ fn input(networks: &[NodeNetwork]) -> String {
             format_args!("    iifname {bridge:?} ip daddr != {subnet} drop"),
         );
     }
-    // Containers of internal networks reach nothing of the host but its name server there.
+    // Containers of internal networks reach nothing of the host but its DNS server there.
     text.push_str("    ip daddr @virtual jump refuse\n");
     if networks.iter().any(|network| network.internal) {
         text.push_str("    iifname @internal jump internal\n");

@@ -14,7 +14,7 @@ use nix::net::if_::if_nameindex;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    problems::{Problems, Subject},
+    problems::{ProblemSource, Problems},
     switch::Switch,
     tap::Tap,
 };
@@ -32,7 +32,7 @@ pub(super) struct Devices {
 struct Device {
     number: u32,
     tap: Arc<Tap>,
-    /// Reads the frames of the device. It ends only if somebody has removed the device.
+    /// Reads the frames of the device. It finishes only if somebody has removed the device.
     reader: AbortOnDropHandle<()>,
 }
 
@@ -68,9 +68,9 @@ impl Devices {
                 Ok(device) => {
                     self.open.insert(id, device);
                     is_new = true;
-                    problems.solve(Subject::Device(id));
+                    problems.solve(ProblemSource::Device(id));
                 }
-                Err(error) => problems.report(Subject::Device(id), sentence(id, &error)),
+                Err(error) => problems.report(ProblemSource::Device(id), sentence(id, &error)),
             }
         }
         is_new
@@ -132,8 +132,8 @@ impl Device {
         let tap = Arc::new(Tap::open(name)?);
         let (switch, source, name) = (Arc::clone(switch), Arc::clone(&tap), name.to_owned());
         let reader = tokio::spawn(async move {
-            let end = switch.forward(number, &source).await;
-            tracing::warn!(%name, %end, "a device is gone, and will be made again");
+            let reason = switch.forward(number, &source).await;
+            tracing::warn!(%name, %reason, "a device is gone, and will be made again");
         });
         Ok(Self {
             number,

@@ -2,7 +2,7 @@
 //!
 //! A frame is sent as its network's number, its length, and its bytes as they came from the TAP
 //! device: a virtio header and the Ethernet frame. All numbers of the virtio header have the byte
-//! order of the processor, which is little-endian on every supported one.
+//! order of the CPU, which is little-endian on every supported one.
 
 use std::io;
 
@@ -65,7 +65,7 @@ pub(super) fn header(network: u32, length: usize) -> [u8; HEADER_BYTES] {
 
 /// The first frame of some received bytes.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Next<'a> {
+pub(super) enum ParsedFrame<'a> {
     Frame {
         network: u32,
         frame: Frame<'a>,
@@ -76,9 +76,9 @@ pub(super) enum Next<'a> {
     Partial,
 }
 
-pub(super) fn next(bytes: &[u8]) -> io::Result<Next<'_>> {
+pub(super) fn next(bytes: &[u8]) -> io::Result<ParsedFrame<'_>> {
     let Some((&[a, b, c, d, e, f, g, h], rest)) = bytes.split_first_chunk() else {
-        return Ok(Next::Partial);
+        return Ok(ParsedFrame::Partial);
     };
     let network = u32::from_be_bytes([a, b, c, d]);
     let length = usize::try_from(u32::from_be_bytes([e, f, g, h])).unwrap_or(usize::MAX);
@@ -88,12 +88,12 @@ pub(super) fn next(bytes: &[u8]) -> io::Result<Next<'_>> {
     }
     let taken = HEADER_BYTES + length;
     Ok(match rest.get(..length).and_then(Frame::new) {
-        Some(frame) => Next::Frame {
+        Some(frame) => ParsedFrame::Frame {
             network,
             frame,
             taken,
         },
-        None => Next::Partial,
+        None => ParsedFrame::Partial,
     })
 }
 
@@ -132,10 +132,10 @@ mod tests {
                 bytes[4..7].fill(0);
             }
             match next(&bytes) {
-                Ok(Next::Frame { frame, taken, .. }) => {
+                Ok(ParsedFrame::Frame { frame, taken, .. }) => {
                     prop_assert!(taken <= bytes.len() && taken == HEADER_BYTES + frame.bytes().len());
                 }
-                Ok(Next::Partial) | Err(_) => {}
+                Ok(ParsedFrame::Partial) | Err(_) => {}
             }
         }
 
@@ -146,7 +146,7 @@ mod tests {
         ) {
             let bytes = stream(&frames);
             let (mut rest, mut found) = (&bytes[..], Vec::new());
-            while let Ok(Next::Frame { network, frame, taken }) = next(rest) {
+            while let Ok(ParsedFrame::Frame { network, frame, taken }) = next(rest) {
                 found.push((network, frame.bytes().to_vec()));
                 rest = &rest[taken..];
             }

@@ -12,7 +12,7 @@ use crate::view::View;
 
 /// Maximum time to look up the name of a host. The networks wait for it, so it is shorter than the
 /// resolver's own limit of 5 seconds.
-const LOOKED_UP_WITHIN: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the addresses of the peers on other hosts that share an encrypted network with this node.
 pub(super) async fn remote_peers(view: &View) -> BTreeMap<NodeId, String> {
@@ -28,11 +28,11 @@ pub(super) async fn remote_peers(view: &View) -> BTreeMap<NodeId, String> {
     join_all(checks).await.into_iter().flatten().collect()
 }
 
-/// Returns whether the host is this one. A host whose name cannot be looked up is another one.
+/// Returns whether the host is this one. A host whose name cannot be resolved is another one.
 async fn is_local(host: &str) -> bool {
     let address = match host.parse::<IpAddr>() {
         Ok(address) => Some(address),
-        Err(_) => match timeout(LOOKED_UP_WITHIN, lookup_host((host, 0))).await {
+        Err(_) => match timeout(LOOKUP_TIMEOUT, lookup_host((host, 0))).await {
             Ok(Ok(mut found)) => found.next().map(|found| found.ip()),
             Ok(Err(_)) | Err(_) => None,
         },
@@ -43,7 +43,7 @@ async fn is_local(host: &str) -> bool {
     }
 }
 
-/// Returns whether an interface of this host has the address. An attempt to bind it would not tell,
+/// Returns whether an interface of this host has the address. An attempt to bind it would not show that,
 /// because hosts with `ip_nonlocal_bind` bind every address.
 #[must_use]
 pub fn is_of_this_host(address: IpAddr) -> bool {

@@ -3,23 +3,25 @@
 use std::{io, time::Duration};
 
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     time::timeout,
 };
 
 use super::{
-    frames::{self, Frame, Next},
+    frames::{self, FRAME_MAX, Frame, HEADER_BYTES, ParsedFrame},
     queue::Queue,
 };
-use crate::secured::{Opener, Sealer, Secured};
+use crate::secured::TlsLink;
 
 /// Version of the protocol between nodes.
 const VERSION: u8 = 1;
 /// Maximum time until the peer has sent its version. A busy host needs less than a second.
 const GREETED_WITHIN: Duration = Duration::from_secs(5);
+/// Size of the buffer for received frames, in bytes: the largest frame and one TLS record.
+const RECEIVED_BYTES_MAX: usize = HEADER_BYTES + FRAME_MAX + (16 << 10);
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LinkEnd {
+pub(super) enum LinkError {
     #[error(transparent)]
     Broken(#[from] io::Error),
     #[error("it speaks version {0} of the protocol, and this node version {VERSION}")]
@@ -27,94 +29,89 @@ pub(super) enum LinkEnd {
 }
 
 /// Exchanges the versions.
-pub(super) async fn greet(link: &mut Secured) -> Result<(), LinkEnd> {
-    let Secured {
-        socket,
-        sealer,
-        opener,
-        ..
-    } = link;
+pub(super) async fn greet(link: &mut TlsLink) -> Result<(), LinkError> {
     let exchange = async {
-        sealer.send(socket, &mut vec![VERSION]).await?;
-        loop {
-            if let Some(version) = opener.data().first().copied() {
-                opener.take(1);
-                return Ok(version);
-            }
-            opener.receive(socket).await?;
-        }
+        write(&mut link.stream, &[VERSION]).await?;
+        link.stream.read_u8().await.map_err(shorten_eof)
     };
     match timeout(GREETED_WITHIN, exchange).await {
         Ok(Ok(VERSION)) => Ok(()),
-        Ok(Ok(other)) => Err(LinkEnd::Version(other)),
-        Ok(Err(error)) => Err(LinkEnd::Broken(error)),
+        Ok(Ok(other)) => Err(LinkError::Version(other)),
+        Ok(Err(error)) => Err(LinkError::Broken(error)),
         Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
     }
 }
 
 /// Sends the frames of the queue and delivers those of the peer until the connection breaks.
 pub(super) async fn carry(
-    link: Secured,
+    link: TlsLink,
     queue: &Queue,
     deliver: impl Fn(u32, Frame<'_>),
 ) -> io::Error {
-    let Secured {
-        socket,
-        sealer,
-        opener,
-        ..
-    } = link;
-    let (reader, writer) = tokio::io::split(socket);
+    let (reader, writer) = tokio::io::split(link.stream);
     let _open = queue.open();
-    let end = tokio::select! {
-        end = send(writer, sealer, queue) => end,
-        end = receive(reader, opener, deliver) => end,
+    let reason = tokio::select! {
+        reason = send(writer, queue) => reason,
+        reason = receive(reader, deliver) => reason,
     };
-    match end {
+    match reason {
         Ok(never) => match never {},
-        Err(error) => error,
+        Err(error) => shorten_eof(error),
+    }
+}
+
+/// Nodes close links without a TLS alert, because frames have their own lengths. This replaces the
+/// warning of rustls about that.
+fn shorten_eof(error: io::Error) -> io::Error {
+    match error.kind() {
+        kind @ io::ErrorKind::UnexpectedEof => kind.into(),
+        _ => error,
     }
 }
 
 enum Never {}
 
-async fn send(
-    mut writer: impl AsyncWrite + Unpin,
-    mut sealer: Sealer,
-    queue: &Queue,
-) -> io::Result<Never> {
+async fn write(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    writer.write_all(bytes).await?;
+    writer.flush().await
+}
+
+async fn send(mut writer: impl AsyncWrite + Unpin, queue: &Queue) -> io::Result<Never> {
     let mut frames = Vec::new();
     loop {
         frames = queue.next(frames).await;
-        sealer.send(&mut writer, &mut frames).await?;
+        write(&mut writer, &frames).await?;
     }
 }
 
 async fn receive(
     mut reader: impl AsyncRead + Unpin,
-    mut opener: Opener,
     deliver: impl Fn(u32, Frame<'_>),
 ) -> io::Result<Never> {
-    loop {
-        match frames::next(opener.data())? {
-            Next::Frame {
-                network,
-                frame,
-                taken,
-            } => {
-                deliver(network, frame);
-                opener.take(taken);
-            }
-            Next::Partial => opener.receive(&mut reader).await?,
+    let mut received = Vec::with_capacity(RECEIVED_BYTES_MAX);
+    while reader.read_buf(&mut received).await? > 0 {
+        let mut delivered = 0;
+        while let ParsedFrame::Frame {
+            network,
+            frame,
+            taken,
+        } = frames::next(&received[delivered..])?
+        {
+            deliver(network, frame);
+            delivered += taken;
         }
+        received.drain(..delivered);
     }
+    Err(io::ErrorKind::UnexpectedEof.into())
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Mutex;
 
-    use super::{super::frames::FRAME_MAX, *};
+    use tokio_rustls::TlsStream;
+
+    use super::*;
     use crate::secured::tests::pair;
 
     #[tokio::test]
@@ -122,10 +119,9 @@ mod tests {
         let (mut one, mut other) = pair(1_000).await;
         let (a, b) = tokio::join!(greet(&mut one), greet(&mut other));
         assert!(a.is_ok() && b.is_ok());
-        let Secured { socket, sealer, .. } = &mut other;
-        let sent = sealer.send(socket, &mut vec![9]).await;
+        let sent = write(&mut other.stream, &[9]).await;
         sent.expect("there is room");
-        assert!(matches!(greet(&mut one).await, Err(LinkEnd::Version(9))));
+        assert!(matches!(greet(&mut one).await, Err(LinkError::Version(9))));
     }
 
     #[tokio::test]
@@ -160,22 +156,53 @@ mod tests {
         };
         tokio::select! {
             biased;
-            end = sending => panic!("{end}"),
-            end = receiving => panic!("{end}"),
+            reason = sending => panic!("{reason}"),
+            reason = receiving => panic!("{reason}"),
             () = feed => {}
         }
         assert_eq!(*found.lock().expect("no panic"), sent);
     }
 
     #[tokio::test]
-    async fn an_impossible_length_ends_the_link() {
+    async fn an_impossible_length_closes_the_link() {
         let (here, mut there) = pair(1_000).await;
         let queue = Queue::default();
-        let mut bytes = frames::header(1, FRAME_MAX + 1).to_vec();
-        let Secured { socket, sealer, .. } = &mut there;
-        let sent = sealer.send(socket, &mut bytes).await;
+        let bytes = frames::header(1, FRAME_MAX + 1);
+        let sent = write(&mut there.stream, &bytes).await;
         sent.expect("there is room");
-        let end = carry(here, &queue, |_, _| panic!("there is no frame")).await;
-        assert_eq!(end.kind(), io::ErrorKind::InvalidData);
+        let reason = carry(here, &queue, |_, _| panic!("there is no frame")).await;
+        assert_eq!(reason.kind(), io::ErrorKind::InvalidData);
+    }
+
+    /// The peer only receives, so its responses to the key updates are never sent.
+    #[tokio::test]
+    async fn frames_arrive_across_key_updates_until_the_peer_closes() {
+        const UPDATES: u8 = 100;
+        let (mut here, there) = pair(50_000).await;
+        let (queue, found) = (Queue::default(), Mutex::new(Vec::new()));
+        let sending = async move {
+            for number in 0..UPDATES {
+                let TlsStream::Client(client) = &mut *here.stream else {
+                    panic!("the first end is the client");
+                };
+                let updated = client.get_mut().1.refresh_traffic_keys();
+                updated.expect("TLS 1.3");
+                let bytes = [&frames::header(7, 20_000)[..], &vec![number; 20_000]].concat();
+                let sent = write(&mut here.stream, &bytes).await;
+                sent.expect("the peer reads");
+            }
+        };
+        let receiving = carry(there, &queue, |_, frame| {
+            found.lock().expect("no panic").push(frame.bytes()[0]);
+        });
+        let ((), reason) = tokio::join!(sending, receiving);
+        assert_eq!(reason.to_string(), "unexpected end of file");
+        assert!(
+            found
+                .into_inner()
+                .expect("no panic")
+                .into_iter()
+                .eq(0..UPDATES)
+        );
     }
 }

@@ -10,13 +10,13 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    Connect,
-    link::{self, LinkEnd},
-    problems::{Problems, Subject},
+    LinkConnector,
+    link::{self, LinkError},
+    problems::{ProblemSource, Problems},
     queue::Queue,
     switch::Switch,
 };
-use crate::secured::Secured;
+use crate::secured::TlsLink;
 
 /// Wait after the first failed attempt. It doubles with each further one.
 const BACK_OFF_MIN: Duration = Duration::from_millis(100);
@@ -33,18 +33,18 @@ const ACCEPTED_MAX: usize = 1;
 /// The parts that the links of all peers share.
 #[derive(Clone, Debug)]
 pub(super) struct Links {
-    pub(super) connect: Arc<dyn Connect>,
+    pub(super) connect: Arc<dyn LinkConnector>,
     pub(super) switch: Arc<Switch>,
     pub(super) problems: Arc<Problems>,
 }
 
-/// The link ends when this value is dropped.
+/// The link closes when this value is dropped.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) address: String,
     pub(super) queue: Arc<Queue>,
     /// Takes connections from the peer. `None` if this node dials.
-    pub(super) accept: Option<mpsc::Sender<Secured>>,
+    pub(super) accept: Option<mpsc::Sender<TlsLink>>,
     _link: AbortOnDropHandle<()>,
 }
 
@@ -80,7 +80,7 @@ impl Links {
             let begun = Instant::now();
             let connected = timeout(CONNECTED_WITHIN, self.connect.connect(id, &address)).await;
             let was_open = matches!(connected, Ok(Ok(_)));
-            let end = match connected {
+            let reason = match connected {
                 Ok(Ok(stream)) => self.carry(id, stream, &queue).await,
                 Ok(Err(error)) => error.into(),
                 Err(_) => io::Error::from(io::ErrorKind::TimedOut).into(),
@@ -92,23 +92,23 @@ impl Links {
                 failing_since = None;
             }
             let since = *failing_since.get_or_insert(if was_open { Instant::now() } else { begun });
-            if matches!(end, LinkEnd::Version(_)) || since.elapsed() >= REPORTED_AFTER {
-                self.report(id, &format!(" at {address}"), &end);
+            if matches!(reason, LinkError::Version(_)) || since.elapsed() >= REPORTED_AFTER {
+                self.report(id, &format!(" at {address}"), &reason);
             }
             sleep(back_off).await;
             back_off = (back_off * 2).min(BACK_OFF_MAX);
         }
     }
 
-    async fn accept(self, id: NodeId, mut accepted: mpsc::Receiver<Secured>, queue: Arc<Queue>) {
+    async fn accept(self, id: NodeId, mut accepted: mpsc::Receiver<TlsLink>, queue: Arc<Queue>) {
         let mut next = accepted.recv().await;
         while let Some(stream) = next {
             next = tokio::select! {
                 newer = accepted.recv() => newer,
-                end = self.carry(id, stream, &queue) => {
+                reason = self.carry(id, stream, &queue) => {
                     // The peer dials again, and reports it if that fails.
-                    if let LinkEnd::Version(_) = end {
-                        self.report(id, "", &end);
+                    if let LinkError::Version(_) = reason {
+                        self.report(id, "", &reason);
                     }
                     accepted.recv().await
                 }
@@ -116,32 +116,32 @@ impl Links {
         }
     }
 
-    /// Returns the reason for the end of the link.
-    async fn carry(&self, id: NodeId, mut secured: Secured, queue: &Queue) -> LinkEnd {
-        if let Err(end) = link::greet(&mut secured).await {
-            return end;
+    /// Returns the reason why the link closed.
+    async fn carry(&self, id: NodeId, mut secured: TlsLink, queue: &Queue) -> LinkError {
+        if let Err(reason) = link::greet(&mut secured).await {
+            return reason;
         }
         tracing::info!(peer = %id, "tunnel is open");
-        self.problems.solve(Subject::Peer(id));
+        self.problems.solve(ProblemSource::Peer(id));
         let deliver = |network, frame: super::frames::Frame<'_>| {
             self.switch.deliver(id, network, frame);
         };
-        let end = link::carry(secured, queue, deliver).await;
-        tracing::info!(peer = %id, %end, "tunnel has ended");
-        end.into()
+        let reason = link::carry(secured, queue, deliver).await;
+        tracing::info!(peer = %id, %reason, "tunnel has closed");
+        reason.into()
     }
 
-    fn report(&self, id: NodeId, place: &str, end: &LinkEnd) {
-        let sentence = match end {
-            LinkEnd::Version(_) => format!(
+    fn report(&self, id: NodeId, place: &str, reason: &LinkError) {
+        let sentence = match reason {
+            LinkError::Version(_) => format!(
                 "node {id} runs another version of muster, so encrypted networks do not reach it: \
-                 {end}. Install the same version on both nodes."
+                 {reason}. Install the same version on both nodes."
             ),
-            LinkEnd::Broken(error) => format!(
+            LinkError::Broken(error) => format!(
                 "encrypted networks do not reach node {id}{place}: {error}. Check that muster runs \
                  there and that firewalls let this node connect to it."
             ),
         };
-        self.problems.report(Subject::Peer(id), sentence);
+        self.problems.report(ProblemSource::Peer(id), sentence);
     }
 }

@@ -7,10 +7,11 @@
 use std::{
     collections::VecDeque,
     mem,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
+use muster_types::lock::MutexExt;
 use tokio::{sync::Notify, time::timeout};
 
 /// Maximum size of the waiting frames of a peer, in bytes. It holds the window of a fast TCP
@@ -22,17 +23,17 @@ const JOINED_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of empty buffers that are kept for the next frames.
 const SPARE_MAX: usize = 4;
 /// Time without frames after which the empty buffers are released. In a busy link, the queue is empty
-/// many times each second, and new memory from the kernel would cost a tenth of the processor time.
+/// many times each second, and new memory from the kernel would cost a tenth of the CPU time.
 const IDLE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<PendingFrames>,
     filled: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct PendingFrames {
     /// Frames with their headers. No buffer is empty.
     buffers: VecDeque<Vec<u8>>,
     /// Size of all buffers.
@@ -92,22 +93,22 @@ impl Queue {
     }
 
     /// Accepts frames until the result is dropped.
-    pub(super) fn open(&self) -> Open<'_> {
+    pub(super) fn open(&self) -> OpenQueueGuard<'_> {
         self.lock().has_link = true;
-        Open(self)
+        OpenQueueGuard(self)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, PendingFrames> {
+        self.waiting.locked()
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Open<'a>(&'a Queue);
+pub(super) struct OpenQueueGuard<'a>(&'a Queue);
 
-impl Drop for Open<'_> {
+impl Drop for OpenQueueGuard<'_> {
     fn drop(&mut self) {
-        *self.0.lock() = Waiting::default();
+        *self.0.lock() = PendingFrames::default();
     }
 }
 

@@ -3,10 +3,10 @@
 use std::{
     collections::HashMap,
     io,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
+    sync::{Arc, RwLock, RwLockReadGuard},
 };
 
-use muster_types::id::NodeId;
+use muster_types::{id::NodeId, lock::RwLockExt};
 use tokio::task::yield_now;
 
 use super::{
@@ -20,7 +20,7 @@ use super::{
 /// sends them while the next ones are read.
 const BATCH_BYTES: usize = 64 << 10;
 /// Maximum number of frames, and of their bytes, that are read before other work of the process gets its
-/// turn. The link then encrypts the frames while they are in the processor's cache, and returns the
+/// turn. The link then encrypts the frames while they are in the CPU's cache, and returns the
 /// buffers in time for the next ones.
 const FRAMES_PER_TURN: usize = 64;
 const BYTES_PER_TURN: usize = 256 << 10;
@@ -40,11 +40,11 @@ pub(super) struct Routes {
 
 impl Switch {
     pub(super) fn set(&self, routes: Routes) {
-        *self.routes.write().unwrap_or_else(PoisonError::into_inner) = routes;
+        *self.routes.write_locked() = routes;
     }
 
     fn routes(&self) -> RwLockReadGuard<'_, Routes> {
-        self.routes.read().unwrap_or_else(PoisonError::into_inner)
+        self.routes.read_locked()
     }
 
     /// Writes a peer's frame to the device of its network if the peer may send it.
@@ -54,8 +54,8 @@ impl Switch {
             return;
         }
         if let Some(tap) = routes.taps.get(&network) {
-            // The kernel refuses frames while the device is down. They are lost like on any cable.
-            let _refused = tap.write(frame.bytes());
+            // The kernel rejects frames while the device is down. They are lost like on any cable.
+            let _rejected = tap.write(frame.bytes());
         }
     }
 
@@ -79,18 +79,18 @@ impl Switch {
     fn forward_some(&self, network: u32, tap: &Tap, batch: &mut Batch) -> io::Result<()> {
         let routes = self.routes();
         let mut bytes = 0;
-        let mut end = Ok(());
+        let mut outcome = Ok(());
         for _ in 0..FRAMES_PER_TURN {
             match batch.read(network, tap, &routes) {
                 Ok(length) => bytes += length,
-                Err(error) => end = Err(error),
+                Err(error) => outcome = Err(error),
             }
-            if end.is_err() || bytes >= BYTES_PER_TURN {
+            if outcome.is_err() || bytes >= BYTES_PER_TURN {
                 break;
             }
         }
         batch.hand_over(&routes);
-        end
+        outcome
     }
 }
 

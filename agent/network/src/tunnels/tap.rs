@@ -1,7 +1,7 @@
 //! TAP devices of the kernel: their creation, their removal, and single frames.
 //!
 //! A device is persistent, so it outlives the process. It has several queues, so the next process
-//! can attach to it before this one ends. The port of the bridge never disappears in between.
+//! can attach to it before this one exits. The port of the bridge never disappears in between.
 //!
 //! The unsafe code in this file is three requests to `/dev/net/tun`, for which
 //! neither nix nor rustix has a safe function, and the registration with the runtime. The existing
@@ -43,13 +43,13 @@ const TUN_F_CSUM: usize = 0x01;
 const TUN_F_TSO4: usize = 0x02;
 const TUN_F_TSO6: usize = 0x04;
 /// The kernel leaves checksums undone and hands over up to 64 KiB of a TCP stream as one frame.
-/// Segmentation of UDP is absent, because kernels before 6.2 would refuse such frames of a peer.
+/// Segmentation of UDP is absent, because kernels before 6.2 would reject such frames of a peer.
 const OFFLOADS: usize = TUN_F_CSUM | TUN_F_TSO4 | TUN_F_TSO6;
 
-/// Length of an interface's name in the kernel, with the zero at its end.
+/// Length of an interface's name in the kernel, with its terminating zero.
 const NAME_BYTES: usize = 16;
 
-/// The kernel's `struct ifreq` on 64-bit processors.
+/// The kernel's `struct ifreq` on 64-bit CPUs.
 #[repr(C)]
 struct Request {
     name: [u8; NAME_BYTES],

@@ -1,3 +1,3 @@
-//! Networks on test hosts, with real interfaces and packet rules.
+//! Networks on test hosts, with real interfaces and nftables rules.
 
 mod plumbing;

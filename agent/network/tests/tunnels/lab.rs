@@ -5,7 +5,7 @@ use std::{io, net::Ipv4Addr, process::Command, sync::Arc, thread, time::Duration
 
 use futures_util::future::BoxFuture;
 use muster_chaos::hosts::Hosts;
-use muster_network::{Connect, Secured, Tunnels, View, bridge, tap};
+use muster_network::{LinkConnector, TlsLink, Tunnels, View, bridge, tap};
 use muster_types::{
     id::{NetworkId, NodeId, ServiceId, TaskId},
     network::{
@@ -198,10 +198,10 @@ pub(crate) fn mac(address: Ipv4Addr) -> String {
 
 pub(crate) fn run(line: &str) {
     let mut words = line.split_whitespace();
-    let output = Command::new(words.next().expect("a program"))
+    let output = Command::new(words.next().expect("a command"))
         .args(words)
         .output()
-        .expect("the program is there");
+        .expect("the command is installed");
     assert!(output.status.success(), "{line}: {output:?}");
 }
 
@@ -256,20 +256,18 @@ impl Tls {
             Arc::clone(&roots),
             Arc::clone(&provider),
         );
-        let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
+        let server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("TLS 1.3")
             .with_client_cert_verifier(clients.build().expect("a root"))
             .with_single_cert(vec![certificate.clone()], key())
             .expect("a key");
-        let mut client = rustls::ClientConfig::builder_with_provider(provider)
+        let client = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("TLS 1.3")
             .with_root_certificates(roots)
             .with_client_auth_cert(vec![certificate], key())
             .expect("a key");
-        client.enable_secret_extraction = true;
-        server.enable_secret_extraction = true;
         Self {
             client: Arc::new(client),
             server: Arc::new(server),
@@ -283,7 +281,7 @@ impl Tls {
             let (socket, _) = listener.accept().await.expect("a connection");
             prepare(&socket).expect("socket options");
             // The dialling side reports a failed handshake.
-            if let Ok(link) = Secured::accept(socket, Arc::clone(&self.server)).await {
+            if let Ok(link) = TlsLink::accept(socket, Arc::clone(&self.server)).await {
                 tunnels.accept(peer, link);
             }
         }
@@ -300,14 +298,14 @@ fn prepare(socket: &TcpStream) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(SILENT_MAX))
 }
 
-impl Connect for Tls {
-    fn connect(&self, _node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Secured>> {
+impl LinkConnector for Tls {
+    fn connect(&self, _node: NodeId, address: &str) -> BoxFuture<'static, io::Result<TlsLink>> {
         let (client, address) = (self.client.clone(), address.to_owned());
         Box::pin(async move {
             let socket = TcpStream::connect(address).await?;
             prepare(&socket)?;
             let name = ServerName::try_from("lab").expect("a name");
-            Secured::connect(socket, client, name).await
+            TlsLink::connect(socket, client, name).await
         })
     }
 }

@@ -22,10 +22,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{ANSWER_MAX, client, failure};
+use super::{RESPONSE_TIMEOUT, client, failure};
 use crate::executor::{
     ContainerId, ExecutorError, Result,
-    command::{Attached, CommandOutput, CommandProcess, CommandSpec, TerminalSize},
+    command::{AttachedCommand, CommandOutput, CommandProcess, CommandSpec, TerminalSize},
 };
 
 /// Without keys of our own, the engine detaches a terminal at Ctrl-P Ctrl-Q and holds each Ctrl-P back.
@@ -35,7 +35,7 @@ const HEADERS_MAX: usize = 64;
 const HEADER_BYTES_MAX: u64 = 16 << 10;
 /// Maximum size of a piece of output.
 const PIECE_BYTES: usize = 16 << 10;
-/// Pause between two questions whether a command has started or ended. The engine reports neither
+/// Interval between two checks whether a command has started or exited. The engine reports neither
 /// by itself.
 const POLL: Duration = Duration::from_millis(10);
 /// Maximum questions until the engine names the process of a command.
@@ -47,7 +47,7 @@ pub(super) async fn attach(
     client: Client,
     container: &ContainerId,
     command: CommandSpec,
-) -> Result<Attached> {
+) -> Result<AttachedCommand> {
     let has_streams = !command.is_detached;
     let options = CreateExecOptions {
         attach_stdin: Some(has_streams && command.takes_input),
@@ -71,13 +71,13 @@ pub(super) async fn attach(
         };
         let started = client.start_exec(&id, Some(options)).await;
         started.map_err(failure::of_container)?;
-        return Ok(Attached::Detached);
+        return Ok(AttachedCommand::Detached);
     }
     let begun = begin(socket, &client, &id, command.terminal);
-    let (output, input) = timeout(ANSWER_MAX, begun)
+    let (output, input) = timeout(RESPONSE_TIMEOUT, begun)
         .await
-        .unwrap_or_else(|_| Err(client::silent(socket, ANSWER_MAX)))?;
-    let process = Process::find(client, id, container).await;
+        .unwrap_or_else(|_| Err(client::silent(socket, RESPONSE_TIMEOUT)))?;
+    let process = ExecProcess::find(client, id, container).await;
     // Engines before version 23 take the size only now.
     if let Some(size) = command.terminal
         && let Err(error) = process.resize(size).await
@@ -88,7 +88,7 @@ pub(super) async fn attach(
         Some(_) => raw(output).boxed(),
         None => framed(output).boxed(),
     };
-    Ok(Attached::Streams {
+    Ok(AttachedCommand::Streams {
         input: Box::pin(input),
         output,
         process: Box::new(process),
@@ -131,8 +131,8 @@ async fn begin(
     );
     write.write_all(request.as_bytes()).await.map_err(lost)?;
     let mut read = BufReader::with_capacity(PIECE_BYTES, read);
-    let (status, length) = answer(&mut read).await.map_err(lost)?;
-    // Engines answer 200 if they do not know the upgrade.
+    let (status, length) = read_response(&mut read).await.map_err(lost)?;
+    // Engines return 200 if they do not know the upgrade.
     if matches!(status, 101 | 200) {
         return Ok((read, write));
     }
@@ -151,8 +151,8 @@ async fn begin(
     ))
 }
 
-/// Reads the head of an HTTP answer. Returns the status and the length of the body.
-async fn answer(read: &mut (impl AsyncBufReadExt + Unpin)) -> io::Result<(u16, u64)> {
+/// Reads the head of an HTTP response. Returns the status and the length of the body.
+async fn read_response(read: &mut (impl AsyncBufReadExt + Unpin)) -> io::Result<(u16, u64)> {
     let mut head = Vec::new();
     let mut rest = read.take(HEADER_BYTES_MAX);
     while !head.ends_with(b"\r\n\r\n") {
@@ -211,7 +211,7 @@ fn framed(
     )
 }
 
-/// Reads up to `limit` bytes. Returns None at the end.
+/// Reads up to `limit` bytes. Returns None at EOF.
 async fn piece(read: &mut (impl AsyncRead + Unpin), limit: usize) -> Result<Option<Bytes>> {
     let mut bytes = BytesMut::with_capacity(limit);
     let mut limited = read.take(u64::try_from(limit).unwrap_or(u64::MAX));
@@ -229,14 +229,14 @@ fn broken(error: &io::Error) -> ExecutorError {
 }
 
 #[derive(Debug)]
-pub(super) struct Process {
+pub(super) struct ExecProcess {
     client: Client,
     id: String,
-    /// None if the process has ended, or if the engine runs in another process namespace.
+    /// None if the process has exited, or if the engine runs in another process namespace.
     process: Option<(OwnedFd, i32)>,
 }
 
-impl Process {
+impl ExecProcess {
     /// Waits until the engine has started the command.
     pub(super) async fn find(client: Client, id: String, container: &ContainerId) -> Self {
         let mut process = None;
@@ -274,7 +274,7 @@ fn open(pid: i32, container: &ContainerId) -> Option<OwnedFd> {
 }
 
 #[async_trait]
-impl CommandProcess for Process {
+impl CommandProcess for ExecProcess {
     async fn resize(&self, size: TerminalSize) -> Result<()> {
         let size = ResizeExecOptions {
             h: size.rows.into(),
@@ -282,7 +282,7 @@ impl CommandProcess for Process {
         };
         match self.client.resize_exec(&self.id, size).await {
             Ok(()) => Ok(()),
-            // The engine refuses it once the command has ended.
+            // The engine rejects it once the command has exited.
             Err(bollard::errors::Error::DockerResponseServerError { message, .. }) => {
                 tracing::debug!("a terminal keeps its size: {message}");
                 Ok(())
@@ -307,15 +307,15 @@ impl CommandProcess for Process {
     }
 
     async fn exit_code(&self) -> Result<i32> {
-        let mut pause = POLL;
+        let mut delay = POLL;
         loop {
             let found = self.client.inspect_exec(&self.id).await;
             let found = found.map_err(failure::of_container)?;
             if let Some(code) = found.exit_code.filter(|_| found.running != Some(true)) {
                 return Ok(i32::try_from(code).unwrap_or(i32::MAX));
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(POLL_MAX);
+            sleep(delay).await;
+            delay = (delay * 2).min(POLL_MAX);
         }
     }
 }
@@ -365,12 +365,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_output_begins_right_after_the_answers_head() {
+    async fn the_output_begins_right_after_the_responses_head() {
         let sent = b"HTTP/1.1 101 UPGRADED\r\nContent-Length: 7\r\n\r\n$ ";
         let mut read = BufReader::new(&sent[..]);
-        assert_eq!(answer(&mut read).await.unwrap(), (101, 7));
+        assert_eq!(read_response(&mut read).await.unwrap(), (101, 7));
         assert_eq!(read.buffer(), b"$ ");
-        let cut = answer(&mut BufReader::new(&sent[..20])).await;
+        let cut = read_response(&mut BufReader::new(&sent[..20])).await;
         assert_eq!(cut.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 }

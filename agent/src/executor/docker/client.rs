@@ -1,8 +1,8 @@
 //! Connects to the engine's API in the newest version that both the engine and `bollard` support.
 //!
-//! The executor, `muster demo` and the tests create their clients here. Each client asks for the
+//! The executor, `muster demo` and the tests create their clients here. Each client requests the
 //! version again, because another engine may have taken over the socket. `bollard` itself sends no
-//! version, so this module adds it to each request. It also corrects the alphabet of logins.
+//! version, so this module adds it to each request. It also corrects the alphabet of credentials.
 
 use std::{io, path::Path, time::Duration};
 
@@ -18,31 +18,34 @@ use tokio::{
 use super::failure;
 use crate::executor::{ExecutorError, Result};
 
-/// HTTP/1.0 makes the engine close the connection after its answer.
+/// HTTP/1.0 makes the engine close the connection after its response.
 const PING: &[u8] = b"GET /_ping HTTP/1.0\r\nHost: docker\r\n\r\n";
-/// The engine's answers have about ten headers and 300 bytes. Tokens of registries can have several
+/// The engine's responses have about ten headers and 300 bytes. Tokens of registries can have several
 /// KiB.
 const HEADERS_MAX: usize = 64;
-const ANSWER_BYTES_MAX: u64 = 64 << 10;
+const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
-/// Returns a client whose requests wait up to `answer_max` for an answer. `socket` may begin with
+/// Returns a client whose requests wait up to `response_timeout` for a response. `socket` may begin with
 /// `unix://`.
-pub async fn connect(socket: &Path, answer_max: Duration) -> Result<Client> {
+pub async fn connect(socket: &Path, response_timeout: Duration) -> Result<Client> {
     let socket = path(socket);
-    let newest = match timeout(answer_max, newest_version(socket)).await {
+    let newest = match timeout(response_timeout, newest_version(socket)).await {
         Ok(Ok(newest)) => newest,
         Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => return Err(absent(socket)),
         Ok(Err(err)) => return Err(failure::of_engine(Error::IOError { err })),
-        Err(_) => return Err(silent(socket, answer_max)),
+        Err(_) => return Err(silent(socket, response_timeout)),
     };
     let version = newest
         .filter(|newest| newest < API_DEFAULT_VERSION)
         .unwrap_or(*API_DEFAULT_VERSION);
-    let client =
-        Client::connect_with_unix(&socket.to_string_lossy(), answer_max.as_secs(), &version);
+    let client = Client::connect_with_unix(
+        &socket.to_string_lossy(),
+        response_timeout.as_secs(),
+        &version,
+    );
     let client = client.map_err(|_| absent(socket))?;
     Ok(client.with_request_modifier(move |mut request| {
-        make_login_readable(&mut request);
+        reencode_auth_header(&mut request);
         match newest {
             Some(_) => versioned(request, version),
             // An engine that reports no version interprets requests in its own way.
@@ -66,21 +69,21 @@ fn absent(socket: &Path) -> ExecutorError {
     ))
 }
 
-pub(super) fn silent(socket: &Path, answer_max: Duration) -> ExecutorError {
-    let (socket, seconds) = (socket.display(), answer_max.as_secs());
+pub(super) fn silent(socket: &Path, response_timeout: Duration) -> ExecutorError {
+    let (socket, seconds) = (socket.display(), response_timeout.as_secs());
     ExecutorError::Unavailable(format!(
-        "Docker Engine at {socket} did not answer within {seconds} s; check that it runs"
+        "Docker Engine at {socket} did not respond within {seconds} s; check that it runs"
     ))
 }
 
 /// Returns the newest version that the engine supports, from a header that `bollard` does not pass
-/// on. `GET /version` also returns it, but makes the engine start two programs for each answer.
+/// on. `GET /version` also returns it, but makes the engine start two processes for each response.
 async fn newest_version(socket: &Path) -> io::Result<Option<ClientVersion>> {
-    let answer = exchange(socket, PING).await?;
-    Ok(answer.api_version.and_then(|version| parse(&version)))
+    let raw = exchange(socket, PING).await?;
+    Ok(raw.api_version.and_then(|version| parse(&version)))
 }
 
-/// An answer to a request that the client library does not have. It has no Debug output, because it
+/// A response to a request that the client library does not have. It has no Debug output, because it
 /// can contain a registry's token.
 pub(super) struct RawResponse {
     pub(super) status: u16,
@@ -88,21 +91,21 @@ pub(super) struct RawResponse {
     api_version: Option<String>,
 }
 
-/// Sends a request in HTTP/1.0 and reads the answer. `socket` may begin with `unix://`.
+/// Sends a request in HTTP/1.0 and reads the response. `socket` may begin with `unix://`.
 pub(super) async fn exchange(socket: &Path, request: &[u8]) -> io::Result<RawResponse> {
     let mut stream = UnixStream::connect(path(socket)).await?;
     stream.write_all(request).await?;
-    let mut answer = Vec::new();
+    let mut raw = Vec::new();
     stream
-        .take(ANSWER_BYTES_MAX)
-        .read_to_end(&mut answer)
+        .take(RESPONSE_BYTES_MAX)
+        .read_to_end(&mut raw)
         .await?;
-    if answer.is_empty() {
+    if raw.is_empty() {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);
-    let parsed = response.parse(&answer).map_err(io::Error::other)?;
+    let parsed = response.parse(&raw).map_err(io::Error::other)?;
     let httparse::Status::Complete(head) = parsed else {
         return Err(io::ErrorKind::UnexpectedEof.into());
     };
@@ -113,7 +116,7 @@ pub(super) async fn exchange(socket: &Path, request: &[u8]) -> io::Result<RawRes
     Ok(RawResponse {
         status: response.code.unwrap_or_default(),
         api_version: named.map(|header| String::from_utf8_lossy(header.value).into_owned()),
-        body: answer.split_off(head),
+        body: raw.split_off(head),
     })
 }
 
@@ -125,9 +128,9 @@ fn parse(text: &str) -> Option<ClientVersion> {
     })
 }
 
-/// Converts the login in the request's header to the alphabet of Base64 for URLs, which the engine
-/// expects. `bollard` uses the other one, and the engine ignores a login that it cannot decode.
-fn make_login_readable(request: &mut BollardRequest) {
+/// Converts the credentials in the request's header to the alphabet of Base64 for URLs, which the engine
+/// expects. `bollard` uses the other one, and the engine ignores credentials that it cannot decode.
+fn reencode_auth_header(request: &mut BollardRequest) {
     if let Some(login) = request.headers_mut().get_mut("x-registry-auth") {
         let bytes = login.as_bytes().iter().map(|byte| match byte {
             b'+' => b'-',

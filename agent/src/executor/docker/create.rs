@@ -19,19 +19,20 @@ use muster_types::{
     assignment::Assignment,
     container::{ContainerSpec, DnsConfig},
     endpoint::PortConfig,
-    engine_options::LogDriver,
+    engine_options::{EngineOptions, LogDriver},
     id::TaskId,
     mount::{Mount, MountSource, Propagation, VolumeOptions},
     resources::Limits,
+    task::TaskSpec,
 };
 
-use super::{networks, run::Run};
+use super::{networks, run::EngineRun};
 use crate::{
     executor::{Identity, environment, labels},
     files,
 };
 
-fn labels(setting: &Setting<'_>, assignment: &Assignment) -> HashMap<String, String> {
+fn labels(setting: &HostEnvironment<'_>, assignment: &Assignment) -> HashMap<String, String> {
     let host_network = assignment.template.spec.container.options.host_network;
     let is_in_default_network = assignment.networks.is_empty() && !host_network;
     let run = setting.run.label().filter(|_| !is_in_default_network);
@@ -42,53 +43,94 @@ fn labels(setting: &Setting<'_>, assignment: &Assignment) -> HashMap<String, Str
 }
 
 /// Circumstances of a container on this host.
-pub(super) struct Setting<'a> {
+pub(super) struct HostEnvironment<'a> {
     pub(super) identity: &'a Identity,
-    pub(super) run: &'a Run,
+    pub(super) run: &'a EngineRun,
     /// File for a container in networks of the cluster.
     pub(super) resolv_conf: Option<PathBuf>,
-    /// Folder with the secrets and configs of tasks.
+    /// Directory with the secrets and configs of tasks.
     pub(super) files: &'a Path,
 }
 
 /// Returns the create request. `limits` are the assignment's limits, reduced to what this engine
 /// accepts.
 pub(super) fn body(
-    setting: &Setting<'_>,
+    setting: &HostEnvironment<'_>,
     assignment: &Assignment,
     limits: &Limits,
     image: &str,
 ) -> ContainerCreateBody {
-    let spec = &assignment.template.spec.container;
+    let TaskSpec {
+        container,
+        // The assignment has the limits and networks in force.
+        resources: _,
+        networks: _,
+        // These are not settings of the container.
+        restart: _,
+        placement: _,
+        force_update: _,
+        on_isolation: _,
+    } = &assignment.template.spec;
+    let ContainerSpec {
+        entrypoint,
+        args,
+        workdir,
+        user,
+        hostname,
+        stop_signal,
+        stop_grace_period,
+        options,
+        // The caller resolves the image.
+        image: _,
+        pin: _,
+        // `labels` and `environment` read these.
+        labels: _,
+        env: _,
+        // The agent runs the checks.
+        health: _,
+        health_timing: _,
+        // `host_config` handles these.
+        mounts: _,
+        read_only: _,
+        init: _,
+        cap_add: _,
+        cap_drop: _,
+        ulimits: _,
+        hosts: _,
+        dns: _,
+        files: _,
+        no_new_privileges: _,
+    } = container;
     let host_ports = bindings(&assignment.template.host_ports);
     let on = |is_on: bool| is_on.then_some(true);
     ContainerCreateBody {
-        tty: on(spec.options.tty),
-        open_stdin: on(spec.options.stdin_open),
+        tty: on(options.tty),
+        open_stdin: on(options.stdin_open),
         image: Some(image.to_owned()),
-        hostname: spec.hostname.clone(),
-        user: spec.user.clone(),
+        hostname: hostname.clone(),
+        user: user.clone(),
         env: some(environment(assignment)),
         // An empty list removes the image's entry point and keeps its command.
-        entrypoint: if spec.clears_entrypoint() {
+        entrypoint: if container.clears_entrypoint() {
             Some(Vec::new())
         } else {
-            some(spec.entrypoint.clone())
+            some(entrypoint.clone())
         },
-        cmd: some(spec.args.clone()),
-        working_dir: spec.workdir.clone(),
+        cmd: some(args.clone()),
+        working_dir: workdir.clone(),
         labels: Some(labels(setting, assignment)),
-        stop_signal: spec.stop_signal.clone(),
-        stop_timeout: i64::try_from(spec.stop_grace_period.as_secs()).ok(),
+        stop_signal: stop_signal.clone(),
+        stop_timeout: i64::try_from(stop_grace_period.as_secs()).ok(),
         healthcheck: Some(HealthConfig {
             test: Some(vec!["NONE".to_owned()]),
             ..HealthConfig::default()
         }),
         exposed_ports: some(host_ports.keys().cloned().collect()),
         host_config: Some(HostConfig {
-            network_mode: match spec.options.host_network {
-                true => Some("host".to_owned()),
-                false => assignment.networks.first().map(networks::name),
+            network_mode: if options.host_network {
+                Some("host".to_owned())
+            } else {
+                assignment.networks.first().map(networks::name)
             },
             ..host_config(assignment, limits, host_ports, setting)
         }),
@@ -101,14 +143,23 @@ fn host_config(
     assignment: &Assignment,
     limits: &Limits,
     host_ports: PortMap,
-    setting: &Setting<'_>,
+    setting: &HostEnvironment<'_>,
 ) -> HostConfig {
     let (task, spec) = (assignment.task_id, &assignment.template.spec.container);
-    let options = &spec.options;
+    let EngineOptions {
+        sysctls,
+        log,
+        groups,
+        oom_score_adj,
+        // `body` handles these.
+        tty: _,
+        stdin_open: _,
+        host_network: _,
+    } = &spec.options;
     let resolv_conf = setting.resolv_conf.as_deref();
     // A file of our own leaves nothing for the engine to decide.
     let dns = resolv_conf.is_none().then_some(&spec.dns);
-    let texts = |of: fn(&DnsConfig) -> &Vec<String>| dns.and_then(|dns| some(of(dns).clone()));
+    let strings = |of: fn(&DnsConfig) -> &Vec<String>| dns.and_then(|dns| some(of(dns).clone()));
     let memory = limit(limits.memory_bytes);
     let ulimits = spec.ulimits.iter().map(|ulimit| ResourcesUlimits {
         name: Some(ulimit.name.clone()),
@@ -131,19 +182,19 @@ fn host_config(
             .then(|| vec!["no-new-privileges".to_owned()]),
         tmpfs: pairs(&spec.mounts.iter().filter_map(tmpfs_with_options).collect()),
         ulimits: some(ulimits.collect()),
-        mounts: some(mounts(spec, resolv_conf, (setting.files, task))),
-        sysctls: pairs(&options.sysctls),
-        log_config: log(&options.log),
-        group_add: some(options.groups.clone()),
-        oom_score_adj: Some(options.oom_score_adj.into()).filter(|score| *score != 0),
+        mounts: some(mounts(spec, resolv_conf, setting.files, task)),
+        sysctls: pairs(sysctls),
+        log_config: log_config(log),
+        group_add: some(groups.clone()),
+        oom_score_adj: Some(i64::from(*oom_score_adj)).filter(|score| *score != 0),
         extra_hosts: some(spec.hosts.clone()),
         dns: match assignment.networks.first() {
             // The engine's own server at 127.0.0.11 forwards to it.
             Some(network) => Some(vec![network.gateway.to_string()]),
             None => some(spec.dns.servers.iter().map(ToString::to_string).collect()),
         },
-        dns_search: texts(|dns| &dns.search),
-        dns_options: texts(|dns| &dns.options),
+        dns_search: strings(|dns| &dns.search),
+        dns_options: strings(|dns| &dns.options),
         port_bindings: Some(host_ports),
         restart_policy: Some(RestartPolicy {
             name: Some(RestartPolicyNameEnum::NO),
@@ -169,7 +220,7 @@ fn pairs(pairs: &BTreeMap<String, String>) -> Option<HashMap<String, String>> {
 }
 
 /// Returns None for the driver and the options of the engine's own configuration.
-fn log(driver: &LogDriver) -> Option<HostConfigLogConfig> {
+fn log_config(driver: &LogDriver) -> Option<HostConfigLogConfig> {
     (*driver != LogDriver::default()).then(|| HostConfigLogConfig {
         typ: Some(driver.name.clone()),
         config: pairs(&driver.options),
@@ -214,12 +265,13 @@ fn own_file(source: &Path, target: String) -> EngineMount {
     }
 }
 
-/// Returns the mounts of the spec, the task's secrets and configs from the folder `files`, and our list
-/// of name servers. The engine refuses two mounts at one path, so the spec's own list wins.
+/// Returns the mounts of the spec, the task's secrets and configs from the directory `files`, and our list
+/// of DNS servers. The engine rejects two mounts at one path, so the spec's own list wins.
 fn mounts(
     spec: &ContainerSpec,
     resolv_conf: Option<&Path>,
-    (files, task): (&Path, TaskId),
+    files: &Path,
+    task: TaskId,
 ) -> Vec<EngineMount> {
     const RESOLV_CONF: &str = "/etc/resolv.conf";
     let own = spec
@@ -339,9 +391,9 @@ mod tests {
             node_id: NodeId::from_bits(2),
         };
         let label = HashMap::from([("muster.engine-run".to_owned(), "a".to_owned())]);
-        let setting = Setting {
+        let setting = HostEnvironment {
             identity: &identity,
-            run: &Run::of(None, Some(&label)),
+            run: &EngineRun::of(None, Some(&label)),
             resolv_conf: None,
             files: Path::new("/files"),
         };
@@ -355,7 +407,7 @@ mod tests {
         assert_eq!(created(&assignment), (None, false));
         let template = Arc::make_mut(&mut assignment.template);
         template.spec.container.options.host_network = true;
-        // Its own connections do not tell in which run of the engine it was started.
+        // Its own connections do not show in which run of the engine it was started.
         assert_eq!(created(&assignment), (Some("host".to_owned()), true));
     }
 
@@ -366,7 +418,8 @@ mod tests {
             let mounts = mounts(
                 spec,
                 Some(Path::new("/ours")),
-                (Path::new("/files"), TaskId::from_bits(1)),
+                Path::new("/files"),
+                TaskId::from_bits(1),
             );
             let targets = mounts.into_iter().filter_map(|mount| mount.target);
             targets.collect::<Vec<_>>()

@@ -1,9 +1,8 @@
 //! Describes the engine: its resources, its health and its known problems.
 
-use std::sync::PoisonError;
-
 use bollard::models::SystemInfo;
 use muster_types::{
+    lock::MutexExt,
     node::EngineHealth,
     resources::{NANO_CPUS_PER_CORE, Resources},
 };
@@ -19,7 +18,7 @@ const KILL_ON_LOST_STOP: [([u32; 3], [u32; 3]); 2] =
     [([23, 0, 0], [23, 0, 6]), ([24, 0, 0], [24, 0, 2])];
 
 impl Docker {
-    /// Checks that an engine answers on the socket, to choose an executor.
+    /// Checks that an engine responds on the socket, to choose an executor.
     pub async fn ping(&self) -> Result<()> {
         let silence = || client::silent(&self.options.socket, DESCRIBE_MAX);
         timeout(DESCRIBE_MAX, self.client())
@@ -28,8 +27,8 @@ impl Docker {
             .map(drop)
     }
 
-    pub(super) async fn look(&self) -> EngineDescription {
-        // The creation of a client already shows that the engine answers.
+    pub(super) async fn query_description(&self) -> EngineDescription {
+        // The creation of a client already shows that the engine responds.
         let client = match timeout(DESCRIBE_MAX, self.client()).await {
             Ok(Ok(client)) => client,
             Ok(Err(error)) => {
@@ -45,10 +44,7 @@ impl Docker {
                 let mut description = description(engine);
                 let problem = self.own_rules.problem().await;
                 description.problems.extend(problem);
-                *self
-                    .described
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner) = description.clone();
+                *self.described.locked() = description.clone();
                 description
             }
             Ok(Err(error)) => self.described(EngineHealth::Unavailable(
@@ -61,27 +57,19 @@ impl Docker {
 
     /// Returns the last description with the given health.
     fn described(&self, health: EngineHealth) -> EngineDescription {
-        let mut known = self
-            .described
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.described.locked();
         known.health = health;
         known.clone()
     }
 
     /// Returns the CPU limit for a container, reduced to the host's cores. The engine rejects a
     /// higher limit, although it would have no effect. If the limit exceeds the known number of
-    /// cores, the engine is asked again: the host may have gained cores, or the engine may not have
-    /// answered before.
+    /// cores, the engine is queried again: the host may have gained cores, or the engine may not have
+    /// responded before.
     pub(super) async fn cpu_limit(&self, nano_cpus: u64) -> u64 {
-        let known = self
-            .described
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .resources
-            .nano_cpus;
+        let known = self.described.locked().resources.nano_cpus;
         let host = if nano_cpus > known {
-            self.look().await.resources.nano_cpus
+            self.query_description().await.resources.nano_cpus
         } else {
             known
         };
@@ -164,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_versions_that_kill_are_told_of() {
+    fn only_the_versions_that_kill_are_reported() {
         for version in [
             "23.0.0",
             "23.0.6",

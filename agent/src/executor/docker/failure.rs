@@ -2,11 +2,11 @@
 //! the engine's error messages.
 
 use bollard::errors::Error;
-use muster_types::{pin::Unresolved, task::TaskStatus};
+use muster_types::{pin::ResolveError, task::TaskStatus};
 
-use super::reference::Reference;
+use super::reference::ImageReference;
 use crate::{
-    executor::{Access, ExecutorError, lines},
+    executor::{ExecutorError, RegistryAccess, lines},
     words::cut,
 };
 
@@ -15,7 +15,7 @@ const CONFLICT: u16 = 409;
 const BAD_REQUEST: u16 = 400;
 
 /// Pull errors that a retry cannot fix until somebody changes something.
-const PULL_REFUSALS: [&str; 9] = [
+const PULL_REJECTIONS: [&str; 9] = [
     "not found",
     "denied",
     "manifest unknown",
@@ -29,41 +29,41 @@ const PULL_REFUSALS: [&str; 9] = [
 
 /// Classifies a registry error from Docker's message text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RegistryAnswer {
+enum RegistryResponse {
     Denied,
-    /// The registry did not answer.
+    /// The registry did not respond.
     Silence,
     Absent,
     Other,
 }
 
-/// Message texts and their meaning, checked in this order. "dial tcp" comes before "denied" because
+/// Messages and their meaning, checked in this order. "dial tcp" comes before "denied" because
 /// a host may be denied the connection to its registry. "denied" comes before "does not exist"
-/// because a registry may answer "denied" to anonymous requests for images that it does not have.
-const ANSWERS: [(&str, RegistryAnswer); 19] = [
-    ("manifest unknown", RegistryAnswer::Absent),
-    ("name unknown", RegistryAnswer::Absent),
-    ("dial tcp", RegistryAnswer::Silence),
-    ("denied", RegistryAnswer::Denied),
-    ("unauthorized", RegistryAnswer::Denied),
-    ("authentication required", RegistryAnswer::Denied),
-    ("no basic auth credentials", RegistryAnswer::Denied),
-    ("no such host", RegistryAnswer::Silence),
-    ("connection refused", RegistryAnswer::Silence),
-    ("connection reset", RegistryAnswer::Silence),
-    ("no route to host", RegistryAnswer::Silence),
-    ("network is unreachable", RegistryAnswer::Silence),
-    ("timeout", RegistryAnswer::Silence),
-    ("deadline exceeded", RegistryAnswer::Silence),
-    ("tls: ", RegistryAnswer::Silence),
-    ("x509: ", RegistryAnswer::Silence),
-    ("http response to https client", RegistryAnswer::Silence),
-    ("not found", RegistryAnswer::Absent),
-    ("does not exist", RegistryAnswer::Absent),
+/// because a registry may return "denied" to anonymous requests for images that it does not have.
+const KNOWN_MESSAGES: [(&str, RegistryResponse); 19] = [
+    ("manifest unknown", RegistryResponse::Absent),
+    ("name unknown", RegistryResponse::Absent),
+    ("dial tcp", RegistryResponse::Silence),
+    ("denied", RegistryResponse::Denied),
+    ("unauthorized", RegistryResponse::Denied),
+    ("authentication required", RegistryResponse::Denied),
+    ("no basic auth credentials", RegistryResponse::Denied),
+    ("no such host", RegistryResponse::Silence),
+    ("connection refused", RegistryResponse::Silence),
+    ("connection reset", RegistryResponse::Silence),
+    ("no route to host", RegistryResponse::Silence),
+    ("network is unreachable", RegistryResponse::Silence),
+    ("timeout", RegistryResponse::Silence),
+    ("deadline exceeded", RegistryResponse::Silence),
+    ("tls: ", RegistryResponse::Silence),
+    ("x509: ", RegistryResponse::Silence),
+    ("http response to https client", RegistryResponse::Silence),
+    ("not found", RegistryResponse::Absent),
+    ("does not exist", RegistryResponse::Absent),
 ];
 
 /// Start errors of an image that cannot run the command on any node of this platform.
-const START_REFUSALS: [&str; 5] = [
+const START_REJECTIONS: [&str; 5] = [
     "executable file not found",
     "exec format error",
     "no such file or directory",
@@ -72,7 +72,7 @@ const START_REFUSALS: [&str; 5] = [
 ];
 
 /// Start errors of a rootless engine that has no permission to open the port.
-const PORT_REFUSALS: [&str; 2] = ["cannot expose privileged port", "bind: permission denied"];
+const PORT_REJECTIONS: [&str; 2] = ["cannot expose privileged port", "bind: permission denied"];
 
 pub(super) fn is_not_found(error: &Error) -> bool {
     matches!(
@@ -94,7 +94,7 @@ pub(super) fn is_conflict(error: &Error) -> bool {
     )
 }
 
-/// Returns true if the engine did not answer at all, as opposed to answering with an error.
+/// Returns true if the engine did not respond at all, as opposed to responding with an error.
 fn is_unavailable(error: &Error) -> bool {
     matches!(
         error,
@@ -122,65 +122,65 @@ pub(super) fn of_container(error: Error) -> ExecutorError {
 /// Converts an error without further context.
 pub(super) fn of_engine(error: Error) -> ExecutorError {
     if is_unavailable(&error) {
-        ExecutorError::Unavailable(format!("Docker Engine does not answer: {}", chain(&error)))
+        ExecutorError::Unavailable(format!("Docker Engine does not respond: {}", chain(&error)))
     } else {
         ExecutorError::Failed(said(error))
     }
 }
 
-pub(super) fn of_pull(image: &str, access: Access<'_>, error: Error) -> ExecutorError {
-    // The engine answers a pull only after the registry has answered.
+pub(super) fn of_pull(image: &str, access: RegistryAccess<'_>, error: Error) -> ExecutorError {
+    // The engine responds to a pull only after the registry has responded.
     if matches!(error, Error::RequestTimeoutError) {
         return ExecutorError::Failed(format!(
-            "the registry of {image} did not answer; check that this host reaches it"
+            "the registry of {image} did not respond; check that this host reaches it"
         ));
     }
     if is_unavailable(&error) {
         return of_engine(error);
     }
     let text = said(error);
-    let answer = answer(&text, image);
-    if answer == RegistryAnswer::Denied {
+    let classify = classify(&text, image);
+    if classify == RegistryResponse::Denied {
         return access.denied(image, &text);
     }
-    if contains_any(&without_name(&text, image), &PULL_REFUSALS) {
-        let next = match answer {
-            RegistryAnswer::Absent => "check its name, push the image, or load it on this node",
-            RegistryAnswer::Denied | RegistryAnswer::Silence | RegistryAnswer::Other => {
+    if contains_any(&without_name(&text, image), &PULL_REJECTIONS) {
+        let next = match classify {
+            RegistryResponse::Absent => "check its name, push the image, or load it on this node",
+            RegistryResponse::Denied | RegistryResponse::Silence | RegistryResponse::Other => {
                 "check its name, and that this node reaches its registry"
             }
         };
-        ExecutorError::Refused(format!("image {image} cannot be pulled: {text}; {next}"))
+        ExecutorError::Rejected(format!("image {image} cannot be pulled: {text}; {next}"))
     } else {
         ExecutorError::Failed(format!("image {image} could not be pulled: {text}"))
     }
 }
 
-/// Returns whether the registry has refused the credentials of a pull.
+/// Returns whether the registry has rejected the credentials of a pull.
 pub(super) fn is_denied(image: &str, error: &Error) -> bool {
-    !is_unavailable(error) && answer(&error.to_string(), image) == RegistryAnswer::Denied
+    !is_unavailable(error) && classify(&error.to_string(), image) == RegistryResponse::Denied
 }
 
-/// Returns true if the text of an error says that the registry refuses a login.
+/// Returns true if an error message says that the registry rejects the credentials.
 pub(super) fn is_denial(registry: &str, text: &str) -> bool {
-    answer(text, registry) == RegistryAnswer::Denied
+    classify(text, registry) == RegistryResponse::Denied
 }
 
-fn answer(text: &str, image: &str) -> RegistryAnswer {
+fn classify(text: &str, image: &str) -> RegistryResponse {
     let text = without_name(text, image).to_lowercase();
-    ANSWERS
+    KNOWN_MESSAGES
         .iter()
         .find(|(words, _)| text.contains(words))
-        .map_or(RegistryAnswer::Other, |(_, answer)| *answer)
+        .map_or(RegistryResponse::Other, |(_, classify)| *classify)
 }
 
 /// Removes all words that contain the image's name, alone or in an address. The name may contain
-/// any of the texts that this module searches for.
+/// any of the strings that this module searches for.
 fn without_name(text: &str, image: &str) -> String {
     fn parts(text: &str) -> Vec<&str> {
         text.split(['/', ':', '@', ',', '"', '\'']).collect()
     }
-    let path = parts(Reference::parse(image).path());
+    let path = parts(ImageReference::parse(image).path());
     let is_other = |word: &&str| !parts(word).windows(path.len()).any(|part| part == path);
     text.split(' ')
         .filter(is_other)
@@ -188,23 +188,23 @@ fn without_name(text: &str, image: &str) -> String {
         .join(" ")
 }
 
-/// Converts the error of a registry that was asked for `image`.
-pub(super) fn of_registry(image: &str, error: Error) -> Unresolved {
+/// Converts the error of a registry that was queried for `image`.
+pub(super) fn of_registry(image: &str, error: Error) -> ResolveError {
     if is_unavailable(&error) {
-        return Unresolved::Unknown(of_engine(error).to_string());
+        return ResolveError::Unknown(of_engine(error).to_string());
     }
     let text = said(error);
-    match answer(&text, image) {
-        RegistryAnswer::Denied => Unresolved::Denied(text),
-        RegistryAnswer::Silence => Unresolved::Unreachable(text),
-        RegistryAnswer::Absent => Unresolved::Missing(text),
-        RegistryAnswer::Other => Unresolved::Unknown(text),
+    match classify(&text, image) {
+        RegistryResponse::Denied => ResolveError::Denied(text),
+        RegistryResponse::Silence => ResolveError::Unreachable(text),
+        RegistryResponse::Absent => ResolveError::Missing(text),
+        RegistryResponse::Other => ResolveError::Unknown(text),
     }
 }
 
 pub(super) fn of_create(error: Error) -> ExecutorError {
     if contains_any(&error.to_string(), &["looking up volume plugin"]) {
-        return ExecutorError::Refused(format!(
+        return ExecutorError::Rejected(format!(
             "the driver of a volume is missing: {}; install the plugin on this node, or choose another driver",
             said(error)
         ));
@@ -213,7 +213,7 @@ pub(super) fn of_create(error: Error) -> ExecutorError {
         Error::DockerResponseServerError {
             status_code: BAD_REQUEST,
             ..
-        } => ExecutorError::Refused(said(error)),
+        } => ExecutorError::Rejected(said(error)),
         // This includes 404: the image has just disappeared, and a retry pulls it again.
         other => of_engine(other),
     }
@@ -221,23 +221,23 @@ pub(super) fn of_create(error: Error) -> ExecutorError {
 
 pub(super) fn of_start(error: Error) -> ExecutorError {
     match of_container(error) {
-        ExecutorError::Failed(text) if contains_any(&text, &PORT_REFUSALS) => {
-            ExecutorError::Refused(format!(
+        ExecutorError::Failed(text) if contains_any(&text, &PORT_REJECTIONS) => {
+            ExecutorError::Rejected(format!(
                 "Docker Engine is not allowed to open a published host port: {text}; publish port 1024 or higher, or run \
              Docker Engine as root"
             ))
         }
-        // The causes in these texts are not about the command, but some have the same words.
+        // The causes in these messages are not about the command, but some have the same words.
         ExecutorError::Failed(text) if text.contains("while mounting volume") => {
             ExecutorError::Failed(format!(
                 "a volume cannot be mounted: {text}; check the options of its driver, and that this node reaches the storage"
             ))
         }
-        ExecutorError::Failed(text) if text.contains("/proc/sys/") => ExecutorError::Refused(
+        ExecutorError::Failed(text) if text.contains("/proc/sys/") => ExecutorError::Rejected(
             format!("a sysctl cannot be set: {text}; check its name and its value"),
         ),
-        ExecutorError::Failed(text) if contains_any(&text, &START_REFUSALS) => {
-            ExecutorError::Refused(format!(
+        ExecutorError::Failed(text) if contains_any(&text, &START_REJECTIONS) => {
+            ExecutorError::Rejected(format!(
                 "the container cannot be started: {text}; check the command and the image"
             ))
         }
@@ -252,7 +252,7 @@ pub(super) fn of_start(error: Error) -> ExecutorError {
             ))
         }
         other @ (ExecutorError::Failed(_)
-        | ExecutorError::Refused(_)
+        | ExecutorError::Rejected(_)
         | ExecutorError::Unavailable(_)
         | ExecutorError::Gone) => other,
     }
@@ -269,7 +269,7 @@ pub(super) fn said(error: Error) -> String {
     one_line(&text)
 }
 
-/// Returns the text of an engine as one line that is safe to print on a terminal.
+/// Returns an engine's message as one line that is safe to print on a terminal.
 pub(super) fn one_line(text: &str) -> String {
     let words = text
         .split(|c: char| c.is_whitespace() || c.is_control())
@@ -312,13 +312,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pull_that_can_never_work_is_refused_with_the_engines_words() {
+    fn a_pull_that_can_never_work_is_rejected_with_the_engines_words() {
         for (text, next) in [
             ("manifest unknown: x", "push the image"),
             ("dial tcp: lookup z: no such host", "reaches its registry"),
         ] {
-            let ExecutorError::Refused(said) =
-                of_pull("web:1", Access::Anonymous, server(500, text))
+            let ExecutorError::Rejected(said) =
+                of_pull("web:1", RegistryAccess::Anonymous, server(500, text))
             else {
                 panic!("{text}")
             };
@@ -330,7 +330,7 @@ mod tests {
         assert!(matches!(
             of_pull(
                 "web:1",
-                Access::Anonymous,
+                RegistryAccess::Anonymous,
                 server(500, "toomanyrequests: slow down")
             ),
             ExecutorError::Failed(_)
@@ -342,10 +342,10 @@ mod tests {
         let missing = "manifest unknown: manifest unknown";
         assert_eq!(
             of_registry("web:1", server(404, missing)),
-            Unresolved::Missing(missing.to_owned())
+            ResolveError::Missing(missing.to_owned())
         );
         let hub = "errors:\ndenied: requested access to the resource is denied\nunauthorized: authentication required\n";
-        let Unresolved::Denied(said) = of_registry("web:1", server(401, hub)) else {
+        let ResolveError::Denied(said) = of_registry("web:1", server(401, hub)) else {
             panic!("{hub}")
         };
         assert!(!said.contains('\n'), "one line: {said}");
@@ -353,7 +353,7 @@ mod tests {
             "pull access denied for y, repository does not exist or may require 'docker login'";
         assert!(matches!(
             of_registry("web:1", server(404, pull)),
-            Unresolved::Denied(_)
+            ResolveError::Denied(_)
         ));
         for text in [
             "Get \"https://z/v2/\": dial tcp: lookup z: no such host",
@@ -364,18 +364,18 @@ mod tests {
         ] {
             assert_eq!(
                 of_registry("web:1", server(500, text)),
-                Unresolved::Unreachable(text.to_owned())
+                ResolveError::Unreachable(text.to_owned())
             );
         }
         assert!(matches!(
             of_registry("web:1", server(500, "toomanyrequests: slow down")),
-            Unresolved::Unknown(_)
+            ResolveError::Unknown(_)
         ));
         let away = Error::IOError {
             err: std::io::ErrorKind::ConnectionRefused.into(),
         };
         assert!(
-            matches!(of_registry("web:1", away), Unresolved::Unknown(said) if said.contains("engine unavailable"))
+            matches!(of_registry("web:1", away), ResolveError::Unknown(said) if said.contains("engine unavailable"))
         );
     }
 
@@ -387,28 +387,28 @@ mod tests {
             "z:5000/org/access-denied:1",
             "timeout-proxy",
         ] {
-            let tagged = Reference::parse(image).tagged();
+            let tagged = ImageReference::parse(image).tagged();
             let unknown =
                 format!("manifest for {tagged} not found: manifest unknown: manifest unknown");
             assert_eq!(
                 of_registry(image, server(404, &unknown)),
-                Unresolved::Missing(unknown)
+                ResolveError::Missing(unknown)
             );
             let gone = format!("reference \"{tagged}\": not found");
             assert_eq!(
                 of_registry(image, server(404, &gone)),
-                Unresolved::Missing(gone)
+                ResolveError::Missing(gone)
             );
-            let name = Reference::parse(image).path();
+            let name = ImageReference::parse(image).path();
             let busy =
                 format!("Get \"https://z/v2/{name}/manifests/1\": toomanyrequests: slow down");
             assert_eq!(
                 of_registry(image, server(500, &busy)),
-                Unresolved::Unknown(busy.clone())
+                ResolveError::Unknown(busy.clone())
             );
             assert!(
                 matches!(
-                    of_pull(image, Access::Anonymous, server(500, &busy)),
+                    of_pull(image, RegistryAccess::Anonymous, server(500, &busy)),
                     ExecutorError::Failed(_)
                 ),
                 "{image}"
@@ -417,14 +417,14 @@ mod tests {
         let hidden = "pull access denied for a, repository does not exist";
         assert!(matches!(
             of_registry("a:1", server(404, hidden)),
-            Unresolved::Denied(_)
+            ResolveError::Denied(_)
         ));
     }
 
     #[test]
     fn registry_errors_are_shortened_and_lose_control_characters() {
         let loud = format!("denied:\u{1b}[2J\r\u{7}\u{9b}5A {}", "no ".repeat(1_000));
-        let Unresolved::Denied(said) = of_registry("web:1", server(401, &loud)) else {
+        let ResolveError::Denied(said) = of_registry("web:1", server(401, &loud)) else {
             panic!("{loud}")
         };
         assert!(
@@ -435,18 +435,18 @@ mod tests {
             said.len() <= TaskStatus::MESSAGE_BYTES_MAX && !said.contains(char::is_control),
             "{said}"
         );
-        let ExecutorError::Refused(said) = of_create(server(400, "no\u{1b}[2Jname")) else {
+        let ExecutorError::Rejected(said) = of_create(server(400, "no\u{1b}[2Jname")) else {
             panic!("{loud}")
         };
         assert_eq!(said, "no [2Jname");
     }
 
     #[test]
-    fn a_command_that_is_not_there_is_refused_and_a_taken_port_is_not() {
+    fn a_command_that_is_not_there_is_rejected_and_a_taken_port_is_not() {
         let missing = "OCI runtime create failed: exec: \"nope\": executable file not found in $PATH: unknown";
         assert!(matches!(
             of_start(server(400, missing)),
-            ExecutorError::Refused(_)
+            ExecutorError::Rejected(_)
         ));
         let taken = "driver failed programming external connectivity: port is already allocated";
         assert!(matches!(
@@ -469,11 +469,11 @@ mod tests {
         let sysctl =
             "error during container init: open /proc/sys/net/core/none: no such file or directory";
         assert!(
-            matches!(of_start(server(400, sysctl)), ExecutorError::Refused(said) if said.contains("check its name"))
+            matches!(of_start(server(400, sysctl)), ExecutorError::Rejected(said) if said.contains("check its name"))
         );
         let plugin = "error looking up volume plugin rexray: plugin \"rexray\" not found";
         assert!(
-            matches!(of_create(server(404, plugin)), ExecutorError::Refused(said) if said.contains("install the plugin"))
+            matches!(of_create(server(404, plugin)), ExecutorError::Rejected(said) if said.contains("install the plugin"))
         );
     }
 
@@ -483,7 +483,7 @@ mod tests {
                          proxy: error while calling PortManager.AddPort(): cannot expose privileged port 80, you can add \
                          'net.ipv4.ip_unprivileged_port_start=80' to /etc/sysctl.conf (currently 1024): listen tcp4 \
                          0.0.0.0:80: bind: permission denied";
-        let ExecutorError::Refused(said) = of_start(server(500, forbidden)) else {
+        let ExecutorError::Rejected(said) = of_start(server(500, forbidden)) else {
             panic!("another try is the same")
         };
         assert!(
@@ -494,11 +494,11 @@ mod tests {
 
     #[test]
     fn a_refused_connection_means_that_the_engine_is_unavailable() {
-        let refused = Error::IOError {
+        let rejected = Error::IOError {
             err: std::io::ErrorKind::ConnectionRefused.into(),
         };
         assert!(matches!(
-            of_container(refused),
+            of_container(rejected),
             ExecutorError::Unavailable(_)
         ));
     }

@@ -18,13 +18,13 @@ use muster_types::{
 };
 
 use super::{Docker, failure, networks};
-use crate::executor::{Foreign, Identity, Result, labels};
+use crate::executor::{Identity, Result, UnmanagedContainer, labels};
 
 /// Option of a connection with the id of the node that has made it. The engine ignores it.
 const OPTION_NODE: &str = "muster.node";
 
 impl Docker {
-    pub(super) async fn look_at(&self, container: &str) -> Result<Foreign> {
+    pub(super) async fn inspect_unmanaged(&self, container: &str) -> Result<UnmanagedContainer> {
         Ok(foreign(self.inspected(container).await?))
     }
 
@@ -77,9 +77,10 @@ pub(super) async fn give_up(
     let connection = connections(found).remove(network);
     let options = connection.and_then(|connection| connection.driver_opts);
     let maker = options.and_then(|mut options| options.remove(OPTION_NODE));
-    match maker == Some(identity.node_id.to_string()) {
-        true => disconnect(client, container, network).await,
-        false => Ok(()),
+    if maker == Some(identity.node_id.to_string()) {
+        disconnect(client, container, network).await
+    } else {
+        Ok(())
     }
 }
 
@@ -107,18 +108,18 @@ fn network_of(name: &str) -> Option<NetworkId> {
 }
 
 fn address(connection: &EndpointSettings) -> Option<Ipv4Addr> {
-    let asked = connection.ipam_config.as_ref()?.ipv4_address.as_ref()?;
-    asked.parse().ok()
+    let requested = connection.ipam_config.as_ref()?.ipv4_address.as_ref()?;
+    requested.parse().ok()
 }
 
-fn foreign(found: ContainerInspectResponse) -> Foreign {
+fn foreign(found: ContainerInspectResponse) -> UnmanagedContainer {
     let state = found.state.clone().unwrap_or_default();
     let process = state
         .pid
         .filter(|pid| state.running == Some(true) && *pid > 0);
     let name = found.name.clone().unwrap_or_default();
     let name = name.trim_start_matches('/').to_owned();
-    let refusal = refusal(&found, &name, process.is_some());
+    let rejection = rejection(&found, &name, process.is_some());
     let servers = found.host_config.as_ref().and_then(|host| host.dns.clone());
     let container = ForeignContainer {
         id: found.id.clone().unwrap_or_default(),
@@ -131,19 +132,19 @@ fn foreign(found: ContainerInspectResponse) -> Foreign {
             .collect(),
     };
     let connections = connections(found);
-    Foreign {
+    UnmanagedContainer {
         container,
         process: process.and_then(|pid| i32::try_from(pid).ok()),
         addresses: connections
             .iter()
             .filter_map(|(name, connection)| Some((network_of(name)?, address(connection)?)))
             .collect(),
-        refusal,
+        rejection,
     }
 }
 
 /// Returns why the container cannot join a network, with the next step.
-fn refusal(found: &ContainerInspectResponse, name: &str, is_running: bool) -> Option<String> {
+fn rejection(found: &ContainerInspectResponse, name: &str, is_running: bool) -> Option<String> {
     let labels = found
         .config
         .as_ref()
@@ -210,17 +211,17 @@ mod tests {
     }
 
     #[test]
-    fn refusals_name_the_next_step() {
-        let refusal = |mode, pid, label| foreign(found(mode, pid, label)).refusal;
-        assert_eq!(refusal("default", 7, None), None);
-        assert_eq!(refusal("my-bridge", 7, None), None);
+    fn rejections_name_the_next_step() {
+        let rejection = |mode, pid, label| foreign(found(mode, pid, label)).rejection;
+        assert_eq!(rejection("default", 7, None), None);
+        assert_eq!(rejection("my-bridge", 7, None), None);
         for (said, step) in [
-            (refusal("default", 0, None), "`docker start shell`"),
-            (refusal("host", 7, None), "without --network host"),
-            (refusal("none", 7, None), "without this flag"),
-            (refusal("container:x", 7, None), "connect that one"),
+            (rejection("default", 0, None), "`docker start shell`"),
+            (rejection("host", 7, None), "without --network host"),
+            (rejection("none", 7, None), "without this flag"),
+            (rejection("container:x", 7, None), "connect that one"),
             (
-                refusal("app.1", 7, Some("web")),
+                rejection("app.1", 7, Some("web")),
                 "--network-add NETWORK web`",
             ),
         ] {

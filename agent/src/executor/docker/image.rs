@@ -11,15 +11,15 @@ use bollard::{
 use futures_util::TryStreamExt;
 use muster_types::{
     container::ContainerSpec,
-    pin::{ImagePin, Resolution, Unresolved},
-    registry::Login,
+    pin::{ImagePin, Resolution, ResolveError},
+    registry::RegistryCredentials,
 };
 use tokio::time::timeout;
 
 use super::{
-    Access, failure, login,
-    origin::{Origin, origin},
-    reference::Reference,
+    RegistryAccess, auth, failure,
+    origin::{ImageOrigin, origin},
+    reference::ImageReference,
 };
 use crate::executor::{
     ExecutorError, Result,
@@ -27,15 +27,15 @@ use crate::executor::{
 };
 
 /// Maximum time for a registry to return a digest. A slower registry is treated as unreachable,
-/// because a person waits for the answer.
-const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(5);
+/// because a user waits for the response.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Receives short status messages.
 pub(super) type Progress<'a> = &'a (dyn Fn(String) + Send + Sync);
 
 /// An image on this host.
 #[derive(Debug)]
-pub(super) struct Local {
+pub(super) struct LocalImage {
     /// Reference for creating containers. For a pinned image, it still names the same image after
     /// tags have moved.
     pub(super) name: String,
@@ -45,13 +45,17 @@ pub(super) struct Local {
 pub(super) async fn resolve(
     client: &Client,
     image: &str,
-    login: Option<&Login>,
-) -> std::result::Result<Resolution, Unresolved> {
-    let reference = Reference::parse(image);
+    login: Option<&RegistryCredentials>,
+) -> std::result::Result<Resolution, ResolveError> {
+    let reference = ImageReference::parse(image);
     if let Some(digest) = reference.digest {
         let at = reference.at(digest);
-        let asked = timeout(PLATFORMS_MAX, ask_registry(client, &reference, &at, login)).await;
-        let found = asked.ok().and_then(std::result::Result::ok);
+        let query = timeout(
+            PLATFORMS_MAX,
+            query_registry(client, &reference, &at, login),
+        )
+        .await;
+        let found = query.ok().and_then(std::result::Result::ok);
         let platforms = found.map(|found| found.platforms).unwrap_or_default();
         return Ok(Resolution {
             platforms,
@@ -60,30 +64,30 @@ pub(super) async fn resolve(
     }
     let held = inspect(client, image)
         .await
-        .map_err(|error| Unresolved::Unknown(error.to_string()))?;
+        .map_err(|error| ResolveError::Unknown(error.to_string()))?;
     let held = held.and_then(|found| origin(&reference, found, client.client_version()));
     // No registry can know more about an image that was built or loaded on this host.
-    if let Some(Origin::Host(id)) = held {
+    if let Some(ImageOrigin::Host(id)) = held {
         return Ok(ImagePin::LocalId(id).into());
     }
     match (
-        ask_registry(client, &reference, &reference.tagged(), login).await,
+        query_registry(client, &reference, &reference.tagged(), login).await,
         held,
     ) {
-        (Ok(there), Some(Origin::Unclear(here)))
+        (Ok(there), Some(ImageOrigin::Unclear(here)))
             if there.pin.to_string() != here && !reference.names_registry() =>
         {
-            Ok(newer_or_foreign(client, &reference, (there, here), login).await)
+            Ok(newer_or_foreign(client, &reference, there, here, login).await)
         }
         (Ok(there), _) => Ok(there),
-        (Err(Unresolved::Missing(_)), Some(Origin::Unclear(id))) => {
+        (Err(ResolveError::Missing(_)), Some(ImageOrigin::Unclear(id))) => {
             Ok(ImagePin::LocalId(id).into())
         }
         // An image that was built here can have such an origin too, so it gets no warning.
-        (Err(_), Some(Origin::Host(digest) | Origin::Unclear(digest))) => {
+        (Err(_), Some(ImageOrigin::Host(digest) | ImageOrigin::Unclear(digest))) => {
             Ok(ImagePin::Digest(digest).into())
         }
-        (Err(why), Some(Origin::Registry(digest))) => Ok(Resolution {
+        (Err(why), Some(ImageOrigin::Registry(digest))) => Ok(Resolution {
             stale: Some(why),
             ..ImagePin::Digest(digest).into()
         }),
@@ -96,40 +100,43 @@ pub(super) async fn resolve(
 /// If not, `there` is an unrelated image of somebody else.
 async fn newer_or_foreign(
     client: &Client,
-    reference: &Reference<'_>,
-    (there, here): (Resolution, String),
-    login: Option<&Login>,
+    reference: &ImageReference<'_>,
+    there: Resolution,
+    here: String,
+    login: Option<&RegistryCredentials>,
 ) -> Resolution {
-    match ask_registry(client, reference, &reference.at(&here), login).await {
+    match query_registry(client, reference, &reference.at(&here), login).await {
         Ok(_) => there,
-        Err(Unresolved::Missing(_) | Unresolved::Denied(_)) => ImagePin::LocalId(here).into(),
-        Err(Unresolved::Unreachable(_) | Unresolved::Unknown(_)) => ImagePin::Digest(here).into(),
+        Err(ResolveError::Missing(_) | ResolveError::Denied(_)) => ImagePin::LocalId(here).into(),
+        Err(ResolveError::Unreachable(_) | ResolveError::Unknown(_)) => {
+            ImagePin::Digest(here).into()
+        }
     }
 }
 
 /// Returns the digest and the platforms of `image`, which is the reference with a tag or a digest.
-async fn ask_registry(
+async fn query_registry(
     client: &Client,
-    reference: &Reference<'_>,
+    reference: &ImageReference<'_>,
     image: &str,
-    login: Option<&Login>,
-) -> std::result::Result<Resolution, Unresolved> {
+    login: Option<&RegistryCredentials>,
+) -> std::result::Result<Resolution, ResolveError> {
     match timeout(
-        REGISTRY_ANSWER_MAX,
-        client.inspect_registry_image(image, login.map(login::credentials)),
+        REGISTRY_TIMEOUT,
+        client.inspect_registry_image(image, login.map(auth::credentials)),
     )
     .await
     {
-        Err(_) => Err(Unresolved::Unreachable(format!(
-            "no answer in {} s",
-            REGISTRY_ANSWER_MAX.as_secs()
+        Err(_) => Err(ResolveError::Unreachable(format!(
+            "no response in {} s",
+            REGISTRY_TIMEOUT.as_secs()
         ))),
         Ok(Err(error)) => Err(failure::of_registry(reference.name, error)),
         Ok(Ok(found)) => {
             let digest = found
                 .descriptor
                 .digest
-                .ok_or_else(|| Unresolved::Unknown("it named no digest".to_owned()))?;
+                .ok_or_else(|| ResolveError::Unknown("it named no digest".to_owned()))?;
             let listed = found.platforms.into_iter();
             let listed = listed.map(|one| {
                 (
@@ -154,8 +161,8 @@ async fn inspect(client: &Client, image: &str) -> Result<Option<ImageInspect>> {
 }
 
 /// Returns the image that the spec is pinned to, if this host has it.
-pub(super) async fn held(client: &Client, spec: &ContainerSpec) -> Result<Option<Local>> {
-    let reference = Reference::parse(&spec.image);
+pub(super) async fn held(client: &Client, spec: &ContainerSpec) -> Result<Option<LocalImage>> {
+    let reference = ImageReference::parse(&spec.image);
     let names = match &spec.pin {
         Some(ImagePin::LocalId(id)) => vec![id.clone()],
         // Containerd's image store forgets the name of an image once its tag has moved to another
@@ -165,7 +172,7 @@ pub(super) async fn held(client: &Client, spec: &ContainerSpec) -> Result<Option
     };
     for name in names {
         if let Some(inspected) = inspect(client, &name).await? {
-            return Ok(Some(Local { name, inspected }));
+            return Ok(Some(LocalImage { name, inspected }));
         }
     }
     Ok(None)
@@ -175,16 +182,16 @@ pub(super) async fn held(client: &Client, spec: &ContainerSpec) -> Result<Option
 pub(super) async fn ensure(
     client: &Client,
     spec: &ContainerSpec,
-    attempts: &[Access<'_>],
+    attempts: &[RegistryAccess<'_>],
     progress: Progress<'_>,
-) -> Result<Local> {
+) -> Result<LocalImage> {
     if let Some(local) = held(client, spec).await? {
         return Ok(local);
     }
-    let reference = Reference::parse(&spec.image);
+    let reference = ImageReference::parse(&spec.image);
     let version = match &spec.pin {
         Some(ImagePin::LocalId(id)) => {
-            return Err(ExecutorError::Refused(format!(
+            return Err(ExecutorError::Rejected(format!(
                 "image {} is known only by its local id {id} and is not on this node; push it to a registry or load it \
                  on this node",
                 spec.image
@@ -210,7 +217,7 @@ pub(super) async fn pull(
     client: &Client,
     shown: &str,
     source: (&str, &str),
-    attempts: &[Access<'_>],
+    attempts: &[RegistryAccess<'_>],
     progress: Progress<'_>,
 ) -> Result<()> {
     progress(format!("pulling {shown}"));
@@ -221,9 +228,8 @@ pub(super) async fn pull(
             tag: Some(source.1.to_owned()),
             ..CreateImageOptions::default()
         };
-        let mut layers = Layers::default();
-        let steps =
-            client.create_image(Some(options), None, access.login().map(login::credentials));
+        let mut layers = PullProgress::default();
+        let steps = client.create_image(Some(options), None, access.login().map(auth::credentials));
         let pulled = steps.try_for_each(|step| {
             if let Some(percent) = layers.take(&step) {
                 progress(format!("pulling {shown} ({percent} %)"));
@@ -244,12 +250,12 @@ pub(super) async fn pull(
 
 /// Progress of a pull: downloaded and total bytes of the layers reported so far.
 #[derive(Debug, Default)]
-struct Layers {
+struct PullProgress {
     downloads: HashMap<String, (i64, i64)>,
     shown_percent: i64,
 }
 
-impl Layers {
+impl PullProgress {
     /// Maximum number of tracked layers. More would not make the percentage more useful.
     const MAX: usize = 256;
 
@@ -292,7 +298,7 @@ mod tests {
             }),
             ..CreateImageInfo::default()
         };
-        let mut layers = Layers::default();
+        let mut layers = PullProgress::default();
         assert_eq!(layers.take(&step("a", 50, 100)), Some(50));
         assert_eq!(
             layers.take(&step("b", 0, 100)),

@@ -18,27 +18,27 @@ use bollard::{
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
-use muster_types::{container::ContainerSpec, pin::Unresolved, registry::Login};
+use muster_types::{container::ContainerSpec, pin::ResolveError, registry::RegistryCredentials};
 use tokio::{fs::File, io::AsyncReadExt, time::timeout};
 
-use super::{Access, Docker, failure, image, login, reference::Reference};
+use super::{Docker, RegistryAccess, auth, failure, image, reference::ImageReference};
 use crate::executor::{
     ExecutorError, Result,
-    images::{ImagePlatform, ImageStore, ImageSummary, Progress, Pruned, RemoteImage},
+    images::{ImagePlatform, ImageStore, ImageSummary, Progress, PruneResult, RemoteImage},
     labels,
 };
 
-/// Maximum time for work on whole images. The engine answers some requests only at the end.
+/// Maximum time for work on whole images. The engine responds to some requests only on completion.
 const WORK_MAX: Duration = Duration::from_secs(3600);
 /// Maximum time for a registry to describe an image. A person waits for it.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of the parts in which an archive is sent.
 const PART_BYTES: usize = 256 << 10;
 /// Name that the engine lists for images without one.
 const NO_NAME: &str = "<none>";
 /// Words before the name or the id of a loaded image.
 const LOADED: [&str; 2] = ["Loaded image: ", "Loaded image ID: "];
-/// Errors about archives that contain no image. The engine looks for these files.
+/// Errors about archives that contain no image. The engine expects these files.
 const NO_IMAGE: [&str; 3] = ["manifest.json", "repositories", "invalid tar header"];
 
 #[async_trait]
@@ -62,28 +62,29 @@ impl ImageStore for Docker {
         let client = self.client().await?.with_timeout(WORK_MAX);
         progress("loading the archive into Docker Engine".to_owned());
         let options = ImportImageOptions::default();
-        let mut answers = client.import_image_stream(options, parts(archive), None);
+        let mut responses = client.import_image_stream(options, parts(archive), None);
         let mut names = Vec::new();
-        while let Some(answer) = answers.next().await {
-            let answer = answer.map_err(|error| of_load(failure::of_engine(error)))?;
-            names.extend(loaded(&answer));
+        while let Some(response) = responses.next().await {
+            let response = response.map_err(|error| of_load(failure::of_engine(error)))?;
+            names.extend(loaded(&response));
         }
-        match names.is_empty() {
-            true => Err(no_image("it names none")),
-            false => Ok(names),
+        if names.is_empty() {
+            Err(no_image("it names none"))
+        } else {
+            Ok(names)
         }
     }
 
     async fn pull(
         &self,
         image: &str,
-        login: Option<&Login>,
+        login: Option<&RegistryCredentials>,
         progress: Progress<'_>,
     ) -> Result<String> {
         let client = self.client().await?;
-        let reference = Reference::parse(image);
+        let reference = ImageReference::parse(image);
         let version = reference.digest.unwrap_or(reference.tag_or_default());
-        let access = login.map_or(Access::Anonymous, Access::As);
+        let access = login.map_or(RegistryAccess::Anonymous, RegistryAccess::As);
         let source = (reference.name, version);
         image::pull(&client, image, source, &[access], progress).await?;
         let pulled = client.inspect_image(&reference.tagged()).await;
@@ -94,13 +95,13 @@ impl ImageStore for Docker {
     async fn describe(
         &self,
         image: &str,
-        login: Option<&Login>,
-    ) -> std::result::Result<RemoteImage, Unresolved> {
+        login: Option<&RegistryCredentials>,
+    ) -> std::result::Result<RemoteImage, ResolveError> {
         let client = self.client().await;
-        let client = client.map_err(|error| Unresolved::Unknown(error.to_string()))?;
-        let asked = client.inspect_registry_image(image, login.map(login::credentials));
-        let found = timeout(ANSWER_MAX, asked).await.map_err(|_elapsed| {
-            Unresolved::Unreachable(format!("no answer in {} s", ANSWER_MAX.as_secs()))
+        let client = client.map_err(|error| ResolveError::Unknown(error.to_string()))?;
+        let query = client.inspect_registry_image(image, login.map(auth::credentials));
+        let found = timeout(RESPONSE_TIMEOUT, query).await.map_err(|_elapsed| {
+            ResolveError::Unreachable(format!("no response in {} s", RESPONSE_TIMEOUT.as_secs()))
         })?;
         let found = found.map_err(|error| failure::of_registry(image, error))?;
         let (described, platforms) = (found.descriptor, found.platforms);
@@ -122,33 +123,33 @@ impl ImageStore for Docker {
         let found = client.inspect_image(image).await.map_err(of_image)?;
         let id = found.id.unwrap_or_default();
         let tags = found.repo_tags.unwrap_or_default();
-        let named = Reference::parse(image).tagged();
+        let named = ImageReference::parse(image).tagged();
         let is_same = |tag: &String| is_same(tag, &named);
         let names = match tags.iter().find(|tag| is_same(tag)) {
             Some(tag) => vec![tag.clone()],
             None if tags.is_empty() => vec![id.clone()],
             None => tags.clone(),
         };
-        // The engine would remove all but the last name before it refuses.
+        // The engine would remove all but the last name before it rejects.
         if names.len() >= tags.len() && containers(&client).await?.contains(&id) {
-            return Err(ExecutorError::Refused(format!(
+            return Err(ExecutorError::Rejected(format!(
                 "a container uses image {image}; remove its service first, or see it with `docker ps --all`"
             )));
         }
         let mut removed = Vec::new();
         for name in &names {
-            // Only containers of ended tasks are left, which never run again.
+            // Only containers of finished tasks are left, which never run again.
             let options = Some(RemoveImageOptions {
                 force: true,
                 ..RemoveImageOptions::default()
             });
-            let answer = client.remove_image(name, options, None).await;
-            removed.extend(shown(answer.map_err(of_image)?, &id));
+            let response = client.remove_image(name, options, None).await;
+            removed.extend(shown(response.map_err(of_image)?, &id));
         }
         Ok(removed)
     }
 
-    async fn prune(&self, all: bool) -> Result<Pruned> {
+    async fn prune(&self, all: bool) -> Result<PruneResult> {
         let client = self.client().await?.with_timeout(WORK_MAX);
         let before = images(&client).await?;
         let only_unnamed = (!all).to_string();
@@ -160,11 +161,14 @@ impl ImageStore for Docker {
         let deleted = pruned.images_deleted.unwrap_or_default();
         let deleted: BTreeSet<String> = deleted.into_iter().filter_map(|one| one.deleted).collect();
         let gone = before.into_iter().filter(|one| deleted.contains(&one.id));
-        Ok(Pruned {
+        Ok(PruneResult {
             images: gone
-                .flat_map(|one| match one.tags.is_empty() {
-                    true => vec![one.id],
-                    false => one.tags,
+                .flat_map(|one| {
+                    if one.tags.is_empty() {
+                        vec![one.id]
+                    } else {
+                        one.tags
+                    }
                 })
                 .collect(),
             bytes: u64::try_from(pruned.space_reclaimed.unwrap_or_default()).unwrap_or_default(),
@@ -194,7 +198,7 @@ async fn images(client: &Client) -> Result<Vec<ImageSummary>> {
     Ok(summaries.collect())
 }
 
-/// Returns the ids of the images that containers use, except those of tasks that have ended.
+/// Returns the ids of the images that containers use, except those of tasks that have finished.
 async fn containers(client: &Client) -> Result<BTreeSet<String>> {
     let options = ListContainersOptions {
         all: true,
@@ -213,7 +217,7 @@ async fn containers(client: &Client) -> Result<BTreeSet<String>> {
     Ok(used.filter_map(|one| one.image_id).collect())
 }
 
-/// Returns the names and the image among the answers of a removal. The engine also lists the
+/// Returns the names and the image among the responses of a removal. The engine also lists the
 /// image's digests and layers.
 fn shown(removed: Vec<ImageDeleteResponseItem>, id: &str) -> Vec<String> {
     let names = removed.into_iter().filter_map(|one| {
@@ -225,7 +229,10 @@ fn shown(removed: Vec<ImageDeleteResponseItem>, id: &str) -> Vec<String> {
 
 /// Compares a tag as the engine lists it with one that a user wrote.
 fn is_same(listed: &str, written: &str) -> bool {
-    let (listed, written) = (Reference::parse(listed), Reference::parse(written));
+    let (listed, written) = (
+        ImageReference::parse(listed),
+        ImageReference::parse(written),
+    );
     written.digest.is_none() && listed.tag == written.tag && listed.is_of(written.name)
 }
 
@@ -237,9 +244,9 @@ fn parts(file: File) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
     })
 }
 
-/// Returns the name that an answer of `load` contains.
-fn loaded(answer: &BuildInfo) -> Option<String> {
-    let text = answer.stream.as_deref()?.trim();
+/// Returns the name that a response of `load` contains.
+fn loaded(response: &BuildInfo) -> Option<String> {
+    let text = response.stream.as_deref()?.trim();
     let name = LOADED.iter().find_map(|words| text.strip_prefix(words))?;
     Some(failure::one_line(name))
 }
@@ -250,7 +257,7 @@ fn of_load(error: ExecutorError) -> ExecutorError {
             no_image(&text)
         }
         ExecutorError::Failed(text) if text.to_lowercase().contains("unexpected eof") => {
-            ExecutorError::Refused(format!(
+            ExecutorError::Rejected(format!(
                 "the archive is cut off or damaged: {text}; copy it again"
             ))
         }
@@ -259,15 +266,16 @@ fn of_load(error: ExecutorError) -> ExecutorError {
 }
 
 fn no_image(why: &str) -> ExecutorError {
-    ExecutorError::Refused(format!(
+    ExecutorError::Rejected(format!(
         "the archive contains no image that Docker Engine can load: {why}; write one with `docker save --output FILE NAME:TAG`"
     ))
 }
 
 fn of_image(error: bollard::errors::Error) -> ExecutorError {
-    match failure::is_not_found(&error) {
-        true => ExecutorError::Gone,
-        false => failure::of_engine(error),
+    if failure::is_not_found(&error) {
+        ExecutorError::Gone
+    } else {
+        failure::of_engine(error)
     }
 }
 
@@ -276,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_from_the_engines_answers() {
+    fn names_are_read_from_the_engines_responses() {
         let said = |text: &str| {
             loaded(&BuildInfo {
                 stream: Some(text.to_owned()),
@@ -308,21 +316,21 @@ mod tests {
             untagged: None,
             deleted: Some(id.to_owned()),
         };
-        let answer = vec![
+        let response = vec![
             untagged("web:1"),
             untagged("web@sha256:aa"),
             deleted("sha256:01"),
             deleted("sha256:02"),
         ];
-        assert_eq!(shown(answer, "sha256:01"), ["web:1", "sha256:01"]);
+        assert_eq!(shown(response, "sha256:01"), ["web:1", "sha256:01"]);
     }
 
     #[test]
-    fn archives_without_an_image_are_told_from_failures() {
+    fn archives_without_an_image_differ_from_failures() {
         let missing =
             "open /var/lib/docker/tmp/docker-import-1/repositories: no such file or directory";
-        let refused = of_load(ExecutorError::Failed(missing.to_owned()));
-        assert!(matches!(refused, ExecutorError::Refused(said) if said.contains("`docker save")));
+        let rejected = of_load(ExecutorError::Failed(missing.to_owned()));
+        assert!(matches!(rejected, ExecutorError::Rejected(said) if said.contains("`docker save")));
         let busy = of_load(ExecutorError::Failed("no space left on device".to_owned()));
         assert!(matches!(busy, ExecutorError::Failed(_)));
     }

@@ -154,14 +154,14 @@ mod tests {
             state(engine(ContainerStateStatusEnum::CREATED), None),
             ContainerState::Created
         );
-        let ended = Exit::new(3);
+        let exited = Exit::new(3);
         assert_eq!(
             state(engine(ContainerStateStatusEnum::EXITED), None),
-            ContainerState::Exited(ended.clone())
+            ContainerState::Exited(exited.clone())
         );
         assert_eq!(
             state(engine(ContainerStateStatusEnum::DEAD), None),
-            ContainerState::Exited(ended)
+            ContainerState::Exited(exited)
         );
     }
 }

@@ -14,10 +14,10 @@ use bollard::{
 use futures_util::{Stream, StreamExt, future::ready, stream};
 use muster_types::time::Timestamp;
 
-use self::lines::{LINE_PIECES_MAX, Piece, piece};
+use self::lines::{LINE_PIECES_MAX, LogPiece, piece};
 use super::failure;
 use crate::executor::{
-    ContainerId, ExecutorError, LogItem, LogOptions, LogRecord, Result, lines::Lines,
+    ContainerId, ExecutorError, LogItem, LogOptions, LogRecord, Result, lines::LineAssembler,
 };
 
 /// Length of an RFC 3339 timestamp up to the milliseconds. The engine and [`Timestamp`] format this
@@ -30,7 +30,7 @@ pub(super) fn logs(
     options: LogOptions,
 ) -> impl Stream<Item = Result<LogItem>> + Send {
     stream::once(async move {
-        match Past::find(&client, &container, &options).await {
+        match LogBacklog::find(&client, &container, &options).await {
             Ok(past) => read(&client, &container, &options, past).left_stream(),
             Err(error) => stream::once(ready(Err(error))).right_stream(),
         }
@@ -40,9 +40,9 @@ pub(super) fn logs(
 
 /// Summary of the last pieces of a log.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Window {
+struct LogWindow {
     pieces: u32,
-    /// Number of lines that [`Lines`] makes of the pieces.
+    /// Number of lines that [`LineAssembler`] makes of the pieces.
     lines: u32,
     /// Timestamp of the last piece.
     last: Option<String>,
@@ -52,7 +52,7 @@ struct Window {
 
 /// Parameters for reading the output that existed before the log was opened.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Past {
+struct LogBacklog {
     /// Number of pieces to request. None requests all.
     pieces: Option<u32>,
     /// Number of unwanted lines at the beginning of the pieces.
@@ -61,7 +61,7 @@ struct Past {
     last: Option<String>,
 }
 
-impl Past {
+impl LogBacklog {
     async fn find(client: &Client, container: &ContainerId, options: &LogOptions) -> Result<Self> {
         match options.tail {
             Some(0) => Ok(Self {
@@ -119,20 +119,20 @@ impl Past {
     }
 }
 
-async fn window(client: &Client, container: &ContainerId, pieces: u32) -> Result<Window> {
+async fn window(client: &Client, container: &ContainerId, pieces: u32) -> Result<LogWindow> {
     let options = LogsOptions {
         tail: pieces.to_string(),
         ..every_stream()
     };
     let mut outputs = pin!(client.logs(&container.0, Some(options)));
-    let (mut window, mut lines) = (Window::default(), Lines::default());
+    let (mut window, mut lines) = (LogWindow::default(), LineAssembler::default());
     let mut count = |whole: usize| {
         window.lines = window
             .lines
             .saturating_add(u32::try_from(whole).unwrap_or(u32::MAX))
     };
     while let Some(output) = outputs.next().await {
-        let Piece::Written { line, is_last } = piece(&output.map_err(failure::of_container)?)
+        let LogPiece::Written { line, is_last } = piece(&output.map_err(failure::of_container)?)
         else {
             window.is_broken = true;
             break;
@@ -158,12 +158,12 @@ fn read(
     client: &Client,
     container: &ContainerId,
     options: &LogOptions,
-    past: Past,
+    past: LogBacklog,
 ) -> impl Stream<Item = Result<LogItem>> + Send + use<> {
     let since = options.since.map(Timestamp::from_millis);
     let engine = LogsOptions {
         follow: options.follow,
-        // The client sends whole seconds, and `Reader` drops the remaining older lines. The engine
+        // The client sends whole seconds, and `LogDecoder` drops the remaining older lines. The engine
         // must not filter by time if lines are counted.
         since: since.filter(|_| past.pieces.is_none()).map_or(0, |at| {
             i32::try_from(at.millis() / 1000).unwrap_or(i32::MAX)
@@ -173,7 +173,7 @@ fn read(
             .map_or_else(|| "all".to_owned(), |pieces| pieces.to_string()),
         ..every_stream()
     };
-    let reader = Reader::new(past, options.follow, since);
+    let reader = LogDecoder::new(past, options.follow, since);
     let outputs = client
         .logs(&container.0, Some(engine))
         .map(Some)
@@ -188,8 +188,8 @@ fn read(
 
 /// Converts the engine's messages to the requested log items. Pure.
 #[derive(Debug)]
-struct Reader {
-    lines: Lines,
+struct LogDecoder {
+    lines: LineAssembler,
     skipped: u32,
     from: Option<String>,
     /// Timestamp that marks the end of the existing output in a followed log, until it has arrived.
@@ -197,13 +197,13 @@ struct Reader {
     follow: bool,
 }
 
-impl Reader {
-    fn new(past: Past, follow: bool, since: Option<Timestamp>) -> Self {
+impl LogDecoder {
+    fn new(past: LogBacklog, follow: bool, since: Option<Timestamp>) -> Self {
         let from = since.map(|at| at.to_string());
         let is_wanted = |last: &String| from.as_ref().is_none_or(|from| !is_before(last, from));
         let last = past.last.filter(|last| follow && is_wanted(last));
         Self {
-            lines: Lines::default(),
+            lines: LineAssembler::default(),
             skipped: past.skipped,
             from,
             last,
@@ -228,7 +228,7 @@ impl Reader {
                 let rest = self.lines.rest();
                 self.put(rest, &mut items);
             }
-            Some(Ok(Piece::Written { line, is_last })) => {
+            Some(Ok(LogPiece::Written { line, is_last })) => {
                 // All pieces of a line have the same timestamp.
                 let is_end = |last: &mut String| {
                     line.timestamp > *last || (is_last && line.timestamp == *last)
@@ -241,8 +241,8 @@ impl Reader {
                 }
             }
             // An empty text is the rest of a message that the client has split in two.
-            Some(Ok(Piece::Broken(why))) if why.is_empty() => {}
-            Some(Ok(Piece::Broken(why))) => {
+            Some(Ok(LogPiece::Broken(why))) if why.is_empty() => {}
+            Some(Ok(LogPiece::Broken(why))) => {
                 items.push(Err(ExecutorError::Failed(format!(
                     "Docker Engine says: {why}"
                 ))));

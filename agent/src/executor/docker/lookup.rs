@@ -1,4 +1,4 @@
-//! Finds out what became of a container, where a single answer of the engine does not say it.
+//! Finds out what became of a container, where a single response of the engine does not say it.
 
 use std::collections::HashMap;
 
@@ -11,8 +11,8 @@ use futures_util::StreamExt;
 use muster_types::assignment::Assignment;
 use tokio::time::timeout;
 
-use super::{Docker, OOM_WORD_MAX, failure, inspect, inspected, run::Run, state_of};
-use crate::executor::{ContainerId, ContainerState, ExecutorError, Found, Result, labels};
+use super::{Docker, OOM_WORD_MAX, failure, inspect, inspected, run::EngineRun, state_of};
+use crate::executor::{ContainerId, ContainerState, ExecutorError, FoundContainer, Result, labels};
 
 impl Docker {
     /// Returns the container that an earlier attempt for this task created but could not report.
@@ -36,9 +36,9 @@ impl Docker {
     pub(super) async fn found(
         &self,
         client: &Client,
-        run: &Run,
+        run: &EngineRun,
         summary: ContainerSummary,
-    ) -> Result<Option<Found>> {
+    ) -> Result<Option<FoundContainer>> {
         let labels = summary.labels.unwrap_or_default();
         let (Some((task_id, fence)), Some(id)) = (
             labels::owner(&self.options.identity, |name| labels.get(name)),
@@ -64,7 +64,7 @@ impl Docker {
             }
         };
         let isolation_grace = labels::read_isolation_grace(|name| labels.get(name));
-        Ok(Some(Found {
+        Ok(Some(FoundContainer {
             container,
             task_id,
             fence,
@@ -82,11 +82,11 @@ impl Docker {
             Err(ExecutorError::Gone) => return Ok(false),
             found => found?.config,
         };
-        let run = Run::of(None, labels.and_then(|config| config.labels).as_ref());
-        Ok(Run::present(&client).await?.has_followed(&run))
+        let run = EngineRun::of(None, labels.and_then(|config| config.labels).as_ref());
+        Ok(EngineRun::present(&client).await?.has_followed(&run))
     }
 
-    /// Searches the engine's events for an out-of-memory kill. The engine may report the end of a
+    /// Searches the engine's events for an out-of-memory kill. The engine may report the exit of a
     /// container before it records the cause, so this is the second check after a SIGKILL under a
     /// memory limit.
     pub(super) async fn was_oom_killed(&self, container: &ContainerId) -> Result<bool> {

@@ -27,7 +27,7 @@ use muster_types::{
 use super::{failure, foreign};
 use crate::executor::{Connection, ExecutorError, Identity, Result, labels};
 
-/// States in which a container is or will be attached to its networks. Tasks that have ended are kept
+/// States in which a container is or will be attached to its networks. Tasks that have finished are kept
 /// for their logs and need no network.
 const ATTACHED: [&str; 4] = ["created", "restarting", "running", "paused"];
 const LABEL_NETWORK: &str = "muster.network";
@@ -68,7 +68,7 @@ pub(super) async fn ensure(
         if let Err(error) = created
             && found(client, network).await?.is_none()
         {
-            return Err(refused(network, error));
+            return Err(rejected(network, error));
         }
     }
     Ok(())
@@ -95,19 +95,19 @@ fn is_outdated(found: &NetworkInspect) -> bool {
     gateways.any(|gateway| !muster_network::is_of_this_host(gateway.into()))
 }
 
-fn refused(network: &AssignedNetwork, error: bollard::errors::Error) -> ExecutorError {
+fn rejected(network: &AssignedNetwork, error: bollard::errors::Error) -> ExecutorError {
     let AssignedNetwork { name, subnet, .. } = network;
     match failure::of_engine(error) {
         away @ ExecutorError::Unavailable(_) => away,
         // Its own chains are gone, for example after `nft flush ruleset`.
         other if other.to_string().to_lowercase().contains("iptables") => {
             ExecutorError::Failed(format!(
-                "Docker Engine cannot set up its packet rules for network {name}: {other}; restart Docker Engine, which makes \
+                "Docker Engine cannot set up its nftables rules for network {name}: {other}; restart Docker Engine, which makes \
                  missing rules again"
             ))
         }
         other => ExecutorError::Failed(format!(
-            "Docker Engine refuses network {name} with {subnet}: {other}; find the network in the way with `docker network \
+            "Docker Engine rejects network {name} with {subnet}: {other}; find the network in the way with `docker network \
              ls` and remove it, or create {name} with another --subnet"
         )),
     }

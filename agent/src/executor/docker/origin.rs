@@ -10,7 +10,7 @@
 
 use bollard::{ClientVersion, models::ImageInspect};
 
-use super::reference::Reference;
+use super::reference::ImageReference;
 
 const IDENTITY_SINCE: ClientVersion = ClientVersion {
     major_version: 1,
@@ -18,7 +18,7 @@ const IDENTITY_SINCE: ClientVersion = ClientVersion {
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum ImageOrigin {
     /// Built or loaded on this host. The value is the image's id.
     Host(String),
     /// Known to the registry of this name. The value is the digest there.
@@ -30,17 +30,17 @@ pub(super) enum Origin {
 
 /// Returns None if the engine reports neither an id nor a digest.
 pub(super) fn origin(
-    reference: &Reference<'_>,
+    reference: &ImageReference<'_>,
     image: ImageInspect,
     version: ClientVersion,
-) -> Option<Origin> {
+) -> Option<ImageOrigin> {
     let digest = reference
         .digest_among(&image.repo_digests.unwrap_or_default())
         .map(str::to_owned);
     let (id, digest) = match (image.id, digest) {
         (Some(id), Some(digest)) if id == digest => (id, digest),
-        (_, Some(digest)) => return Some(Origin::Registry(digest)),
-        (id, None) => return id.map(Origin::Host),
+        (_, Some(digest)) => return Some(ImageOrigin::Registry(digest)),
+        (id, None) => return id.map(ImageOrigin::Host),
     };
     let identity = image.identity.unwrap_or_default();
     let pulls = identity.pull.unwrap_or_default();
@@ -52,11 +52,11 @@ pub(super) fn origin(
         .filter_map(|pull| pull.repository.as_deref())
         .any(|name| reference.is_of(name))
     {
-        Some(Origin::Registry(digest))
+        Some(ImageOrigin::Registry(digest))
     } else if version >= IDENTITY_SINCE && !may_be_elsewhere {
-        Some(Origin::Host(id))
+        Some(ImageOrigin::Host(id))
     } else {
-        Some(Origin::Unclear(id))
+        Some(ImageOrigin::Unclear(id))
     }
 }
 
@@ -94,49 +94,49 @@ mod tests {
     fn the_engines_own_store_knows_digests_of_registries_only() {
         let origin = |digests: &[&str]| {
             origin(
-                &Reference::parse("app:1"),
+                &ImageReference::parse("app:1"),
                 image("sha256:id", digests, None),
                 version(41),
             )
         };
-        assert_eq!(origin(&[]), Some(Origin::Host("sha256:id".to_owned())));
+        assert_eq!(origin(&[]), Some(ImageOrigin::Host("sha256:id".to_owned())));
         assert_eq!(
             origin(&["other@sha256:aa"]),
-            Some(Origin::Host("sha256:id".to_owned()))
+            Some(ImageOrigin::Host("sha256:id".to_owned()))
         );
         assert_eq!(
             origin(&["app@sha256:aa"]),
-            Some(Origin::Registry("sha256:aa".to_owned()))
+            Some(ImageOrigin::Registry("sha256:aa".to_owned()))
         );
     }
 
     #[test]
-    fn containerds_store_has_to_be_asked_for_the_origin() {
+    fn containerd_store_must_be_queried_for_the_origin() {
         let origin = |pulled_from, minor| {
             let image = image("sha256:aa", &["app@sha256:aa"], pulled_from);
-            origin(&Reference::parse("app:1"), image, version(minor))
+            origin(&ImageReference::parse("app:1"), image, version(minor))
         };
         let id = || "sha256:aa".to_owned();
-        assert_eq!(origin(None, 53), Some(Origin::Host(id())));
+        assert_eq!(origin(None, 53), Some(ImageOrigin::Host(id())));
         assert_eq!(
             origin(Some("docker.io/library/app"), 53),
-            Some(Origin::Registry(id()))
+            Some(ImageOrigin::Registry(id()))
         );
         // Another image was tagged with this name here, and may have been pushed under it.
         assert_eq!(
             origin(Some("docker.io/library/nginx"), 53),
-            Some(Origin::Unclear(id()))
+            Some(ImageOrigin::Unclear(id()))
         );
-        assert_eq!(origin(None, 52), Some(Origin::Unclear(id())));
+        assert_eq!(origin(None, 52), Some(ImageOrigin::Unclear(id())));
     }
 
     #[test]
-    fn the_registry_is_asked_about_an_image_that_may_have_been_pushed() {
-        let unclear = Some(Origin::Unclear("sha256:aa".to_owned()));
+    fn registry_is_queried_for_an_image_that_may_have_been_pushed() {
+        let unclear = Some(ImageOrigin::Unclear("sha256:aa".to_owned()));
         // The engine omits the registry's port.
         let pulled = image("sha256:aa", &["h:5000/app@sha256:aa"], Some("h/app"));
         assert_eq!(
-            origin(&Reference::parse("h:5000/app"), pulled, version(53)),
+            origin(&ImageReference::parse("h:5000/app"), pulled, version(53)),
             unclear
         );
         let mut built = image("sha256:aa", &["app@sha256:aa"], None);
@@ -145,7 +145,7 @@ mod tests {
             ..Identity::default()
         });
         assert_eq!(
-            origin(&Reference::parse("app:1"), built, version(53)),
+            origin(&ImageReference::parse("app:1"), built, version(53)),
             unclear
         );
     }

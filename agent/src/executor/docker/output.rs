@@ -11,7 +11,7 @@ use futures_util::{Stream, StreamExt};
 use muster_types::task::Evidence;
 use tokio::time::timeout;
 
-use super::{attach::Process, failure};
+use super::{attach::ExecProcess, failure};
 use crate::executor::{ContainerId, ExecOutput, ExecutorError, Result, command::CommandProcess};
 
 /// Runs a command in the container. The engine cannot stop a command, so one that takes longer than `limit`
@@ -44,11 +44,11 @@ pub(super) async fn exec(
             StartExecResults::Attached { output, input: _ } => collect(output).await?,
             StartExecResults::Detached => String::new(),
         };
-        let ended = client
+        let exited = client
             .inspect_exec(&id)
             .await
             .map_err(failure::of_container)?;
-        let code = ended.exit_code.ok_or_else(|| {
+        let code = exited.exit_code.ok_or_else(|| {
             ExecutorError::Failed(format!(
                 "the command {} closed its output but is still running",
                 argv.join(" ")
@@ -63,7 +63,7 @@ pub(super) async fn exec(
         let (client, container) = (client.clone(), container.clone());
         // The result of the check must not wait for an engine that is slow.
         tokio::spawn(async move {
-            let process = Process::find(client, id, &container).await;
+            let process = ExecProcess::find(client, id, &container).await;
             if let Err(error) = process.signal(nix::libc::SIGKILL) {
                 tracing::debug!(%error, "cannot kill a command after its timeout");
             }
@@ -76,7 +76,7 @@ pub(super) async fn exec(
     )))
 }
 
-/// Reads the output to its end but keeps only the beginning.
+/// Reads the output to EOF but keeps only the beginning.
 async fn collect(
     output: impl Stream<Item = std::result::Result<LogOutput, bollard::errors::Error>>,
 ) -> Result<String> {

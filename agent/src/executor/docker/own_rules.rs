@@ -1,4 +1,4 @@
-//! Notices that the engine's packet rules are gone. It makes them only when it starts, so a command
+//! Notices that the engine's nftables rules are gone. It makes them only when it starts, so a command
 //! like `nft flush ruleset` cuts its containers off until then.
 //!
 //! Engines that use the older `iptables` have no such rules in nftables. Only rules that were there
@@ -17,9 +17,9 @@ const CHAINS: [&[&str]; 2] = [
     &["chain", "ip", "nat", "DOCKER"],
     &["table", "ip", "docker-bridges"],
 ];
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-const GONE: &str = "Docker Engine's packet rules are gone, for example after `nft flush ruleset`: containers without a \
+const GONE: &str = "Docker Engine's nftables rules are gone, for example after `nft flush ruleset`: containers without a \
                     network of the cluster do not reach the outside, and ports that the engine publishes are closed; \
                     restart Docker Engine, which makes its rules again";
 
@@ -32,7 +32,7 @@ impl OwnRules {
     /// Returns a sentence if the rules are gone.
     pub(super) async fn problem(&self) -> Option<String> {
         for chain in CHAINS {
-            // An unknown answer must not look like a problem.
+            // An unknown result must not look like a problem.
             if exists(chain).await? {
                 self.were_there.store(true, Ordering::Relaxed);
                 return None;
@@ -44,14 +44,14 @@ impl OwnRules {
 }
 
 async fn exists(what: &[&str]) -> Option<bool> {
-    let asked = Command::new("nft")
+    let query = Command::new("nft")
         .arg("list")
         .args(what)
         .env("LC_ALL", "C")
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output();
-    let output = timeout(ANSWER_MAX, asked).await.ok()?.ok()?;
+    let output = timeout(RESPONSE_TIMEOUT, query).await.ok()?.ok()?;
     if output.status.success() {
         return Some(true);
     }

@@ -1,4 +1,6 @@
-//! Image names as users write them: `[host/]name[:tag][@digest]`.
+//! Docker Engine's conventions for image names: the default registry, namespace and tag.
+
+use muster_types::parse;
 
 /// Docker Hub and its namespace of official images. Short names omit both.
 const DEFAULT_REGISTRIES: [&str; 2] = ["docker.io/", "index.docker.io/"];
@@ -6,35 +8,16 @@ const DEFAULT_NAMESPACE: &str = "library/";
 const DEFAULT_TAG: &str = "latest";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Reference<'a> {
+pub(super) struct ImageReference<'a> {
     pub(super) name: &'a str,
     pub(super) tag: Option<&'a str>,
     pub(super) digest: Option<&'a str>,
 }
 
-impl<'a> Reference<'a> {
+impl<'a> ImageReference<'a> {
     pub(super) fn parse(image: &'a str) -> Self {
-        let (rest, digest) = match image.split_once('@') {
-            Some((rest, digest)) => (rest, Some(digest)),
-            None => (image, None),
-        };
-        // A colon before the last slash belongs to a registry's port.
-        let path_begin = rest.rfind('/').map_or(0, |slash| slash + 1);
-        match rest[path_begin..].find(':') {
-            Some(colon) => {
-                let at = path_begin + colon;
-                Self {
-                    name: &rest[..at],
-                    tag: Some(&rest[at + 1..]),
-                    digest,
-                }
-            }
-            None => Self {
-                name: rest,
-                tag: None,
-                digest,
-            },
-        }
+        let (name, tag, digest) = parse::image::split(image);
+        Self { name, tag, digest }
     }
 
     /// Returns the reference to request from the engine. It always has a tag or a digest, because
@@ -67,7 +50,7 @@ impl<'a> Reference<'a> {
     /// image and for an unrelated image on Docker Hub.
     pub(super) fn names_registry(&self) -> bool {
         let name = self.familiar();
-        name != Reference { name, ..*self }.path()
+        name != ImageReference { name, ..*self }.path()
     }
 
     /// Returns the name as the engine shows it in `RepoDigests`.
@@ -90,7 +73,7 @@ impl<'a> Reference<'a> {
 
     /// Returns true if this image belongs to the repository `name`.
     pub(super) fn is_of(&self, name: &str) -> bool {
-        Reference {
+        ImageReference {
             name,
             tag: None,
             digest: None,
@@ -112,13 +95,13 @@ mod tests {
             ("host:5000/a/web", "a/web"),
             ("localhost/web", "web"),
         ] {
-            assert_eq!(Reference::parse(name).path(), path);
+            assert_eq!(ImageReference::parse(name).path(), path);
         }
     }
 
     #[test]
     fn dockers_own_registry_is_everybodys() {
-        let names_registry = |image| Reference::parse(image).names_registry();
+        let names_registry = |image| ImageReference::parse(image).names_registry();
         assert!(
             ["h:5000/web", "ghcr.io/a/web:1", "localhost/web"]
                 .into_iter()
@@ -134,7 +117,7 @@ mod tests {
     #[test]
     fn splits_name_tag_and_digest() {
         let parts = |image| {
-            let Reference { name, tag, digest } = Reference::parse(image);
+            let ImageReference { name, tag, digest } = ImageReference::parse(image);
             (name, tag, digest)
         };
         assert_eq!(parts("web"), ("web", None, None));
@@ -151,10 +134,10 @@ mod tests {
     }
 
     #[test]
-    fn asks_for_one_tag() {
-        assert_eq!(Reference::parse("web").tagged(), "web:latest");
+    fn requests_one_tag() {
+        assert_eq!(ImageReference::parse("web").tagged(), "web:latest");
         assert_eq!(
-            Reference::parse("web:1@sha256:ab").tagged(),
+            ImageReference::parse("web:1@sha256:ab").tagged(),
             "web@sha256:ab"
         );
     }
@@ -166,7 +149,7 @@ mod tests {
             "nginx@sha256:bb".to_owned(),
             "h:5000/web@sha256:cc".to_owned(),
         ];
-        let digest = |image| Reference::parse(image).digest_among(&known);
+        let digest = |image| ImageReference::parse(image).digest_among(&known);
         assert_eq!(digest("docker.io/library/nginx:1"), Some("sha256:bb"));
         assert_eq!(digest("h:5000/web"), Some("sha256:cc"));
         assert_eq!(digest("web"), None);

@@ -1,16 +1,16 @@
-//! Detects containers that ended because the engine stopped. A run of the engine lasts from its
+//! Detects containers that exited because the engine stopped. A run of the engine lasts from its
 //! start to its stop.
 //!
-//! An engine that stops also stops its containers. Their exit codes do not show this: a program
+//! An engine that stops also stops its containers. Their exit codes do not show this: a process
 //! that handles SIGTERM exits with 0, like a finished job. The API reports neither when the engine
-//! started nor why a container ended. However, the engine creates its default network again at each
+//! started nor why a container exited. However, the engine creates its default network again at each
 //! start, unless containers of its last run are still running (moby, `initNetworkController`). A
 //! container keeps the id of the network in which it was started. A container with a different
-//! network id was therefore started by an earlier run, and ended with that run. Containers in
+//! network id was therefore started by an earlier run, and stopped with that run. Containers in
 //! networks of the cluster are not in the default network. They have its id in a label.
 //!
-//! A container that ended by itself looks the same if the engine restarted before Muster saw the
-//! end, because Muster or the engine was down. Such a container counts as ended by the engine. A
+//! A container that exited by itself looks the same if the engine restarted before Muster saw the
+//! exit, because Muster or the engine was down. Such a container counts as stopped by the engine. A
 //! finished job may therefore run twice, as after the loss of a node. The alternative would leave
 //! services down permanently after each restart of a host.
 
@@ -29,9 +29,9 @@ const LABEL_RUN: &str = "muster.engine-run";
 /// A run of the engine, identified by the id of its default network. None if the id is unknown, for
 /// example because the engine is configured without a default network.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Run(Option<String>);
+pub(super) struct EngineRun(Option<String>);
 
-impl Run {
+impl EngineRun {
     pub(super) async fn present(client: &Client) -> Result<Self> {
         let filter = |key: &str, value: &str| (key.to_owned(), vec![value.to_owned()]);
         let filters = HashMap::from([filter("name", NETWORK), filter("type", "builtin")]);
@@ -50,9 +50,9 @@ impl Run {
             }
             Err(error) => match failure::of_engine(error) {
                 away @ ExecutorError::Unavailable(_) => Err(away),
-                // The end of a task must not wait for this answer.
+                // The exit of a task must not wait for this response.
                 error => {
-                    warn!(%error, "cannot list the engine's networks; its restart may look like the end of a task");
+                    warn!(%error, "cannot list the engine's networks; its restart may look like the exit of a task");
                     Ok(Self(None))
                 }
             },
@@ -75,7 +75,7 @@ impl Run {
         Some((LABEL_RUN.to_owned(), id))
     }
 
-    /// Returns true if `earlier` is known to have ended.
+    /// Returns true if `earlier` is known to have finished.
     pub(super) fn has_followed(&self, earlier: &Self) -> bool {
         self.0.is_some() && earlier.0.is_some() && self != earlier
     }
@@ -86,16 +86,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_container_of_a_known_earlier_run_was_ended_by_the_engine() {
+    fn only_a_container_of_a_known_earlier_run_was_stopped_by_the_engine() {
         let run = |id: &str| {
             let endpoint = EndpointSettings {
                 network_id: Some(id.to_owned()),
                 ..EndpointSettings::default()
             };
-            Run::of(Some(&HashMap::from([(NETWORK.to_owned(), endpoint)])), None)
+            EngineRun::of(Some(&HashMap::from([(NETWORK.to_owned(), endpoint)])), None)
         };
         let labelled = HashMap::from([run("a").label().expect("a known run")]);
-        assert!(run("b").has_followed(&Run::of(None, Some(&labelled))));
+        assert!(run("b").has_followed(&EngineRun::of(None, Some(&labelled))));
         assert!(run("b").has_followed(&run("a")));
         assert!(!run("a").has_followed(&run("a")));
         // A container that was never started is in no network yet, and an engine may have no
@@ -103,7 +103,7 @@ mod tests {
         for (now, then) in [
             (run("a"), run("")),
             (run(""), run("a")),
-            (run("a"), Run::of(None, None)),
+            (run("a"), EngineRun::of(None, None)),
         ] {
             assert!(!now.has_followed(&then), "{now:?} {then:?}");
         }

@@ -1,8 +1,8 @@
-//! Tests of the executor with a real Docker Engine, and with sockets on which no engine answers.
+//! Tests of the executor with a real Docker Engine, and with sockets on which no engine responds.
 
+mod credentials;
 mod fake;
 mod harness;
-mod logins;
 mod versions;
 
 use muster_require::require;
@@ -11,7 +11,7 @@ use std::{
     net::{Ipv4Addr, TcpListener},
 };
 
-use harness::{Bench, connect, labels, strings};
+use harness::{DockerHarness, connect, labels, strings};
 use muster_types::{
     container::Ulimit,
     id::{ClusterId, NodeId},
@@ -44,7 +44,7 @@ async fn until_port_listens(address: IpAddr, port: u16) {
 
 #[tokio::test]
 async fn a_container_in_the_network_of_the_host_listens_there() {
-    let bench = require!(Bench::new(&[]).await);
+    let bench = require!(DockerHarness::new(&[]).await);
     let free = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).expect("a free port");
     let port = free.local_addr().expect("its address").port();
     drop(free);
@@ -60,7 +60,7 @@ async fn a_container_in_the_network_of_the_host_listens_there() {
 
 #[tokio::test]
 async fn a_container_lives_and_goes() {
-    let bench = require!(Bench::new(&[]).await);
+    let bench = require!(DockerHarness::new(&[]).await);
     let docker = &bench.docker;
     let task = bench.assignment(1, |_, _| {});
     let container = bench.prepared(&task).await;
@@ -86,7 +86,7 @@ async fn a_container_lives_and_goes() {
         docker.inspect(&container).await.expect("inspected"),
         running
     );
-    let found = Found {
+    let found = FoundContainer {
         container: container.clone(),
         task_id: task.task_id,
         fence: task.fence,
@@ -120,7 +120,7 @@ async fn a_container_lives_and_goes() {
     let missing = docker
         .exec(&container, &strings(&["/nope"]), DEADLINE)
         .await
-        .expect("answered");
+        .expect("responded");
     assert_ne!(missing.code, 0);
     let endless = docker
         .exec(
@@ -139,8 +139,8 @@ async fn a_container_lives_and_goes() {
         .stop(&container, GRACE)
         .await
         .expect("stopping what is stopped is no error");
-    let exit = docker.wait(&container).await.expect("ended");
-    assert_eq!(exit, Exit::new(0), "the stop signal was heard");
+    let exit = docker.wait(&container).await.expect("exited");
+    assert_eq!(exit, Exit::new(0), "the stop signal was received");
     docker.remove(&container).await.expect("removed");
     docker
         .remove(&container)
@@ -157,8 +157,8 @@ async fn a_container_lives_and_goes() {
 }
 
 #[tokio::test]
-async fn exits_are_told_apart() {
-    let bench = require!(Bench::new(&[]).await);
+async fn exits_are_distinguished() {
+    let bench = require!(DockerHarness::new(&[]).await);
     let exit = bench
         .exit_of(&bench.assignment(1, |container, _| container.args = strings(&["exit", "3"])))
         .await;
@@ -182,7 +182,7 @@ async fn exits_are_told_apart() {
             .docker
             .was_oom_killed(&container)
             .await
-            .expect("asked"),
+            .expect("requested"),
         "the engine's events say so too"
     );
 
@@ -196,15 +196,16 @@ async fn exits_are_told_apart() {
         .docker
         .stop(&container, Duration::from_millis(300))
         .await
-        .expect("killed in the end");
-    let exit = bench.docker.wait(&container).await.expect("ended");
+        .expect("killed eventually");
+    let exit = bench.docker.wait(&container).await.expect("exited");
     assert_eq!(exit, Exit::new(EXIT_SIGKILL));
 }
 
 #[tokio::test]
 async fn the_engine_gets_all_settings_of_a_container() {
-    let bench =
-        require!(Bench::new(&["HEALTHCHECK --interval=2s CMD [\"/app\", \"check\"]"]).await);
+    let bench = require!(
+        DockerHarness::new(&["HEALTHCHECK --interval=2s CMD [\"/app\", \"check\"]"]).await
+    );
     let task = bench.assignment(1, |container, limits| {
         container.labels = labels(&[("tier", "front"), ("muster.node", "forged")]);
         container.hostname = Some("webhost".to_owned());
@@ -278,7 +279,10 @@ async fn the_engine_gets_all_settings_of_a_container() {
     );
     assert_eq!(host.memory_swap, host.memory);
     assert_eq!(host.readonly_rootfs, Some(true));
-    assert_eq!(host.security_opt, None, "setuid programs work, as in Swarm");
+    assert_eq!(
+        host.security_opt, None,
+        "setuid executables work, as in Swarm"
+    );
     assert_eq!(host.cap_add, Some(strings(&["NET_ADMIN"])));
     assert_eq!(host.cap_drop, Some(strings(&["MKNOD"])));
     assert_eq!(host.ulimits.map(|list| list.len()), Some(1));
@@ -287,7 +291,7 @@ async fn the_engine_gets_all_settings_of_a_container() {
 
 #[tokio::test]
 async fn logs_come_by_stream_tail_and_time() {
-    let bench = require!(Bench::new(&[]).await);
+    let bench = require!(DockerHarness::new(&[]).await);
     let task = bench.assignment(1, |_, _| {});
     let container = bench.prepared(&task).await;
     let address = bench
@@ -337,7 +341,7 @@ async fn logs_come_by_stream_tail_and_time() {
             .await
             .expect("in time")
             .is_none(),
-        "following ends with the container"
+        "following stops with the container"
     );
 
     let last = bench
@@ -370,7 +374,7 @@ async fn logs_come_by_stream_tail_and_time() {
     let wrong = bench.assignment(2, |container, _| container.args = strings(&["what"]));
     let container = bench.prepared(&wrong).await;
     bench.docker.start(&container).await.expect("started");
-    bench.docker.wait(&container).await.expect("ended");
+    bench.docker.wait(&container).await.expect("exited");
     let complaint = bench.all_logs(&container, LogOptions::default()).await;
     assert!(
         complaint[0].stderr && complaint[0].text.starts_with(b"demo-app: usage"),
@@ -380,7 +384,7 @@ async fn logs_come_by_stream_tail_and_time() {
 
 #[tokio::test]
 async fn a_second_try_adopts_what_the_first_made() {
-    let bench = require!(Bench::new(&[]).await);
+    let bench = require!(DockerHarness::new(&[]).await);
     let task = bench.assignment(1, |_, _| {});
     let container = bench.prepared(&task).await;
     assert_eq!(bench.prepared(&task).await, container);
@@ -388,16 +392,19 @@ async fn a_second_try_adopts_what_the_first_made() {
         cluster_id: ClusterId::from_bits(1),
         ..bench.identity
     };
-    let refusal = connect(Docker::SOCKET, stranger)
+    let rejection = connect(Docker::SOCKET, stranger)
         .prepare(&task, &|_| {})
         .await
         .expect_err("not its own");
-    assert!(refusal.to_string().contains("not this task's"), "{refusal}");
+    assert!(
+        rejection.to_string().contains("not this task's"),
+        "{rejection}"
+    );
 }
 
 #[tokio::test]
 async fn a_creation_that_was_broken_off_is_in_the_next_list() {
-    let bench = require!(Bench::new(&[]).await);
+    let bench = require!(DockerHarness::new(&[]).await);
     let task = bench.assignment(1, |_, _| {});
     let begun = tokio::sync::Notify::new();
     let progress = |message: String| {
@@ -423,34 +430,34 @@ async fn a_creation_that_was_broken_off_is_in_the_next_list() {
 }
 
 #[tokio::test]
-async fn a_container_that_can_never_run_is_refused() {
-    let bench = require!(Bench::new(&[]).await);
+async fn a_container_that_can_never_run_is_rejected() {
+    let bench = require!(DockerHarness::new(&[]).await);
     let absent = bench.assignment(1, |container, _| container.entrypoint = strings(&["/nope"]));
     let container = bench.prepared(&absent).await;
-    let refusal = bench
+    let rejection = bench
         .docker
         .start(&container)
         .await
         .expect_err("there is no such file");
     assert!(
-        matches!(&refusal, ExecutorError::Refused(text) if text.contains("/nope")),
-        "{refusal:?}"
+        matches!(&rejection, ExecutorError::Rejected(text) if text.contains("/nope")),
+        "{rejection:?}"
     );
 
     let elsewhere = bench.assignment(2, |container, _| {
         container.pin = Some(ImagePin::LocalId(format!("sha256:{}", "0".repeat(64))));
     });
-    let refusal = bench
+    let rejection = bench
         .docker
         .prepare(&elsewhere, &|_| {})
         .await
         .expect_err("not on this node");
     assert!(
-        matches!(&refusal, ExecutorError::Refused(text) if text.contains("push it to a registry")),
-        "{refusal:?}"
+        matches!(&rejection, ExecutorError::Rejected(text) if text.contains("push it to a registry")),
+        "{rejection:?}"
     );
 
-    let source = MountSource::bind("/no/such/folder");
+    let source = MountSource::bind("/no/such/directory");
     let unmountable = bench.assignment(3, |container, _| {
         container.mounts = vec![Mount {
             source,
@@ -458,20 +465,20 @@ async fn a_container_that_can_never_run_is_refused() {
             read_only: false,
         }];
     });
-    let refusal = bench
+    let rejection = bench
         .docker
         .prepare(&unmountable, &|_| {})
         .await
         .expect_err("nothing to mount");
     assert!(
-        matches!(&refusal, ExecutorError::Refused(text) if text.contains("/no/such/folder")),
-        "{refusal:?}"
+        matches!(&rejection, ExecutorError::Rejected(text) if text.contains("/no/such/directory")),
+        "{rejection:?}"
     );
 }
 
 #[tokio::test]
 async fn a_host_port_that_is_taken_fails_with_a_sentence() {
-    let bench = require!(Bench::new(&[]).await);
+    let bench = require!(DockerHarness::new(&[]).await);
     let taken = TcpListener::bind("0.0.0.0:0").expect("a port");
     let port = taken.local_addr().expect("bound").port();
     let task = bench.assignment_on_host_ports(1, &[port]);
@@ -512,7 +519,7 @@ async fn a_host_port_that_is_taken_fails_with_a_sentence() {
 
 #[tokio::test]
 async fn each_host_port_of_one_container_port_opens() {
-    let bench = require!(Bench::new(&[]).await);
+    let bench = require!(DockerHarness::new(&[]).await);
     let free = [(); 2].map(|()| TcpListener::bind("0.0.0.0:0").expect("a port"));
     let ports = free.map(|listener| listener.local_addr().expect("bound").port());
     let container = bench
@@ -530,11 +537,11 @@ async fn each_host_port_of_one_container_port_opens() {
 
 #[tokio::test]
 async fn a_cpu_limit_above_the_hosts_cores_limits_nothing() {
-    let bench = require!(Bench::new(&[]).await);
+    let bench = require!(DockerHarness::new(&[]).await);
     let host = bench.docker.describe().await.resources.nano_cpus;
-    for asked in [host + 1, host * 100, host, host / 2] {
+    for requested in [host + 1, host * 100, host, host / 2] {
         let container = bench
-            .prepared(&bench.assignment(asked, |_, limits| limits.nano_cpus = asked))
+            .prepared(&bench.assignment(requested, |_, limits| limits.nano_cpus = requested))
             .await;
         let has = bench
             .docker
@@ -543,12 +550,12 @@ async fn a_cpu_limit_above_the_hosts_cores_limits_nothing() {
             .expect("inspected")
             .host_config
             .expect("a host config");
-        assert_eq!(has.nano_cpus, i64::try_from(asked.min(host)).ok());
+        assert_eq!(has.nano_cpus, i64::try_from(requested.min(host)).ok());
     }
 }
 
-/// Starts a registry that answers every request for an image with "manifest unknown", and returns
-/// its port. The registry ends with the test process.
+/// Starts a registry that responds to every request for an image with "manifest unknown", and returns
+/// its port. The registry stops with the test process.
 fn empty_registry() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("bound").port();
@@ -568,7 +575,7 @@ fn empty_registry() -> u16 {
                 "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
                 body.len()
             );
-            // The engine tries TLS first and disconnects after this answer.
+            // The engine tries TLS first and disconnects after this response.
             stream.write_all(response.as_bytes()).ok();
         }
     });
@@ -576,8 +583,8 @@ fn empty_registry() -> u16 {
 }
 
 #[tokio::test]
-async fn an_image_no_registry_has_is_refused_and_a_registry_that_is_away_is_not_final() {
-    let bench = require!(Bench::new(&[]).await);
+async fn an_image_no_registry_has_is_rejected_and_a_registry_that_is_away_is_not_final() {
+    let bench = require!(DockerHarness::new(&[]).await);
     assert_eq!(
         bench.docker.resolve(&bench.tag, None).await.expect("local"),
         ImagePin::LocalId(bench.image_id.clone()).into()
@@ -594,36 +601,36 @@ async fn an_image_no_registry_has_is_refused_and_a_registry_that_is_away_is_not_
     );
 
     let unknown = format!("127.0.0.1:{}/web:1", empty_registry());
-    let refusal = bench
+    let rejection = bench
         .docker
         .resolve(&unknown, None)
         .await
         .expect_err("unknown");
     assert!(
-        matches!(&refusal, Unresolved::Missing(text) if text.contains("manifest unknown")),
-        "{refusal:?}"
+        matches!(&rejection, ResolveError::Missing(text) if text.contains("manifest unknown")),
+        "{rejection:?}"
     );
-    let unheard = bench
+    let unreachable = bench
         .docker
         .resolve("127.0.0.1:1/web:1", None)
         .await
         .expect_err("nobody listens there");
     assert!(
-        matches!(&unheard, Unresolved::Unreachable(text) if text.contains("refused")),
-        "{unheard:?}"
+        matches!(&unreachable, ResolveError::Unreachable(text) if text.contains("refused")),
+        "{unreachable:?}"
     );
     let task = bench.assignment(1, |container, _| {
         container.image = unknown;
         container.pin = None;
     });
-    let refusal = bench
+    let rejection = bench
         .docker
         .prepare(&task, &|_| {})
         .await
         .expect_err("unknown");
     assert!(
-        matches!(&refusal, ExecutorError::Refused(text) if text.contains("manifest")),
-        "{refusal:?}"
+        matches!(&rejection, ExecutorError::Rejected(text) if text.contains("manifest")),
+        "{rejection:?}"
     );
 
     let away = bench.assignment(2, |container, _| {
@@ -640,7 +647,7 @@ async fn an_image_no_registry_has_is_refused_and_a_registry_that_is_away_is_not_
 
 #[tokio::test]
 async fn the_engine_describes_itself() {
-    let bench = require!(Bench::new(&[]).await);
+    let bench = require!(DockerHarness::new(&[]).await);
     let description = bench.docker.describe().await;
     assert_eq!(
         (description.name, &description.health),
@@ -651,17 +658,17 @@ async fn the_engine_describes_itself() {
         description.resources.nano_cpus >= NANO_CPUS_PER_CORE
             && description.resources.memory_bytes > 0
     );
-    bench.docker.ping().await.expect("it answers");
+    bench.docker.ping().await.expect("it responds");
 }
 
 #[tokio::test]
-async fn an_engine_that_is_not_there_or_does_not_answer_is_unavailable() {
+async fn missing_or_unresponsive_engine_is_unavailable() {
     let identity = Identity {
         cluster_id: ClusterId::from_bits(1),
         node_id: NodeId::from_bits(1),
     };
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let absent = connect(folder.path().join("absent.sock"), identity);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let absent = connect(dir.path().join("absent.sock"), identity);
     assert!(
         matches!(absent.describe().await.health, EngineHealth::Unavailable(text) if text.contains("start Docker"))
     );
@@ -670,18 +677,18 @@ async fn an_engine_that_is_not_there_or_does_not_answer_is_unavailable() {
         Err(ExecutorError::Unavailable(_))
     ));
 
-    let path = folder.path().join("silent.sock");
+    let path = dir.path().join("silent.sock");
     let _listener = UnixListener::bind(&path).expect("a socket");
     let silent = connect(&path, identity);
     assert!(
-        matches!(silent.describe().await.health, EngineHealth::Unavailable(text) if text.contains("did not answer"))
+        matches!(silent.describe().await.health, EngineHealth::Unavailable(text) if text.contains("did not respond"))
     );
     assert!(matches!(
         silent.ping().await,
         Err(ExecutorError::Unavailable(_))
     ));
 
-    let path = folder.path().join("closing.sock");
+    let path = dir.path().join("closing.sock");
     let listener = UnixListener::bind(&path).expect("a socket");
     let closing = tokio::spawn(async move { while listener.accept().await.is_ok() {} });
     let broken = connect(&path, identity);

@@ -1,8 +1,8 @@
 //! Named volumes of Docker Engine.
 //!
 //! The engine creates a volume for the first container that uses it. If a later container names
-//! other options, the engine ignores them without a word, and the program would write to the old
-//! place (moby `daemon/volume/service/store.go`, `create`). Such a task is refused here.
+//! other options, the engine silently ignores them, and the application would write to the old
+//! place (moby `daemon/volume/service/store.go`, `create`). Such a task is rejected here.
 
 use super::Docker;
 use crate::executor::volumes::{NamedVolume, VolumeStore};
@@ -78,7 +78,7 @@ impl VolumeStore for Docker {
         {
             Ok(()) => Ok(()),
             Err(error) if failure::is_not_found(&error) => Ok(()),
-            Err(error) if failure::is_conflict(&error) => Err(ExecutorError::Refused(format!(
+            Err(error) if failure::is_conflict(&error) => Err(ExecutorError::Rejected(format!(
                 "a container has it; find the container there with `docker ps --all --filter volume={name}`, and remove it"
             ))),
             Err(error) => Err(failure::of_engine(error)),
@@ -94,7 +94,7 @@ fn named(volume: Volume) -> NamedVolume {
     }
 }
 
-/// Refuses a container whose volumes exist on this node in another form.
+/// Rejects a container whose volumes exist on this node in another form.
 pub(super) async fn check(client: &Client, spec: &ContainerSpec) -> Result<()> {
     for mount in &spec.mounts {
         let MountSource::Volume { name, options } = &mount.source else {
@@ -105,12 +105,12 @@ pub(super) async fn check(client: &Client, spec: &ContainerSpec) -> Result<()> {
         }
         match client.inspect_volume(name).await {
             Ok(existing) => conflict(name, options, &existing)
-                .map_or(Ok(()), |why| Err(ExecutorError::Refused(why)))?,
+                .map_or(Ok(()), |why| Err(ExecutorError::Rejected(why)))?,
             Err(error) if failure::is_not_found(&error) => {}
             Err(error) => match failure::of_engine(error) {
                 away @ ExecutorError::Unavailable(_) => return Err(away),
                 // The creation of the container shows the same mistake with its cause.
-                ExecutorError::Refused(_) | ExecutorError::Gone | ExecutorError::Failed(_) => {}
+                ExecutorError::Rejected(_) | ExecutorError::Gone | ExecutorError::Failed(_) => {}
             },
         }
     }
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_that_exists_in_another_form_is_refused() {
+    fn a_volume_that_exists_in_another_form_is_rejected() {
         let existing = Volume {
             driver: "local".to_owned(),
             options: [("type", "nfs"), ("device", ":/old"), ("o", "password=a")]

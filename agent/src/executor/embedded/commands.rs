@@ -14,7 +14,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
-use muster_engine::{Command, Control, Error, Order, ShimMessage};
+use muster_engine::{Command, Control, ControlRequest, Error, ShimMessage};
 use muster_types::task::Evidence;
 use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::{
@@ -25,29 +25,31 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Embedded, of_disk, of_engine, running::watched};
+use super::{EmbeddedExecutor, of_disk, of_engine, running::watched};
 use crate::executor::{
     ContainerId, ExecOutput, ExecutorError, Result,
-    command::{Attached, CommandOutput, CommandProcess, CommandSpec, EXIT_MISSING, TerminalSize},
+    command::{
+        AttachedCommand, CommandOutput, CommandProcess, CommandSpec, EXIT_MISSING, TerminalSize,
+    },
 };
 
 /// Maximum size of a piece of output.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// Maximum wait for more output after the command has ended.
+/// Maximum wait for more output after the command has exited.
 const REST_MAX: Duration = Duration::from_millis(100);
 
 type Channel = Arc<AsyncFd<Control>>;
-/// `None` until the command has ended. Then its exit code, or the reason why nobody knows it.
-type Ended = watch::Receiver<Option<std::result::Result<i32, String>>>;
+/// `None` until the command has exited. Then its exit code, or the reason why nobody knows it.
+type ExitReceiver = watch::Receiver<Option<std::result::Result<i32, String>>>;
 
-impl Embedded {
+impl EmbeddedExecutor {
     pub(super) async fn command(
         &self,
         container: &ContainerId,
         spec: CommandSpec,
         timeout: Option<Duration>,
-    ) -> Result<Attached> {
+    ) -> Result<AttachedCommand> {
         let size = |size: TerminalSize| muster_engine::TerminalSize {
             rows: size.rows,
             columns: size.columns,
@@ -65,11 +67,14 @@ impl Embedded {
         // Says whether the container runs.
         self.running(container).await?;
         let (control, other) = Control::pair().map_err(of_disk)?;
-        let folder = self.0.containers.folder(&container.0);
-        let args = command.write(&folder, rand::random()).map_err(of_disk)?;
-        let stream = || match spec.is_detached || spec.terminal.is_some() {
-            true => Stdio::null(),
-            false => Stdio::piped(),
+        let dir = self.0.containers.dir(&container.0);
+        let args = command.write(&dir, rand::random()).map_err(of_disk)?;
+        let stream = || {
+            if spec.is_detached || spec.terminal.is_some() {
+                Stdio::null()
+            } else {
+                Stdio::piped()
+            }
         };
         let mut child = tokio::process::Command::new(self.0.binary.path())
             .args(args)
@@ -79,28 +84,31 @@ impl Embedded {
             .spawn()
             .map_err(of_disk)?;
         let outputs = (child.stdout.take(), child.stderr.take());
-        // Without this, ended commands would stay in the host's list of processes.
+        // Without this, exited commands would stay in the host's list of processes.
         tokio::spawn(async move { child.wait().await });
 
         let has_input = spec.takes_input && spec.terminal.is_none() && !spec.is_detached;
-        let input = match has_input {
-            true => Some(io::pipe().map_err(of_disk)?),
-            false => None,
+        let input = if has_input {
+            Some(io::pipe().map_err(of_disk)?)
+        } else {
+            None
         };
         let carried = input.as_ref().map(|(reader, _)| reader.as_fd());
-        control.send(&Order::Begin, carried).map_err(of_disk)?;
+        control
+            .send(&ControlRequest::Begin, carried)
+            .map_err(of_disk)?;
         rustix::io::ioctl_fionbio(&control, true).map_err(|error| of_disk(error.into()))?;
         let control: Channel = Arc::new(watched(control, Interest::READABLE).map_err(of_disk)?);
-        let terminal = match answer(&control).await? {
+        let terminal = match read_response(&control).await? {
             (ShimMessage::Started, terminal) => terminal,
             (ShimMessage::Failed(error), _) => return Err(of_engine(error)),
             (ShimMessage::Exited(_), _) => return Err(interrupted()),
         };
         if spec.is_detached {
-            return Ok(Attached::Detached);
+            return Ok(AttachedCommand::Detached);
         }
         let input = input.map(|(_, writer)| OwnedFd::from(writer));
-        streams(control, (terminal, input), outputs)
+        streams(control, terminal, input, outputs)
     }
 
     async fn running(&self, container: &ContainerId) -> Result<()> {
@@ -121,7 +129,7 @@ impl Embedded {
         let run = async {
             let attached = match self.command(container, spec, Some(limit)).await {
                 // As if a shell had tried to run it.
-                Err(ExecutorError::Refused(text)) => {
+                Err(ExecutorError::Rejected(text)) => {
                     return Ok(ExecOutput {
                         code: EXIT_MISSING.into(),
                         text,
@@ -129,7 +137,7 @@ impl Embedded {
                 }
                 attached => attached?,
             };
-            let Attached::Streams {
+            let AttachedCommand::Streams {
                 output, process, ..
             } = attached
             else {
@@ -153,7 +161,7 @@ impl Embedded {
     }
 }
 
-/// Reads the output to its end but keeps only the beginning.
+/// Reads the output to EOF but keeps only the beginning.
 async fn collect(output: impl Stream<Item = Result<CommandOutput>>) -> Result<String> {
     let mut output = std::pin::pin!(output);
     let mut kept = Vec::new();
@@ -171,13 +179,13 @@ async fn collect(output: impl Stream<Item = Result<CommandOutput>>) -> Result<St
 }
 
 fn interrupted() -> ExecutorError {
-    ExecutorError::Failed("the command's process on the host has ended".to_owned())
+    ExecutorError::Failed("the command's process on the host has exited".to_owned())
 }
 
-async fn answer(control: &Channel) -> Result<(ShimMessage, Option<OwnedFd>)> {
+async fn read_response(control: &Channel) -> Result<(ShimMessage, Option<OwnedFd>)> {
     let receive = |control: &Control| control.receive();
-    let answer = control.async_io(Interest::READABLE, receive).await;
-    answer.map_err(of_disk)?.ok_or_else(interrupted)
+    let read_response = control.async_io(Interest::READABLE, receive).await;
+    read_response.map_err(of_disk)?.ok_or_else(interrupted)
 }
 
 type Outputs = (
@@ -187,44 +195,45 @@ type Outputs = (
 
 fn streams(
     control: Channel,
-    (terminal, input): (Option<OwnedFd>, Option<OwnedFd>),
+    terminal: Option<OwnedFd>,
+    input: Option<OwnedFd>,
     (stdout, stderr): Outputs,
-) -> Result<Attached> {
+) -> Result<AttachedCommand> {
     let terminal = terminal.map(Terminal::open).transpose().map_err(of_disk)?;
-    let process = Process::follow(control, terminal.clone());
+    let process = ShimProcess::follow(control, terminal.clone());
     let input: Pin<Box<dyn AsyncWrite + Send>> = match (&terminal, input) {
         (Some(terminal), _) => Box::pin(terminal.clone()),
         (None, Some(input)) => Box::pin(pipe::Sender::from_owned_fd(input).map_err(of_disk)?),
         (None, None) => Box::pin(tokio::io::sink()),
     };
-    let ended = || process.ended.clone();
+    let exited = || process.exited.clone();
     let output = match terminal {
-        Some(terminal) => pieces(terminal, ended(), CommandOutput::Stdout).boxed(),
+        Some(terminal) => pieces(terminal, exited(), CommandOutput::Stdout).boxed(),
         None => {
-            let stdout = stdout.map(|read| pieces(read, ended(), CommandOutput::Stdout).boxed());
-            let stderr = stderr.map(|read| pieces(read, ended(), CommandOutput::Stderr).boxed());
+            let stdout = stdout.map(|read| pieces(read, exited(), CommandOutput::Stdout).boxed());
+            let stderr = stderr.map(|read| pieces(read, exited(), CommandOutput::Stderr).boxed());
             stream::select_all(stdout.into_iter().chain(stderr)).boxed()
         }
     };
-    Ok(Attached::Streams {
+    Ok(AttachedCommand::Streams {
         input,
         output,
         process: Box::new(process),
     })
 }
 
-/// Reads until the output is closed, or until nothing has come for a moment after the command's end. Its
+/// Reads until the output is closed, or until nothing has come for a moment after the command's exit. Its
 /// children can keep the output open.
 fn pieces(
     read: impl AsyncRead + Send + Unpin + 'static,
-    ended: Ended,
+    exited: ExitReceiver,
     kind: fn(Bytes) -> CommandOutput,
 ) -> impl Stream<Item = Result<CommandOutput>> + Send {
-    stream::unfold((read, ended), move |(mut read, mut ended)| async move {
+    stream::unfold((read, exited), move |(mut read, mut exited)| async move {
         let mut bytes = BytesMut::with_capacity(PIECE_BYTES);
         let late = async {
-            // An error means that nobody will tell the end any more.
-            let _ = ended.wait_for(Option::is_some).await;
+            // An error means that nobody will report the exit any more.
+            let _ = exited.wait_for(Option::is_some).await;
             sleep(REST_MAX).await;
         };
         let length = tokio::select! {
@@ -233,44 +242,44 @@ fn pieces(
             () = late => Ok(0),
         };
         match length {
-            // A terminal reports its end as an error.
+            // A terminal reports EOF as an error.
             Ok(0) | Err(_) => None,
-            Ok(_) => Some((Ok(kind(bytes.freeze())), (read, ended))),
+            Ok(_) => Some((Ok(kind(bytes.freeze())), (read, exited))),
         }
     })
 }
 
 #[derive(Debug)]
-struct Process {
+struct ShimProcess {
     control: Channel,
     terminal: Option<Terminal>,
-    ended: Ended,
+    exited: ExitReceiver,
     follower: AbortHandle,
 }
 
-impl Process {
+impl ShimProcess {
     fn follow(control: Channel, terminal: Option<Terminal>) -> Self {
-        let (told, ended) = watch::channel(None);
+        let (exit_sender, exited) = watch::channel(None);
         let other = Arc::clone(&control);
         let follower = tokio::spawn(async move {
-            let end = match answer(&other).await {
+            let exit_result = match read_response(&other).await {
                 Ok((ShimMessage::Exited(code), _)) => Ok(code),
-                Ok((ShimMessage::Failed(Error::Refused(why) | Error::Failed(why)), _)) => Err(why),
+                Ok((ShimMessage::Failed(Error::Rejected(why) | Error::Failed(why)), _)) => Err(why),
                 Ok((ShimMessage::Started, _)) => Err(interrupted().into_reason()),
                 Err(error) => Err(error.into_reason()),
             };
-            told.send_replace(Some(end));
+            exit_sender.send_replace(Some(exit_result));
         });
         Self {
             control,
             terminal,
-            ended,
+            exited,
             follower: follower.abort_handle(),
         }
     }
 }
 
-impl Drop for Process {
+impl Drop for ShimProcess {
     fn drop(&mut self) {
         // The command gets a hangup when the channel is closed.
         self.follower.abort();
@@ -278,7 +287,7 @@ impl Drop for Process {
 }
 
 #[async_trait]
-impl CommandProcess for Process {
+impl CommandProcess for ShimProcess {
     async fn resize(&self, size: TerminalSize) -> Result<()> {
         let Some(terminal) = &self.terminal else {
             return Ok(());
@@ -293,22 +302,25 @@ impl CommandProcess for Process {
     }
 
     fn signal(&self, number: i32) -> io::Result<()> {
-        if self.ended.borrow().is_some() {
+        if self.exited.borrow().is_some() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        self.control.get_ref().send(&Order::Signal(number), None)
+        self.control
+            .get_ref()
+            .send(&ControlRequest::Signal(number), None)
     }
 
     async fn exit_code(&self) -> Result<i32> {
-        let mut ended = self.ended.clone();
-        let end = ended.wait_for(Option::is_some).await;
-        let end = end.map_err(|_closed| interrupted())?.clone();
-        end.unwrap_or_else(|| Err(interrupted().into_reason()))
+        let mut exited = self.exited.clone();
+        let exit_result = exited.wait_for(Option::is_some).await;
+        let exit_result = exit_result.map_err(|_closed| interrupted())?.clone();
+        exit_result
+            .unwrap_or_else(|| Err(interrupted().into_reason()))
             .map_err(ExecutorError::Failed)
     }
 }
 
-/// The main end of a terminal.
+/// The master side of a terminal.
 #[derive(Clone, Debug)]
 pub(super) struct Terminal(Arc<AsyncFd<File>>);
 

@@ -1,14 +1,22 @@
 //! The container of a task, from its assignment and its image.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use muster_engine::{
     Definition, Interface, Limits, LogLimits, Network, PortReservation, Protocol, Rlimit,
 };
 use muster_images::{Config, Image};
 use muster_types::{
-    assignment::Assignment, container::ContainerSpec, endpoint, engine_options::LogDriver,
-    network::ethernet_address, parse,
+    assignment::Assignment,
+    container::ContainerSpec,
+    endpoint,
+    engine_options::{EngineOptions, LogDriver},
+    network::ethernet_address,
+    parse,
+    task::TaskSpec,
 };
 
 use super::{Inner, mounts};
@@ -41,14 +49,14 @@ const CAPABILITIES: [&str; 14] = [
     "CAP_SYS_CHROOT",
 ];
 
-/// Open files. Servers need more than the kernel's 1024, and some programs visit each possible number.
+/// Open files. Servers need more than the kernel's 1024, and some applications visit each possible number.
 const FILES: (i64, i64) = (65_536, 524_288);
 
-/// Length of the end of a task's id in names of interfaces.
+/// Length of the task id suffix in names of interfaces.
 const NAME_CHARS: usize = 11;
 
-pub(super) fn refused(why: impl Into<String>) -> ExecutorError {
-    ExecutorError::Refused(why.into())
+pub(super) fn rejected(why: impl Into<String>) -> ExecutorError {
+    ExecutorError::Rejected(why.into())
 }
 
 /// `outside` is the container's place on the node's own bridge, for tasks without networks.
@@ -58,48 +66,83 @@ pub(super) fn definition(
     image: &Image,
     outside: Option<Interface>,
 ) -> Result<Definition> {
-    let spec = &assignment.template.spec.container;
+    let TaskSpec {
+        container: spec,
+        // The assignment has the limits and networks in force.
+        resources: _,
+        networks: _,
+        // These are not settings of the container.
+        restart: _,
+        placement: _,
+        force_update: _,
+        on_isolation: _,
+    } = &assignment.template.spec;
+    let ContainerSpec {
+        image: image_name,
+        workdir,
+        user,
+        hostname,
+        read_only,
+        init,
+        dns,
+        options,
+        // The caller resolves the image.
+        pin: _,
+        // The agent checks and stops the container.
+        health: _,
+        health_timing: _,
+        stop_grace_period: _,
+        // The assignment has the value in force.
+        no_new_privileges: _,
+        // The functions below read these.
+        labels: _,
+        entrypoint: _,
+        args: _,
+        env: _,
+        mounts: _,
+        cap_add: _,
+        cap_drop: _,
+        ulimits: _,
+        stop_signal: _,
+        hosts: _,
+        files: _,
+    } = spec;
+    let EngineOptions {
+        sysctls,
+        log,
+        tty,
+        stdin_open,
+        groups,
+        oom_score_adj,
+        host_network,
+    } = options;
     let (config, id) = (&image.config, assignment.task_id.to_string());
     let by_default = || ContainerSpec::default_hostname(assignment.task_id);
-    let hostname = match (&spec.hostname, spec.options.host_network) {
+    let hostname = match (hostname, *host_network) {
         (Some(own), _) => own.clone(),
         (None, true) => nix::unistd::gethostname()
             .map_or_else(|_| by_default(), |name| name.to_string_lossy().into_owned()),
         (None, false) => by_default(),
     };
-    let network = match spec.options.host_network {
-        true => Network::Host,
-        false => Network::Own(interfaces(assignment, outside)),
+    let network = if *host_network {
+        Network::Host
+    } else {
+        Network::Own(interfaces(assignment, outside))
     };
-    let mut labels = labels::of_task(&inner.options.identity, assignment);
-    let networks = assignment.networks.iter();
-    let networks = networks.map(|network| format!("{}={}", network.name, network.id));
-    for (name, value) in [
-        (IMAGE, image.id.clone()),
-        (IMAGE_NAME, spec.image.clone()),
-        (NETWORKS, networks.collect::<Vec<_>>().join(" ")),
-    ] {
-        if !value.is_empty() {
-            labels.insert(name.to_owned(), value);
-        }
-    }
     Ok(Definition {
-        labels,
+        labels: all_labels(inner, assignment, image, image_name),
         layers_in: inner.images.layers(),
         layers: image.layers.clone(),
         args: args(spec, config),
         env: env(assignment, config, &hostname),
-        workdir: spec
-            .workdir
-            .clone()
-            .unwrap_or_else(|| config.workdir.clone()),
-        user: spec.user.clone().unwrap_or_else(|| config.user.clone()),
-        groups: spec.options.groups.clone(),
-        terminal: spec.options.tty,
-        stdin_open: spec.options.stdin_open,
-        init: spec.init,
+        workdir: workdir.clone().unwrap_or_else(|| config.workdir.clone()),
+        user: user.clone().unwrap_or_else(|| config.user.clone()),
+        groups: groups.clone(),
+        terminal: *tty,
+        stdin_open: *stdin_open,
+        init: *init,
         stop_signal: stop_signal(spec, config)?,
-        read_only: spec.read_only,
+        read_only: *read_only,
         capabilities: capabilities(spec)?,
         allows_new_privileges: !assignment.no_new_privileges,
         dns_gateway: assignment.networks.first().map(|network| network.gateway),
@@ -109,18 +152,40 @@ pub(super) fn definition(
             processes: assignment.limits.pids,
         },
         rlimits: rlimits(spec),
-        sysctls: spec.options.sysctls.clone(),
-        oom_score_adj: spec.options.oom_score_adj,
+        sysctls: sysctls.clone(),
+        oom_score_adj: *oom_score_adj,
         mounts: mounts::all(inner, assignment, config)?,
         ports: ports(assignment),
         hosts: hosts(spec, &network, &hostname)?,
         resolv_conf: resolv_conf::text_in_network(assignment)
-            .unwrap_or_else(|| resolv_conf::text_of_host(&spec.dns, spec.options.host_network)),
-        log: log(&spec.options.log)?,
+            .unwrap_or_else(|| resolv_conf::text_of_host(dns, *host_network)),
+        log: log_limits(log)?,
         hostname,
         network,
         id,
     })
+}
+
+/// Returns the labels of the task, and those with its image and its networks.
+fn all_labels(
+    inner: &Inner,
+    assignment: &Assignment,
+    image: &Image,
+    name_in_spec: &str,
+) -> BTreeMap<String, String> {
+    let mut labels = labels::of_task(&inner.options.identity, assignment);
+    let networks = assignment.networks.iter();
+    let networks = networks.map(|network| format!("{}={}", network.name, network.id));
+    for (name, value) in [
+        (IMAGE, image.id.clone()),
+        (IMAGE_NAME, name_in_spec.to_owned()),
+        (NETWORKS, networks.collect::<Vec<_>>().join(" ")),
+    ] {
+        if !value.is_empty() {
+            labels.insert(name.to_owned(), value);
+        }
+    }
+    labels
 }
 
 /// Returns the image as the service names it. Containers of earlier versions have only its id.
@@ -226,7 +291,7 @@ fn stop_signal(spec: &ContainerSpec, config: &Config) -> Result<i32> {
         return Ok(nix::libc::SIGTERM);
     };
     parse::signal_number(name).ok_or_else(|| {
-        refused(format!(
+        rejected(format!(
             "there is no signal {name} to stop the container with"
         ))
     })
@@ -243,7 +308,7 @@ fn capabilities(spec: &ContainerSpec) -> Result<Vec<String>> {
                 None => format!("CAP_{upper}"),
             };
             if full != ALL && !muster_engine::capabilities().any(|known| known == full) {
-                return Err(refused(format!("there is no capability {name}")));
+                return Err(rejected(format!("there is no capability {name}")));
             }
             found.insert(full);
         }
@@ -319,12 +384,12 @@ fn hosts(spec: &ContainerSpec, network: &Network, hostname: &str) -> Result<Stri
     };
     for entry in &spec.hosts {
         let Some((name, address)) = entry.split_once(':') else {
-            return Err(refused(format!("{entry} is no name with an address")));
+            return Err(rejected(format!("{entry} is no name with an address")));
         };
         let address = match (address, gateway) {
             (GATEWAY, Some(gateway)) => gateway.to_string(),
             (GATEWAY, None) => {
-                return Err(refused(format!(
+                return Err(rejected(format!(
                     "{name} cannot stand for the host, which the container does not reach"
                 )));
             }
@@ -335,19 +400,19 @@ fn hosts(spec: &ContainerSpec, network: &Network, hostname: &str) -> Result<Stri
     Ok(text)
 }
 
-fn log(driver: &LogDriver) -> Result<LogLimits> {
+fn log_limits(driver: &LogDriver) -> Result<LogLimits> {
     let mut limits = LogLimits::default();
     match driver.name.as_str() {
         "" | "json-file" | "local" => {}
         "none" => return Ok(LogLimits { files: 0, ..limits }),
         other => {
-            return Err(refused(format!(
+            return Err(rejected(format!(
                 "the embedded engine has no log driver {other}; use json-file, or run the service on nodes with Docker Engine"
             )));
         }
     }
     for (name, value) in &driver.options {
-        let wrong = || refused(format!("the log driver does not understand {name}={value}"));
+        let wrong = || rejected(format!("the log driver does not understand {name}={value}"));
         match name.as_str() {
             "max-size" => limits.file_bytes = parse::memory(value).map_err(|_| wrong())?,
             "max-file" => {

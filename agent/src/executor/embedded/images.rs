@@ -10,25 +10,25 @@ use muster_images::{
 use muster_types::{
     container::ContainerSpec,
     health::{HealthCheck, Probe},
-    pin::{ImagePin, Resolution, Unresolved},
-    registry::{Login, LoginSecret, Unconfirmed},
+    pin::{ImagePin, Resolution, ResolveError},
+    registry::{CredentialsError, RegistryCredentials, RegistrySecret},
 };
 use tokio::time::timeout;
 
-use super::{Embedded, Inner, define, of_disk};
+use super::{EmbeddedExecutor, Inner, define, of_disk};
 use crate::{
     executor::{
-        Access, ExecutorError, Result,
+        ExecutorError, RegistryAccess, Result,
         images::{
-            ImagePlatform, ImageStore, ImageSummary, PLATFORMS_MAX, Progress, Pruned, RemoteImage,
-            is_nearly_full, platforms,
+            ImagePlatform, ImageStore, ImageSummary, PLATFORMS_MAX, Progress, PruneResult,
+            RemoteImage, is_nearly_full, platforms,
         },
     },
     health::{DOCKER_INTERVAL, DOCKER_TIMEOUT},
 };
 
-/// Maximum time for a registry to answer a question of a person.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// Maximum time for a registry to respond to a user's query.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time after which an image without a container counts as unused.
 const UNUSED_MIN: Duration = Duration::from_secs(60 * 60);
@@ -36,25 +36,25 @@ const UNUSED_MIN: Duration = Duration::from_secs(60 * 60);
 /// Docker's own default for health checks of images.
 const RETRIES: u32 = 3;
 
-fn credentials(login: &Login) -> Credentials {
+fn credentials(login: &RegistryCredentials) -> Credentials {
     Credentials {
         username: login.username.clone(),
         secret: match login.secret.clone() {
-            LoginSecret::Password(password) => Secret::Password(password),
-            LoginSecret::IdentityToken(token) => Secret::IdentityToken(token),
+            RegistrySecret::Password(password) => Secret::Password(password),
+            RegistrySecret::IdentityToken(token) => Secret::IdentityToken(token),
         },
     }
 }
 
-fn unresolved(error: RegistryError) -> Unresolved {
+fn unresolved(error: RegistryError) -> ResolveError {
     match error {
-        RegistryError::Missing(why) => Unresolved::Missing(why),
-        RegistryError::Denied(why) => Unresolved::Denied(why),
-        RegistryError::Unreachable(why) => Unresolved::Unreachable(why),
-        RegistryError::Unknown(why) => Unresolved::Unknown(why),
+        RegistryError::Missing(why) => ResolveError::Missing(why),
+        RegistryError::Denied(why) => ResolveError::Denied(why),
+        RegistryError::Unreachable(why) => ResolveError::Unreachable(why),
+        RegistryError::Unknown(why) => ResolveError::Unknown(why),
         error
         @ (RegistryError::Tls(_) | RegistryError::NoHostRoots | RegistryError::Limited(_)) => {
-            Unresolved::Unknown(error.to_string())
+            ResolveError::Unknown(error.to_string())
         }
     }
 }
@@ -76,8 +76,8 @@ fn parts(image: &str) -> (&str, Option<&str>) {
 pub(super) async fn resolve(
     images: &Store,
     image: &str,
-    login: Option<&Login>,
-) -> std::result::Result<Resolution, Unresolved> {
+    login: Option<&RegistryCredentials>,
+) -> std::result::Result<Resolution, ResolveError> {
     let (name, digest) = parts(image);
     let login = login.map(credentials);
     let pinned = async |digest: String| {
@@ -113,14 +113,14 @@ pub(super) async fn resolve(
     if let (Some(held), None) = (&held, &from_registry) {
         return Ok(ImagePin::LocalId(held.id.clone()).into());
     }
-    let asked = timeout(ANSWER_MAX, images.resolve(image, login.as_ref())).await;
-    let answer = asked.unwrap_or_else(|_| {
+    let query = timeout(RESPONSE_TIMEOUT, images.resolve(image, login.as_ref())).await;
+    let response = query.unwrap_or_else(|_| {
         Err(RegistryError::Unreachable(format!(
-            "no answer in {} s",
-            ANSWER_MAX.as_secs()
+            "no response in {} s",
+            RESPONSE_TIMEOUT.as_secs()
         )))
     });
-    match (answer, from_registry) {
+    match (response, from_registry) {
         (Ok(digest), _) => Ok(pinned(digest).await),
         (Err(error), Some(known)) => Ok(Resolution {
             stale: Some(unresolved(error)),
@@ -132,26 +132,26 @@ pub(super) async fn resolve(
 
 pub(super) async fn check_login(
     images: &Store,
-    login: &Login,
-) -> std::result::Result<Option<String>, Unconfirmed> {
+    login: &RegistryCredentials,
+) -> std::result::Result<Option<String>, CredentialsError> {
     let credentials = credentials(login);
-    let asked = images.check_login(login.registry.as_str(), &credentials);
-    match timeout(ANSWER_MAX, asked).await {
-        Err(_) => Err(Unconfirmed::Unknown(format!(
-            "no answer in {} s",
-            ANSWER_MAX.as_secs()
+    let query = images.check_credentials(login.registry.as_str(), &credentials);
+    match timeout(RESPONSE_TIMEOUT, query).await {
+        Err(_) => Err(CredentialsError::Unknown(format!(
+            "no response in {} s",
+            RESPONSE_TIMEOUT.as_secs()
         ))),
         Ok(Ok(())) => Ok(None),
-        Ok(Err(RegistryError::Denied(why))) => Err(Unconfirmed::Refused(why)),
+        Ok(Err(RegistryError::Denied(why))) => Err(CredentialsError::Rejected(why)),
         Ok(Err(
             RegistryError::Missing(why)
             | RegistryError::Unreachable(why)
             | RegistryError::Unknown(why),
-        )) => Err(Unconfirmed::Unknown(why)),
+        )) => Err(CredentialsError::Unknown(why)),
         Ok(Err(
             error
             @ (RegistryError::Tls(_) | RegistryError::NoHostRoots | RegistryError::Limited(_)),
-        )) => Err(Unconfirmed::Unknown(error.to_string())),
+        )) => Err(CredentialsError::Unknown(error.to_string())),
     }
 }
 
@@ -182,12 +182,12 @@ pub(super) fn vanished(spec: &ContainerSpec) -> ExecutorError {
 pub(super) async fn pull(
     images: &Store,
     spec: &ContainerSpec,
-    attempts: &[Access<'_>],
+    attempts: &[RegistryAccess<'_>],
     progress: Progress<'_>,
 ) -> Result<()> {
     let image = &spec.image;
     if let Some(ImagePin::LocalId(id)) = &spec.pin {
-        return Err(ExecutorError::Refused(format!(
+        return Err(ExecutorError::Rejected(format!(
             "image {image} is known only by its local id {id} and is not on this node; push it to a registry, or load it \
              here with `muster image load`"
         )));
@@ -215,7 +215,7 @@ pub(super) async fn pull(
 }
 
 fn of_pull(image: &str, error: &PullError) -> ExecutorError {
-    let refused = || ExecutorError::Refused(format!("image {image} cannot be pulled: {error}"));
+    let rejected = || ExecutorError::Rejected(format!("image {image} cannot be pulled: {error}"));
     match error {
         PullError::Name(_)
         | PullError::Registry(
@@ -225,7 +225,9 @@ fn of_pull(image: &str, error: &PullError) -> ExecutorError {
             | RegistryError::NoHostRoots
             | RegistryError::Limited(_),
         )
-        | PullError::Content(ContentError::Platform { .. } | ContentError::Damaged(_)) => refused(),
+        | PullError::Content(ContentError::Platform { .. } | ContentError::Damaged(_)) => {
+            rejected()
+        }
         PullError::Registry(RegistryError::Unreachable(_) | RegistryError::Unknown(_))
         | PullError::Content(_) => {
             ExecutorError::Failed(format!("image {image} could not be pulled: {error}"))
@@ -261,7 +263,7 @@ impl Inner {
     }
 }
 
-impl Embedded {
+impl EmbeddedExecutor {
     /// Removes images that no container uses before a pull, if the disk is nearly full. Images with a name
     /// stay, because somebody has loaded them, or pulled them by hand.
     pub(super) async fn make_space(&self) -> Result<()> {
@@ -287,7 +289,7 @@ impl Embedded {
 }
 
 #[async_trait]
-impl ImageStore for Embedded {
+impl ImageStore for EmbeddedExecutor {
     async fn images(&self) -> Result<Vec<ImageSummary>> {
         let listed = self.blocking(|inner| {
             let used = inner.used_images()?;
@@ -317,21 +319,22 @@ impl ImageStore for Embedded {
         let archive = archive.into_std().await;
         let loaded = self.0.images.load(archive, progress).await;
         let images = loaded.map_err(|error| {
-            ExecutorError::Refused(format!("the archive cannot be loaded: {error}"))
+            ExecutorError::Rejected(format!("the archive cannot be loaded: {error}"))
         })?;
-        let names = images
-            .into_iter()
-            .flat_map(|image| match image.tags.is_empty() {
-                true => vec![image.id],
-                false => image.tags,
-            });
+        let names = images.into_iter().flat_map(|image| {
+            if image.tags.is_empty() {
+                vec![image.id]
+            } else {
+                image.tags
+            }
+        });
         Ok(names.collect())
     }
 
     async fn pull(
         &self,
         image: &str,
-        login: Option<&Login>,
+        login: Option<&RegistryCredentials>,
         progress: Progress<'_>,
     ) -> Result<String> {
         let credentials = login.map(credentials);
@@ -339,7 +342,7 @@ impl ImageStore for Embedded {
         match pulled.await {
             Ok(pulled) => Ok(pulled.id),
             Err(PullError::Registry(RegistryError::Denied(why))) => Err(login
-                .map_or(Access::Anonymous, Access::As)
+                .map_or(RegistryAccess::Anonymous, RegistryAccess::As)
                 .denied(image, &why)),
             Err(error) => Err(of_pull(image, &error)),
         }
@@ -348,16 +351,16 @@ impl ImageStore for Embedded {
     async fn describe(
         &self,
         image: &str,
-        login: Option<&Login>,
-    ) -> std::result::Result<RemoteImage, Unresolved> {
+        login: Option<&RegistryCredentials>,
+    ) -> std::result::Result<RemoteImage, ResolveError> {
         let credentials = login.map(credentials);
-        let asked = self.0.images.describe(image, credentials.as_ref());
-        let found = timeout(ANSWER_MAX, asked).await.map_err(|_elapsed| {
-            Unresolved::Unreachable(format!("no answer in {} s", ANSWER_MAX.as_secs()))
+        let query = self.0.images.describe(image, credentials.as_ref());
+        let found = timeout(RESPONSE_TIMEOUT, query).await.map_err(|_elapsed| {
+            ResolveError::Unreachable(format!("no response in {} s", RESPONSE_TIMEOUT.as_secs()))
         })?;
         let found = found.map_err(|error| match error {
             PullError::Registry(error) => unresolved(error),
-            PullError::Name(_) | PullError::Content(_) => Unresolved::Unknown(error.to_string()),
+            PullError::Name(_) | PullError::Content(_) => ResolveError::Unknown(error.to_string()),
         })?;
         let platforms = found.platforms.into_iter().map(|platform| ImagePlatform {
             os: platform.os,
@@ -377,19 +380,19 @@ impl ImageStore for Embedded {
         let removed = self.blocking(move |inner| {
             let removed = inner.images.remove(&image, &inner.used_images()?);
             removed.map_err(|error| {
-                ExecutorError::Refused(format!("image {image} cannot be removed: {error}"))
+                ExecutorError::Rejected(format!("image {image} cannot be removed: {error}"))
             })
         });
         removed.await?
     }
 
-    async fn prune(&self, all: bool) -> Result<Pruned> {
+    async fn prune(&self, all: bool) -> Result<PruneResult> {
         let pruned = self.blocking(move |inner| {
             let pruned = inner
                 .images
                 .prune(all, &inner.used_images()?)
                 .map_err(of_disk)?;
-            Ok(Pruned {
+            Ok(PruneResult {
                 images: pruned.images,
                 bytes: pruned.bytes,
             })

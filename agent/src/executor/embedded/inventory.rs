@@ -1,19 +1,19 @@
 //! The engine's containers, volumes and images as users of this host see them.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::PoisonError,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 use muster_engine::{Definition, Mount, MountSource, Network, PortReservation, Protocol, State};
-use muster_types::{endpoint, mount::VolumeOptions};
+use muster_types::{endpoint, lock::RwLockExt, mount::VolumeOptions};
 
-use super::{Embedded, Inner, commands::Terminal, define, of_disk, of_engine, told, volumes};
+use super::{
+    EmbeddedExecutor, Inner, commands::Terminal, container_state, define, of_disk, of_engine,
+    volumes,
+};
 use crate::executor::{
     ContainerId, ExecutorError, Result,
-    images::Pruned,
+    images::PruneResult,
     inventory::{
         ContainerDetails, ContainerEvent, HealthDetails, Input, InterfaceDetails, Inventory,
         MountDetails, MountKind, PortDetails, VolumeDetails,
@@ -22,7 +22,7 @@ use crate::executor::{
 };
 
 #[async_trait]
-impl Inventory for Embedded {
+impl Inventory for EmbeddedExecutor {
     async fn containers(&self) -> Result<Vec<ContainerDetails>> {
         let listed = self.blocking(|inner| {
             let ids = inner.containers.ids().map_err(of_disk)?;
@@ -43,10 +43,7 @@ impl Inventory for Embedded {
     async fn create_volume(&self, name: &str, options: VolumeOptions) -> Result<()> {
         let name = name.to_owned();
         let created = self.blocking(move |inner| {
-            let _volumes = inner
-                .volume_users
-                .read()
-                .unwrap_or_else(PoisonError::into_inner);
+            let _volumes = inner.volume_users.read_locked();
             inner.volumes.create(&name, &options).map(drop)
         });
         created.await?
@@ -55,9 +52,9 @@ impl Inventory for Embedded {
     async fn remove_volume(&self, name: &str) -> Result<u64> {
         let name = name.to_owned();
         let removed = self.blocking(move |inner| {
-        let users = inner.volume_users.write().unwrap_or_else(PoisonError::into_inner);
+        let users = inner.volume_users.write_locked();
         if let Some(container) = inner.used_volumes()?.get(&name) {
-            return Err(ExecutorError::Refused(format!(
+            return Err(ExecutorError::Rejected(format!(
                 "volume is in use by container {container}; remove its service, or the container if it has exited"
             )));
         }
@@ -68,14 +65,14 @@ impl Inventory for Embedded {
         removed.await?
     }
 
-    async fn remove_images(&self, ids: BTreeSet<String>, all: bool) -> Result<Pruned> {
+    async fn remove_images(&self, ids: BTreeSet<String>, all: bool) -> Result<PruneResult> {
         let pruned = self.blocking(move |inner| {
             let used = inner.used_images()?;
             let pruned = inner
                 .images
                 .prune_if(|id, has_tag| (all || !has_tag) && ids.contains(id) && !used.contains(id))
                 .map_err(of_disk)?;
-            Ok(Pruned {
+            Ok(PruneResult {
                 images: pruned.images,
                 bytes: pruned.bytes,
             })
@@ -89,7 +86,7 @@ impl Inventory for Embedded {
             let mut volumes = inner.volumes.list().map_err(of_disk)?;
             for volume in &mut volumes {
                 volume.is_used = used.contains_key(&volume.name);
-                volume.size_bytes = with_sizes.then(|| volumes::size(&volume.folder));
+                volume.size_bytes = with_sizes.then(|| volumes::size(&volume.dir));
             }
             Ok(volumes)
         });
@@ -144,11 +141,11 @@ impl Inner {
             image: define::image_name(&definition),
             image_id: label(define::IMAGE),
             health: self.journal.health(id),
-            state: told(state, define::address(&definition)),
+            state: container_state(state, define::address(&definition)),
             process,
             created_ms: times.created,
             started_ms: times.started,
-            ended_ms: times.ended,
+            exited_ms: times.exited,
             mounts: mounts.collect(),
             interfaces: interfaces(&definition),
             ports: ports.iter().map(port).collect(),
@@ -168,9 +165,9 @@ impl Inner {
     fn mount(&self, mount: &Mount) -> MountDetails {
         let (kind, name, source) = match &mount.source {
             MountSource::Bind { path, .. } => (MountKind::Bind, None, path.clone()),
-            MountSource::Volume { folder, .. } => {
-                let name = self.volumes.name_of(folder);
-                (MountKind::Volume, name, folder.clone())
+            MountSource::Volume { dir, .. } => {
+                let name = self.volumes.name_of(dir);
+                (MountKind::Volume, name, dir.clone())
             }
             MountSource::Device { device, volume, .. } => {
                 let name = volume

@@ -2,12 +2,13 @@
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::SystemTime,
 };
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use muster_engine::Definition;
+use muster_types::lock::MutexExt;
 use tokio::sync::broadcast;
 
 use super::define;
@@ -23,17 +24,17 @@ const RECENT_MAX: usize = 256;
 const BACKLOG_MAX: usize = 1024;
 
 #[derive(Debug)]
-pub(super) struct Journal(Mutex<State>);
+pub(super) struct Journal(Mutex<JournalState>);
 
 #[derive(Debug)]
-struct State {
-    containers: HashMap<String, Container>,
+struct JournalState {
+    containers: HashMap<String, JournalContainer>,
     recent: VecDeque<ContainerEvent>,
     readers: broadcast::Sender<ContainerEvent>,
 }
 
 #[derive(Debug)]
-struct Container {
+struct JournalContainer {
     attributes: BTreeMap<String, String>,
     health: Option<HealthDetails>,
     has_exited: bool,
@@ -41,15 +42,15 @@ struct Container {
 
 impl Journal {
     pub(super) fn new() -> Self {
-        Self(Mutex::new(State {
+        Self(Mutex::new(JournalState {
             containers: HashMap::new(),
             recent: VecDeque::new(),
             readers: broadcast::Sender::new(BACKLOG_MAX),
         }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, JournalState> {
+        self.0.locked()
     }
 
     /// Makes a container known. Events of unknown containers are dropped.
@@ -59,7 +60,7 @@ impl Journal {
         attributes.insert("image".to_owned(), define::image_name(definition));
         self.lock().containers.insert(
             definition.id.clone(),
-            Container {
+            JournalContainer {
                 attributes,
                 health: None,
                 has_exited,
@@ -113,7 +114,7 @@ impl Journal {
     }
 }
 
-impl State {
+impl JournalState {
     fn record(&mut self, id: &str, action: &str, detail: Option<(&str, String)>) {
         let Some(container) = self.containers.get(id) else {
             return;

@@ -10,25 +10,25 @@ use futures_util::{
 use muster_engine::{Line, Reader, State};
 use tokio::time::sleep;
 
-use super::{Embedded, Inner, of_disk};
+use super::{EmbeddedExecutor, Inner, of_disk};
 use crate::executor::{
     ContainerId, ExecutorError, LogItem, LogOptions, LogRecord, Result,
-    lines::{self, Lines},
+    lines::{self, LineAssembler},
 };
 
 /// Maximum number of records that are read at a time.
 const BATCH: usize = 256;
-/// Pause between two looks for new lines of a followed log.
-const LOOK: Duration = Duration::from_millis(100);
+/// Interval between two polls for new lines of a followed log.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn logs(
-    engine: Embedded,
+    engine: EmbeddedExecutor,
     container: ContainerId,
     options: LogOptions,
 ) -> BoxStream<'static, Result<LogItem>> {
     let opened = async move {
-        match Log::open(engine, container, options).await {
-            Ok(log) => stream::unfold(log, Log::next)
+        match LogReader::open(engine, container, options).await {
+            Ok(log) => stream::unfold(log, LogReader::next)
                 .flat_map(stream::iter)
                 .boxed(),
             Err(error) => stream::iter([Err(error)]).boxed(),
@@ -37,20 +37,20 @@ pub(super) fn logs(
     stream::once(opened).flatten().boxed()
 }
 
-struct Log {
-    engine: Embedded,
+struct LogReader {
+    engine: EmbeddedExecutor,
     container: ContainerId,
     options: LogOptions,
-    /// `None` after the end.
-    open: Option<Open>,
-    /// The container had ended before the last look, so that nothing more comes.
-    has_ended: bool,
+    /// `None` after EOF.
+    open: Option<OpenLogFile>,
+    /// The container had exited before the last poll, so nothing more comes.
+    has_exited: bool,
     has_caught_up: bool,
 }
 
-struct Open {
+struct OpenLogFile {
     reader: Reader,
-    lines: Lines,
+    lines: LineAssembler,
     /// Lines that were read to find the beginning of the tail.
     past: VecDeque<LogRecord>,
 }
@@ -70,10 +70,10 @@ fn record(line: Line) -> (LogRecord, bool) {
     (record, line.is_whole)
 }
 
-impl Open {
+impl OpenLogFile {
     fn new(inner: &Inner, id: &str, tail: Option<u32>) -> Result<Self> {
-        let folder = inner.containers.folder(id);
-        if !folder.exists() {
+        let dir = inner.containers.dir(id);
+        if !dir.exists() {
             return Err(ExecutorError::Gone);
         }
         let definition = inner.containers.definition(id).map_err(of_disk)?;
@@ -82,8 +82,8 @@ impl Open {
         }
         let Some(tail) = tail.and_then(|tail| usize::try_from(tail).ok()) else {
             return Ok(Self {
-                reader: Reader::open(&folder, None).map_err(of_disk)?,
-                lines: Lines::default(),
+                reader: Reader::open(&dir, None).map_err(of_disk)?,
+                lines: LineAssembler::default(),
                 past: VecDeque::new(),
             });
         };
@@ -91,8 +91,8 @@ impl Open {
         let mut records = tail;
         loop {
             let mut open = Self {
-                reader: Reader::open(&folder, Some(records)).map_err(of_disk)?,
-                lines: Lines::default(),
+                reader: Reader::open(&dir, Some(records)).map_err(of_disk)?,
+                lines: LineAssembler::default(),
                 past: VecDeque::new(),
             };
             let (mut read, mut whole) = (0, 0);
@@ -127,16 +127,20 @@ impl Open {
     }
 }
 
-impl Log {
-    async fn open(engine: Embedded, container: ContainerId, options: LogOptions) -> Result<Self> {
+impl LogReader {
+    async fn open(
+        engine: EmbeddedExecutor,
+        container: ContainerId,
+        options: LogOptions,
+    ) -> Result<Self> {
         let (id, tail) = (container.0.clone(), options.tail);
-        let open = engine.blocking(move |inner| Open::new(inner, &id, tail));
+        let open = engine.blocking(move |inner| OpenLogFile::new(inner, &id, tail));
         Ok(Self {
             open: Some(open.await??),
             engine,
             container,
             options,
-            has_ended: false,
+            has_exited: false,
             has_caught_up: false,
         })
     }
@@ -152,11 +156,11 @@ impl Log {
             };
             if !batch.is_empty() {
                 self.open = Some(open);
-                return Some((self.told(batch), self));
+                return Some((self.to_items(batch), self));
             }
-            if self.has_ended || !self.options.follow {
+            if self.has_exited || !self.options.follow {
                 let rest: Vec<LogRecord> = open.lines.rest().collect();
-                return (!rest.is_empty()).then(|| (self.told(rest), self));
+                return (!rest.is_empty()).then(|| (self.to_items(rest), self));
             }
             if !self.has_caught_up {
                 self.has_caught_up = true;
@@ -164,16 +168,16 @@ impl Log {
                 return Some((vec![Ok(LogItem::CaughtUp)], self));
             }
             match self.engine.state(&self.container).await {
-                // One more look, because its last lines may have come after ours.
-                Ok(State::Exited(_)) | Err(ExecutorError::Gone) => self.has_ended = true,
+                // One more poll, because its last lines may have come after ours.
+                Ok(State::Exited(_)) | Err(ExecutorError::Gone) => self.has_exited = true,
                 Ok(State::Created | State::Starting | State::Running(_)) | Err(_) => {
-                    sleep(LOOK).await
+                    sleep(POLL_INTERVAL).await
                 }
             }
         }
     }
 
-    fn told(&self, batch: Vec<LogRecord>) -> Vec<Result<LogItem>> {
+    fn to_items(&self, batch: Vec<LogRecord>) -> Vec<Result<LogItem>> {
         let since = self.options.since.and_then(|since| {
             let since = DateTime::from_timestamp_millis(i64::try_from(since).ok()?)?;
             Some(since.to_rfc3339_opts(SecondsFormat::Nanos, true))

@@ -9,7 +9,7 @@ use muster_types::{
     mount::{self, Propagation},
 };
 
-use super::{Inner, define::refused, volumes::Volumes};
+use super::{Inner, define::rejected, volumes::Volumes};
 use crate::{
     executor::{Result, anonymous_volumes},
     files,
@@ -17,7 +17,7 @@ use crate::{
 
 pub(super) fn all(inner: &Inner, assignment: &Assignment, config: &Config) -> Result<Vec<Mount>> {
     let spec = &assignment.template.spec.container;
-    let own = inner.containers.folder(&assignment.task_id.to_string());
+    let own = inner.containers.dir(&assignment.task_id.to_string());
     let mut mounts = Vec::new();
     for (number, wanted) in spec.mounts.iter().enumerate() {
         mounts.push(Mount {
@@ -30,12 +30,12 @@ pub(super) fn all(inner: &Inner, assignment: &Assignment, config: &Config) -> Re
             read_only: wanted.read_only,
         });
     }
-    // Folders that the image declares as volumes stay writable in a read-only container.
+    // Directories that the image declares as volumes stay writable in a read-only container.
     let declared = anonymous_volumes(assignment, &config.volumes);
     for (number, target) in declared.into_iter().enumerate() {
         mounts.push(Mount {
             source: MountSource::Volume {
-                folder: own.join(format!("image-volume-{number}")),
+                dir: own.join(format!("image-volume-{number}")),
                 copies: true,
             },
             target,
@@ -73,7 +73,7 @@ fn source(volumes: &Volumes, wanted: &mount::MountSource, unnamed: &Path) -> Res
                 Some(Propagation::Shared | Propagation::RecursiveShared)
             ) =>
         {
-            return Err(refused(
+            return Err(rejected(
                 "the embedded engine cannot show mounts of a container on its host; use the propagation rslave, or run the \
                  service on nodes with Docker Engine",
             ));
@@ -91,7 +91,7 @@ fn source(volumes: &Volumes, wanted: &mount::MountSource, unnamed: &Path) -> Res
             if name.is_empty() && options.driver_options.is_empty() =>
         {
             MountSource::Volume {
-                folder: unnamed.to_owned(),
+                dir: unnamed.to_owned(),
                 copies: !options.no_copy,
             }
         }

@@ -5,15 +5,18 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, Ipv4Addr},
-    sync::{Arc, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
-use muster_engine::{Containers, Definition, Interface, Network, Protocol, Started, State};
+use muster_engine::{
+    Containers, Definition, Interface, Network, Protocol, StartedContainer, State,
+};
 use muster_network::plumbing::{self, HostBridge, PublishedPort};
 use muster_types::{
     assignment::Assignment,
     endpoint,
+    lock::MutexExt,
     network::{Subnet, ethernet_address},
 };
 use tokio::{sync::Mutex, time::sleep};
@@ -22,26 +25,26 @@ use tracing::{info, warn};
 use super::define;
 use crate::executor::{ExecutorError, Identity, Result, labels};
 
-/// Pause between two looks whether somebody has removed the bridge or its packet rules.
-const LOOK: Duration = Duration::from_secs(30);
+/// Interval between two checks whether somebody has removed the bridge or its nftables rules.
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Beginning of the names of bridges of the cluster's networks.
 const CLUSTER_BRIDGE: &str = "mu-";
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Outside(Arc<Shared>);
+pub(super) struct ExternalNetwork(Arc<ExternalNetworkState>);
 
 #[derive(Debug)]
-struct Shared {
+struct ExternalNetworkState {
     identity: Identity,
-    state: Mutex<Places>,
+    state: Mutex<BridgeAllocations>,
     /// Reason why containers do not reach the outside, with the remedy.
     problem: std::sync::Mutex<Option<String>>,
 }
 
 #[derive(Debug, Default)]
-struct Places {
+struct BridgeAllocations {
     /// `None` until a container needs it.
     bridge: Option<HostBridge>,
     /// Subnet of the bridge. Running containers keep it when the bridge has to be made again.
@@ -58,9 +61,9 @@ struct Places {
     ports: BTreeMap<String, Vec<PublishedPort>>,
 }
 
-impl Outside {
+impl ExternalNetwork {
     pub(super) fn new(identity: Identity) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(ExternalNetworkState {
             identity,
             state: Mutex::default(),
             problem: std::sync::Mutex::default(),
@@ -68,13 +71,12 @@ impl Outside {
     }
 
     pub(super) fn problem(&self) -> Option<String> {
-        let problem = self.0.problem.lock();
-        problem.unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.problem.locked().clone()
     }
 
     /// Takes over the containers of an earlier daemon. Blocking.
     pub(super) fn take_over(&self, containers: &Containers) -> io::Result<()> {
-        let mut state = Places::default();
+        let mut state = BridgeAllocations::default();
         for id in containers.ids()? {
             let Some(definition) = containers.definition(&id)? else {
                 continue;
@@ -161,8 +163,8 @@ impl Outside {
         drop(released.await);
     }
 
-    /// Makes the packet rules for the ports of a container that has started.
-    pub(super) async fn publish(&self, definition: &Definition, started: &Started) {
+    /// Makes the nftables rules for the ports of a container that has started.
+    pub(super) async fn publish(&self, definition: &Definition, started: &StartedContainer) {
         let mut state = self.0.state.lock().await;
         state
             .ports
@@ -170,18 +172,18 @@ impl Outside {
         self.0.settle(&mut state).await;
     }
 
-    /// Removes the bridge and its packet rules.
+    /// Removes the bridge and its nftables rules.
     pub(super) async fn remove(&self) -> Result<()> {
-        // A look at the bridge would make it again.
+        // A check of the bridge would make it again.
         let mut state = self.0.state.lock().await;
         let removed = plumbing::remove_host_bridge(self.0.identity.node_id).await;
-        *state = Places::default();
+        *state = BridgeAllocations::default();
         removed.map_err(|error| {
             ExecutorError::Failed(format!("cannot remove the bridge for containers: {error}"))
         })
     }
 
-    /// Keeps the bridge and its packet rules up, as long as the engine is open.
+    /// Keeps the bridge and its nftables rules up, as long as the engine is open.
     pub(super) fn keep_up(&self) {
         let shared = Arc::downgrade(&self.0);
         tokio::spawn(async move {
@@ -191,23 +193,23 @@ impl Outside {
                     || !state.taken.is_empty()
                     || !state.joined.is_empty()
                 {
-                    // Looks at the bridge again.
+                    // Checks the bridge again.
                     state.bridge = None;
                     shared.settle(&mut state).await;
                 }
                 drop(state);
                 drop(shared);
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         });
     }
 }
 
-impl Shared {
-    /// Makes the bridge, unless it is known, and the packet rules for the present containers.
-    async fn settle(&self, state: &mut Places) {
+impl ExternalNetworkState {
+    /// Makes the bridge, unless it is known, and the nftables rules for the present containers.
+    async fn settle(&self, state: &mut BridgeAllocations) {
         let problem = self.try_settle(state).await.err();
-        let mut known = self.problem.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.problem.locked();
         match &problem {
             Some(why) if *known != problem => warn!("{why}"),
             None if known.is_some() => info!("containers reach the outside again"),
@@ -216,7 +218,7 @@ impl Shared {
         *known = problem;
     }
 
-    async fn try_settle(&self, state: &mut Places) -> std::result::Result<(), String> {
+    async fn try_settle(&self, state: &mut BridgeAllocations) -> std::result::Result<(), String> {
         let node = self.identity.node_id;
         let bridge = match &state.bridge {
             Some(bridge) => bridge.clone(),
@@ -230,7 +232,7 @@ impl Shared {
 }
 
 /// Returns the next free address after the last one.
-fn free(bridge: &HostBridge, state: &Places) -> Option<Ipv4Addr> {
+fn free(bridge: &HostBridge, state: &BridgeAllocations) -> Option<Ipv4Addr> {
     // The first and the last address of a subnet have other meanings.
     let (first, last) = (
         bridge.subnet.first().to_bits() + 1,
@@ -252,7 +254,7 @@ fn own_interface(definition: &Definition) -> Option<&Interface> {
     }
 }
 
-fn ports(definition: &Definition, started: &Started) -> Vec<PublishedPort> {
+fn ports(definition: &Definition, started: &StartedContainer) -> Vec<PublishedPort> {
     let (Network::Own(_), Some(IpAddr::V4(address))) =
         (&definition.network, define::address(definition))
     else {

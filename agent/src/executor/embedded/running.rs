@@ -1,4 +1,4 @@
-//! A container's way from its creation to its end.
+//! A container's lifecycle, from creation to exit.
 
 use std::{
     ffi::OsString,
@@ -7,26 +7,25 @@ use std::{
     os::fd::{AsFd, AsRawFd},
     path::Path,
     process::Stdio,
-    sync::PoisonError,
     time::Duration,
 };
 
-use muster_engine::{Containers, Report, State};
-use muster_types::{assignment::Assignment, pin::ImagePin};
+use muster_engine::{Containers, ShimReport, State};
+use muster_types::{assignment::Assignment, lock::RwLockExt, pin::ImagePin};
 use tokio::{
     io::{AsyncBufReadExt, BufReader, Interest, unix::AsyncFd},
     process::{Child, Command},
     time::{sleep, timeout},
 };
 
-use super::{Embedded, define, exit_of, of_disk, of_engine};
+use super::{EmbeddedExecutor, define, exit_of, of_disk, of_engine};
 use crate::executor::{ContainerId, ExecutorError, Exit, Result};
 
-/// Pause between two looks at a container whose shim prepares it. An earlier daemon has started it, so
+/// Interval between two polls of a container whose shim prepares it. An earlier daemon has started it, so
 /// nobody reads its report.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Maximum time from SIGKILL to the end of a container. Processes that wait for a disk take longer.
+/// Maximum time from SIGKILL to the exit of a container. Processes that wait for a disk take longer.
 const KILL_MAX: Duration = Duration::from_secs(60);
 
 /// Lets Tokio watch a file descriptor.
@@ -49,8 +48,8 @@ pub(super) async fn check(
         Err(error) => return Err(error.into_reason()),
     };
     match report {
-        Report::Running => Ok(()),
-        Report::Failed(error) => Err(error.to_string()),
+        ShimReport::Running => Ok(()),
+        ShimReport::Failed(error) => Err(error.to_string()),
     }
 }
 
@@ -67,19 +66,19 @@ fn shim(binary: &Path, args: [OsString; 3]) -> Result<Child> {
 }
 
 /// Waits until the container runs or cannot run.
-async fn report(mut shim: Child) -> Report {
+async fn report(mut shim: Child) -> ShimReport {
     let output = shim.stdout.take();
-    // Without this, ended shims would stay in the host's list of processes.
+    // Without this, exited shims would stay in the host's list of processes.
     tokio::spawn(async move { shim.wait().await });
     let mut line = String::new();
     if let Some(output) = output {
         // The line stays empty after an error.
         let _ = BufReader::new(output).read_line(&mut line).await;
     }
-    Report::parse(&line)
+    ShimReport::parse(&line)
 }
 
-impl Embedded {
+impl EmbeddedExecutor {
     /// Creates the task's container, unless an earlier attempt did.
     pub(super) async fn create(
         &self,
@@ -94,10 +93,7 @@ impl Embedded {
         let place = self.0.outside.place(assignment).await?;
         let (id, assignment) = (assignment.task_id.to_string(), assignment.clone());
         let created = self.blocking(move |inner| {
-            let _volumes = inner
-                .volume_users
-                .read()
-                .unwrap_or_else(PoisonError::into_inner);
+            let _volumes = inner.volume_users.read_locked();
             let definition = define::definition(inner, &assignment, &image, place)?;
             let spec = &assignment.template.spec.container;
             if let Some(ImagePin::Digest(_)) = spec.pin
@@ -129,13 +125,13 @@ impl Embedded {
             State::Running(_) => return Ok(address),
             State::Exited(_) => {
                 return Err(ExecutorError::Failed(
-                    "the container has ended already".to_owned(),
+                    "the container has already exited".to_owned(),
                 ));
             }
             State::Created | State::Starting => {}
         }
         let shim = shim(&self.0.binary.path(), self.0.containers.shim(&container.0))?;
-        if let Report::Failed(error) = report(shim).await {
+        if let ShimReport::Failed(error) = report(shim).await {
             return Err(of_engine(error));
         }
         if !definition.ports.is_empty()
@@ -151,14 +147,14 @@ impl Embedded {
     async fn settled(&self, container: &ContainerId) -> Result<State> {
         loop {
             match self.state(container).await? {
-                State::Starting => sleep(LOOK).await,
+                State::Starting => sleep(POLL_INTERVAL).await,
                 state => return Ok(state),
             }
         }
     }
 
-    /// Waits for the end of the container.
-    pub(super) async fn end(&self, container: &ContainerId) -> Result<Exit> {
+    /// Waits for the container to exit.
+    pub(super) async fn wait_for_exit(&self, container: &ContainerId) -> Result<Exit> {
         loop {
             match self.settled(container).await? {
                 State::Exited(exit) => {
@@ -172,13 +168,13 @@ impl Embedded {
                         "the container was never started".to_owned(),
                     ));
                 }
-                State::Running(_) => self.shim_ended(container).await?,
+                State::Running(_) => self.shim_exited(container).await?,
             }
         }
     }
 
-    /// Waits until the container's shim has ended.
-    async fn shim_ended(&self, container: &ContainerId) -> Result<()> {
+    /// Waits until the container's shim has exited.
+    async fn shim_exited(&self, container: &ContainerId) -> Result<()> {
         let id = container.0.clone();
         let process = self.blocking(move |inner| inner.containers.process(&id));
         let Some(process) = process.await?.map_err(of_engine)? else {
@@ -191,31 +187,34 @@ impl Embedded {
     pub(super) async fn halt(&self, container: &ContainerId, grace: Duration) -> Result<()> {
         let signal = |is_last: bool| {
             let id = container.0.clone();
-            self.blocking(move |inner| match is_last {
-                false => inner.containers.stop(&id),
-                true => inner.containers.kill(&id),
+            self.blocking(move |inner| {
+                if is_last {
+                    inner.containers.kill(&id)
+                } else {
+                    inner.containers.stop(&id)
+                }
             })
         };
-        let ended = || async {
-            match self.end(container).await {
+        let exited = || async {
+            match self.wait_for_exit(container).await {
                 Ok(_) | Err(ExecutorError::Failed(_)) => Ok(()),
                 Err(error) => Err(error),
             }
         };
         match self.settled(container).await? {
             State::Running(_) => {}
-            State::Exited(_) => return ended().await,
+            State::Exited(_) => return exited().await,
             State::Created | State::Starting => return Ok(()),
         }
         signal(false).await?.map_err(of_engine)?;
         self.0.journal.record(&container.0, "kill");
-        if let Ok(ended) = timeout(grace, ended()).await {
-            ended?;
+        if let Ok(exited) = timeout(grace, exited()).await {
+            exited?;
         } else {
             signal(true).await?.map_err(of_engine)?;
-            timeout(KILL_MAX, ended()).await.map_err(|_| {
+            timeout(KILL_MAX, exited()).await.map_err(|_| {
         ExecutorError::Failed(format!(
-            "the container does not end after SIGKILL; a process of it may wait for a disk ({container})"
+            "the container does not exit after SIGKILL; a process of it may wait for a disk ({container})"
         ))
     })??;
         }

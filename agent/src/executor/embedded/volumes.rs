@@ -1,9 +1,9 @@
-//! Named volumes of this node. Each is a folder, or a file system that is mounted for each container.
+//! Named volumes of this node. Each is a directory, or a file system that is mounted for each container.
 //!
 //! The first container that uses a volume decides its options. A later one that names others is
-//! refused, because its program would write to another place than its user thinks.
+//! rejected, because its application would write to another place than its user thinks.
 
-use super::Embedded;
+use super::EmbeddedExecutor;
 use crate::executor::{
     inventory::Inventory,
     volumes::{NamedVolume, VolumeStore},
@@ -29,23 +29,23 @@ const DETACHED: &str = ".removed-";
 
 #[derive(Debug)]
 pub(super) struct Volumes {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Volumes {
-    pub(super) fn open(folder: PathBuf) -> io::Result<Self> {
-        fs::create_dir_all(&folder)?;
-        Ok(Self { folder })
+    pub(super) fn open(dir: PathBuf) -> io::Result<Self> {
+        fs::create_dir_all(&dir)?;
+        Ok(Self { dir })
     }
 
     /// Takes a volume out of the list at once. Returns the directory that is left to [`delete`].
     pub(super) fn detach(&self, name: &str) -> Result<PathBuf> {
-        let volume = self.folder.join(name);
+        let volume = self.dir.join(name);
         if !is_name(name) || !volume.join(OPTIONS).exists() {
             return Err(ExecutorError::Gone);
         }
         let detached = self
-            .folder
+            .dir
             .join(format!("{DETACHED}{:016x}", rand::random::<u64>()));
         fs::rename(volume, &detached).map_err(of_disk)?;
         Ok(detached)
@@ -53,7 +53,7 @@ impl Volumes {
 
     /// Completes the removals that a stop of the daemon has interrupted.
     pub(super) fn sweep(&self) -> io::Result<()> {
-        for entry in fs::read_dir(&self.folder)?.flatten() {
+        for entry in fs::read_dir(&self.dir)?.flatten() {
             if entry.file_name().to_string_lossy().starts_with(DETACHED) {
                 std::thread::spawn(move || fs::remove_dir_all(entry.path()));
             }
@@ -64,12 +64,12 @@ impl Volumes {
     /// Creates the volume if it does not exist. Returns the options that it has.
     pub(super) fn create(&self, name: &str, options: &VolumeOptions) -> Result<VolumeOptions> {
         if !is_name(name) {
-            return Err(ExecutorError::Refused(format!(
+            return Err(ExecutorError::Rejected(format!(
                 "a volume cannot have the name {name}; use letters, digits, and . _ - after the first letter"
             )));
         }
         if !matches!(options.driver.as_str(), "" | VolumeOptions::LOCAL) {
-            return Err(ExecutorError::Refused(format!(
+            return Err(ExecutorError::Rejected(format!(
                 "the embedded engine has no volume driver {}; run the service on nodes with Docker Engine and this driver",
                 options.driver
             )));
@@ -79,7 +79,7 @@ impl Volumes {
 
     /// Returns the source of a mount. Creates the volume if it does not exist.
     pub(super) fn source(&self, name: &str, options: &VolumeOptions) -> Result<MountSource> {
-        let (folder, known) = (self.folder.join(name), self.create(name, options)?);
+        let (dir, known) = (self.dir.join(name), self.create(name, options)?);
         if !options.driver_options.is_empty() && known.driver_options != options.driver_options {
             let (before, now) = (&known.driver_options, &options.driver_options);
             // Options can contain passwords, so only their names are shown.
@@ -88,17 +88,17 @@ impl Volumes {
                 .into_iter()
                 .filter(|one| before.get(*one) != now.get(*one));
             let differing: Vec<&str> = differing.map(String::as_str).collect();
-            return Err(ExecutorError::Refused(format!(
+            return Err(ExecutorError::Rejected(format!(
                 "volume {name} exists on this node with other options ({}); remove {} if its files are not needed, or give \
                  the new volume another name",
                 differing.join(", "),
-                folder.display()
+                dir.display()
             )));
         }
-        Ok(match device(&known, folder, !options.no_copy) {
+        Ok(match device(&known, dir, !options.no_copy) {
             Some(device) => device,
             None => MountSource::Volume {
-                folder: self.files(name),
+                dir: self.files(name),
                 copies: !options.no_copy,
             },
         })
@@ -107,7 +107,7 @@ impl Volumes {
     /// Returns the volumes, ordered by their names.
     pub(super) fn list(&self) -> io::Result<Vec<VolumeDetails>> {
         let mut volumes = Vec::new();
-        for entry in fs::read_dir(&self.folder)? {
+        for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
             let record = entry.path().join(OPTIONS);
             // A volume that is made right now has none yet.
@@ -121,7 +121,7 @@ impl Volumes {
             let created = fs::metadata(&record)?.modified()?;
             let created = created.duration_since(UNIX_EPOCH).unwrap_or_default();
             volumes.push(VolumeDetails {
-                folder: self.files(&name),
+                dir: self.files(&name),
                 name,
                 created_ms: u64::try_from(created.as_millis()).unwrap_or(u64::MAX),
                 labels: options.labels,
@@ -138,7 +138,7 @@ impl Volumes {
         if !is_name(name) {
             return Ok(None);
         }
-        match fs::read(self.folder.join(name).join(OPTIONS)) {
+        match fs::read(self.dir.join(name).join(OPTIONS)) {
             Ok(text) => Ok(Some(self.named(name, &serde_json::from_slice(&text)?))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -154,23 +154,23 @@ impl Volumes {
 
     /// Returns the name of the volume that the path belongs to.
     pub(super) fn name_of(&self, path: &Path) -> Option<String> {
-        let name = path.strip_prefix(&self.folder).ok()?.iter().next()?;
+        let name = path.strip_prefix(&self.dir).ok()?.iter().next()?;
         Some(name.to_str()?.to_owned())
     }
 
     fn files(&self, name: &str) -> PathBuf {
-        self.folder.join(name).join("files")
+        self.dir.join(name).join("files")
     }
 
     /// Returns the options that the volume has, or gives it these.
     fn known(&self, name: &str, options: &VolumeOptions) -> io::Result<VolumeOptions> {
-        let folder = self.folder.join(name);
-        let record = folder.join(OPTIONS);
+        let dir = self.dir.join(name);
+        let record = dir.join(OPTIONS);
         match fs::read(&record) {
             Ok(text) => Ok(serde_json::from_slice(&text)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                fs::create_dir_all(&folder)?;
-                let new = folder.join("options.new");
+                fs::create_dir_all(&dir)?;
+                let new = dir.join("options.new");
                 fs::write(&new, serde_json::to_vec(options)?)?;
                 fs::File::open(&new)?.sync_all()?;
                 fs::rename(new, record)?;
@@ -182,7 +182,7 @@ impl Volumes {
 }
 
 #[async_trait]
-impl VolumeStore for Embedded {
+impl VolumeStore for EmbeddedExecutor {
     async fn list(&self) -> Result<Vec<NamedVolume>> {
         let listed = self
             .blocking(|inner| inner.volumes.list())
@@ -190,7 +190,7 @@ impl VolumeStore for Embedded {
             .map_err(of_disk)?;
         let named = |volume: VolumeDetails| NamedVolume {
             name: volume.name,
-            data: volume.options.is_empty().then_some(volume.folder),
+            data: volume.options.is_empty().then_some(volume.dir),
         };
         Ok(listed.into_iter().map(named).collect())
     }
@@ -260,14 +260,14 @@ mod tests {
 
     #[test]
     fn volumes_are_listed_with_their_names() {
-        let folder = tempfile::tempdir().unwrap();
-        let volumes = Volumes::open(folder.path().join("volumes")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
         for name in ["web", "data"] {
             let source = volumes.source(name, &VolumeOptions::default()).unwrap();
-            let MountSource::Volume { folder, .. } = source else {
+            let MountSource::Volume { dir, .. } = source else {
                 panic!("{source:?}");
             };
-            assert_eq!(volumes.name_of(&folder).as_deref(), Some(name));
+            assert_eq!(volumes.name_of(&dir).as_deref(), Some(name));
         }
         let listed = volumes.list().unwrap();
         let names = listed.iter().map(|volume| &*volume.name);
@@ -277,8 +277,8 @@ mod tests {
 
     #[test]
     fn a_volume_keeps_its_options() {
-        let folder = tempfile::tempdir().unwrap();
-        let volumes = Volumes::open(folder.path().join("volumes")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
         let nfs = |device: &str| VolumeOptions {
             driver_options: [
                 ("type", "nfs"),
@@ -294,7 +294,7 @@ mod tests {
             kind: "nfs".to_owned(),
             device: ":/a".to_owned(),
             options: vec!["addr=10.0.0.1".to_owned(), "rw".to_owned()],
-            volume: Some(folder.path().join("volumes/data")),
+            volume: Some(dir.path().join("volumes/data")),
             copies: true,
         };
         assert_eq!(mounted, expected);
@@ -314,8 +314,11 @@ mod tests {
                 },
             ),
         ] {
-            let refused = volumes.source(name, &options);
-            assert!(matches!(refused, Err(ExecutorError::Refused(_))), "{name}");
+            let rejected = volumes.source(name, &options);
+            assert!(
+                matches!(rejected, Err(ExecutorError::Rejected(_))),
+                "{name}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Simulated commands, which end at once.
+//! Simulated commands, which exit at once.
 
 use std::io;
 
@@ -7,27 +7,27 @@ use futures_util::{StreamExt, stream};
 
 use crate::executor::{
     ExecOutput, Result,
-    command::{Attached, CommandOutput, CommandProcess, CommandSpec, TerminalSize},
+    command::{AttachedCommand, CommandOutput, CommandProcess, CommandSpec, TerminalSize},
 };
 
-pub(super) fn ended(said: ExecOutput, command: &CommandSpec) -> Attached {
+pub(super) fn exited(said: ExecOutput, command: &CommandSpec) -> AttachedCommand {
     if command.is_detached {
-        return Attached::Detached;
+        return AttachedCommand::Detached;
     }
     let output = CommandOutput::Stdout((said.text + "\n").into());
-    Attached::Streams {
+    AttachedCommand::Streams {
         input: Box::pin(tokio::io::sink()),
         output: stream::iter([Ok(output)]).boxed(),
-        process: Box::new(Ended(i32::try_from(said.code).unwrap_or(i32::MAX))),
+        process: Box::new(ExitedCommand(i32::try_from(said.code).unwrap_or(i32::MAX))),
     }
 }
 
-/// The exit code of a command that has ended.
+/// The exit code of a command that has exited.
 #[derive(Debug)]
-struct Ended(i32);
+struct ExitedCommand(i32);
 
 #[async_trait]
-impl CommandProcess for Ended {
+impl CommandProcess for ExitedCommand {
     async fn resize(&self, _size: TerminalSize) -> Result<()> {
         Ok(())
     }

@@ -1,5 +1,5 @@
 //! A simulated container. No process runs: the state follows from the times at which the container
-//! was started and told to stop.
+//! was started and signalled to stop.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::{
     super::{ContainerState, Exit, isolation_grace},
-    script::{Health, Script},
+    script::{HealthScript, Script},
 };
 
 const EXIT_SIGKILL: i32 = 137;
@@ -22,7 +22,7 @@ pub(super) struct Container {
     pub(super) assignment: Assignment,
     pub(super) created: Instant,
     started: Option<Instant>,
-    end: Option<(Instant, Exit)>,
+    termination: Option<(Instant, Exit)>,
 }
 
 impl Container {
@@ -35,18 +35,18 @@ impl Container {
             assignment: assignment.clone(),
             created: Instant::now(),
             started: None,
-            end: None,
+            termination: None,
         }
     }
 
     /// Starts the container and returns true, or returns false if it is already running. A
-    /// container that has ended runs again, as in a real engine.
+    /// container that has exited runs again, as in a real engine.
     pub(super) fn start(&mut self, now: Instant) -> bool {
         if matches!(self.state(now), ContainerState::Running { .. }) {
             return false;
         }
         self.started = Some(now);
-        self.end = self
+        self.termination = self
             .script
             .exit
             .clone()
@@ -55,26 +55,31 @@ impl Container {
     }
 
     /// Stops the container and returns its previous state. A container that was never started stays
-    /// unchanged, and so does one that ends earlier by itself.
+    /// unchanged, and so does one that exits earlier by itself.
     pub(super) fn stop(&mut self, now: Instant, grace: Duration) -> ContainerState {
         let state = self.state(now);
-        let asked = Duration::from_millis(self.script.stop_ms);
-        let (after, code) = if asked <= grace {
-            (asked, 0)
+        let requested = Duration::from_millis(self.script.stop_ms);
+        let (after, code) = if requested <= grace {
+            (requested, 0)
         } else {
             (grace, EXIT_SIGKILL)
         };
         let at = now + after;
-        if self.started.is_some() && self.end.as_ref().is_none_or(|(end, _)| *end > at) {
-            self.end = Some((at, Exit::new(code)));
+        if self.started.is_some()
+            && self
+                .termination
+                .as_ref()
+                .is_none_or(|(termination, _)| *termination > at)
+        {
+            self.termination = Some((at, Exit::new(code)));
         }
         state
     }
 
-    /// Ends a running container in an orderly way, as an engine does when it stops.
-    pub(super) fn end_with_engine(&mut self, now: Instant) {
+    /// Stops a running container in an orderly way, as an engine does when it stops.
+    pub(super) fn stop_with_engine(&mut self, now: Instant) {
         if matches!(self.state(now), ContainerState::Running { .. }) {
-            self.end = Some((
+            self.termination = Some((
                 now,
                 Exit {
                     by_engine: true,
@@ -88,12 +93,12 @@ impl Container {
         self.started
     }
 
-    pub(super) fn ends_at(&self) -> Option<Instant> {
-        self.end.as_ref().map(|(at, _)| *at)
+    pub(super) fn exits_at(&self) -> Option<Instant> {
+        self.termination.as_ref().map(|(at, _)| *at)
     }
 
     pub(super) fn state(&self, now: Instant) -> ContainerState {
-        match (&self.started, &self.end) {
+        match (&self.started, &self.termination) {
             (None, _) => ContainerState::Created,
             (Some(_), Some((at, exit))) if *at <= now => ContainerState::Exited(exit.clone()),
             (Some(_), _) => ContainerState::Running {
@@ -109,19 +114,22 @@ impl Container {
 
     pub(super) fn hangs(&self, now: Instant) -> bool {
         match self.script.health {
-            Health::HangsUntil(ms) => self
+            HealthScript::HangsUntil(ms) => self
                 .age(now)
                 .is_some_and(|age| age < Duration::from_millis(ms)),
-            Health::Passes | Health::Fails | Health::PassesFrom(_) | Health::FailsFrom(_) => false,
+            HealthScript::Passes
+            | HealthScript::Fails
+            | HealthScript::PassesFrom(_)
+            | HealthScript::FailsFrom(_) => false,
         }
     }
 
     pub(super) fn is_healthy(&self, now: Instant) -> bool {
         match (self.age(now), self.script.health) {
-            (None, _) | (Some(_), Health::Fails) => false,
-            (Some(_), Health::Passes | Health::HangsUntil(_)) => true,
-            (Some(age), Health::PassesFrom(ms)) => age >= Duration::from_millis(ms),
-            (Some(age), Health::FailsFrom(ms)) => age < Duration::from_millis(ms),
+            (None, _) | (Some(_), HealthScript::Fails) => false,
+            (Some(_), HealthScript::Passes | HealthScript::HangsUntil(_)) => true,
+            (Some(age), HealthScript::PassesFrom(ms)) => age >= Duration::from_millis(ms),
+            (Some(age), HealthScript::FailsFrom(ms)) => age < Duration::from_millis(ms),
         }
     }
 
@@ -133,7 +141,7 @@ impl Container {
         }
         if let ContainerState::Exited(exit) = self.state(now) {
             lines.push(format!(
-                "simulated container ended with exit code {}",
+                "simulated container exited with code {}",
                 exit.code
             ));
         }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::{Sim, container::Container};
 use crate::executor::{
     ContainerId, ContainerState, ExecutorError, Result, environment,
-    images::Pruned,
+    images::PruneResult,
     inventory::{
         ContainerDetails, ContainerEvent, HealthDetails, Input, InterfaceDetails, Inventory,
         PortDetails, VolumeDetails,
@@ -43,7 +43,7 @@ impl Inventory for Sim {
     }
 
     async fn create_volume(&self, _name: &str, _options: VolumeOptions) -> Result<()> {
-        Err(ExecutorError::Refused(
+        Err(ExecutorError::Rejected(
             "simulated containers have no volumes".to_owned(),
         ))
     }
@@ -52,8 +52,8 @@ impl Inventory for Sim {
         Err(ExecutorError::Gone)
     }
 
-    async fn remove_images(&self, _ids: BTreeSet<String>, _all: bool) -> Result<Pruned> {
-        Ok(Pruned {
+    async fn remove_images(&self, _ids: BTreeSet<String>, _all: bool) -> Result<PruneResult> {
+        Ok(PruneResult {
             images: Vec::new(),
             bytes: 0,
         })
@@ -64,13 +64,13 @@ impl Inventory for Sim {
     }
 
     async fn signal(&self, _container: &ContainerId, _number: i32) -> Result<()> {
-        Err(ExecutorError::Refused(
+        Err(ExecutorError::Rejected(
             "a simulated container takes no signals".to_owned(),
         ))
     }
 
     async fn input(&self, _container: &ContainerId) -> Result<Input> {
-        Err(ExecutorError::Refused(
+        Err(ExecutorError::Rejected(
             "a simulated container has no standard input".to_owned(),
         ))
     }
@@ -87,7 +87,7 @@ impl Sim {
             u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
         };
         let state = container.state(now);
-        let ended = matches!(state, ContainerState::Exited(_));
+        let exited = matches!(state, ContainerState::Exited(_));
         let interfaces = assignment.networks.iter().map(|network| InterfaceDetails {
             network: network.name.clone(),
             network_id: network.id.to_string(),
@@ -118,7 +118,7 @@ impl Sim {
             takes_input: false,
             created_ms: millis(container.created),
             started_ms: container.started_at().map(millis),
-            ended_ms: container.ends_at().filter(|_| ended).map(millis),
+            exited_ms: container.exits_at().filter(|_| exited).map(millis),
             state,
             process: 0,
             memory_bytes: assignment.limits.memory_bytes,

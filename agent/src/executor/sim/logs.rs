@@ -43,10 +43,10 @@ pub(super) fn read(
         return written.boxed();
     }
     let rest = stream::once(async move {
-        let ended = inner.wait(&id).await;
-        tracing::trace!(%node, container = %id, "a followed simulated log ends");
+        let exited = inner.wait(&id).await;
+        tracing::trace!(%node, container = %id, "a followed simulated log closes");
         let lines_now =
-            ended.and_then(|_exit| inner.read(&id, |container| container.log(Instant::now())));
+            exited.and_then(|_exit| inner.read(&id, |container| container.log(Instant::now())));
         match lines_now {
             Ok(all) => all.into_iter().skip(lines.len()).map(record).collect(),
             Err(error) => vec![Err(error)],

@@ -4,16 +4,16 @@
 //! |---|---|
 //! | `MUSTER_SIM_FETCH_MS=N` | fetching the image takes N ms |
 //! | `MUSTER_SIM_PREPARE_MS=N` | preparing takes N ms |
-//! | `MUSTER_SIM_PREPARE_ERROR=TEXT` | preparing is refused with this text |
+//! | `MUSTER_SIM_PREPARE_ERROR=TEXT` | preparing is rejected with this text |
 //! | `MUSTER_SIM_START_MS=N` | starting takes N ms |
-//! | `MUSTER_SIM_START_ERROR=TEXT` | starting is refused with this text |
+//! | `MUSTER_SIM_START_ERROR=TEXT` | starting is rejected with this text |
 //! | `MUSTER_SIM_START_FAILURE=TEXT` | each start fails with this text, as an error worth a retry |
-//! | `MUSTER_SIM_EXIT=CODE@MS` | the container ends by itself, MS after its start |
+//! | `MUSTER_SIM_EXIT=CODE@MS` | the container exits by itself, MS after its start |
 //! | `MUSTER_SIM_EXIT=oom@MS` | the container is killed for lack of memory, MS after its start |
 //! | `MUSTER_SIM_HEALTH=pass@MS` | commands in the container fail until MS after its start |
 //! | `MUSTER_SIM_HEALTH=fail` | commands in the container always fail |
 //! | `MUSTER_SIM_HEALTH=fail@MS` | commands in the container fail from MS after its start on |
-//! | `MUSTER_SIM_HEALTH=hang@MS` | commands that begin earlier than MS after the start never end |
+//! | `MUSTER_SIM_HEALTH=hang@MS` | commands that begin earlier than MS after the start never exit |
 //! | `MUSTER_SIM_STOP_MS=N` | the container exits with 0, N ms after the stop signal |
 //! | `MUSTER_SIM_LOG=LINE` | the container logs this line at its start; can be repeated |
 //! | `MUSTER_SIM_ADDRESS=IP` | address of the container; without it, the container has none |
@@ -23,7 +23,7 @@ use std::{net::IpAddr, str::FromStr};
 use crate::executor::Exit;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Health {
+pub(super) enum HealthScript {
     #[default]
     Passes,
     Fails,
@@ -43,7 +43,7 @@ pub(super) struct Script {
     pub(super) start_failure: Option<String>,
     /// Milliseconds after the start.
     pub(super) exit: Option<(u64, Exit)>,
-    pub(super) health: Health,
+    pub(super) health: HealthScript,
     pub(super) stop_ms: u64,
     pub(super) log: Vec<String>,
     pub(super) address: Option<IpAddr>,
@@ -103,12 +103,12 @@ fn exit(text: &str) -> Option<(u64, Exit)> {
     Some((read(after_ms)?, exit))
 }
 
-fn health(text: &str) -> Option<Health> {
+fn health(text: &str) -> Option<HealthScript> {
     match text.split_once('@') {
-        None if text == "fail" => Some(Health::Fails),
-        Some(("pass", ms)) => read(ms).map(Health::PassesFrom),
-        Some(("fail", ms)) => read(ms).map(Health::FailsFrom),
-        Some(("hang", ms)) => read(ms).map(Health::HangsUntil),
+        None if text == "fail" => Some(HealthScript::Fails),
+        Some(("pass", ms)) => read(ms).map(HealthScript::PassesFrom),
+        Some(("fail", ms)) => read(ms).map(HealthScript::FailsFrom),
+        Some(("hang", ms)) => read(ms).map(HealthScript::HangsUntil),
         None | Some(_) => None,
     }
 }
@@ -148,12 +148,12 @@ mod tests {
                 }
             ))
         );
-        assert_eq!(script.health, Health::FailsFrom(7));
+        assert_eq!(script.health, HealthScript::FailsFrom(7));
         assert_eq!(script.log, ["a=b"]);
     }
 
     #[test]
-    fn a_misspelt_entry_is_refused() {
+    fn a_misspelt_entry_is_rejected() {
         for entry in [
             "MUSTER_SIM_EXIT=1",
             "MUSTER_SIM_HEALTH=maybe",

@@ -3,7 +3,7 @@
 use crate::task::actor::Actor;
 
 impl Actor {
-    /// Waits until this host has the task's secrets and configs. Returns false if told to stop
+    /// Waits until this host has the task's secrets and configs. Returns false if ordered to stop
     /// instead.
     pub(super) async fn has_files(&mut self) -> bool {
         let (assignment, files) = (self.assignment(), self.context.files.clone());

@@ -5,25 +5,25 @@ use muster_types::isolation::{ISOLATION_SLACK, OnIsolation};
 use super::*;
 
 const LEASE: Duration = Duration::from_secs(3);
-/// Time from the sending of the last answered heartbeat to the end of the lease.
-const END: Duration = LEASE.saturating_add(ISOLATION_SLACK);
+/// Time from the sending of the last acknowledged heartbeat to the expiry of the lease.
+const LEASE_EXPIRY: Duration = LEASE.saturating_add(ISOLATION_SLACK);
 
 /// Begins a task that must not run in isolation. It is never started, because there is no guard.
 fn begin(
-    beginning: Beginning,
-    asked_after: Option<u64>,
+    beginning: ActorOrigin,
+    ordered_after: Option<u64>,
     clock: &Arc<PausedClock>,
     isolation: &Isolation,
-) -> Bench {
+) -> TaskHarness {
     let assignment = assignment(&[], |assignment| {
         Arc::make_mut(&mut assignment.template).spec.on_isolation = OnIsolation::Stop;
     });
-    let order = Order {
+    let order = TaskOrder {
         assignment,
-        asked_after,
+        ordered_after,
         forget: false,
     };
-    Bench::begin(
+    TaskHarness::begin(
         sim(),
         order,
         beginning,
@@ -33,10 +33,10 @@ fn begin(
     )
 }
 
-fn both_ways() -> [Beginning; 2] {
+fn both_ways() -> [ActorOrigin; 2] {
     [
-        Beginning::New,
-        Beginning::Resumed {
+        ActorOrigin::New,
+        ActorOrigin::Resumed {
             status: None,
             image_health: None,
         },
@@ -49,17 +49,17 @@ async fn a_task_assigned_before_an_outage_does_not_start_after_it() {
     let isolation = Isolation::new(clock.clone(), None);
     assert_eq!(isolation.held(), None, "no lease was granted yet");
     isolation.renew(isolation.now(), LEASE);
-    let asked_after = isolation.held();
+    let ordered_after = isolation.held();
     for beginning in both_ways() {
-        let mut bench = begin(beginning, asked_after, &clock, &isolation);
+        let mut bench = begin(beginning, ordered_after, &clock, &isolation);
         bench.until_state(TaskState::Ready).await;
         bench.finished().await;
     }
     // Meanwhile the task waited for the disk, or this agent was paused.
-    sleep(END - Duration::from_millis(1)).await;
+    sleep(LEASE_EXPIRY - Duration::from_millis(1)).await;
     assert_eq!(
         isolation.held(),
-        asked_after,
+        ordered_after,
         "a cut that is shorter than the lease is noticed by nobody"
     );
     sleep(Duration::from_millis(1)).await;
@@ -68,7 +68,7 @@ async fn a_task_assigned_before_an_outage_does_not_start_after_it() {
             isolation.renew(isolation.now(), LEASE);
         }
         for beginning in both_ways() {
-            let mut bench = begin(beginning, asked_after, &clock, &isolation);
+            let mut bench = begin(beginning, ordered_after, &clock, &isolation);
             assert_eq!(
                 bench
                     .until(|status| status.state >= TaskState::Preparing)
@@ -81,7 +81,7 @@ async fn a_task_assigned_before_an_outage_does_not_start_after_it() {
     }
 }
 
-/// The time of the request is unknown for a task that is read from disk. An answer that renews the
+/// The time of the request is unknown for a task that is read from disk. An ack that renews the
 /// lease therefore excuses no outage.
 #[tokio::test(start_paused = true)]
 async fn a_task_stored_before_an_outage_does_not_start_after_it() {

@@ -9,7 +9,7 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use muster_agent::{
     Handle,
-    dial::{Dial, Stream},
+    dial::{Dial, DialNode, Stream},
 };
 use muster_types::id::NodeId;
 use tokio::{io::duplex, net::TcpStream};
@@ -18,15 +18,15 @@ const WIRE_BYTES: usize = 16 * 1024;
 
 /// The agents that can reach each other.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Nodes(Arc<Mutex<BTreeMap<NodeId, Handle>>>);
+pub(crate) struct FakeNetwork(Arc<Mutex<BTreeMap<NodeId, Handle>>>);
 
-impl Nodes {
+impl FakeNetwork {
     pub(crate) fn join(&self, node: NodeId, agent: Handle) {
         self.0.lock().unwrap().insert(node, agent);
     }
 
     pub(crate) fn seen_from(&self, from: NodeId) -> Arc<dyn Dial> {
-        Arc::new(Clear {
+        Arc::new(PlaintextDialer {
             nodes: self.clone(),
             from,
         })
@@ -34,12 +34,16 @@ impl Nodes {
 }
 
 #[derive(Debug)]
-struct Clear {
-    nodes: Nodes,
+struct PlaintextDialer {
+    nodes: FakeNetwork,
     from: NodeId,
 }
 
-impl Dial for Clear {
+impl Dial for PlaintextDialer {
+    fn volume(&self, _: NodeId, _: &str) -> BoxFuture<'static, io::Result<Stream>> {
+        async { Err(io::ErrorKind::ConnectionRefused.into()) }.boxed()
+    }
+
     fn manager(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
         let address = address.to_owned();
         async move {
@@ -49,7 +53,9 @@ impl Dial for Clear {
         }
         .boxed()
     }
+}
 
+impl DialNode for PlaintextDialer {
     fn node(&self, node: NodeId, _address: &str) -> BoxFuture<'static, io::Result<Stream>> {
         let agent = self.nodes.0.lock().unwrap().get(&node).cloned();
         let from = self.from;

@@ -44,11 +44,11 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
 
 /// Limit for each wait, far longer than any wait takes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The messages and the behaviour that the test has specified.
 #[derive(Clone, Debug, Default)]
-struct Word {
+struct ManagerScript {
     tasks: BTreeMap<TaskId, Assignment>,
     forgotten: Vec<TaskId>,
     log: Option<OpenLog>,
@@ -64,12 +64,12 @@ struct Word {
     leader: Option<String>,
     /// Content of every secret.
     secret: Vec<u8>,
-    /// Counts how often all sessions were ended.
-    ended: u32,
+    /// Counts how often all sessions were closed.
+    closures: u32,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Heard {
+pub(crate) struct ReceivedMessages {
     hellos: u32,
     last: BTreeMap<TaskId, TaskStatus>,
     reports: Vec<TaskReport>,
@@ -77,14 +77,14 @@ pub(crate) struct Heard {
     messages: u64,
     pub(crate) heartbeats: u64,
     /// Number of messages with assignments that the connection has taken.
-    pub(crate) told: u64,
+    pub(crate) sent: u64,
     described: Vec<v1::NodeDescription>,
     /// As reported last.
     pub(crate) closed_ports: Vec<v1::ClosedPort>,
     log: Vec<LogChunk>,
 }
 
-impl Heard {
+impl ReceivedMessages {
     /// Returns the error in the last status of the task.
     pub(crate) fn error(&self, task: TaskId) -> Option<String> {
         self.last.get(&task)?.error.clone()
@@ -101,8 +101,8 @@ impl Heard {
 #[derive(Clone, Debug)]
 pub(crate) struct Manager {
     pub(crate) address: SocketAddr,
-    word: watch::Sender<Word>,
-    heard: Arc<Mutex<Heard>>,
+    word: watch::Sender<ManagerScript>,
+    received: Arc<Mutex<ReceivedMessages>>,
     changed: watch::Sender<u64>,
     _server: Arc<Server>,
 }
@@ -117,8 +117,8 @@ impl Drop for Server {
 }
 
 struct Service {
-    word: watch::Sender<Word>,
-    heard: Arc<Mutex<Heard>>,
+    word: watch::Sender<ManagerScript>,
+    received: Arc<Mutex<ReceivedMessages>>,
     changed: watch::Sender<u64>,
 }
 
@@ -126,14 +126,14 @@ impl Manager {
     pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (word, heard, changed) = (
+        let (word, received, changed) = (
             watch::Sender::default(),
             Arc::default(),
             watch::Sender::default(),
         );
         let service = Service {
             word: word.clone(),
-            heard: Arc::clone(&heard),
+            received: Arc::clone(&received),
             changed: changed.clone(),
         };
         let server = tonic::transport::Server::builder()
@@ -143,7 +143,7 @@ impl Manager {
         Self {
             address,
             word,
-            heard,
+            received,
             changed,
             _server: Arc::new(Server(server)),
         }
@@ -159,7 +159,7 @@ impl Manager {
             .send_modify(|word| word.tasks.get_mut(&task).unwrap().desired = desired);
     }
 
-    /// Removes the task from the list. The agent is told at once, and later complete lists do not
+    /// Removes the task from the list. The agent is notified at once, and later complete lists do not
     /// contain the task.
     pub(crate) fn forget(&self, task: TaskId) {
         self.word.send_modify(|word| {
@@ -168,7 +168,7 @@ impl Manager {
         });
     }
 
-    /// Removes the task from the list without telling the agent. Only the next complete list shows
+    /// Removes the task from the list without notifying the agent. Only the next complete list shows
     /// it.
     pub(crate) fn lose(&self, task: TaskId) {
         self.word.send_modify(|word| drop(word.tasks.remove(&task)));
@@ -189,15 +189,15 @@ impl Manager {
         self.word.send_modify(|word| word.secret = content.to_vec());
     }
 
-    pub(crate) fn end_sessions(&self) {
-        self.word.send_modify(|word| word.ended += 1);
+    pub(crate) fn close_sessions(&self) {
+        self.word.send_modify(|word| word.closures += 1);
     }
 
     pub(crate) fn list(&self, ingress: Vec<IngressService>) {
         self.word.send_modify(|word| word.ingress = ingress);
     }
 
-    /// A silent manager neither acknowledges messages nor ends sessions.
+    /// A silent manager neither acknowledges messages nor closes sessions.
     pub(crate) fn fall_silent(&self, silent: bool) {
         self.word.send_modify(|word| word.silent = silent);
     }
@@ -226,7 +226,7 @@ impl Manager {
         self.word.send_modify(|word| word.incarnation = incarnation);
     }
 
-    /// Redirects agents to another manager from this point on. Existing sessions end with the
+    /// Redirects agents to another manager from this point on. Existing sessions close with the
     /// redirect.
     pub(crate) fn follow(&self, leader: &Manager) {
         self.word
@@ -237,78 +237,88 @@ impl Manager {
         self.word.send_modify(|word| word.leader = None);
     }
 
-    pub(crate) async fn until<T>(&self, what: &str, find: impl Fn(&Heard) -> Option<T>) -> T {
+    pub(crate) async fn until<T>(
+        &self,
+        what: &str,
+        find: impl Fn(&ReceivedMessages) -> Option<T>,
+    ) -> T {
         let mut changed = self.changed.subscribe();
         let search = async {
             loop {
                 changed.mark_unchanged();
-                if let Some(found) = find(&self.heard.lock().unwrap()) {
+                if let Some(found) = find(&self.received.lock().unwrap()) {
                     return found;
                 }
                 changed.changed().await.unwrap();
             }
         };
-        match timeout(PATIENCE, search).await {
+        match timeout(TIMEOUT, search).await {
             Ok(found) => found,
-            Err(_elapsed) => panic!("waited for {what}: {:#?}", self.heard.lock().unwrap()),
+            Err(_elapsed) => panic!("waited for {what}: {:#?}", self.received.lock().unwrap()),
         }
     }
 
     pub(crate) async fn until_state(&self, task: TaskId, state: TaskState) -> TaskStatus {
-        self.until(&state.to_string(), |heard| {
-            heard.last.get(&task).filter(|s| s.state == state).cloned()
+        self.until(&state.to_string(), |received| {
+            received
+                .last
+                .get(&task)
+                .filter(|s| s.state == state)
+                .cloned()
         })
         .await
     }
 
     pub(crate) async fn until_removed(&self, task: TaskId) -> TaskStatus {
-        self.until("removal", |heard| {
-            heard.last.get(&task).filter(|s| s.removed).cloned()
+        self.until("removal", |received| {
+            received.last.get(&task).filter(|s| s.removed).cloned()
         })
         .await
     }
 
     pub(crate) async fn until_sessions(&self, count: u32) {
-        self.until("a session", |heard| (heard.hellos >= count).then_some(()))
-            .await;
+        self.until("a session", |received| {
+            (received.hellos >= count).then_some(())
+        })
+        .await;
     }
 
     pub(crate) async fn until_described(&self, find: impl Fn(&v1::NodeDescription) -> bool) {
-        self.until("a description", |heard| {
-            heard.described.last().filter(|d| find(d)).map(drop)
+        self.until("a description", |received| {
+            received.described.last().filter(|d| find(d)).map(drop)
         })
         .await;
     }
 
     pub(crate) async fn until_log_end(&self) -> Vec<LogChunk> {
-        self.until("the log's end", |heard| {
-            heard
+        self.until("the log's end", |received| {
+            received
                 .log
                 .last()
                 .is_some_and(|c| c.end)
-                .then(|| heard.log.clone())
+                .then(|| received.log.clone())
         })
         .await
     }
 
     pub(crate) fn sessions(&self) -> u32 {
-        self.heard.lock().unwrap().hellos
+        self.received.lock().unwrap().hellos
     }
 
     pub(crate) fn reports(&self) -> usize {
-        self.heard.lock().unwrap().reports.len()
+        self.received.lock().unwrap().reports.len()
     }
 
     /// Returns the number of messages with reports. Each one is an entry in the Raft log of a
     /// manager that has nothing else to do.
     pub(crate) fn messages(&self) -> u64 {
-        self.heard.lock().unwrap().messages
+        self.received.lock().unwrap().messages
     }
 
     /// Returns how often the agent reported this state of the task.
-    pub(crate) fn times_told(&self, task: TaskId, state: TaskState) -> usize {
-        let heard = self.heard.lock().unwrap();
-        heard
+    pub(crate) fn times_reported(&self, task: TaskId, state: TaskState) -> usize {
+        let received = self.received.lock().unwrap();
+        received
             .reports
             .iter()
             .filter(|report| report.task_id == task && report.status.state == state)
@@ -317,7 +327,7 @@ impl Manager {
 
     /// Forgets the status of all tasks, like a new manager that does not know it.
     pub(crate) fn clear(&self) {
-        self.heard.lock().unwrap().last.clear();
+        self.received.lock().unwrap().last.clear();
     }
 }
 
@@ -335,12 +345,12 @@ impl Dispatcher for Service {
             return Err(not_leading(leader));
         }
         let (out, outbound) = mpsc::channel(64);
-        let (word, heard, changed) = (
+        let (word, received, changed) = (
             self.word.subscribe(),
-            Arc::clone(&self.heard),
+            Arc::clone(&self.received),
             self.changed.clone(),
         );
-        tokio::spawn(serve(request.into_inner(), out, word, heard, changed));
+        tokio::spawn(serve(request.into_inner(), out, word, received, changed));
         Ok(Response::new(Box::pin(ReceiverStream::new(outbound))))
     }
 
@@ -351,11 +361,12 @@ impl Dispatcher for Service {
         let content = v1::FileContent {
             bytes: self.word.borrow().secret.clone(),
         };
-        match content.bytes.is_empty() {
-            true => Err(Status::not_found("there is no such secret")),
-            false => Ok(Response::new(v1::FetchFileResponse {
+        if content.bytes.is_empty() {
+            Err(Status::not_found("there is no such secret"))
+        } else {
+            Ok(Response::new(v1::FetchFileResponse {
                 content: Some(content),
-            })),
+            }))
         }
     }
 
@@ -380,20 +391,21 @@ impl Dispatcher for Service {
 async fn serve(
     mut inbound: Streaming<v1::AgentMessage>,
     out: mpsc::Sender<Result<v1::ManagerMessage, Status>>,
-    mut word: watch::Receiver<Word>,
-    heard: Arc<Mutex<Heard>>,
+    mut word: watch::Receiver<ManagerScript>,
+    received: Arc<Mutex<ReceivedMessages>>,
     changed: watch::Sender<u64>,
 ) {
     let said = word.borrow_and_update().clone();
     let mut ordered = orders(&said);
     let mut ack = Some(Message::Welcome(Welcome {
+        has_routes: false,
         heartbeat_ms: 100,
         lease_ms: if said.long_lease { 600_000 } else { 1_000 },
         orders: Some(ordered.clone()),
         incarnation: said.incarnation,
         handles_shutdown: false,
     }));
-    let mut told = 0;
+    let mut sent = 0;
     let mut log_open = false;
     let mut first = Some(assignments(&said, 0, true));
     loop {
@@ -403,30 +415,30 @@ async fn serve(
             .into_iter()
             .chain(first.take().filter(|_| !silent))
         {
-            let tells = matches!(message, Message::Assignments(_));
+            let has_assignments = matches!(message, Message::Assignments(_));
             let message = v1::ManagerMessage {
                 message: Some(message),
             };
             if out.send(Ok(message)).await.is_err() {
                 return;
             }
-            heard.lock().unwrap().told += u64::from(tells);
+            received.lock().unwrap().sent += u64::from(has_assignments);
             changed.send_modify(|count| *count += 1);
         }
-        if told == 0 {
-            told = said.forgotten.len() + 1;
+        if sent == 0 {
+            sent = said.forgotten.len() + 1;
         }
         tokio::select! {
             message = inbound.message() => match message {
                 Ok(Some(message)) => {
-                    ack = hear(message, &mut heard.lock().unwrap(), silent);
+                    ack = receive(message, &mut received.lock().unwrap(), silent);
                     changed.send_modify(|count| *count += 1);
                 }
                 Ok(None) | Err(_) => return,
             },
             _ = word.changed() => {
                 let now = word.borrow_and_update().clone();
-                if now.ended != said.ended {
+                if now.closures != said.closures {
                     return;
                 }
                 if let Some(leader) = &now.leader {
@@ -438,8 +450,8 @@ async fn serve(
                     ordered = orders(&now);
                     ack = Some(Message::Orders(ordered.clone()));
                 }
-                first = Some(assignments(&now, told - 1, false));
-                told = now.forgotten.len() + 1;
+                first = Some(assignments(&now, sent - 1, false));
+                sent = now.forgotten.len() + 1;
                 if let Some(open) = now.log.filter(|_| !log_open) {
                     log_open = true;
                     ack = Some(Message::OpenLog(open));
@@ -457,7 +469,7 @@ fn not_leading(leader: &str) -> Status {
     status
 }
 
-fn orders(word: &Word) -> NodeOrders {
+fn orders(word: &ManagerScript) -> NodeOrders {
     NodeOrders {
         role: v1::Role::Worker.into(),
         managers: word.managers.clone(),
@@ -466,7 +478,7 @@ fn orders(word: &Word) -> NodeOrders {
     }
 }
 
-fn assignments(word: &Word, forgotten_before: usize, complete: bool) -> Message {
+fn assignments(word: &ManagerScript, forgotten_before: usize, complete: bool) -> Message {
     Message::Assignments(Assignments {
         complete,
         assign: word.tasks.values().map(Into::into).collect(),
@@ -479,40 +491,44 @@ fn assignments(word: &Word, forgotten_before: usize, complete: bool) -> Message 
     })
 }
 
-fn hear(message: v1::AgentMessage, heard: &mut Heard, silent: bool) -> Option<Message> {
+fn receive(
+    message: v1::AgentMessage,
+    received: &mut ReceivedMessages,
+    silent: bool,
+) -> Option<Message> {
     match message.message.unwrap() {
         FromAgent::Hello(hello) => {
-            heard.hellos += 1;
-            heard.described.extend(hello.description);
-            heard.closed_ports = hello.closed_ports;
+            received.hellos += 1;
+            received.described.extend(hello.description);
+            received.closed_ports = hello.closed_ports;
             None
         }
         FromAgent::Heartbeat(heartbeat) => {
-            heard.heartbeats += 1;
-            heard.described.extend(heartbeat.description);
+            received.heartbeats += 1;
+            received.described.extend(heartbeat.description);
             if let Some(closed) = heartbeat.closed_ports {
-                heard.closed_ports = closed.ports;
+                received.closed_ports = closed.ports;
             }
             (!silent).then_some(Message::HeartbeatAck(HeartbeatAck {
                 sequence: heartbeat.sequence,
                 may_shut_down: false,
             }))
         }
-        FromAgent::Volumes(_) => panic!("a response without a request"),
+        FromAgent::Volumes(_) | FromAgent::Routes(_) => panic!("a response without a request"),
         FromAgent::Reports(_) if silent => None,
         FromAgent::Reports(reports) => {
-            heard.messages += 1;
+            received.messages += 1;
             for report in reports.reports {
                 let report = TaskReport::try_from(report).unwrap();
-                heard.last.insert(report.task_id, report.status.clone());
-                heard.reports.push(report);
+                received.last.insert(report.task_id, report.status.clone());
+                received.reports.push(report);
             }
             Some(Message::ReportsAck(ReportsAck {
                 sequence: reports.sequence,
             }))
         }
         FromAgent::Log(chunk) => {
-            heard.log.push(chunk);
+            received.log.push(chunk);
             None
         }
     }

@@ -10,7 +10,7 @@ use muster_types::id::{ClusterId, NodeId};
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Manager, PATIENCE, dial::Nodes};
+use super::{Manager, TIMEOUT, dial::FakeNetwork};
 
 pub(crate) const IDENTITY: Identity = Identity {
     cluster_id: ClusterId::from_bits(1),
@@ -21,10 +21,11 @@ pub(crate) const IDENTITY: Identity = Identity {
 pub(crate) fn config(dir: &Path, sim: &Arc<Sim>, managers: Vec<String>) -> Config {
     let executor: Arc<dyn Executor> = sim.clone();
     Config {
+        node_key: muster_types::route::table::SecretString(String::new()),
         identity: IDENTITY,
         data_dir: dir.to_owned(),
         managers,
-        dial: Nodes::default().seen_from(IDENTITY.node_id),
+        dial: FakeNetwork::default().seen_from(IDENTITY.node_id),
         executor,
         guard: None,
         network: None,
@@ -59,16 +60,16 @@ impl Node {
         }
     }
 
-    /// Ends the agent like SIGKILL. It sends and writes nothing more, and its containers keep
+    /// Kills the agent like SIGKILL. It sends and writes nothing more, and its containers keep
     /// running.
     pub(crate) async fn kill(self) {
         self.agent.abort();
-        assert!(self.agent.await.is_err_and(|ended| ended.is_cancelled()));
+        assert!(self.agent.await.is_err_and(|error| error.is_cancelled()));
     }
 
     pub(crate) async fn stop(self) {
         self.shutdown.cancel();
-        timeout(PATIENCE, self.agent)
+        timeout(TIMEOUT, self.agent)
             .await
             .expect("the agent does not stop")
             .unwrap()

@@ -89,9 +89,10 @@ impl Packet<'_> {
     fn enters(&self, pattern: &str) -> Match {
         let Some(bridge) = self.bridge else {
             let mut local = LOCAL_INTERFACES.iter();
-            return match local.any(|prefix| pattern.starts_with(prefix)) {
-                true => Match::Never,
-                false => Match::Maybe,
+            return if local.any(|prefix| pattern.starts_with(prefix)) {
+                Match::Never
+            } else {
+                Match::Maybe
             };
         };
         let prefix = pattern.strip_suffix(['+', '*']);
@@ -279,8 +280,8 @@ fn nft_rule<'a>(mut rule: &[&'a str], packet: &Packet<'_>) -> Vec<(Match, Target
             // A concatenation has values that are not those of its last field.
             [".", ..] => {
                 let verdict = rule.iter().position(|word| *word == "vmap");
-                let mut ends = (0..rule.len()).filter(|at| nft_target(&rule[*at..]).is_some());
-                let rest = &rule[verdict.or(ends.next()).unwrap_or(rule.len())..];
+                let mut targets = (0..rule.len()).filter(|at| nft_target(&rule[*at..]).is_some());
+                let rest = &rule[verdict.or(targets.next()).unwrap_or(rule.len())..];
                 (Field::Unknown, rest)
             }
             ["vmap", ..] => (Field::Unknown, rule),

@@ -14,7 +14,7 @@ const UFW_LOGGING: &str = "-j ufw-after-logging-";
 /// Maximum depth of the chains that are searched for a rule that drops everything.
 const DEPTH_MAX: usize = 4;
 
-/// Both variants can have rules on the same host, and the kernel asks all of them.
+/// Both variants can have rules on the same host, and the kernel evaluates all of them.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Variant {
     Nft,
@@ -32,7 +32,7 @@ impl Variant {
         self.run("", &["-w", "-S"], "").await
     }
 
-    /// Carries out a text for `iptables-restore` in one transaction.
+    /// Applies a script for `iptables-restore` in one transaction.
     pub(super) async fn change(self, text: &str) -> io::Result<()> {
         if text.is_empty() {
             return Ok(());
@@ -41,7 +41,7 @@ impl Variant {
         self.run("-restore", &arguments, text).await.map(|_| ())
     }
 
-    /// Runs the program of this variant. Hosts with one variant may have it under the common name
+    /// Runs the executable of this variant. Hosts with one variant may have it under the common name
     /// only.
     async fn run(self, suffix: &str, arguments: &[&str], input: &str) -> io::Result<String> {
         let own = match self {
@@ -57,8 +57,8 @@ impl Variant {
     }
 }
 
-async fn run(program: &str, arguments: &[&str], input: &str) -> io::Result<String> {
-    let started = Command::new(program)
+async fn run(executable: &str, arguments: &[&str], input: &str) -> io::Result<String> {
+    let started = Command::new(executable)
         .args(arguments)
         .env("LC_ALL", "C")
         .stdin(Stdio::piped())
@@ -69,12 +69,12 @@ async fn run(program: &str, arguments: &[&str], input: &str) -> io::Result<Strin
     let mut child = started.map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => io::Error::new(
             error.kind(),
-            "this host has no program \"iptables\"; install the package iptables",
+            "this host has no executable \"iptables\"; install the package iptables",
         ),
-        kind => io::Error::new(kind, format!("cannot start {program:?}: {error}")),
+        kind => io::Error::new(kind, format!("cannot start {executable:?}: {error}")),
     })?;
     if let Some(mut stdin) = child.stdin.take() {
-        // If the program ends early, its message says more than the error of the pipe.
+        // If the command exits early, its message says more than the error of the pipe.
         let _ = stdin.write_all(input.as_bytes()).await;
     }
     let output = child.wait_with_output().await?;
@@ -83,7 +83,7 @@ async fn run(program: &str, arguments: &[&str], input: &str) -> io::Result<Strin
     }
     let message = String::from_utf8_lossy(&output.stderr);
     let message = message.lines().next().unwrap_or_default();
-    Err(io::Error::other(format!("{program}: {message}")))
+    Err(io::Error::other(format!("{executable}: {message}")))
 }
 
 /// Returns the rules for forwarded packets of containers.
@@ -155,10 +155,11 @@ pub(super) fn accept(listing: &str, hook: Hook, chain: &str, rules: &[String]) -
         if called.is_some() {
             text += &format!("-D {builtin} {call}\n");
         }
-        text += &match place < others.len() {
+        text += &if place < others.len() {
             // Positions count from 1.
-            true => format!("-I {builtin} {} {call}\n", place + 1),
-            false => format!("-A {builtin} {call}\n"),
+            format!("-I {builtin} {} {call}\n", place + 1)
+        } else {
+            format!("-A {builtin} {call}\n")
         };
     }
     text + "COMMIT\n"

@@ -88,9 +88,12 @@ impl Firewalls {
         };
         let iptables = self.iptables.iter();
         let iptables = iptables.filter(|rules| Table::of_iptables(rules, &packet).drops("INPUT"));
-        let iptables = iptables.map(|rules| match rules.contains("-A INPUT -j ufw-") {
-            true => Filter::Ufw,
-            false => Filter::Iptables,
+        let iptables = iptables.map(|rules| {
+            if rules.contains("-A INPUT -j ufw-") {
+                Filter::Ufw
+            } else {
+                Filter::Iptables
+            }
         });
         let nftables = self.nftables_dropping(Hook::Input, &packet);
         iptables.chain(nftables).collect()

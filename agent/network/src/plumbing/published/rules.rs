@@ -1,4 +1,4 @@
-//! The text of a node's table for the default bridge and published ports. Pure functions.
+//! The nftables script of a node's table for the default bridge and published ports. Pure functions.
 
 use std::{collections::BTreeSet, fmt::Write};
 
@@ -7,7 +7,7 @@ use muster_types::endpoint::Protocol;
 use super::PublishedPort;
 use crate::plumbing::host_bridge::HostBridge;
 
-/// Returns the text of the table. Only addresses, numbers and names of interfaces get into it.
+/// Returns the script of the table. Only addresses, numbers and names of interfaces get into it.
 pub(super) fn text(
     table: &str,
     bridge: &HostBridge,
@@ -24,7 +24,7 @@ pub(super) fn text(
         let _ = writeln!(others, "    iifname {name:?} oifname {other:?} drop");
         let _ = writeln!(others, "    iifname \"mu-*\" oifname {other:?} drop");
     }
-    // The name server of a cluster network has port 53 of the bridge's own address.
+    // The DNS server of a cluster network has port 53 of the bridge's own address.
     format!(
         r#"table ip {table} {{
   chain published {{

@@ -8,7 +8,7 @@ use muster_network::tap;
 
 use super::{
     cluster::{Cluster, at, gateway, network_id, node_id, virtual_address},
-    container::{Container, ask_udp, run},
+    container::{Container, request_udp, run},
     node::Node,
     present,
 };
@@ -16,13 +16,13 @@ use super::{
 /// Last byte of the client's address on the first host.
 pub(super) const CLIENT: u8 = 9;
 
-pub(super) struct Two {
+pub(super) struct TwoHosts {
     hosts: Hosts,
     pub(super) cluster: Cluster,
     pub(super) nodes: [Node; 2],
 }
 
-impl Two {
+impl TwoHosts {
     pub(super) fn new(change: impl FnOnce(&mut Cluster)) -> Self {
         let hosts = Hosts::make(2);
         let addresses = [0, 1].map(|host| hosts.address(host).to_string());
@@ -67,7 +67,7 @@ fn a_service_spreads_connections_over_tasks_on_both_hosts() {
     require!(present());
     let (one, other) = (task(0, 2), task(1, 2));
     let mut service = None;
-    let two = Two::new(|cluster| {
+    let two = TwoHosts::new(|cluster| {
         cluster.network();
         service = Some(cluster.service(0, &[(0, one), (1, other)]));
     });
@@ -75,20 +75,22 @@ fn a_service_spreads_connections_over_tasks_on_both_hosts() {
     let client = two.task(0, CLIENT);
     let tasks = [two.task(0, 2), two.task(1, 2)];
 
-    let direct = client.ask(other).expect("the other host's task answers");
+    let direct = client
+        .request(other)
+        .expect("the other host's task responds");
     assert_eq!(
         (direct.server, direct.client),
         (other, client.address.into())
     );
     for server in [one, other] {
         let mut connection = client.connect_until(service, server);
-        let answer = connection.ask().expect("it still answers");
+        let response = connection.request().expect("it still responds");
         assert_eq!(
-            answer.client, client.address,
+            response.client, client.address,
             "the client keeps its address"
         );
     }
-    let datagram = ask_udp(&client.udp(service)).expect("UDP works too");
+    let datagram = request_udp(&client.udp(service)).expect("UDP works too");
     assert_eq!(datagram.client, client.address);
     for task in &tasks {
         // It sees the gateway as its client.
@@ -107,30 +109,30 @@ fn a_host_uses_the_address_that_its_peers_know() {
     let host = hosts.namespace(0);
     run(&format!("-n {host} addr add {second}/24 dev eth0"));
     let addresses = [second, hosts.address(1).to_string()];
-    let two = Two::at(hosts, addresses, |cluster| {
+    let two = TwoHosts::at(hosts, addresses, |cluster| {
         cluster.network();
         cluster.service(0, &[(1, task(1, 2))]);
     });
     let (client, server) = (two.task(0, CLIENT), two.task(1, 2));
-    let answer = client.ask(server.address).expect("it answers");
-    assert_eq!(answer.client, client.address);
+    let response = client.request(server.address).expect("it responds");
+    assert_eq!(response.client, client.address);
 }
 
 #[test]
-fn a_service_without_ready_tasks_refuses_at_once() {
+fn a_service_without_ready_tasks_refuses_connections_at_once() {
     require!(present());
     let mut service = None;
-    let mut two = Two::new(|cluster| {
+    let mut two = TwoHosts::new(|cluster| {
         cluster.network();
         service = Some(cluster.service(0, &[(1, task(1, 2))]));
     });
     let service = service.expect("a service");
     let client = two.task(0, CLIENT);
     let server = two.task(1, 2);
-    assert!(client.ask(service).is_ok());
+    assert!(client.request(service).is_ok());
     let is_refused = || {
-        let tcp = client.ask(service).expect_err("nobody is ready");
-        let udp = ask_udp(&client.udp(service)).expect_err("nobody is ready");
+        let tcp = client.request(service).expect_err("nobody is ready");
+        let udp = request_udp(&client.udp(service)).expect_err("nobody is ready");
         [tcp, udp].map(|error| error.kind()) == [io::ErrorKind::ConnectionRefused; 2]
     };
     two.cluster.services[0].tasks[0].is_ready = false;
@@ -139,7 +141,7 @@ fn a_service_without_ready_tasks_refuses_at_once() {
     two.cluster.services[0].tasks[0].is_ready = true;
     two.apply();
     assert_eq!(
-        client.ask(service).expect("it is ready").server,
+        client.request(service).expect("it is ready").server,
         server.address
     );
     two.cluster.services[0].tasks.clear();
@@ -147,31 +149,31 @@ fn a_service_without_ready_tasks_refuses_at_once() {
     assert!(is_refused());
 }
 
-/// A host without power answers nothing. The client's next packet goes to another task.
+/// A host without power does not respond. The client's next packet goes to another task.
 #[test]
-fn a_connection_without_an_answer_goes_on_to_another_task() {
+fn a_connection_without_a_response_moves_to_another_task() {
     require!(present());
     let (dead, alive) = (task(1, 3), task(1, 2));
     let mut service = None;
-    let mut two = Two::new(|cluster| {
+    let mut two = TwoHosts::new(|cluster| {
         cluster.network();
         service = Some(cluster.service(0, &[(1, dead)]));
     });
     let service = service.expect("a service");
     let (client, server) = (two.task(0, CLIENT), two.task(1, 2));
     std::thread::scope(|scope| {
-        let asked = scope.spawn(|| client.ask(service));
-        while two.nodes[0].forget_unanswered(dead) == 0 {
+        let pending = scope.spawn(|| client.request(service));
+        while two.nodes[0].forget_unreplied(dead) == 0 {
             std::thread::yield_now();
         }
         two.cluster.services[0].tasks[0].address = alive;
         two.apply();
-        while !asked.is_finished() {
-            two.nodes[0].forget_unanswered(dead);
+        while !pending.is_finished() {
+            two.nodes[0].forget_unreplied(dead);
             std::thread::yield_now();
         }
-        let answer = asked.join().expect("the client ends");
-        assert_eq!(answer.expect("it is answered").server, server.address);
+        let response = pending.join().expect("the client finishes");
+        assert_eq!(response.expect("a response").server, server.address);
     });
 }
 
@@ -180,7 +182,7 @@ fn a_connection_without_an_answer_goes_on_to_another_task() {
 fn a_task_that_is_not_ready_gets_time_to_accept_connections() {
     require!(present());
     let silent = task(1, 3);
-    let mut two = Two::new(|cluster| {
+    let mut two = TwoHosts::new(|cluster| {
         cluster.network();
         cluster.service(0, &[(1, silent)]);
     });
@@ -190,11 +192,11 @@ fn a_task_that_is_not_ready_gets_time_to_accept_connections() {
 
     assert!(client.is_dropped(virtual_address(0, 1)));
     node.follow_flows(views.clone());
-    assert_eq!(node.forget_unanswered(silent), 1, "it was still known");
+    assert_eq!(node.forget_unreplied(silent), 1, "it was still known");
 
     assert!(client.is_dropped(virtual_address(0, 1)));
     node.move_flows(views);
-    assert_eq!(node.forget_unanswered(silent), 0);
+    assert_eq!(node.forget_unreplied(silent), 0);
 }
 
 /// A task on a host without power keeps its address, and each datagram keeps the flow alive.
@@ -202,7 +204,7 @@ fn a_task_that_is_not_ready_gets_time_to_accept_connections() {
 fn datagrams_from_one_port_leave_a_task_that_is_not_ready() {
     require!(present());
     let (first, second) = (task(1, 2), task(0, 2));
-    let mut two = Two::new(|cluster| {
+    let mut two = TwoHosts::new(|cluster| {
         cluster.network();
         cluster.service(0, &[(1, first), (0, second)]);
         cluster.services[0].tasks[1].is_ready = false;
@@ -210,7 +212,7 @@ fn datagrams_from_one_port_leave_a_task_that_is_not_ready() {
     let client = two.task(0, CLIENT);
     let _tasks = [two.task(0, 2), two.task(1, 2)];
     let socket = client.udp(virtual_address(0, 1));
-    assert_eq!(ask_udp(&socket).expect("it answers").server, first);
+    assert_eq!(request_udp(&socket).expect("it responds").server, first);
     let mut views = vec![two.cluster.view(0)];
     let mut server_with = |ready: [bool; 2]| {
         for (task, is_ready) in two.cluster.services[0].tasks.iter_mut().zip(ready) {
@@ -219,7 +221,7 @@ fn datagrams_from_one_port_leave_a_task_that_is_not_ready() {
         two.apply();
         views.push(two.cluster.view(0));
         two.nodes[0].move_flows(views.clone());
-        ask_udp(&socket).expect("it answers").server
+        request_udp(&socket).expect("it responds").server
     };
     assert_eq!(server_with([true, true]), first);
     assert_eq!(server_with([false, false]), first, "no task is better");
@@ -231,7 +233,7 @@ fn a_leaving_task_keeps_its_connections_and_gets_no_new_ones() {
     require!(present());
     let (stays, leaves) = (task(0, 2), task(1, 2));
     let mut service = None;
-    let mut two = Two::new(|cluster| {
+    let mut two = TwoHosts::new(|cluster| {
         cluster.network();
         service = Some(cluster.service(0, &[(0, stays), (1, leaves)]));
     });
@@ -240,28 +242,34 @@ fn a_leaving_task_keeps_its_connections_and_gets_no_new_ones() {
     let _tasks = [two.task(0, 2), two.task(1, 2)];
     let mut old = client.connect_until(service, leaves);
     let datagrams = client.udp(leaves);
-    assert_eq!(ask_udp(&datagrams).expect("it answers").server, leaves);
+    assert_eq!(request_udp(&datagrams).expect("it responds").server, leaves);
     assert!(two.nodes[1].connections_to(leaves) >= 1);
 
-    // The other node has not heard of it yet.
+    // The other node has not learned of it yet.
     two.cluster.leaving.insert(leaves);
     two.nodes[1].follow(two.cluster.view(1));
-    assert_eq!(client.ask(leaves).expect("somebody answers").server, stays);
+    assert_eq!(
+        client.request(leaves).expect("somebody responds").server,
+        stays
+    );
     for _ in 0..16 {
-        assert_eq!(client.ask(service).expect("somebody answers").server, stays);
+        assert_eq!(
+            client.request(service).expect("somebody responds").server,
+            stays
+        );
     }
-    assert_eq!(old.ask().expect("it is still open").server, leaves);
-    assert_eq!(ask_udp(&datagrams).expect("it answers").server, leaves);
+    assert_eq!(old.request().expect("it is still open").server, leaves);
+    assert_eq!(request_udp(&datagrams).expect("it responds").server, leaves);
 
     // The ingress and health checks connect from the host.
     let host = Container::host(&two.hosts, 1);
-    assert_eq!(host.ask(leaves).expect("it answers").server, leaves);
+    assert_eq!(host.request(leaves).expect("it responds").server, leaves);
     assert_eq!(two.nodes[1].connections_to(stays), 0);
 
-    // After its end, the same socket reaches the other task.
+    // After its exit, the same socket reaches the other task.
     assert!(two.nodes[0].forget_udp(leaves) >= 1);
     assert!(two.nodes[1].forget_udp(leaves) >= 1);
-    assert_eq!(ask_udp(&datagrams).expect("it answers").server, stays);
+    assert_eq!(request_udp(&datagrams).expect("it responds").server, stays);
     drop(old);
     two.nodes[1].wait_for_no_connection_to(leaves);
 }
@@ -270,7 +278,7 @@ fn a_leaving_task_keeps_its_connections_and_gets_no_new_ones() {
 fn a_connection_that_the_host_has_forgotten_stays_with_its_leaving_task() {
     require!(present());
     let (stays, leaves) = (task(0, 2), task(1, 2));
-    let mut two = Two::new(|cluster| {
+    let mut two = TwoHosts::new(|cluster| {
         cluster.network();
         cluster.service(0, &[(0, stays), (1, leaves)]);
     });
@@ -279,19 +287,19 @@ fn a_connection_that_the_host_has_forgotten_stays_with_its_leaving_task() {
     let forget = "echo 1 > /proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established";
     let set = two.hosts.command(1, "sh").args(["-c", forget]).status();
     assert!(set.is_ok_and(|status| status.success()));
-    let mut idle = client.connect(leaves).expect("it answers");
+    let mut idle = client.connect(leaves).expect("it responds");
     two.nodes[1].wait_for_no_connection_to(leaves);
 
     two.cluster.leaving.insert(leaves);
     two.apply();
-    assert_eq!(idle.ask().expect("it is still open").server, leaves);
+    assert_eq!(idle.request().expect("it is still open").server, leaves);
 }
 
 /// A cable between the hosts takes the place of the encrypted tunnel.
 #[test]
 fn an_encrypted_network_uses_the_tunnel_as_soon_as_it_exists() {
     require!(present());
-    let two = Two::new(|cluster| {
+    let two = TwoHosts::new(|cluster| {
         cluster.network().encrypted = true;
         cluster.service(0, &[(0, task(0, 2)), (1, task(1, 2))]);
     });
@@ -302,8 +310,8 @@ fn an_encrypted_network_uses_the_tunnel_as_soon_as_it_exists() {
         "-n {one} link add {from} type veth peer name {to} netns {other}"
     ));
     two.apply();
-    let answer = tasks[0].ask(tasks[1].address).expect("it answers");
-    assert_eq!(answer.client, tasks[0].address);
+    let response = tasks[0].request(tasks[1].address).expect("it responds");
+    assert_eq!(response.client, tasks[0].address);
     assert!(!run(&format!("-n {one} link")).contains("mx-"));
     assert!(run(&format!("-n {one} neigh")).contains(&gateway(0, 1).to_string()));
 }

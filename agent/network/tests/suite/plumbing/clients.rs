@@ -25,24 +25,24 @@ const CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
 const CLIENT_PORT: u16 = 5_353;
 const PORT: u16 = 80;
 
-async fn ask(socket: TcpSocket, server: Ipv4Addr) -> io::Result<String> {
+async fn request(socket: TcpSocket, server: Ipv4Addr) -> io::Result<String> {
     let mut stream = BufReader::new(socket.connect((server, PORT).into()).await?);
     stream.write_all(b"?\n").await?;
-    let mut answer = String::new();
-    stream.read_line(&mut answer).await?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_line(&mut response).await?;
+    Ok(response)
 }
 
-async fn ask_udp(server: Ipv4Addr) -> io::Result<String> {
+async fn request_udp(server: Ipv4Addr) -> io::Result<String> {
     let socket = clients::udp_socket(SocketAddrV4::new(CLIENT, CLIENT_PORT))?;
     assert_eq!(socket.local_addr()?.port(), CLIENT_PORT);
     let second = clients::udp_socket(SocketAddrV4::new(CLIENT, CLIENT_PORT))?;
     assert_ne!(second.local_addr()?.port(), CLIENT_PORT, "it is taken");
     socket.connect((server, PORT)).await?;
     socket.send(b"?").await?;
-    let mut answer = [0; 100];
-    let length = socket.recv(&mut answer).await?;
-    Ok(String::from_utf8_lossy(&answer[..length]).into_owned())
+    let mut response = [0; 100];
+    let length = socket.recv(&mut response).await?;
+    Ok(String::from_utf8_lossy(&response[..length]).into_owned())
 }
 
 #[test]
@@ -58,28 +58,28 @@ fn a_container_sees_the_clients_address_until_the_last_node_has_left() {
     let expected = format!("{server} {CLIENT}\n");
 
     let own = hosts.address(0);
-    let answers = block_inside(&host, move || async move {
+    let responses = block_inside(&host, move || async move {
         let addresses = clients::set_up(node_id(0)).await.expect("root may do it");
         assert!(addresses.iter().any(|at| at.address == own));
         clients::set_up(node_id(1)).await.expect("another node");
         clients::set_up(node_id(0)).await.expect("nothing changes");
         let socket = clients::tcp_socket(CLIENT).expect("a socket");
-        [ask(socket, server).await, ask_udp(server).await]
+        [request(socket, server).await, request_udp(server).await]
     });
-    for answer in answers {
-        assert_eq!(answer.expect("the container answers"), expected);
+    for response in responses {
+        assert_eq!(response.expect("the container responds"), expected);
     }
     let rules = || run(&format!("-n {host} rule"));
     assert_eq!(rules().matches("0x4d02").count(), 1);
 
     // Somebody removes the rule, and the next call brings it back.
     run(&format!("-n {host} rule del fwmark 0x4d02"));
-    let answer = block_inside(&host, move || async move {
+    let response = block_inside(&host, move || async move {
         clients::set_up(node_id(0)).await.expect("root may do it");
         clients::remove(node_id(0)).await.expect("it goes");
-        ask(clients::tcp_socket(CLIENT).expect("a socket"), server).await
+        request(clients::tcp_socket(CLIENT).expect("a socket"), server).await
     });
-    assert_eq!(answer.expect("the other node keeps the route"), expected);
+    assert_eq!(response.expect("the other node keeps the route"), expected);
 
     block_inside(&host, || clients::remove(node_id(1))).expect("it goes");
     block_inside(&host, || clients::remove(node_id(1))).expect("nothing is left");
@@ -96,12 +96,15 @@ fn a_container_of_the_default_bridge_sees_the_clients_address() {
     iptables(&hosts, "iptables", "-P FORWARD DROP");
     let lab = Lab::start(&hosts, 0);
     let server = lab.container(2).address;
-    let answers = block_inside(hosts.namespace(0), move || async move {
+    let responses = block_inside(hosts.namespace(0), move || async move {
         clients::set_up(node_id(0)).await.expect("root may do it");
         let socket = clients::tcp_socket(CLIENT).expect("a socket");
-        [ask(socket, server).await, ask_udp(server).await]
+        [request(socket, server).await, request_udp(server).await]
     });
-    for answer in answers {
-        assert_eq!(answer.expect("it answers"), format!("{server} {CLIENT}\n"));
+    for response in responses {
+        assert_eq!(
+            response.expect("it responds"),
+            format!("{server} {CLIENT}\n")
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! A namespace on a bridge, as an engine makes it, with a server for TCP and UDP that tells its own
+//! A namespace on a bridge, as an engine makes it, with a server for TCP and UDP that returns its own
 //! name and the client's address.
 
 use std::{
@@ -20,9 +20,9 @@ use super::{
 };
 
 const PORT: u16 = 80;
-/// Maximum time for an answer that must come.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Time in which an answer would come if packets were not dropped.
+/// Maximum time for a response that must come.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Time in which a response would come if packets were not dropped.
 const SILENCE: Duration = Duration::from_secs(1);
 /// Maximum number of connections until each of two tasks has had one. The probability that one of
 /// them has none is 2^-63.
@@ -44,7 +44,7 @@ pub(crate) struct Port<'a> {
 
 /// The name of the server's container, and the client as the server saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct EchoResponse {
     pub(crate) server: Ipv4Addr,
     pub(crate) client: IpAddr,
 }
@@ -116,24 +116,24 @@ impl Container {
     }
 
     pub(crate) fn connect(&self, to: Ipv4Addr) -> io::Result<Connection> {
-        self.connect_within((to, PORT), PATIENCE)
+        self.connect_within((to, PORT), TIMEOUT)
     }
 
     fn connect_within(&self, to: (Ipv4Addr, u16), limit: Duration) -> io::Result<Connection> {
         let connect = move || {
             let stream = TcpStream::connect_timeout(&to.into(), limit)?;
-            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
             Ok(Connection(BufReader::new(stream)))
         };
         inside(&self.namespace, connect).join().expect("no panic")
     }
 
-    pub(crate) fn ask(&self, to: Ipv4Addr) -> io::Result<Answer> {
-        self.connect(to)?.ask()
+    pub(crate) fn request(&self, to: Ipv4Addr) -> io::Result<EchoResponse> {
+        self.connect(to)?.request()
     }
 
-    pub(crate) fn ask_at(&self, to: Ipv4Addr, port: u16) -> io::Result<Answer> {
-        self.connect_within((to, port), PATIENCE)?.ask()
+    pub(crate) fn request_at(&self, to: Ipv4Addr, port: u16) -> io::Result<EchoResponse> {
+        self.connect_within((to, port), TIMEOUT)?.request()
     }
 
     pub(crate) fn is_dropped(&self, to: Ipv4Addr) -> bool {
@@ -145,13 +145,13 @@ impl Container {
         result.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut)
     }
 
-    /// Connects until this server answers.
+    /// Connects until this server responds.
     pub(crate) fn connect_until(&self, to: Ipv4Addr, server: Ipv4Addr) -> Connection {
         (0..TRIES)
             .find_map(|_| {
-                let mut connection = self.connect(to).expect("the service answers");
-                let answer = connection.ask().expect("the service answers");
-                (answer.server == server).then_some(connection)
+                let mut connection = self.connect(to).expect("the service responds");
+                let response = connection.request().expect("the service responds");
+                (response.server == server).then_some(connection)
             })
             .unwrap_or_else(|| panic!("{server} gets no connections for {to}"))
     }
@@ -164,7 +164,7 @@ impl Container {
         let open = move || {
             let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
             socket.connect((to, port))?;
-            socket.set_read_timeout(Some(PATIENCE))?;
+            socket.set_read_timeout(Some(TIMEOUT))?;
             io::Result::Ok(socket)
         };
         let socket = inside(&self.namespace, open).join().expect("no panic");
@@ -172,22 +172,22 @@ impl Container {
     }
 }
 
-pub(crate) fn ask_udp(socket: &UdpSocket) -> io::Result<Answer> {
+pub(crate) fn request_udp(socket: &UdpSocket) -> io::Result<EchoResponse> {
     socket.send(b"?")?;
     let mut buffer = [0; 100];
     let length = socket.recv(&mut buffer)?;
-    Ok(answer(&String::from_utf8_lossy(&buffer[..length])))
+    Ok(parse_response(&String::from_utf8_lossy(&buffer[..length])))
 }
 
 impl Connection {
-    pub(crate) fn ask(&mut self) -> io::Result<Answer> {
+    pub(crate) fn request(&mut self) -> io::Result<EchoResponse> {
         self.0.get_mut().write_all(b"?\n")?;
         let mut line = String::new();
         self.0.read_line(&mut line)?;
-        Ok(answer(&line))
+        Ok(parse_response(&line))
     }
 
-    /// Ends the connection with a reset.
+    /// Closes the connection with a reset.
     pub(crate) fn abort(self) -> io::Result<()> {
         SockRef::from(self.0.get_ref()).set_linger(Some(Duration::ZERO))
     }
@@ -199,9 +199,9 @@ impl Connection {
     }
 }
 
-fn answer(text: &str) -> Answer {
+fn parse_response(text: &str) -> EchoResponse {
     let (server, client) = text.trim().split_once(' ').expect("two addresses");
-    Answer {
+    EchoResponse {
         server: server.parse().expect("an address"),
         client: client.parse().expect("an address"),
     }

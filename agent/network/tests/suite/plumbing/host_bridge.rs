@@ -115,12 +115,12 @@ fn containers_and_hosts_reach_each_other() {
     let [host, outside] = [0, 1].map(|number| Container::host(&hosts, number));
     serve(hosts.namespace(1), outside.address);
 
-    let answer = host.ask(first.address).expect("the host reaches it");
-    assert_eq!(answer.client, lab.bridge.address);
-    let answer = first.ask(outside.address).expect("it reaches the host");
-    assert_eq!(answer.client, host.address, "with the host's address");
-    let answer = first.ask(second.address).expect("they are neighbours");
-    assert_eq!(answer.client, first.address);
+    let response = host.request(first.address).expect("the host reaches it");
+    assert_eq!(response.client, lab.bridge.address);
+    let response = first.request(outside.address).expect("it reaches the host");
+    assert_eq!(response.client, host.address, "with the host's address");
+    let response = first.request(second.address).expect("they are neighbours");
+    assert_eq!(response.client, first.address);
 
     let HostBridge { subnet, .. } = lab.bridge;
     let via = host.address;
@@ -159,7 +159,7 @@ fn nodes_that_start_at_once_have_separate_bridges() {
 
     labs[1].remove();
     labs[0].repair();
-    assert!(Container::host(&hosts, 0).ask(tasks[0].address).is_ok());
+    assert!(Container::host(&hosts, 0).request(tasks[0].address).is_ok());
     tasks.into_iter().for_each(Container::remove);
     let leave = labs.map(|lab| thread::spawn(move || lab.remove()));
     for left in leave {
@@ -177,13 +177,18 @@ fn damage_is_repaired_and_containers_return() {
     lab.repair();
     let outside = Container::host(&hosts, 1);
     serve(hosts.namespace(1), outside.address);
-    let answers = || container.ask(outside.address).expect("a way out").client;
-    assert_eq!(answers(), hosts.address(0));
+    let seen_client = || {
+        container
+            .request(outside.address)
+            .expect("a way out")
+            .client
+    };
+    assert_eq!(seen_client(), hosts.address(0));
 
     let flush = hosts.command(0, "nft").args(["flush", "ruleset"]).status();
     assert!(flush.expect("nft runs").success());
     lab.repair();
-    assert_eq!(answers(), hosts.address(0));
+    assert_eq!(seen_client(), hosts.address(0));
 
     run(&format!(
         "-n {} link del {}",
@@ -191,7 +196,7 @@ fn damage_is_repaired_and_containers_return() {
         lab.bridge.name
     ));
     lab.repair();
-    assert_eq!(answers(), hosts.address(0));
+    assert_eq!(seen_client(), hosts.address(0));
 }
 
 #[test]
@@ -237,8 +242,8 @@ fn a_firewall_that_drops_forwarded_packets_lets_containers_pass() {
     let before = traces(&hosts);
     let lab = Lab::start(&hosts, 0);
     let [container, neighbour] = [2, 3].map(|number| lab.container(number));
-    container.ask(outside.address).expect("a way out");
-    container.ask(neighbour.address).expect("a neighbour");
+    container.request(outside.address).expect("a way out");
+    container.request(neighbour.address).expect("a neighbour");
     iptables(&hosts, variants[0], "-I FORWARD -i muster+ -j DROP");
     assert!(container.is_dropped(outside.address), "the host's own rule");
     iptables(&hosts, variants[0], "-D FORWARD -i muster+ -j DROP");

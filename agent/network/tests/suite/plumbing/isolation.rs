@@ -7,7 +7,7 @@ use muster_chaos::hosts::Hosts;
 
 use super::{
     cluster::{Cluster, at, gateway},
-    container::{Container, Port, ask_udp, run, serve},
+    container::{Container, Port, request_udp, run, serve},
     node::Node,
     present,
 };
@@ -31,7 +31,7 @@ fn frames_from_other_hosts_are_dropped() {
     let [_task, peer, stranger] =
         [(0, task), (1, peer), (2, stranger)].map(|(n, at)| Container::start(&hosts, n, 0, n, at));
     stranger.udp(task).send(b"?").expect("it is sent");
-    ask_udp(&peer.udp(task)).expect("the peer gets an answer");
+    request_udp(&peer.udp(task)).expect("the peer gets a response");
     assert_eq!(nodes[0].forget_udp(task), 1, "only the peer's");
 }
 
@@ -55,7 +55,7 @@ fn networks_are_isolated_and_internal_ones_have_no_way_out() {
 
     for (task, service) in tasks.iter().zip(services) {
         assert_eq!(
-            task.ask(service).expect("its own network").server,
+            task.request(service).expect("its own network").server,
             task.address
         );
     }
@@ -67,17 +67,19 @@ fn networks_are_isolated_and_internal_ones_have_no_way_out() {
         if task == 2 {
             assert!(tasks[task].is_dropped(services[other]));
         } else {
-            let error = tasks[task].ask(services[other]).expect_err("it refuses");
+            let error = tasks[task]
+                .request(services[other])
+                .expect_err("the connection is refused");
             assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
         }
     }
-    let answer = tasks[0].ask(outside).expect("a way out");
-    assert_eq!(answer.client, hosts.address(0));
+    let response = tasks[0].request(outside).expect("a way out");
+    assert_eq!(response.client, hosts.address(0));
     assert!(tasks[2].is_dropped(outside));
     assert!(tasks[2].is_dropped(hosts.address(0)));
-    // Only the name server of the host answers at its address in an internal network.
+    // Only the DNS server of the host responds at its address in an internal network.
     serve(hosts.namespace(0), hosts.address(0));
-    tasks[0].ask(gateway(0, 0)).expect("the host's port");
+    tasks[0].request(gateway(0, 0)).expect("the host's port");
     assert!(tasks[2].is_dropped(gateway(2, 0)));
 }
 
@@ -109,7 +111,7 @@ fn other_containers_and_hosts_do_not_reach_tasks() {
     run(&format!("-n {namespace} route add {address} via {via}"));
     serve(namespace, neighbour.address);
 
-    task.ask(neighbour.address).expect("answers get in");
+    task.request(neighbour.address).expect("responses get in");
     assert!(other.is_dropped(address));
     assert!(neighbour.is_dropped(address));
 }

@@ -1,4 +1,4 @@
-//! Interfaces, forwarding entries and packet rules. The containers are namespaces, as an engine
+//! Interfaces, forwarding entries and nftables rules. The containers are namespaces, as an engine
 //! makes them.
 
 mod between_hosts;

@@ -6,7 +6,7 @@ use futures_util::{FutureExt, future::LocalBoxFuture};
 use muster_chaos::hosts::Hosts;
 use muster_network::{
     Drain, Flows, View, conntrack,
-    plumbing::{Applied, Plumbing},
+    plumbing::{ApplyOutcome, Plumbing},
 };
 use nix::sched::{CloneFlags, setns};
 use tokio::{
@@ -16,7 +16,7 @@ use tokio::{
 
 use super::cluster::node_id;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Job = Box<dyn for<'a> FnOnce(&'a mut Plumbing) -> LocalBoxFuture<'a, ()> + Send>;
 
@@ -68,7 +68,7 @@ impl Node {
         Self { jobs }
     }
 
-    fn ask<T: Send + 'static>(
+    fn call<T: Send + 'static>(
         &self,
         run: impl for<'a> FnOnce(&'a mut Plumbing) -> LocalBoxFuture<'a, T> + Send + 'static,
     ) -> T {
@@ -80,55 +80,59 @@ impl Node {
             .boxed_local()
         });
         assert!(self.jobs.send(job).is_ok(), "the node's thread runs");
-        result.recv().expect("the node answers")
+        result.recv().expect("the node responds")
     }
 
-    pub(crate) fn apply(&self, view: View) -> Applied {
-        self.ask(|plumbing| async move { plumbing.apply(&view).await }.boxed_local())
+    pub(crate) fn apply(&self, view: View) -> ApplyOutcome {
+        self.call(|plumbing| async move { plumbing.apply(&view).await }.boxed_local())
     }
 
     /// Applies a view that must succeed and repair nothing.
     pub(crate) fn follow(&self, view: View) {
-        assert_eq!(self.apply(view), Applied::default());
+        assert_eq!(self.apply(view), ApplyOutcome::default());
     }
 
     pub(crate) fn remove_all(&self) -> Result<(), String> {
-        self.ask(|plumbing| remove_all(plumbing).boxed_local())
+        self.call(|plumbing| remove_all(plumbing).boxed_local())
     }
 
     pub(crate) fn connections_to(&self, address: Ipv4Addr) -> usize {
-        self.ask(move |_| conntrack::connections_to(address).boxed_local())
-            .expect("the kernel answers")
+        self.call(move |_| conntrack::connections_to(address).boxed_local())
+            .expect("the kernel responds")
     }
 
     pub(crate) fn wait_for_no_connection_to(&self, address: Ipv4Addr) {
         let wait = async move {
-            let mut looks = interval(Duration::from_millis(20));
-            while conntrack::connections_to(address).await.expect("an answer") > 0 {
-                looks.tick().await;
+            let mut ticker = interval(Duration::from_millis(20));
+            while conntrack::connections_to(address)
+                .await
+                .expect("a response")
+                > 0
+            {
+                ticker.tick().await;
             }
         };
-        self.ask(|_| async { timeout(PATIENCE, wait).await }.boxed_local())
-            .expect("the connections end");
+        self.call(|_| async { timeout(TIMEOUT, wait).await }.boxed_local())
+            .expect("the connections close");
     }
 
-    /// Looks at the connections of a leaving task. Returns the number of those that hold it up.
-    pub(crate) fn look(&self, drain: &mut Drain, address: Ipv4Addr) -> usize {
+    /// Checks the connections of a leaving task. Returns the number of those that hold it up.
+    pub(crate) fn check(&self, drain: &mut Drain, address: Ipv4Addr) -> usize {
         let mut taken = std::mem::take(drain);
-        let look = async move { (taken.look(&[address]).await, taken) };
-        let (open, taken) = self.ask(|_| look.boxed_local());
+        let check = async move { (taken.check(&[address]).await, taken) };
+        let (open, taken) = self.call(|_| check.boxed_local());
         *drain = taken;
         open
     }
 
     pub(crate) fn forget_closed(&self, address: Ipv4Addr) -> usize {
-        self.ask(move |_| conntrack::forget_closed(address).boxed_local())
-            .expect("the kernel answers")
+        self.call(move |_| conntrack::forget_closed(address).boxed_local())
+            .expect("the kernel responds")
     }
 
-    pub(crate) fn forget_unanswered(&self, address: Ipv4Addr) -> usize {
-        self.ask(move |_| conntrack::forget_unanswered(address).boxed_local())
-            .expect("the kernel answers")
+    pub(crate) fn forget_unreplied(&self, address: Ipv4Addr) -> usize {
+        self.call(move |_| conntrack::forget_unreplied(address).boxed_local())
+            .expect("the kernel responds")
     }
 
     /// Does what the network process does with flows at once after these views.
@@ -140,18 +144,18 @@ impl Node {
             }
             flows
         };
-        self.ask(|_| work.boxed_local())
+        self.call(|_| work.boxed_local())
     }
 
     /// Also does what the process does later.
     pub(crate) fn move_flows(&self, views: Vec<View>) {
         let mut flows = self.follow_flows(views);
-        self.ask(|_| async move { flows.move_in_time().await }.boxed_local());
+        self.call(|_| async move { flows.move_in_time().await }.boxed_local());
     }
 
     pub(crate) fn forget_udp(&self, address: Ipv4Addr) -> usize {
-        self.ask(move |_| conntrack::forget_udp(address).boxed_local())
-            .expect("the kernel answers")
+        self.call(move |_| conntrack::forget_udp(address).boxed_local())
+            .expect("the kernel responds")
     }
 }
 

@@ -13,16 +13,16 @@ use muster_types::endpoint::Protocol;
 
 use super::{
     cluster::{Cluster, at},
-    container::{Container, ask_udp, run, serve},
+    container::{Container, request_udp, run, serve},
     host_bridge::{Lab, iptables},
     node::Node,
     present,
 };
 
-/// Asks the port over TCP and UDP. Returns the client as the server saw it.
-fn ask(client: &Container, on: Ipv4Addr, port: u16, server: &Container) -> IpAddr {
-    let tcp = client.ask_at(on, port).expect("TCP");
-    let udp = ask_udp(&client.udp_at(on, port)).expect("UDP");
+/// Queries the port over TCP and UDP. Returns the client as the server saw it.
+fn request(client: &Container, on: Ipv4Addr, port: u16, server: &Container) -> IpAddr {
+    let tcp = client.request_at(on, port).expect("TCP");
+    let udp = request_udp(&client.udp_at(on, port)).expect("UDP");
     assert_eq!(tcp, udp);
     assert_eq!(tcp.server, server.address);
     tcp.client
@@ -52,11 +52,11 @@ fn published_ports_lead_to_containers_from_everywhere() {
     ];
     lab.publish(&all.concat()).expect("rules");
 
-    let client = ask(&outside, host.address, 8080, &first);
+    let client = request(&outside, host.address, 8080, &first);
     assert_eq!(client, outside.address);
-    ask(&host, host.address, 8080, &first);
-    ask(&host, loopback, 8080, &first);
-    ask(&host, loopback, 8081, &second);
+    request(&host, host.address, 8080, &first);
+    request(&host, loopback, 8080, &first);
+    request(&host, loopback, 8081, &second);
     for filtered in ["0", "1"] {
         let mut sysctl = hosts.command(0, "sysctl");
         let set = format!("net.bridge.bridge-nf-call-iptables={filtered}");
@@ -67,8 +67,8 @@ fn published_ports_lead_to_containers_from_everywhere() {
                 .expect("it runs")
                 .success()
         );
-        ask(&first, host.address, 8080, &first);
-        ask(&second, host.address, 8080, &first);
+        request(&first, host.address, 8080, &first);
+        request(&second, host.address, 8080, &first);
     }
 }
 
@@ -81,13 +81,13 @@ fn udp_clients_that_keep_sending_reach_the_newest_container() {
     let host = hosts.address(0);
     let client = Container::host(&hosts, 1).udp_at(host, 8080);
     client.send(b"?").expect("it is sent");
-    // The refusal shows that the kernel has a flow to the host itself.
+    // The refused datagram shows that the kernel has a flow to the host itself.
     let refused = client.recv(&mut [0]).expect_err("nothing listens");
     assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
     for server in [&first, &second] {
         lab.publish(&ports(None, 8080, server)).expect("rules");
-        let answer = ask_udp(&client).expect("it answers");
-        assert_eq!(answer.server, server.address);
+        let response = request_udp(&client).expect("it responds");
+        assert_eq!(response.server, server.address);
     }
 }
 
@@ -116,10 +116,10 @@ fn ports_of_containers_in_cluster_networks_are_published() {
 
     let [host, outside] = [0, 1].map(|number| Container::host(&hosts, number));
     let on = host.address;
-    assert_eq!(ask(&outside, on, 80, &tasks[0]), outside.address);
-    ask(&host, Ipv4Addr::LOCALHOST, 80, &tasks[0]);
+    assert_eq!(request(&outside, on, 80, &tasks[0]), outside.address);
+    request(&host, Ipv4Addr::LOCALHOST, 80, &tasks[0]);
     for client in [&tasks[0], &tasks[1], &container] {
-        ask(client, on, 80, &tasks[0]);
+        request(client, on, 80, &tasks[0]);
     }
     assert!(tasks[2].is_dropped(on), "its network is internal");
     assert!(container.is_dropped(tasks[1].address));
@@ -156,6 +156,6 @@ fn only_the_host_itself_reaches_its_loopback_address() {
             assert!(client.is_dropped_at(loopback, port), "{namespace} {port}");
         }
     }
-    ask(&host, loopback, 80, &host);
-    ask(&host, loopback, 8081, &first);
+    request(&host, loopback, 80, &host);
+    request(&host, loopback, 8081, &first);
 }

@@ -59,11 +59,11 @@ fn damage_is_repaired_and_reported() {
 
     let remote = at(0, 1, 2);
     let damages = [
-        ("nft", "flush ruleset".to_owned(), "packet rules"),
+        ("nft", "flush ruleset".to_owned(), "nftables rules"),
         (
             "nft",
             "flush table ip muster-00000001".to_owned(),
-            "packet rules",
+            "nftables rules",
         ),
         ("ip", format!("link del {bridge}"), "bridge"),
         ("ip", format!("link del {device}"), "interface"),
@@ -130,7 +130,7 @@ fn own_changes_of_the_rules_are_no_damage() {
 }
 
 #[test]
-fn rules_of_other_programs_are_left_alone() {
+fn rules_of_other_tools_are_left_alone() {
     require!(present());
     let hosts = Hosts::make(2);
     on(&hosts, "nft", "add table ip filter");
@@ -245,9 +245,9 @@ fn containers_return_to_a_bridge_that_was_removed() {
     on(&hosts, "ip", &format!("link del {bridge}"));
     let repaired = node.apply(view).repaired.join("\n");
     assert!(repaired.contains("with 1 interfaces"), "{repaired}");
-    let answer = Container::host(&hosts, 0).ask(task.address);
-    assert_eq!(answer.expect("it answers").server, task.address);
-    // Docker refuses a bridge whose first address is another one.
+    let response = Container::host(&hosts, 0).request(task.address);
+    assert_eq!(response.expect("it responds").server, task.address);
+    // Docker rejects a bridge whose first address is another one.
     let addresses = on(&hosts, "ip", &format!("-4 -o addr show dev {bridge}"));
     let first = addresses.lines().next().unwrap_or_default();
     assert!(first.contains(&gateway(0, 0).to_string()), "{addresses}");
@@ -273,8 +273,8 @@ fn a_restarted_node_repairs_bridges_that_were_removed_before_its_first_view() {
         let sentence = format!("{bridge} was missing and has been made again, with {containers}");
         assert!(repaired.contains(&sentence), "{repaired}");
     }
-    let answer = Container::host(&hosts, 0).ask(task.address);
-    assert_eq!(answer.expect("it answers").server, task.address);
+    let response = Container::host(&hosts, 0).request(task.address);
+    assert_eq!(response.expect("it responds").server, task.address);
 }
 
 #[test]
@@ -306,7 +306,7 @@ fn an_interface_that_is_too_small_for_the_packets_is_reported() {
 
 /// The host's own network must not be cut off by a container network.
 #[test]
-fn a_network_whose_subnet_the_host_uses_is_refused() {
+fn a_network_whose_subnet_the_host_uses_is_rejected() {
     require!(present());
     let hosts = Hosts::make(2);
     let route = format!("route add {}/24 via {}", at(0, 7, 0), hosts.address(1));

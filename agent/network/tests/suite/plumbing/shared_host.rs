@@ -56,15 +56,15 @@ fn nodes_on_one_host_share_the_bridge() {
     later.services[0].tasks[1].is_ready = false;
     nodes[0].follow(later.view(0));
     for _ in 0..16 {
-        let answer = tasks[0].ask(service).expect("it answers");
-        assert_eq!(answer.server, addresses[0]);
+        let response = tasks[0].request(service).expect("it responds");
+        assert_eq!(response.server, addresses[0]);
     }
 
     // The bridge has the Ethernet address of one of the nodes, and must get the other's.
     let [first, second] = tasks;
     first.remove();
     assert_eq!(nodes[0].remove_all(), Ok(()));
-    assert!(second.ask(at(0, 1, 2)).is_ok());
+    assert!(second.request(at(0, 1, 2)).is_ok());
     let shown = run(&format!(
         "-n {} addr show {}",
         hosts.namespace(0),
@@ -76,7 +76,7 @@ fn nodes_on_one_host_share_the_bridge() {
     cluster.services[0].tasks.remove(0);
     nodes[1].follow(cluster.view(1));
     assert_eq!(
-        second.ask(service).expect("it answers").server,
+        second.request(service).expect("it responds").server,
         addresses[1]
     );
 

@@ -17,7 +17,7 @@ pub(super) const LINE_PIECES_MAX: u32 = (LINE_BYTES_MAX / PIECE_BYTES) as u32 + 
 
 /// One message of the engine's log stream.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Piece {
+pub(super) enum LogPiece {
     Written {
         line: LogRecord,
         is_last: bool,
@@ -26,15 +26,15 @@ pub(super) enum Piece {
     Broken(String),
 }
 
-/// Parses a message, which consists of a timestamp, a space and the text.
-pub(super) fn piece(output: &LogOutput) -> Piece {
+/// Parses a message, which consists of a timestamp, a space and the content.
+pub(super) fn piece(output: &LogOutput) -> LogPiece {
     let bytes = output.as_ref();
     let (stderr, line_end) = match output {
         LogOutput::StdErr { .. } => (true, "\n"),
         LogOutput::StdOut { .. } | LogOutput::StdIn { .. } => (false, "\n"),
         // The engine sends the output of a terminal without frames.
         LogOutput::Console { message } if begins_with_time(message) => (false, "\r\n"),
-        LogOutput::Console { message } => return Piece::Broken(complaint(message)),
+        LogOutput::Console { message } => return LogPiece::Broken(complaint(message)),
     };
     let (written, has_newline) = match bytes.strip_suffix(line_end.as_bytes()) {
         Some(written) => (written, true),
@@ -49,7 +49,7 @@ pub(super) fn piece(output: &LogOutput) -> Piece {
     // Engine 20.10 also omits the newline of every long line.
     let is_last = has_newline || text.len() < PIECE_BYTES;
     let timestamp = utc(&String::from_utf8_lossy(&written[..at]));
-    Piece::Written {
+    LogPiece::Written {
         line: LogRecord {
             stderr,
             text,
@@ -94,7 +94,7 @@ fn complaint(message: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::executor::lines::Lines;
+    use crate::executor::lines::LineAssembler;
 
     const STAMP: &str = "2026-11-22T01:02:03.000456789Z";
 
@@ -110,11 +110,11 @@ mod tests {
         }
     }
 
-    /// Returns the stream and the text of each line. The stream is true for stderr.
+    /// Returns the stream and the content of each line. The stream is true for stderr.
     fn lines(outputs: &[LogOutput]) -> Vec<(bool, String)> {
-        let (mut lines, mut whole) = (Lines::default(), Vec::new());
+        let (mut lines, mut whole) = (LineAssembler::default(), Vec::new());
         for output in outputs {
-            let Piece::Written { line, is_last } = piece(output) else {
+            let LogPiece::Written { line, is_last } = piece(output) else {
                 panic!("{output:?}")
             };
             whole.extend(lines.add(line, is_last));
@@ -136,7 +136,7 @@ mod tests {
         };
         assert_eq!(
             piece(&err("two words\n")),
-            Piece::Written {
+            LogPiece::Written {
                 line: expected,
                 is_last: true
             }
@@ -154,7 +154,7 @@ mod tests {
         };
         assert_eq!(
             piece(&LogOutput::Console { message }),
-            Piece::Written {
+            LogPiece::Written {
                 line: expected,
                 is_last: true
             }
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(
             lines(&[out(&full)]),
             [(false, full)],
-            "the container ended in the middle of a line"
+            "the container exited in the middle of a line"
         );
     }
 
@@ -207,11 +207,11 @@ mod tests {
         };
         assert!(first.ends_with("x [split by muster: the line is longer than 256 KiB]"));
         assert_eq!(last, "end");
-        assert_eq!(LINE_BYTES_MAX, 256 << 10, "as the text says");
+        assert_eq!(LINE_BYTES_MAX, 256 << 10, "as the message says");
     }
 
     #[test]
-    fn the_engines_own_errors_are_told_from_output() {
+    fn engine_errors_are_distinguished_from_output() {
         let frame = |text: &[u8]| LogOutput::Console {
             message: text.to_vec().into(),
         };
@@ -220,16 +220,16 @@ mod tests {
         ));
         assert_eq!(
             broken,
-            Piece::Broken("invalid character ' ' looking".to_owned())
+            LogPiece::Broken("invalid character ' ' looking".to_owned())
         );
         // The frame's length contains a byte that looks like a newline.
         assert_eq!(
             piece(&frame(b"\x03\0\0\0\0\0\x01\n")),
-            Piece::Broken(String::new())
+            LogPiece::Broken(String::new())
         );
         assert_eq!(
             piece(&frame(b"Error grabbing logs: EOF\n")),
-            Piece::Broken("EOF".to_owned())
+            LogPiece::Broken("EOF".to_owned())
         );
     }
 

@@ -70,11 +70,11 @@ async fn serve(mut stream: UnixStream, log: &[Written], later: &[Written]) {
     }
 }
 
-/// Reads such a log and returns its items in short form: the text of each line, or the length of a
+/// Reads such a log and returns its items in short form: the content of each line, or the length of a
 /// long line.
 async fn read(log: &[Written], later: &[Written], options: LogOptions) -> Vec<String> {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let socket = folder.path().join("engine.sock");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let socket = dir.path().join("engine.sock");
     let listener = UnixListener::bind(&socket).expect("a socket");
     let client = Client::connect_with_unix(&socket.to_string_lossy(), 60, API_DEFAULT_VERSION)
         .expect("a client");

@@ -1,4 +1,4 @@
-//! A fake engine with scripted answers, for versions of Docker Engine that are not installed.
+//! A fake engine with scripted responses, for versions of Docker Engine that are not installed.
 
 use std::sync::{Arc, Mutex};
 
@@ -12,37 +12,42 @@ use tokio::{
 
 use super::*;
 
-/// A request: its method and its path with the version but without the query, and its body. The login
-/// in its header takes the place of an empty body.
-pub(super) type Asked = (String, Value);
-/// Returns the answer to a method and a path without the version. None becomes a 404 with a
+/// A request: its method and its path with the version but without the query, and its body. The credentials
+/// in its header take the place of an empty body.
+pub(super) type RecordedRequest = (String, Value);
+/// Returns the response to a method and a path without the version. None becomes a 404 with a
 /// registry's message.
-type Answers = dyn Fn(&str) -> Option<Value> + Send + Sync;
+type Responder = dyn Fn(&str) -> Option<Value> + Send + Sync;
 
-pub(super) struct Fake {
+pub(super) struct FakeEngine {
     pub(super) docker: Docker,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
     serving: JoinHandle<()>,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
-impl Fake {
+impl FakeEngine {
     /// `api_version` is the newest version that the engine supports.
     pub(super) fn start(
         api_version: &'static str,
-        answers: impl Fn(&str) -> Option<Value> + Send + Sync + 'static,
+        responder: impl Fn(&str) -> Option<Value> + Send + Sync + 'static,
     ) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let socket = folder.path().join("docker.sock");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let socket = dir.path().join("docker.sock");
         let listener = UnixListener::bind(&socket).expect("a socket");
-        let (asked, answers) = (
+        let (requests, responder) = (
             Arc::new(Mutex::new(Vec::new())),
-            Arc::<Answers>::from(Box::new(answers) as Box<Answers>),
+            Arc::<Responder>::from(Box::new(responder) as Box<Responder>),
         );
-        let notes = asked.clone();
+        let notes = requests.clone();
         let serving = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(answer(stream, api_version, answers.clone(), notes.clone()));
+                tokio::spawn(serve_request(
+                    stream,
+                    api_version,
+                    responder.clone(),
+                    notes.clone(),
+                ));
             }
         });
         let identity = Identity {
@@ -51,36 +56,36 @@ impl Fake {
         };
         Self {
             docker: connect(&socket, identity),
-            asked,
+            requests,
             serving,
-            _folder: folder,
+            _dir: dir,
         }
     }
 
-    pub(super) fn asked(&self) -> Vec<Asked> {
-        self.asked.lock().expect("nobody panicked").clone()
+    pub(super) fn requests(&self) -> Vec<RecordedRequest> {
+        self.requests.lock().expect("nobody panicked").clone()
     }
 
     /// Returns true if the method and path of any request contain `part`.
-    pub(super) fn was_asked(&self, part: &str) -> bool {
-        self.asked()
+    pub(super) fn was_requested(&self, part: &str) -> bool {
+        self.requests()
             .iter()
             .any(|(request, _)| request.contains(part))
     }
 }
 
-impl Drop for Fake {
+impl Drop for FakeEngine {
     fn drop(&mut self) {
         self.serving.abort();
     }
 }
 
-/// Answers one request and closes the connection.
-async fn answer(
+/// Serves one request and closes the connection.
+async fn serve_request(
     stream: UnixStream,
     api_version: &str,
-    answers: Arc<Answers>,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    responder: Arc<Responder>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
 ) {
     let mut stream = BufReader::new(stream);
     let (mut head, mut length, mut login) = (Vec::new(), 0, Value::Null);
@@ -120,21 +125,21 @@ async fn answer(
         .and_then(|rest| rest.split_once('/'))
         .map_or(path, |(version, _)| &path["/v1.".len() + version.len()..]);
     let body = serde_json::from_slice(&body).unwrap_or(login);
-    asked
+    requests
         .lock()
         .expect("nobody panicked")
         .push((format!("{method} {path}"), body));
-    let (status, answer) = match answers(&format!("{method} {plain}")) {
-        Some(answer) => ("200 OK", answer),
+    let (status, response) = match responder(&format!("{method} {plain}")) {
+        Some(response) => ("200 OK", response),
         None => ("404 Not Found", json!({"message": "manifest unknown"})),
     };
-    let answer = answer.to_string();
+    let response = response.to_string();
     let head = format!(
         "HTTP/1.1 {status}\r\nApi-Version: {api_version}\r\nContent-Type: application/json\r\n"
     );
     let rest = format!(
-        "Content-Length: {}\r\nConnection: close\r\n\r\n{answer}",
-        answer.len()
+        "Content-Length: {}\r\nConnection: close\r\n\r\n{response}",
+        response.len()
     );
     // The client may have disconnected.
     drop(stream.get_mut().write_all((head + &rest).as_bytes()).await);

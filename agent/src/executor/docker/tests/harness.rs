@@ -1,5 +1,5 @@
 //! Test harness for a real engine. It creates an image that contains only the demo app, and removes
-//! everything at the end, even if the test fails.
+//! everything afterwards, even if the test fails.
 
 use std::{
     collections::BTreeMap,
@@ -39,8 +39,8 @@ fn app() -> &'static [u8] {
     static APP: OnceLock<Vec<u8>> = OnceLock::new();
     APP.get_or_init(|| {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/demo-app/src/main.rs");
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let binary = folder.path().join("app");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let binary = dir.path().join("app");
         let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
         let status = Command::new(rustc)
             .args([
@@ -73,14 +73,14 @@ fn layer() -> Vec<u8> {
 }
 
 /// The part of an engine that belongs to one test cluster.
-pub(super) struct Bench {
+pub(super) struct DockerHarness {
     pub(super) docker: Docker,
     pub(super) identity: Identity,
     pub(super) tag: String,
     pub(super) image_id: String,
 }
 
-impl Bench {
+impl DockerHarness {
     /// Creates the image. Fails if there is no engine.
     pub(super) async fn new(changes: &[&str]) -> std::result::Result<Self, &'static str> {
         if !Path::new(Docker::SOCKET).exists() {
@@ -109,14 +109,14 @@ impl Bench {
             changes: all_changes.collect(),
             ..CreateImageOptions::default()
         };
-        let client = docker.client().await.expect("the engine answers");
-        let mut answers = client.create_image(
+        let client = docker.client().await.expect("the engine responds");
+        let mut responses = client.create_image(
             Some(options),
             Some(bollard::body_full(layer().into())),
             None,
         );
-        while let Some(answer) = answers.next().await {
-            answer.expect("the engine imports the image");
+        while let Some(response) = responses.next().await {
+            response.expect("the engine imports the image");
         }
         let tag = format!("{repository}:1");
         let image_id = client
@@ -199,11 +199,11 @@ impl Bench {
             .container
     }
 
-    /// Runs a task that ends by itself, and returns its exit.
+    /// Runs a task that exits by itself, and returns its exit.
     pub(super) async fn exit_of(&self, assignment: &Assignment) -> Exit {
         let container = self.prepared(assignment).await;
         self.docker.start(&container).await.expect("started");
-        self.docker.wait(&container).await.expect("ended")
+        self.docker.wait(&container).await.expect("exited")
     }
 
     pub(super) async fn all_logs(
@@ -222,7 +222,7 @@ impl Bench {
     }
 }
 
-impl Drop for Bench {
+impl Drop for DockerHarness {
     /// Cleans up on a separate thread, because values are dropped inside a runtime, also while a
     /// test panics.
     fn drop(&mut self) {
@@ -261,7 +261,7 @@ pub(super) fn connect(socket: impl Into<PathBuf>, identity: Identity) -> Docker 
     Docker::connect(Options {
         socket: socket.into(),
         identity,
-        folder: std::env::temp_dir(),
+        dir: std::env::temp_dir(),
         files: std::env::temp_dir(),
     })
 }

@@ -1,8 +1,8 @@
-//! Tests of the executor with the answers of Docker Engine versions that are not installed.
+//! Tests of the executor with the responses of Docker Engine versions that are not installed.
 
 use serde_json::{Value, json};
 
-use super::{fake::Fake, logins::NoLogin, *};
+use super::{credentials::NoCredentials, fake::FakeEngine, *};
 use crate::task::fixture;
 
 /// Digests in containerd's image store: an image on this host, and a different image that the
@@ -21,17 +21,17 @@ async fn requests_name_the_newest_version_that_both_sides_know() {
         ("1.53", "GET /v1.53/info"),
         ("1.99", "GET /v1.53/info"),
     ] {
-        let fake = Fake::start(engines, |request| {
+        let fake = FakeEngine::start(engines, |request| {
             (request == "GET /info").then(|| json!({"ServerVersion": "1"}))
         });
         assert_eq!(fake.docker.describe().await.health, EngineHealth::Ok);
-        assert!(fake.was_asked(sent), "{:?}", fake.asked());
+        assert!(fake.was_requested(sent), "{:?}", fake.requests());
     }
 }
 
-/// Resolves `app:1`, which this host has. Returns the result, and true if the registry was asked.
+/// Resolves `app:1`, which this host has. Returns the result, and true if the registry was queried.
 async fn resolved(api_version: &'static str, pulled: bool) -> (ImagePin, bool) {
-    let fake = Fake::start(api_version, move |request| match request {
+    let fake = FakeEngine::start(api_version, move |request| match request {
         "GET /images/app:1/json" => {
             let identity = match (api_version, pulled) {
                 ("1.53", true) => json!({"Pull": [{"Repository": "docker.io/library/app"}]}),
@@ -55,7 +55,7 @@ async fn resolved(api_version: &'static str, pulled: bool) -> (ImagePin, bool) {
             .await
             .expect("it is here")
             .pin,
-        fake.was_asked("/distribution/"),
+        fake.was_requested("/distribution/"),
     )
 }
 
@@ -85,7 +85,7 @@ async fn an_image_from_a_registry_is_pinned_to_what_its_tag_means_there_now() {
 
 #[tokio::test]
 async fn an_image_is_found_after_its_tag_has_moved() {
-    let fake = Fake::start("1.53", |request| match request {
+    let fake = FakeEngine::start("1.53", |request| match request {
         request if request == format!("GET /images/{HERE}/json") => Some(json!({"Id": HERE})),
         "POST /containers/create" => Some(json!({"Id": "c1", "Warnings": []})),
         _ => None,
@@ -93,26 +93,26 @@ async fn an_image_is_found_after_its_tag_has_moved() {
     let mut task = (*fixture::assignment(1)).clone();
     Arc::make_mut(&mut task.template).spec.container.pin = Some(ImagePin::Digest(HERE.to_owned()));
     fake.docker
-        .fetch(&task, &NoLogin, &|_| {})
+        .fetch(&task, &NoCredentials, &|_| {})
         .await
         .expect("nothing to pull");
     fake.docker
         .prepare(&task, &|_| {})
         .await
         .expect("made of what is here");
-    let asked = fake.asked();
-    let (_, body) = asked
+    let requests = fake.requests();
+    let (_, body) = requests
         .iter()
         .find(|(request, _)| request.ends_with("/containers/create"))
         .expect("created");
     assert_eq!(body["Image"], HERE);
-    assert!(!fake.was_asked("/images/create"), "{asked:?}");
+    assert!(!fake.was_requested("/images/create"), "{requests:?}");
 }
 
 /// Returns an engine with a container that exited with 0 in the default network `first`. The
 /// engine's current default network is `networks_now`.
-fn ended(networks_now: &'static str) -> Fake {
-    Fake::start("1.53", move |request| match request {
+fn exited(networks_now: &'static str) -> FakeEngine {
+    FakeEngine::start("1.53", move |request| match request {
         "POST /containers/c1/wait" => Some(json!({"StatusCode": 0})),
         "GET /containers/c1/json" => Some(json!({
             "State": {"Status": "exited", "Running": false, "ExitCode": 0},
@@ -126,17 +126,17 @@ fn ended(networks_now: &'static str) -> Fake {
 }
 
 #[tokio::test]
-async fn a_container_that_an_earlier_run_of_the_engine_started_was_ended_by_it() {
+async fn container_of_an_earlier_engine_run_was_stopped_by_it() {
     let container = ContainerId("c1".to_owned());
     for (now, by_engine) in [("first", false), ("second", true)] {
         let (fake, exit) = (
-            ended(now),
+            exited(now),
             Exit {
                 by_engine,
                 ..Exit::new(0)
             },
         );
-        assert_eq!(fake.docker.wait(&container).await.expect("ended"), exit);
+        assert_eq!(fake.docker.wait(&container).await.expect("exited"), exit);
         assert_eq!(
             fake.docker.inspect(&container).await.expect("there"),
             ContainerState::Exited(exit)
@@ -145,24 +145,24 @@ async fn a_container_that_an_earlier_run_of_the_engine_started_was_ended_by_it()
 }
 
 #[tokio::test]
-async fn a_container_that_is_cleaned_up_right_after_its_end_has_ended_all_the_same() {
-    let ended_with = async |code: i64| {
-        let fake = Fake::start("1.53", move |request| {
+async fn container_removed_right_after_exit_counts_as_exited() {
+    let exited_with = async |code: i64| {
+        let fake = FakeEngine::start("1.53", move |request| {
             (request == "POST /containers/c1/wait").then(|| json!({"StatusCode": code}))
         });
         fake.docker.wait(&ContainerId("c1".to_owned())).await
     };
-    assert_eq!(ended_with(0).await.expect("finished"), Exit::new(0));
-    assert_eq!(ended_with(3).await.expect("failed"), Exit::new(3));
+    assert_eq!(exited_with(0).await.expect("finished"), Exit::new(0));
+    assert_eq!(exited_with(3).await.expect("failed"), Exit::new(3));
     assert!(
-        matches!(ended_with(137).await, Err(ExecutorError::Gone)),
+        matches!(exited_with(137).await, Err(ExecutorError::Gone)),
         "as after `docker rm --force`"
     );
 }
 
 #[tokio::test]
 async fn a_container_that_is_removed_right_after_its_start_has_run() {
-    let fake = Fake::start("1.53", |request| {
+    let fake = FakeEngine::start("1.53", |request| {
         (request == "POST /containers/c1/start").then_some(Value::Null)
     });
     assert_eq!(
@@ -178,23 +178,23 @@ async fn a_container_that_is_removed_right_after_its_start_has_run() {
     ));
 }
 
-/// The engine also answers a start with 404 if the container's volume is missing.
+/// The engine also responds to a start with 404 if the container's volume is missing.
 #[tokio::test]
 async fn a_start_that_lacks_something_else_does_not_lose_the_container() {
-    let fake = Fake::start("1.53", |request| {
+    let fake = FakeEngine::start("1.53", |request| {
         (request == "GET /containers/c1/json").then(|| json!({"State": {"Status": "created"}}))
     });
-    let refused = fake.docker.start(&ContainerId("c1".to_owned())).await;
+    let rejected = fake.docker.start(&ContainerId("c1".to_owned())).await;
     assert!(
-        matches!(refused, Err(ExecutorError::Failed(_))),
-        "{refused:?}"
+        matches!(rejected, Err(ExecutorError::Failed(_))),
+        "{rejected:?}"
     );
 }
 
-/// Engine 28.0.0 records an exit code and an end for a container whose host port was taken.
+/// Engine 28.0.0 records an exit code and a finish time for a container whose host port was taken.
 #[tokio::test]
 async fn a_container_that_never_ran_is_created_whatever_its_exit_code() {
-    let fake = Fake::start("1.48", |request| match request {
+    let fake = FakeEngine::start("1.48", |request| match request {
         "GET /containers/c1/json" => Some(json!({"State": {
             "Status": "created", "Running": false, "ExitCode": 128, "Error": "port is already allocated",
             "StartedAt": "0001-01-01T00:00:00Z", "FinishedAt": "2025-02-20T14:43:11Z",
@@ -211,8 +211,8 @@ async fn a_container_that_never_ran_is_created_whatever_its_exit_code() {
 }
 
 #[tokio::test]
-async fn an_engine_tells_what_it_does_not_do() {
-    let fake = Fake::start("1.43", |request| {
+async fn engine_reports_unsupported_features() {
+    let fake = FakeEngine::start("1.43", |request| {
         let options = [
             "name=seccomp,profile=builtin",
             "name=rootless",

@@ -18,15 +18,15 @@ use muster_types::network::NetworkAddress;
 
 use super::index::{Client, Index};
 
-/// Seconds for which clients may remember an answer. Changes must be seen within a second.
+/// Seconds for which clients may cache a response. Changes must be seen within a second.
 const TTL: u32 = 1;
 
-/// Maximum number of addresses in one answer. Each takes 16 bytes, and all of them must fit into
+/// Maximum number of addresses in one response. Each takes 16 bytes, and all of them must fit into
 /// the 64 KiB that a message has over TCP.
 const ADDRESSES_MAX: usize = 4_000;
 
-/// Maximum number of bytes of an answer over UDP, however much the client accepts. It is the usual
-/// limit of name servers.
+/// Maximum number of bytes of a response over UDP, however much the client accepts. It is the usual
+/// limit of DNS servers.
 const UDP_PAYLOAD_MAX: u16 = 4_096;
 
 /// Pointer to the name in the question, which follows the 12 bytes of the header.
@@ -43,13 +43,13 @@ pub(super) enum Decision {
     /// The message is no query.
     Ignore,
     Reply(Vec<u8>),
-    /// Ask these name servers, or those of this host if there are none.
+    /// Query these DNS servers, or those of this host if there are none.
     Forward(Vec<IpAddr>),
 }
 
-/// Content of an answer.
+/// Content of a response.
 #[derive(Debug, PartialEq, Eq)]
-enum Found {
+enum LookupResult {
     Addresses(Vec<Ipv4Addr>),
     Name(Name),
     /// The name exists and has no record of this type.
@@ -92,40 +92,40 @@ pub(super) fn decide(
         return reply(ResponseCode::BADVERS);
     }
     let found = match look_up(index, &client, question, turn) {
-        Found::Elsewhere => {
+        LookupResult::Elsewhere => {
             let servers = index.name_servers(&client, turn);
             if !servers.is_empty() || !index.is_internal(&client) {
                 return Decision::Forward(servers);
             }
-            Found::NoName
+            LookupResult::NoName
         }
         found => found,
     };
-    answer(&query, question, found, transport)
+    response(&query, question, found, transport)
         .map_or_else(|| reply(ResponseCode::ServFail), Decision::Reply)
 }
 
-fn look_up(index: &Index, client: &Client, question: &Query, turn: usize) -> Found {
+fn look_up(index: &Index, client: &Client, question: &Query, turn: usize) -> LookupResult {
     let is = |kind| question.query_class == DNSClass::IN && question.query_type == kind;
     if let Some(address) = reversed(&question.name) {
         let mut zones = index.zones_of(client);
         return match zones.find_map(|zone| zone.name_of(address)) {
-            Some(Some(name)) if is(RecordType::PTR) => Found::Name(name),
-            Some(Some(_)) => Found::NoRecord,
-            Some(None) => Found::NoName,
-            None => Found::Elsewhere,
+            Some(Some(name)) if is(RecordType::PTR) => LookupResult::Name(name),
+            Some(Some(_)) => LookupResult::NoRecord,
+            Some(None) => LookupResult::NoName,
+            None => LookupResult::Elsewhere,
         };
     }
     let Some(addresses) = named(index, client, &question.name) else {
-        return Found::Elsewhere;
+        return LookupResult::Elsewhere;
     };
     if !is(RecordType::A) || addresses.is_empty() {
-        return Found::NoRecord;
+        return LookupResult::NoRecord;
     }
     let first = turn % addresses.len();
     let (end, begin) = addresses.split_at(first);
     let in_turn = begin.iter().chain(end).take(ADDRESSES_MAX);
-    Found::Addresses(in_turn.copied().collect())
+    LookupResult::Addresses(in_turn.copied().collect())
 }
 
 /// Returns the addresses of a name. The short names of the client's own stack come first, then its networks
@@ -154,29 +154,29 @@ fn reversed(name: &Name) -> Option<Ipv4Addr> {
 }
 
 /// Encodes as many records as the client accepts, and says so if some are missing.
-fn answer(
+fn response(
     query: &Message,
     question: &Query,
-    found: Found,
+    found: LookupResult,
     transport: Transport,
 ) -> Option<Vec<u8>> {
     let (code, data) = match found {
-        Found::Addresses(addresses) => {
+        LookupResult::Addresses(addresses) => {
             let data = addresses.into_iter().map(|address| RData::A(A(address)));
             (ResponseCode::NoError, data.collect())
         }
-        Found::Name(name) => (ResponseCode::NoError, vec![RData::PTR(PTR(name))]),
-        Found::NoRecord => (ResponseCode::NoError, Vec::new()),
-        Found::NoName | Found::Elsewhere => (ResponseCode::NXDomain, Vec::new()),
+        LookupResult::Name(name) => (ResponseCode::NoError, vec![RData::PTR(PTR(name))]),
+        LookupResult::NoRecord => (ResponseCode::NoError, Vec::new()),
+        LookupResult::NoName | LookupResult::Elsewhere => (ResponseCode::NXDomain, Vec::new()),
     };
-    let records: Vec<Entry> = data.into_iter().map(Entry).collect();
+    let records: Vec<AnswerRecord> = data.into_iter().map(AnswerRecord).collect();
     let mut bytes = Vec::new();
     let mut encoder = BinEncoder::new(&mut bytes);
     encoder.set_max_size(match transport {
         Transport::Udp => query.max_payload().min(UDP_PAYLOAD_MAX),
         Transport::Tcp => u16::MAX,
     });
-    let none: [Entry; 0] = [];
+    let none: [AnswerRecord; 0] = [];
     emit_message_parts(
         &respond(&query.metadata, code).metadata,
         &mut [question].into_iter(),
@@ -192,11 +192,11 @@ fn answer(
 }
 
 /// A record about the name in the question. The encoder of the library repeats the whole name in
-/// later records of long answers.
+/// later records of long responses.
 #[derive(Debug)]
-struct Entry(RData);
+struct AnswerRecord(RData);
 
-impl BinEncodable for Entry {
+impl BinEncodable for AnswerRecord {
     fn emit(&self, encoder: &mut BinEncoder<'_>) -> Result<(), ProtoError> {
         encoder.emit_u16(QUESTION_NAME)?;
         self.0.record_type().emit(encoder)?;
@@ -210,11 +210,11 @@ impl BinEncodable for Entry {
 }
 
 fn respond(query: &Metadata, code: ResponseCode) -> Message {
-    let mut answer = Message::response(query.id, query.op_code);
-    answer.metadata = Metadata::response_from_request(query);
-    answer.metadata.recursion_available = true;
-    answer.metadata.response_code = code;
-    answer
+    let mut response = Message::response(query.id, query.op_code);
+    response.metadata = Metadata::response_from_request(query);
+    response.metadata.recursion_available = true;
+    response.metadata.response_code = code;
+    response
 }
 
 fn respond_edns(query: &Edns) -> Edns {
@@ -224,19 +224,19 @@ fn respond_edns(query: &Edns) -> Edns {
     edns
 }
 
-/// Returns an answer without records, or `None` if the message has no header to answer to. It
+/// Returns a response without records, or `None` if the message has no header to respond to. It
 /// repeats the question if that can be read.
 pub(super) fn failure(message: &[u8], code: ResponseCode) -> Option<Vec<u8>> {
     let header = Header::read(&mut BinDecoder::new(message)).ok()?;
-    let mut answer = respond(&header.metadata, code);
+    let mut response = respond(&header.metadata, code);
     if let Ok(query) = Message::from_vec(message) {
-        // Further questions could make the answer longer than the client accepts.
-        answer.add_queries(query.queries.into_iter().take(1));
+        // Further questions could make the response longer than the client accepts.
+        response.add_queries(query.queries.into_iter().take(1));
         if let Some(edns) = &query.edns {
-            answer.set_edns(respond_edns(edns));
+            response.set_edns(respond_edns(edns));
         }
     }
-    answer.to_vec().ok()
+    response.to_vec().ok()
 }
 
 #[cfg(test)]
@@ -285,21 +285,26 @@ mod tests {
         view
     }
 
-    fn ask(view: &View, from: NetworkAddress, query: &Message, transport: Transport) -> Decision {
+    fn resolve(
+        view: &View,
+        from: NetworkAddress,
+        query: &Message,
+        transport: Transport,
+    ) -> Decision {
         decide(&Index::new(view), from, &bytes(query), transport, 0)
     }
 
     fn reply(view: &View, from: NetworkAddress, query: &Message) -> Message {
-        match ask(view, from, query, Transport::Udp) {
+        match resolve(view, from, query, Transport::Udp) {
             Decision::Reply(reply) => message(&reply),
             other => panic!("{query}: {other:?}"),
         }
     }
 
     fn addresses(view: &View, from: NetworkAddress, name: &str) -> Vec<String> {
-        let answer = reply(view, from, &query(name, RecordType::A));
-        assert_eq!(answer.response_code, ResponseCode::NoError, "{name}");
-        data(&answer)
+        let response = reply(view, from, &query(name, RecordType::A));
+        assert_eq!(response.response_code, ResponseCode::NoError, "{name}");
+        data(&response)
     }
 
     #[test]
@@ -308,11 +313,11 @@ mod tests {
         for name in ["db", "db.", "DB", "db.stack", "Db.Stack."] {
             assert_eq!(addresses(&view, from, name), ["10.1.0.200"], "{name}");
         }
-        let asked = query("dB.", RecordType::A);
-        let answer = reply(&view, from, &asked);
-        assert_eq!(answer.id, asked.id);
-        assert_eq!(answer.queries, asked.queries);
-        assert!(answer.answers.iter().all(|record| record.ttl == 1));
+        let request = query("dB.", RecordType::A);
+        let response = reply(&view, from, &request);
+        assert_eq!(response.id, request.id);
+        assert_eq!(response.queries, request.queries);
+        assert!(response.answers.iter().all(|record| record.ttl == 1));
     }
 
     #[test]
@@ -339,9 +344,9 @@ mod tests {
     #[test]
     fn each_address_comes_first_in_its_turn() {
         let index = Index::new(&node());
-        let asked = bytes(&query("cache", RecordType::A));
+        let request = bytes(&query("cache", RecordType::A));
         let first = |turn| {
-            let decision = decide(&index, at(1, "10.1.0.10"), &asked, Transport::Udp, turn);
+            let decision = decide(&index, at(1, "10.1.0.10"), &request, Transport::Udp, turn);
             let Decision::Reply(reply) = decision else {
                 panic!("{decision:?}");
             };
@@ -370,11 +375,11 @@ mod tests {
     fn a_task_knows_the_names_of_all_its_networks() {
         let view = node();
         let (first, second) = (at(1, "10.1.0.11"), at(2, "10.2.0.11"));
-        // The network through which it asks counts first.
+        // The network through which it queries counts first.
         assert_eq!(addresses(&view, first, "db"), ["10.1.0.200"]);
         assert_eq!(addresses(&view, second, "db"), ["10.2.0.200"]);
         assert_eq!(addresses(&view, first, "far"), ["10.2.0.201"]);
-        let other = ask(
+        let other = resolve(
             &view,
             at(1, "10.1.0.10"),
             &query("far", RecordType::A),
@@ -387,12 +392,12 @@ mod tests {
     fn a_container_without_a_task_knows_one_network() {
         let (view, from) = (node(), at(1, "10.1.0.99"));
         assert_eq!(addresses(&view, from, "db"), ["10.1.0.200"]);
-        let far = ask(&view, from, &query("far", RecordType::A), Transport::Udp);
+        let far = resolve(&view, from, &query("far", RecordType::A), Transport::Udp);
         assert_eq!(far, Decision::Forward(Vec::new()));
     }
 
     #[test]
-    fn hosts_are_refused() {
+    fn hosts_are_rejected() {
         // The gateway itself, another node's gateway, an address elsewhere, an unknown network.
         for from in [
             at(1, "10.1.0.1"),
@@ -401,9 +406,9 @@ mod tests {
             at(3, "10.1.0.10"),
         ] {
             for name in ["db", "example.com"] {
-                let answer = reply(&node(), from, &query(name, RecordType::A));
-                assert_eq!(answer.response_code, ResponseCode::Refused, "{from:?}");
-                assert_eq!(answer.queries.len(), 1);
+                let response = reply(&node(), from, &query(name, RecordType::A));
+                assert_eq!(response.response_code, ResponseCode::Refused, "{from:?}");
+                assert_eq!(response.queries.len(), 1);
             }
         }
     }
@@ -420,9 +425,9 @@ mod tests {
         ];
         let others = types.map(|kind| query("db", kind));
         for query in others.iter().chain([&query("idle", RecordType::A)]) {
-            let answer = reply(&view, from, query);
-            assert_eq!(answer.response_code, ResponseCode::NoError, "{query}");
-            assert!(answer.answers.is_empty(), "{query}");
+            let response = reply(&view, from, query);
+            assert_eq!(response.response_code, ResponseCode::NoError, "{query}");
+            assert!(response.answers.is_empty(), "{query}");
         }
     }
 
@@ -443,7 +448,7 @@ mod tests {
         let nothing = reply(&view, from, &reverse("10.1.0.77"));
         assert_eq!(nothing.response_code, ResponseCode::NXDomain);
         for address in ["10.2.0.200", "192.0.2.1"] {
-            let far = ask(&view, from, &reverse(address), Transport::Udp);
+            let far = resolve(&view, from, &reverse(address), Transport::Udp);
             assert_eq!(far, Decision::Forward(Vec::new()), "{address}");
         }
     }
@@ -451,15 +456,16 @@ mod tests {
     #[test]
     fn other_names_go_to_the_name_servers_of_the_task() {
         let (mut view, from) = (node(), at(1, "10.1.0.11"));
-        let ask = |view: &View| ask(view, from, &query("example", RecordType::A), Transport::Udp);
+        let resolve =
+            |view: &View| resolve(view, from, &query("example", RecordType::A), Transport::Udp);
         assert_eq!(
-            ask(&view),
+            resolve(&view),
             Decision::Forward(vec!["192.0.2.53".parse().expect("an address")])
         );
         // A query must not come back to this process.
         let own = ["10.2.0.1", "::ffff:10.1.0.1"].map(|own| own.parse().expect(own));
         view.tasks[1].name_servers = own.to_vec();
-        assert_eq!(ask(&view), Decision::Forward(Vec::new()));
+        assert_eq!(resolve(&view), Decision::Forward(Vec::new()));
     }
 
     #[test]
@@ -467,22 +473,23 @@ mod tests {
         let (mut view, from) = (node(), at(1, "10.1.0.10"));
         view.services = vec![service(1, &["dns"], Some("10.1.0.53"), &["10.1.0.20"])];
         view.tasks = vec![local(10, &[from], &["10.1.0.53", "192.0.2.53"])];
-        let ask = |view: &View| ask(view, from, &query("example", RecordType::A), Transport::Udp);
+        let resolve =
+            |view: &View| resolve(view, from, &query("example", RecordType::A), Transport::Udp);
         let [task, outside] = ["10.1.0.20", "192.0.2.53"].map(|at| at.parse().expect(at));
-        assert_eq!(ask(&view), Decision::Forward(vec![task, outside]));
+        assert_eq!(resolve(&view), Decision::Forward(vec![task, outside]));
         view.networks[0].internal = true;
-        assert_eq!(ask(&view), Decision::Forward(vec![task]));
+        assert_eq!(resolve(&view), Decision::Forward(vec![task]));
     }
 
     #[test]
     fn internal_networks_know_no_other_names() {
         let mut view = node();
         view.networks[0].internal = true;
-        let asked = query("example.com", RecordType::A);
-        let answer = reply(&view, at(1, "10.1.0.10"), &asked);
-        assert_eq!(answer.response_code, ResponseCode::NXDomain);
+        let request = query("example.com", RecordType::A);
+        let response = reply(&view, at(1, "10.1.0.10"), &request);
+        assert_eq!(response.response_code, ResponseCode::NXDomain);
         // The other network of this task leads out.
-        let both = ask(&view, at(1, "10.1.0.11"), &asked, Transport::Udp);
+        let both = resolve(&view, at(1, "10.1.0.11"), &request, Transport::Udp);
         assert!(matches!(both, Decision::Forward(_)), "{both:?}");
     }
 
@@ -502,48 +509,48 @@ mod tests {
             },
         }];
         let from = at(1, "10.1.0.10");
-        let asked = query("example.com", RecordType::A);
-        let outside = ask(&view, from, &asked, Transport::Udp);
+        let request = query("example.com", RecordType::A);
+        let outside = resolve(&view, from, &request, Transport::Udp);
         assert_eq!(outside, Decision::Forward(Vec::new()));
         assert_eq!(addresses(&view, from, "db"), ["10.1.0.200"]);
     }
 
     #[test]
-    fn long_answers_are_cut_to_what_the_client_accepts() {
+    fn long_responses_are_truncated_to_what_the_client_accepts() {
         let tasks: Vec<String> = (2..=201).map(|d| format!("10.1.0.{d}")).collect();
         let tasks: Vec<&str> = tasks.iter().map(String::as_str).collect();
         let mut view = node();
         view.services = vec![service(1, &["many"], None, &tasks)];
         let from = at(1, "10.1.0.10");
-        let ask = |payload: Option<u16>, transport| {
+        let resolve = |payload: Option<u16>, transport| {
             let mut query = query("many", RecordType::A);
             if let Some(payload) = payload {
                 let mut edns = Edns::new();
                 edns.set_max_payload(payload);
                 query.set_edns(edns);
             }
-            let Decision::Reply(reply) = ask(&view, from, &query, transport) else {
+            let Decision::Reply(reply) = resolve(&view, from, &query, transport) else {
                 panic!("no reply");
             };
-            let answer = message(&reply);
-            assert_eq!(answer.edns.is_some(), payload.is_some());
-            (reply.len(), answer.answers.len(), answer.truncation)
+            let response = message(&reply);
+            assert_eq!(response.edns.is_some(), payload.is_some());
+            (reply.len(), response.answers.len(), response.truncation)
         };
         for (payload, limit) in [(None, 512), (Some(100), 512), (Some(1232), 1232)] {
-            let (length, count, is_cut) = ask(payload, Transport::Udp);
+            let (length, count, is_cut) = resolve(payload, Transport::Udp);
             assert!(
                 is_cut && count > 0 && (limit - 16..=limit).contains(&length),
                 "{length}"
             );
         }
-        let (_, count, is_cut) = ask(Some(u16::MAX), Transport::Udp);
+        let (_, count, is_cut) = resolve(Some(u16::MAX), Transport::Udp);
         assert!(count == 200 && !is_cut);
-        let (_, count, is_cut) = ask(None, Transport::Tcp);
+        let (_, count, is_cut) = resolve(None, Transport::Tcp);
         assert!(count == 200 && !is_cut);
     }
 
     #[test]
-    fn the_longest_answer_fits_into_a_message() {
+    fn the_longest_response_fits_into_a_message() {
         let mut view = node();
         view.networks[0].subnet = "10.1.0.0/16".parse().expect("a subnet");
         let tasks: Vec<String> = (0..5_000)
@@ -551,13 +558,14 @@ mod tests {
             .collect();
         let tasks: Vec<&str> = tasks.iter().map(String::as_str).collect();
         view.services = vec![service(1, &["many"], None, &tasks)];
-        let asked = query("many", RecordType::A);
-        let Decision::Reply(reply) = ask(&view, at(1, "10.1.0.10"), &asked, Transport::Tcp) else {
+        let request = query("many", RecordType::A);
+        let Decision::Reply(reply) = resolve(&view, at(1, "10.1.0.10"), &request, Transport::Tcp)
+        else {
             panic!("no reply");
         };
-        let answer = message(&reply);
-        assert_eq!(answer.answers.len(), ADDRESSES_MAX);
-        assert!(!answer.truncation);
+        let response = message(&reply);
+        assert_eq!(response.answers.len(), ADDRESSES_MAX);
+        assert!(!response.truncation);
     }
 
     #[test]
@@ -586,18 +594,18 @@ mod tests {
     #[test]
     fn unknown_operations_are_not_implemented() {
         let (view, from) = (node(), at(1, "10.1.0.10"));
-        let mut asked = query("db", RecordType::A);
-        asked.metadata.op_code = OpCode::Notify;
+        let mut request = query("db", RecordType::A);
+        request.metadata.op_code = OpCode::Notify;
         assert_eq!(
-            reply(&view, from, &asked).response_code,
+            reply(&view, from, &request).response_code,
             ResponseCode::NotImp
         );
-        let mut asked = query("db", RecordType::A);
+        let mut request = query("db", RecordType::A);
         let mut edns = Edns::new();
         edns.set_version(1);
-        asked.set_edns(edns);
+        request.set_edns(edns);
         // The library gives this code the name that it has in signatures.
-        let code = reply(&view, from, &asked).response_code;
+        let code = reply(&view, from, &request).response_code;
         assert_eq!(u16::from(code), u16::from(ResponseCode::BADVERS));
     }
 

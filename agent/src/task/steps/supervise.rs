@@ -1,4 +1,4 @@
-//! Attends to a running container. Waits for its end, probes its health, and watches for orders to
+//! Supervises a running container. Waits for its exit, probes its health, and watches for orders to
 //! stop.
 
 use std::sync::Arc;
@@ -8,30 +8,30 @@ use tracing::warn;
 
 use crate::{
     executor::{ContainerId, ContainerState, Executor, ExecutorError, Exit},
-    health::checkup::{Before, Checkup, Finding},
+    health::checkup::{HealthFinding, HealthMonitor, PriorHealth},
     ingress,
-    task::{actor::Actor, after_error::Doing, ending::Ending, machine::Phase},
+    task::{actor::Actor, after_error::TaskOperation, machine::Phase, outcome::TaskOutcome},
 };
 
 /// Everything that can happen to a running container.
-enum Event {
-    ToldToStop,
-    Ended(Result<Exit, ExecutorError>),
-    Examined(Finding),
+enum ContainerEvent {
+    StopOrdered,
+    Exited(Result<Exit, ExecutorError>),
+    Examined(HealthFinding),
 }
 
-/// The state that is found once an unavailable engine answers again.
-enum Regained {
+/// The state that is found once an unavailable engine responds again.
+enum Reconnect {
     /// The container is there, as far as is known.
     Container,
     /// The container was removed while the engine was available.
     Nothing,
     /// The container is gone, or is in a state as if it had never run.
-    EngineAlone,
+    ContainerLost,
 }
 
 /// Returns the next finding. Pending if there is no health check.
-async fn examined(checkup: &mut Option<Checkup>) -> Finding {
+async fn examined(checkup: &mut Option<HealthMonitor>) -> HealthFinding {
     match checkup {
         Some(checkup) => checkup.finding().await,
         None => std::future::pending().await,
@@ -39,9 +39,9 @@ async fn examined(checkup: &mut Option<Checkup>) -> Finding {
 }
 
 impl Actor {
-    /// Returns when the container has ended, must stop, or is condemned by its health check. The
+    /// Returns when the container has exited, must stop, or is unhealthy. The
     /// task becomes Running on the way.
-    pub(crate) async fn attend(&mut self) {
+    pub(crate) async fn supervise(&mut self) {
         let Some(container) = self.container() else {
             return self.vanished().await;
         };
@@ -54,27 +54,27 @@ impl Actor {
             self.ready().await;
         }
         let mut stop = self.stop_signal();
-        let mut end = executor.wait(&container);
+        let mut exited = executor.wait(&container);
         loop {
             let event = tokio::select! {
                 biased;
-                () = stop.given() => Event::ToldToStop,
-                ended = &mut end => Event::Ended(ended),
-                finding = examined(&mut checkup) => Event::Examined(finding),
+                () = stop.given() => ContainerEvent::StopOrdered,
+                result = &mut exited => ContainerEvent::Exited(result),
+                finding = examined(&mut checkup) => ContainerEvent::Examined(finding),
             };
             match event {
-                Event::ToldToStop => return,
-                Event::Ended(Ok(exit)) => return self.finish(&exit).await,
-                Event::Ended(Err(error)) => match self.regain(&container, error).await {
-                    Regained::Container => end = executor.wait(&container),
-                    Regained::Nothing => return self.vanished().await,
-                    Regained::EngineAlone => {
-                        return self.without_container(Ending::by_engine()).await;
+                ContainerEvent::StopOrdered => return,
+                ContainerEvent::Exited(Ok(exit)) => return self.finish(&exit).await,
+                ContainerEvent::Exited(Err(error)) => match self.regain(&container, error).await {
+                    Reconnect::Container => exited = executor.wait(&container),
+                    Reconnect::Nothing => return self.vanished().await,
+                    Reconnect::ContainerLost => {
+                        return self.without_container(TaskOutcome::by_engine()).await;
                     }
                 },
-                Event::Examined(finding) => {
-                    let retries = checkup.as_ref().map_or(0, Checkup::retries);
-                    self.hear(finding, retries).await;
+                ContainerEvent::Examined(finding) => {
+                    let retries = checkup.as_ref().map_or(0, HealthMonitor::retries);
+                    self.handle_finding(finding, retries).await;
                 }
             }
             if self.phase == Phase::Leaving {
@@ -83,21 +83,26 @@ impl Actor {
         }
     }
 
-    fn checkup(&self, executor: &Arc<dyn Executor>, container: &ContainerId) -> Option<Checkup> {
+    fn checkup(
+        &self,
+        executor: &Arc<dyn Executor>,
+        container: &ContainerId,
+    ) -> Option<HealthMonitor> {
         let check = self.check()?;
         let before = if self.phase == Phase::Running {
-            Before::Passed
+            PriorHealth::Passed
         } else {
-            Before::NeverPassed
+            PriorHealth::NeverPassed
         };
         let address = self.reporter.status.address;
-        Some(Checkup::new(
+        Some(HealthMonitor::new(
             executor.clone(),
             container.clone(),
             address,
             check,
             self.started,
             before,
+            self.context.volumes.freezes.clone(),
         ))
     }
 
@@ -119,45 +124,47 @@ impl Actor {
 
     /// Waits for an engine that went away while the container ran. Returns once the engine is back
     /// or the task must stop.
-    async fn regain(&mut self, container: &ContainerId, error: ExecutorError) -> Regained {
+    async fn regain(&mut self, container: &ContainerId, error: ExecutorError) -> Reconnect {
         let mut error = error;
         let (mut tries, mut was_away) = (0, false);
         loop {
             tries += 1;
             was_away |= matches!(error, ExecutorError::Unavailable(_));
-            match self.judged(Doing::Watching, &error, tries).await {
+            match self.judged(TaskOperation::Watching, &error, tries).await {
                 // The container may have been cleaned up after the engine had stopped it.
-                Some(_) if was_away => return Regained::EngineAlone,
-                Some(_) => return Regained::Nothing,
-                None if self.wanted().is_stop() => return Regained::Container,
+                Some(_) if was_away => return Reconnect::ContainerLost,
+                Some(_) => return Reconnect::Nothing,
+                None if self.wanted().is_stop() => return Reconnect::Container,
                 None => {}
             }
             match self.context.executor.inspect(container).await {
                 Ok(ContainerState::Running { .. } | ContainerState::Exited(_)) => {
                     self.recovered();
-                    return Regained::Container;
+                    return Reconnect::Container;
                 }
                 // This is the state after the engine itself was restored to an earlier time. The
                 // task does not run in it.
-                Ok(ContainerState::Created) => return Regained::EngineAlone,
+                Ok(ContainerState::Created) => return Reconnect::ContainerLost,
                 Err(next) => error = next,
             }
         }
     }
 
-    async fn hear(&mut self, finding: Finding, retries: u32) {
+    async fn handle_finding(&mut self, finding: HealthFinding, retries: u32) {
         let task = self.task();
         match finding {
-            Finding::Starting(None) => {}
-            Finding::Starting(Some(why)) => self.reporter.hindered(format!("not ready yet: {why}")),
-            Finding::Healthy => {
+            HealthFinding::Starting(None) => {}
+            HealthFinding::Starting(Some(why)) => {
+                self.reporter.hindered(format!("not ready yet: {why}"))
+            }
+            HealthFinding::Healthy => {
                 self.context
                     .ingress
                     .set_health(task, ingress::Health::Healthy);
                 self.ready().await;
                 self.recovered();
             }
-            Finding::Failing(failures, output) => {
+            HealthFinding::Failing(failures, output) => {
                 self.context
                     .ingress
                     .set_health(task, ingress::Health::Unhealthy);
@@ -165,7 +172,7 @@ impl Actor {
                     "health check failed {failures} of {retries}: {output}"
                 ));
             }
-            Finding::Unhealthy(output) => {
+            HealthFinding::Unhealthy(output) => {
                 warn!(%task, reason = output, "unhealthy; the task is stopped");
                 drop(self.context.drain(task));
                 self.unhealthy = Some(output);

@@ -1,23 +1,23 @@
-//! Decides the final state of a task that ended, and the reason for it. Pure.
+//! Decides the final state of a task that finished, and the reason for it. Pure.
 
 use muster_types::{show, task_state::TaskState};
 
-use super::machine::Wanted;
+use super::machine::TaskGoal;
 use crate::executor::Exit;
 
-/// One end of a task: a final state and its description.
+/// The outcome of a task: a final state and its description.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Ending {
+pub(super) struct TaskOutcome {
     pub(super) state: TaskState,
     pub(super) message: &'static str,
     pub(super) error: Option<String>,
     pub(super) exit_code: Option<i32>,
     pub(super) oom_killed: bool,
-    /// Output of the health check that ended the task.
+    /// Output of the health check that failed the task.
     pub(super) health: Option<String>,
 }
 
-/// Common names of signals. Containers rarely end by others.
+/// Common names of signals. Containers are rarely killed by others.
 const SIGNALS: [(i32, &str); 11] = [
     (1, "SIGHUP"),
     (2, "SIGINT"),
@@ -36,7 +36,7 @@ const SIGNALS: [(i32, &str); 11] = [
 /// code shows that it was the main process.
 const EXIT_SIGKILL: i32 = 137;
 
-impl Ending {
+impl TaskOutcome {
     fn new(state: TaskState, message: &'static str) -> Self {
         Self {
             state,
@@ -67,7 +67,7 @@ impl Ending {
     }
 
     /// The engine stopped the container because it was stopped itself, which says nothing about the
-    /// task. The managers recognize such an end by its state. Because it was not requested, they
+    /// task. The managers recognize such an outcome by its state. Because it was not requested, they
     /// start another task at once, whatever the restart condition, and count neither an attempt nor
     /// a failure.
     pub(super) fn by_engine() -> Self {
@@ -83,7 +83,7 @@ impl Ending {
         }
     }
 
-    /// The container was removed while this agent was not there to see its end. The engine may have
+    /// The container was removed while this agent was not there to see its exit. The engine may have
     /// stopped the container for a restart, followed by a clean-up. The managers continue as after
     /// [`Self::by_engine`].
     pub(super) fn unseen() -> Self {
@@ -113,7 +113,7 @@ impl Ending {
     }
 
     /// The container disappeared without an exit status.
-    pub(super) fn of_gone(wanted: Wanted) -> Self {
+    pub(super) fn of_gone(wanted: TaskGoal) -> Self {
         if wanted.is_stop() {
             Self::new(
                 TaskState::Shutdown,
@@ -124,8 +124,8 @@ impl Ending {
         }
     }
 
-    pub(super) fn of_exit(exit: &Exit, wanted: Wanted, memory_limit_bytes: u64) -> Self {
-        let ending = if wanted == Wanted::Isolated {
+    pub(super) fn of_exit(exit: &Exit, wanted: TaskGoal, memory_limit_bytes: u64) -> Self {
+        let outcome = if wanted == TaskGoal::Isolated {
             Self::new(
                 TaskState::Shutdown,
                 "shut down: its node was cut off from the managers",
@@ -158,7 +158,7 @@ impl Ending {
         Self {
             exit_code: Some(exit.code),
             oom_killed: exit.oom_killed,
-            ..ending
+            ..outcome
         }
     }
 }
@@ -192,8 +192,8 @@ fn non_zero(exit: &Exit) -> String {
 mod tests {
     use super::*;
 
-    fn ended(code: i32, oom_killed: bool, wanted: Wanted) -> (TaskState, String) {
-        let ending = Ending::of_exit(
+    fn finished(code: i32, oom_killed: bool, wanted: TaskGoal) -> (TaskState, String) {
+        let outcome = TaskOutcome::of_exit(
             &Exit {
                 oom_killed,
                 ..Exit::new(code)
@@ -202,70 +202,73 @@ mod tests {
             64 << 20,
         );
         assert_eq!(
-            (ending.exit_code, ending.oom_killed),
+            (outcome.exit_code, outcome.oom_killed),
             (Some(code), oom_killed)
         );
-        (ending.state, ending.error.unwrap_or_default())
+        (outcome.state, outcome.error.unwrap_or_default())
     }
 
     #[test]
     fn table() {
         let is = |state, error: &str| (state, error.to_owned());
         assert_eq!(
-            ended(0, false, Wanted::Running),
+            finished(0, false, TaskGoal::Running),
             is(TaskState::Complete, "")
         );
         assert_eq!(
-            ended(3, false, Wanted::Running),
+            finished(3, false, TaskGoal::Running),
             is(TaskState::Failed, "exit code 3")
         );
         assert_eq!(
-            ended(139, false, Wanted::Ready),
+            finished(139, false, TaskGoal::Ready),
             is(TaskState::Failed, "exit code 139 (SIGSEGV)")
         );
         assert_eq!(
-            ended(137, true, Wanted::Running),
+            finished(137, true, TaskGoal::Running),
             is(TaskState::Failed, "killed: out of memory (limit 64MiB)")
         );
         assert_eq!(
-            ended(137, false, Wanted::Running),
+            finished(137, false, TaskGoal::Running),
             is(TaskState::Failed, "exit code 137 (SIGKILL)")
         );
         assert_eq!(
-            ended(137, true, Wanted::Isolated),
+            finished(137, true, TaskGoal::Isolated),
             is(TaskState::Shutdown, "")
         );
         assert_eq!(
-            ended(143, false, Wanted::Shutdown),
+            finished(143, false, TaskGoal::Shutdown),
             is(TaskState::Shutdown, "")
         );
-        assert_eq!(ended(0, false, Wanted::Forget), is(TaskState::Shutdown, ""));
+        assert_eq!(
+            finished(0, false, TaskGoal::Forget),
+            is(TaskState::Shutdown, "")
+        );
     }
 
     #[test]
-    fn a_process_that_ran_out_of_memory_beside_the_main_one_does_not_change_how_the_task_ended() {
+    fn oom_kill_of_a_secondary_process_does_not_change_the_outcome() {
         assert_eq!(
-            ended(0, true, Wanted::Running),
+            finished(0, true, TaskGoal::Running),
             (TaskState::Complete, String::new())
         );
         let error = "exit code 3; one of its processes ran out of memory (limit 64MiB)";
         assert_eq!(
-            ended(3, true, Wanted::Running),
+            finished(3, true, TaskGoal::Running),
             (TaskState::Failed, error.to_owned())
         );
     }
 
     #[test]
-    fn a_task_that_the_engine_ended_has_neither_finished_nor_failed() {
+    fn task_stopped_by_the_engine_has_neither_finished_nor_failed() {
         for code in [0, 3, 137, 255] {
             let exit = Exit {
                 by_engine: true,
                 oom_killed: code == 137,
                 ..Exit::new(code)
             };
-            let ending = Ending::of_exit(&exit, Wanted::Running, 0);
+            let outcome = TaskOutcome::of_exit(&exit, TaskGoal::Running, 0);
             assert_eq!(
-                (ending.state, ending.error, ending.exit_code),
+                (outcome.state, outcome.error, outcome.exit_code),
                 (TaskState::Shutdown, None, Some(code))
             );
         }

@@ -1,4 +1,4 @@
-//! The interfaces and forwarding entries that a view asks for. Pure functions.
+//! The interfaces and forwarding entries that a view requires. Pure functions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,7 @@ const VXLAN_BYTES: u32 = 50;
 
 /// One network on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct DesiredNetwork {
     pub(super) id: NetworkId,
     /// Name that users know. Only for messages.
     pub(super) name: String,
@@ -63,7 +63,7 @@ impl Tunnel {
     }
 }
 
-impl Wanted {
+impl DesiredNetwork {
     /// Fails with the reason if no interface can have the network's settings.
     pub(super) fn new(
         view: &View,

@@ -4,18 +4,18 @@ use std::{fs, io, os::unix::fs::MetadataExt, path::PathBuf};
 
 use tokio::time::sleep;
 
-use super::FOLDER_LOOK;
+use super::DIR_POLL_INTERVAL;
 
-/// The folder of the node's membership. It is removed when the node leaves its cluster. If the host
-/// joins again, another folder has the same path.
+/// The directory of the node's membership. It is removed when the node leaves its cluster. If the host
+/// joins again, another directory has the same path.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct MembershipDir {
     path: PathBuf,
-    /// Keeps the kernel from giving the number of the inode to the next folder.
+    /// Keeps the kernel from giving the number of the inode to the next directory.
     open: fs::File,
 }
 
-impl Folder {
+impl MembershipDir {
     pub(super) fn open(path: PathBuf) -> io::Result<Self> {
         let open = fs::File::open(&path)?;
         Ok(Self { path, open })
@@ -28,7 +28,7 @@ impl Folder {
 
     pub(super) async fn gone(&self) {
         while self.is_here() {
-            sleep(FOLDER_LOOK).await;
+            sleep(DIR_POLL_INTERVAL).await;
         }
     }
 }

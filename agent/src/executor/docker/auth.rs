@@ -1,23 +1,23 @@
-//! Logins at registries: their form in requests to the engine, and the question whether a registry
+//! Registry credentials: their form in requests to the engine, and the check whether a registry
 //! accepts one.
 
 use std::{path::Path, time::Duration};
 
 use bollard::auth::DockerCredentials;
-use muster_types::registry::{Login, LoginSecret, Unconfirmed};
+use muster_types::registry::{CredentialsError, RegistryCredentials, RegistrySecret};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::timeout;
 
 use super::{client, failure};
 
-/// Maximum time for a registry to answer. A person waits for it.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// Maximum time for a registry to respond. A user waits for it.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) fn credentials(login: &Login) -> DockerCredentials {
+pub(super) fn credentials(login: &RegistryCredentials) -> DockerCredentials {
     let (password, identitytoken) = match login.secret.clone() {
-        LoginSecret::Password(password) => (Some(password), None),
-        LoginSecret::IdentityToken(token) => (None, Some(token)),
+        RegistrySecret::Password(password) => (Some(password), None),
+        RegistrySecret::IdentityToken(token) => (None, Some(token)),
     };
     DockerCredentials {
         username: Some(login.username.clone()),
@@ -36,15 +36,15 @@ struct LoginBody {
     identity_token: String,
 }
 
-/// Lets the engine ask the registry. Returns the token that some registries issue in place of the
+/// Lets the engine query the registry. Returns the token that some registries issue in place of the
 /// password. `bollard` does not have this call.
 pub(super) async fn check(
     socket: &Path,
-    login: &Login,
-) -> std::result::Result<Option<String>, Unconfirmed> {
+    login: &RegistryCredentials,
+) -> std::result::Result<Option<String>, CredentialsError> {
     let (password, identity_token) = match &login.secret {
-        LoginSecret::Password(password) => (password.as_str(), ""),
-        LoginSecret::IdentityToken(token) => ("", token.as_str()),
+        RegistrySecret::Password(password) => (password.as_str(), ""),
+        RegistrySecret::IdentityToken(token) => ("", token.as_str()),
     };
     let question = json!({
         "username": login.username,
@@ -57,29 +57,35 @@ pub(super) async fn check(
         "POST /auth HTTP/1.0\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{question}",
         question.len()
     );
-    let answer = timeout(ANSWER_MAX, client::exchange(socket, request.as_bytes())).await;
-    let answer = answer.map_err(|_elapsed| {
-        Unconfirmed::Unknown(format!("no answer in {} s", ANSWER_MAX.as_secs()))
+    let response = timeout(
+        RESPONSE_TIMEOUT,
+        client::exchange(socket, request.as_bytes()),
+    )
+    .await;
+    let response = response.map_err(|_elapsed| {
+        CredentialsError::Unknown(format!("no response in {} s", RESPONSE_TIMEOUT.as_secs()))
     })?;
-    let answer = answer
-        .map_err(|error| Unconfirmed::Unknown(format!("Docker Engine does not answer: {error}")))?;
-    read(login.registry.as_str(), answer.status, &answer.body)
+    let response = response.map_err(|error| {
+        CredentialsError::Unknown(format!("Docker Engine does not respond: {error}"))
+    })?;
+    read(login.registry.as_str(), response.status, &response.body)
 }
 
-/// Engines answer a refused login with 401 or 500, depending on their version.
+/// Engines respond to rejected credentials with 401 or 500, depending on their version.
 fn read(
     registry: &str,
     status: u16,
     body: &[u8],
-) -> std::result::Result<Option<String>, Unconfirmed> {
-    let answer: LoginBody = serde_json::from_slice(body).unwrap_or_default();
+) -> std::result::Result<Option<String>, CredentialsError> {
+    let response: LoginBody = serde_json::from_slice(body).unwrap_or_default();
     if (200..300).contains(&status) {
-        return Ok(Some(answer.identity_token).filter(|token| !token.is_empty()));
+        return Ok(Some(response.identity_token).filter(|token| !token.is_empty()));
     }
-    let said = failure::one_line(&answer.message);
-    match failure::is_denial(registry, &said) {
-        true => Err(Unconfirmed::Refused(said)),
-        false => Err(Unconfirmed::Unknown(said)),
+    let said = failure::one_line(&response.message);
+    if failure::is_denial(registry, &said) {
+        Err(CredentialsError::Rejected(said))
+    } else {
+        Err(CredentialsError::Unknown(said))
     }
 }
 
@@ -88,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_engines_answers_are_understood() {
+    fn the_engines_responses_are_understood() {
         let read = |status, body: &str| read("127.0.0.1:5000", status, body.as_bytes());
         let accepted = r#"{"IdentityToken":"","Status":"Login Succeeded"}"#;
         assert_eq!(read(200, accepted), Ok(None));
@@ -106,12 +112,12 @@ mod tests {
             ),
         ] {
             let body = json!({"message": text}).to_string();
-            let refused = Unconfirmed::Refused(text.to_owned());
-            assert_eq!(read(status, &body), Err(refused));
+            let rejected = CredentialsError::Rejected(text.to_owned());
+            assert_eq!(read(status, &body), Err(rejected));
         }
         let away = r#"{"message":"Get \"http://127.0.0.1:5000/v2/\": dial tcp 127.0.0.1:5000: connect: connection refused"}"#;
         assert!(
-            matches!(read(500, away), Err(Unconfirmed::Unknown(said)) if said.contains("refused"))
+            matches!(read(500, away), Err(CredentialsError::Unknown(said)) if said.contains("refused"))
         );
     }
 }
