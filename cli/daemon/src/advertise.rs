@@ -20,21 +20,21 @@ use super::{port::probe, record::hex};
 
 /// Maximum time to retry the check at startup. The host's network may come up after its daemon.
 const NETWORK_MAX: Duration = Duration::from_secs(6);
-/// Pause between two attempts.
-const NETWORK_PAUSE: Duration = Duration::from_millis(500);
+/// Delay between attempts.
+const NETWORK_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns the first of these that is set: the address in the command, the address that the daemon
 /// was started with, the listen address if it is a single address, the address of the interface
 /// that leads to other networks.
 pub(super) fn choose(
-    asked: &str,
+    requested: &str,
     configured: Option<&str>,
     listen: SocketAddr,
 ) -> anyhow::Result<String> {
-    let said = if asked.is_empty() {
+    let said = if requested.is_empty() {
         configured
     } else {
-        Some(asked)
+        Some(requested)
     };
     if let Some(text) = said {
         return match muster_types::parse::address(text) {
@@ -54,7 +54,7 @@ pub(super) fn choose(
     match outward() {
         Some(ip) => Ok(SocketAddr::new(ip, listen.port()).to_string()),
         None => bail!(
-            "cannot tell which address of this host other nodes reach; name it with --advertise-addr, or use \
+            "cannot determine which address of this host other nodes reach; name it with --advertise-addr, or use \
              --advertise-addr 127.0.0.1 for a cluster of this host alone"
         ),
     }
@@ -67,13 +67,13 @@ pub(super) fn moved(before: &str, configured: &str, listen: SocketAddr) -> anyho
     membership::address(&address, before).map_err(|status| anyhow!("{}", status.message()))
 }
 
-/// Refuses an address that does not lead to `listener`. The listener answers nothing else during
+/// Rejects an address that does not lead to `listener`. The listener serves nothing else during
 /// the check.
 pub(super) async fn check(address: &str, listener: &TcpListener) -> anyhow::Result<()> {
     let word = hex(&rand::random::<[u8; 16]>());
     let reached = tokio::select! {
         reached = reachability::check(&HostNetwork, address, &word) => reached,
-        Err(error) = probe::answer(listener, &word) => {
+        Err(error) = probe::respond(listener, &word) => {
             return Err(error).context("cannot listen for this host's own check of its address");
         }
     };
@@ -82,14 +82,14 @@ pub(super) async fn check(address: &str, listener: &TcpListener) -> anyhow::Resu
 
 /// Same as [`check`], with retries for a host that may have just started.
 pub(super) async fn check_patiently(address: &str, listener: &TcpListener) -> anyhow::Result<()> {
-    let end = Instant::now() + NETWORK_MAX;
+    let deadline = Instant::now() + NETWORK_MAX;
     loop {
         match check(address, listener).await {
             Ok(()) => return Ok(()),
-            Err(error) if Instant::now() >= end => return Err(error),
+            Err(error) if Instant::now() >= deadline => return Err(error),
             Err(error) => tracing::warn!("{error:#}; trying again for a while"),
         }
-        sleep(NETWORK_PAUSE).await;
+        sleep(NETWORK_RETRY_DELAY).await;
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_leads_here_where_this_host_answers_it() {
+    async fn an_address_leads_here_if_this_host_responds_at_it() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let own = listener.local_addr().unwrap().to_string();
         check(&own, &listener).await.unwrap();
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_leads_nobody_here_is_refused() {
+    fn an_address_that_leads_nobody_here_is_rejected() {
         let listen = "0.0.0.0:7377".parse().unwrap();
         for (text, why) in [
             ("0.0.0.0", "stands for every address"),

@@ -4,7 +4,7 @@
 //! names there, so it never takes the place of Docker's.
 //!
 //! Containers that mount Docker's socket get a socket of their own, which belongs to the group of Docker's. Stacks
-//! name that group for programs that do not run as root. Its directory is closed, so the group gains nothing on the
+//! name that group for clients that do not run as root. Its directory is closed, so the group gains nothing on the
 //! host.
 
 use std::{
@@ -67,10 +67,11 @@ pub(super) fn bind(
 /// Returns the sockets that containers get.
 pub(super) fn of_containers(settings: &Settings) -> ApiSockets {
     let own = settings.socket.file_stem().unwrap_or_default();
-    let prefix = match own == OWN_NAME && !is_beside_docker(settings) {
-        true => String::new(),
+    let prefix = if own == OWN_NAME && !is_beside_docker(settings) {
+        String::new()
+    } else {
         // Several daemons can have their sockets in one directory.
-        false => format!("{}-", own.to_string_lossy()),
+        format!("{}-", own.to_string_lossy())
     };
     let inside = |directory: &str| {
         let directory = format!("{prefix}{directory}");

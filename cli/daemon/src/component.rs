@@ -6,7 +6,7 @@ use anyhow::anyhow;
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-/// Maximum time that a part may take to stop. After that, it ends with the process.
+/// Maximum time that a part may take to stop. After that, it is terminated with the process.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub(super) struct Component {
 }
 
 impl Component {
-    /// Starts the part. `failures` receives the error if the part ends by itself.
+    /// Starts the part. `failures` receives the error if the part exits by itself.
     pub(super) fn run<F>(
         name: &'static str,
         failures: &mpsc::Sender<anyhow::Error>,
@@ -27,12 +27,12 @@ impl Component {
         F: Future<Output = anyhow::Result<()>> + Send + 'static,
     {
         let shutdown = CancellationToken::new();
-        let (work, told, failures) = (part(shutdown.clone()), shutdown.clone(), failures.clone());
+        let (work, stop, failures) = (part(shutdown.clone()), shutdown.clone(), failures.clone());
         let task = tokio::spawn(async move {
             let failure = match work.await {
                 Err(error) => error,
-                Ok(()) if told.is_cancelled() => return,
-                Ok(()) => anyhow!("the {name} ended by itself"),
+                Ok(()) if stop.is_cancelled() => return,
+                Ok(()) => anyhow!("the {name} exited by itself"),
             };
             tracing::error!("the {name} failed: {failure:#}");
             // A daemon that is already stopping has no receiver for the error.

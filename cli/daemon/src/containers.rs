@@ -1,7 +1,7 @@
 //! Containers of this host that users start without Muster and connect to networks.
 //!
-//! The managers give such a container its address and tell it to this node. [`Containers::run`]
-//! compares the engine with what they tell, connects what is missing, and returns the addresses of
+//! The managers give such a container its address and send it to this node. [`Containers::run`]
+//! compares the engine with what they send, connects what is missing, and returns the addresses of
 //! removed containers. A user's request only changes the managers' state and waits for the result.
 //! A stopped container keeps its address, because the engine connects it again with the next start.
 
@@ -13,8 +13,8 @@ use std::{
 };
 
 use anyhow::{anyhow, bail};
-use muster_agent::executor::{Executor, ExecutorError, Foreign};
-use muster_manager::ca::Keeper;
+use muster_agent::executor::{Executor, ExecutorError, UnmanagedContainer};
+use muster_manager::ca::IdentityKeeper;
 use muster_network::plumbing;
 use muster_proto::v1;
 use muster_types::{
@@ -29,9 +29,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{manager_addresses::ManagerAddresses, managers::Managers};
 
-/// Interval between two looks at the engine. A container that was started again knows the names of
+/// Interval between two checks of the engine. A container that was started again knows the names of
 /// its network after this time at the latest.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Maximum time that a request waits for its effect on this host. It covers the start of the network
 /// process.
@@ -42,38 +42,38 @@ type AttachmentKey = (NetworkId, String);
 
 #[derive(Clone, Debug)]
 pub(super) struct Containers {
-    pub(super) keeper: Keeper,
+    pub(super) keeper: IdentityKeeper,
     pub(super) managers: ManagerAddresses,
     pub(super) agent: muster_agent::Handle,
     pub(super) executor: Arc<dyn Executor>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<AttachmentState>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Shared {
+pub(super) struct AttachmentState {
     /// Held while connections are changed. Has the first process of each container whose name queries
-    /// are redirected, and the name server.
+    /// are redirected, and the DNS server.
     redirected: Mutex<BTreeMap<String, (i32, Ipv4Addr)>>,
-    /// Result of the last look at each place: the reason why the container is not connected.
+    /// Result of the last check of each place: the reason why the container is not connected.
     results: watch::Sender<BTreeMap<AttachmentKey, Option<String>>>,
 }
 
 impl Containers {
     pub(super) async fn run(self, shutdown: CancellationToken) -> anyhow::Result<()> {
         let mut wanted = self.agent.networks();
-        let looks = async {
+        let passes = async {
             loop {
                 wanted.borrow_and_update();
-                self.look().await;
-                // A closed channel means that the agent ends.
-                if let Ok(Err(_closed)) = timeout(LOOK, wanted.changed()).await {
+                self.reconcile().await;
+                // A closed channel means that the agent is stopping.
+                if let Ok(Err(_closed)) = timeout(POLL_INTERVAL, wanted.changed()).await {
                     std::future::pending::<()>().await;
                 }
             }
         };
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = looks => {}
+            () = passes => {}
         }
         Ok(())
     }
@@ -90,8 +90,8 @@ impl Containers {
         } = request;
         let found = self.executor.foreign(&container).await;
         let found = found.map_err(|error| unknown(&container, error))?;
-        if let Some(refusal) = found.refusal {
-            bail!(refusal);
+        if let Some(rejection) = found.rejection {
+            bail!(rejection);
         }
         let mut description = found.container;
         description.aliases = aliases;
@@ -111,11 +111,13 @@ impl Containers {
             return Ok(given.address);
         }
         let why = results.borrow().get(&place).cloned().flatten();
-        let why = why.or_else(|| self.agent.trouble());
+        let why = why.or_else(|| self.agent.session_problem());
         self.free(&place).await?;
         Err(anyhow!(
             "container {container} could not be connected to network {network}: {}",
-            why.unwrap_or_else(|| "the managers did not tell this node of it; try again".to_owned())
+            why.unwrap_or_else(
+                || "the managers did not notify this node of it; try again".to_owned()
+            )
         ))
     }
 
@@ -161,13 +163,15 @@ impl Containers {
                 .flat_map(|joined| &joined.containers);
             containers.all(|other| other.container.id != *container)
         });
-        // Otherwise the next look would connect the container again.
+        // Otherwise the next pass would connect the container again.
         let is_gone = timeout(EFFECT_MAX, is_gone).await.is_ok();
         self.redirect(&mut redirected).await;
         if is_gone {
             return Ok(());
         }
-        bail!("the managers have freed the address, but did not tell this node; see `muster info`")
+        bail!(
+            "the managers have freed the address, but did not notify this node; see `muster info`"
+        )
     }
 
     async fn detach(&self, (network, container): &AttachmentKey) -> anyhow::Result<()> {
@@ -178,8 +182,8 @@ impl Containers {
         Ok(self.managers().detach(request).await?)
     }
 
-    /// Makes the engine match what the managers tell.
-    async fn look(&self) {
+    /// Makes the engine match what the managers send.
+    async fn reconcile(&self) {
         let mut redirected = self.shared.redirected.lock().await;
         let mut results = BTreeMap::new();
         for (network, other) in self.attached() {
@@ -203,7 +207,7 @@ impl Containers {
 
     async fn settle(&self, network: &NodeNetwork, other: &AttachedContainer) -> anyhow::Result<()> {
         let id = &other.container.id;
-        let Foreign {
+        let UnmanagedContainer {
             process, addresses, ..
         } = match self.executor.foreign(id).await {
             Err(ExecutorError::Gone) => {
@@ -219,11 +223,11 @@ impl Containers {
             bail!(obstacle);
         }
         self.executor.connect(id, &assigned(network, other)).await?;
-        self.agent.look_at_networks();
+        self.agent.recheck_networks();
         Ok(())
     }
 
-    /// Has the network's name server answer the containers. Returns the places where that failed.
+    /// Has the network's DNS server serve the containers. Returns the places where that failed.
     async fn redirect(
         &self,
         redirected: &mut BTreeMap<String, (i32, Ipv4Addr)>,
@@ -238,7 +242,7 @@ impl Containers {
         let all: BTreeSet<String> = known.cloned().collect();
         for container in all {
             let process = match self.executor.foreign(&container).await {
-                Ok(Foreign {
+                Ok(UnmanagedContainer {
                     process: Some(process),
                     ..
                 }) => process,
@@ -267,7 +271,7 @@ impl Containers {
         problems
     }
 
-    /// Returns the containers that the managers tell, with their networks.
+    /// Returns the containers that the managers have sent, with their networks.
     fn attached(&self) -> Vec<(NodeNetwork, AttachedContainer)> {
         let view = self.agent.networks().borrow().view.clone();
         let networks = view.networks.iter();

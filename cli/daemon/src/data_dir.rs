@@ -1,7 +1,7 @@
-//! The data folder. It is created on first use, marked with its format, and locked by one daemon at
+//! The data directory. It is created on first use, marked with its format, and locked by one daemon at
 //! a time.
 //!
-//! A folder that belongs to another program, has another format or is in use is refused and left
+//! A directory that belongs to another application, has another format or is in use is rejected and left
 //! unchanged.
 
 use std::{
@@ -14,7 +14,8 @@ use std::{
 
 use anyhow::{Context, bail};
 
-/// The format number increases when an older muster could misread the folder.
+/// The format number increases when an older muster could misread the directory.
+/// Existing data directories contain this exact string, so it cannot be reworded.
 const FORMAT: &str = "muster data folder, format 1\n";
 const FORMAT_FILE: &str = "FORMAT";
 const LOCK_FILE: &str = "LOCK";
@@ -52,7 +53,7 @@ impl DataDir {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 bail!(
-                    "another daemon uses the data folder {shown}; stop it, or name another folder with --data-dir"
+                    "another daemon uses the data directory {shown}; stop it, or name another directory with --data-dir"
                 )
             }
             Err(TryLockError::Error(error)) => return Err(unwritable(error)),
@@ -84,34 +85,36 @@ impl DataDir {
     }
 }
 
-/// Returns the agent's folder in a data folder. For processes beside the daemon that owns it.
+/// Returns the agent's directory in a data directory. For processes beside the daemon that owns it.
 pub(super) fn agent(data_dir: &Path) -> PathBuf {
     data_dir.join("agent")
 }
 
-/// Returns the folder of the embedded engine. It outlives memberships, because images do.
+/// Returns the directory of the embedded engine. It outlives memberships, because images do.
 pub(super) fn engine(data_dir: &Path) -> PathBuf {
     data_dir.join("engine")
 }
 
-/// Returns the folder of the node's membership and keys.
+/// Returns the directory of the node's membership and keys.
 pub(super) fn member(data_dir: &Path) -> PathBuf {
     data_dir.join("member")
 }
 
-/// Explains why the folder cannot be written. `ProtectSystem=strict` in muster.service makes every
-/// folder except the unit's own state directory look read-only. Systemd sets `INVOCATION_ID` for
+/// Explains why the directory cannot be written. `ProtectSystem=strict` in muster.service makes every
+/// directory except the unit's own state directory appear read-only. Systemd sets `INVOCATION_ID` for
 /// the services that it starts.
 fn unwritable_text(path: &Path, error: &io::Error, under_systemd: bool) -> String {
     let shown = path.display();
     let read_only = error.kind() == io::ErrorKind::ReadOnlyFilesystem;
     if read_only && under_systemd && !path.starts_with(STATE_DIRECTORY) {
         return format!(
-            "the systemd unit does not allow writes to the data folder {shown}; create the folder, run `systemctl edit \
+            "the systemd unit does not allow writes to the data directory {shown}; create the directory, run `systemctl edit \
              muster`, add the lines \"[Service]\" and \"ReadWritePaths={shown}\", then restart the daemon"
         );
     }
-    format!("cannot write to the data folder {shown}; run as root, or name another with --data-dir")
+    format!(
+        "cannot write to the data directory {shown}; run as root, or name another with --data-dir"
+    )
 }
 
 fn check_format(path: &Path) -> anyhow::Result<()> {
@@ -119,34 +122,34 @@ fn check_format(path: &Path) -> anyhow::Result<()> {
     match fs::read_to_string(path.join(FORMAT_FILE)) {
         Ok(format) if format == FORMAT => Ok(()),
         Ok(format) => bail!(
-            "the data folder {shown} says it is {:?}, and this muster reads {:?}; run the version that wrote it, or name \
-             another folder with --data-dir",
+            "the data directory {shown} says it is {:?}, and this muster reads {:?}; run the version that wrote it, or name \
+             another directory with --data-dir",
             format.trim_end(),
             FORMAT.trim_end()
         ),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let foreign = fs::read_dir(path)
-                .with_context(|| format!("cannot read the data folder {shown}"))?
+                .with_context(|| format!("cannot read the data directory {shown}"))?
                 .filter_map(Result::ok)
                 .find(|entry| entry.file_name() != LOCK_FILE && entry.file_name() != "lost+found");
             match foreign {
                 None => Ok(()),
                 Some(entry) => bail!(
-                    "the folder {shown} is not a data folder of muster and is not empty (it holds {:?}); name an empty \
+                    "the directory {shown} is not a data directory of muster and is not empty (it holds {:?}); name an empty \
                      or a new one with --data-dir",
                     entry.file_name()
                 ),
             }
         }
-        Err(error) => Err(error).with_context(|| format!("cannot read the data folder {shown}")),
+        Err(error) => Err(error).with_context(|| format!("cannot read the data directory {shown}")),
     }
 }
 
-/// Removes a folder with everything in it, if it exists.
-pub(super) fn remove(folder: &Path) -> anyhow::Result<()> {
-    match fs::remove_dir_all(folder) {
+/// Removes a directory with everything in it, if it exists.
+pub(super) fn remove(dir: &Path) -> anyhow::Result<()> {
+    match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("cannot remove {}", folder.display()))
+            Err(error).with_context(|| format!("cannot remove {}", dir.display()))
         }
         _ => Ok(()),
     }
@@ -156,12 +159,12 @@ pub(super) fn remove(folder: &Path) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    fn refusal(path: &Path) -> String {
-        format!("{:#}", DataDir::open(path).expect_err("refused"))
+    fn rejection(path: &Path) -> String {
+        format!("{:#}", DataDir::open(path).expect_err("rejected"))
     }
 
     #[test]
-    fn a_new_folder_is_made_and_opened_again() {
+    fn a_new_directory_is_made_and_opened_again() {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path().join("a/b");
         drop(DataDir::open(&path).unwrap());
@@ -170,13 +173,13 @@ mod tests {
 
     #[test]
     fn one_daemon_at_a_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let _held = DataDir::open(folder.path()).unwrap();
-        assert!(refusal(folder.path()).contains("another daemon uses"));
+        let dir = tempfile::tempdir().unwrap();
+        let _held = DataDir::open(dir.path()).unwrap();
+        assert!(rejection(dir.path()).contains("another daemon uses"));
     }
 
     #[test]
-    fn a_folder_that_the_unit_does_not_allow_is_told_from_a_read_only_disk() {
+    fn a_directory_that_the_unit_denies_is_distinguished_from_a_read_only_disk() {
         let read_only = || io::Error::from(io::ErrorKind::ReadOnlyFilesystem);
         let text = |path: &str, error: io::Error, under_systemd| {
             unwritable_text(Path::new(path), &error, under_systemd)
@@ -185,27 +188,30 @@ mod tests {
         // The unit may write here, so the file system itself is read-only.
         assert!(
             text("/var/lib/muster", read_only(), true)
-                .starts_with("cannot write to the data folder")
+                .starts_with("cannot write to the data directory")
         );
         assert!(
-            text("/srv/muster", read_only(), false).starts_with("cannot write to the data folder")
+            text("/srv/muster", read_only(), false)
+                .starts_with("cannot write to the data directory")
         );
         let denied = io::Error::from(io::ErrorKind::PermissionDenied);
-        assert!(text("/srv/muster", denied, true).starts_with("cannot write to the data folder"));
+        assert!(
+            text("/srv/muster", denied, true).starts_with("cannot write to the data directory")
+        );
     }
 
     #[test]
-    fn a_foreign_folder_and_another_format_are_refused_untouched() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join("letters.txt"), "dear").unwrap();
-        assert!(refusal(folder.path()).contains("is not a data folder of muster"));
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    fn a_foreign_directory_and_another_format_are_rejected_untouched() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("letters.txt"), "dear").unwrap();
+        assert!(rejection(dir.path()).contains("is not a data directory of muster"));
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 
         fs::write(
-            folder.path().join(FORMAT_FILE),
+            dir.path().join(FORMAT_FILE),
             "muster data folder, format 9\n",
         )
         .unwrap();
-        assert!(refusal(folder.path()).contains("run the version that wrote it"));
+        assert!(rejection(dir.path()).contains("run the version that wrote it"));
     }
 }

@@ -7,21 +7,21 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
 };
 
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
-use muster_agent::dial::{Dial, Stream};
+use muster_agent::dial::{Dial, DialNode, Stream};
 use muster_manager::{
-    ca::{Alpn, DialError, Expect, Keeper},
+    ca::{Alpn, DialError, ExpectedPeer, IdentityKeeper},
     platform::connect::{self, Connect},
     raft::Peer,
 };
-use muster_types::id::NodeId;
+use muster_types::{id::NodeId, lock::MutexExt};
 use tokio::{net::TcpStream, sync::Semaphore};
 use tokio_rustls::client::TlsStream;
 
-use super::relayed::Relayed;
+use super::relayed::RelayedStream;
 
 /// Maximum number of concurrent handshakes with one node for relayed client connections. All
 /// clients of a node connect at once when the node comes back, and its port admits only a limited
@@ -30,8 +30,8 @@ use super::relayed::Relayed;
 const HANDSHAKES_MAX: usize = 32;
 
 #[derive(Clone, Debug)]
-pub(super) struct Secured {
-    keeper: Keeper,
+pub(super) struct TlsDialer {
+    keeper: IdentityKeeper,
     handshakes: Handshakes,
 }
 
@@ -41,7 +41,7 @@ struct Handshakes(Arc<Mutex<BTreeMap<NodeId, Weak<Semaphore>>>>);
 
 impl Handshakes {
     fn with(&self, node: NodeId) -> Arc<Semaphore> {
-        let mut nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut nodes = self.0.locked();
         if let Some(permits) = nodes.get(&node).and_then(Weak::upgrade) {
             return permits;
         }
@@ -52,8 +52,8 @@ impl Handshakes {
     }
 }
 
-impl Secured {
-    pub(super) fn new(keeper: Keeper) -> Self {
+impl TlsDialer {
+    pub(super) fn new(keeper: IdentityKeeper) -> Self {
         Self {
             keeper,
             handshakes: Handshakes::default(),
@@ -63,7 +63,7 @@ impl Secured {
     fn dial(
         &self,
         address: &str,
-        expect: Expect,
+        expect: ExpectedPeer,
         alpn: Alpn,
     ) -> impl Future<Output = io::Result<TlsStream<TcpStream>>> + Send + use<> {
         let (keeper, address) = (self.keeper.clone(), address.to_owned());
@@ -71,7 +71,7 @@ impl Secured {
     }
 }
 
-/// Converts the error for the agent. Its kind tells the agent whether to try another address
+/// Converts the error for the agent. Its kind determines whether the agent tries another address
 /// immediately. Its message is for the log.
 fn as_io(error: DialError) -> io::Error {
     let kind = match &error {
@@ -82,28 +82,42 @@ fn as_io(error: DialError) -> io::Error {
     io::Error::new(kind, error)
 }
 
-impl Dial for Secured {
-    fn manager(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
-        self.dial(address, Expect::AnyManager, Alpn::Grpc)
-            .map_ok(|stream| Box::new(stream) as Stream)
+impl Dial for TlsDialer {
+    fn volume(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+        self.dial(address, ExpectedPeer::Node(node), Alpn::Volume)
+            .and_then(async |stream| {
+                // A receiver that waits for its disk reads nothing. It notices a lost connection itself.
+                socket2::SockRef::from(stream.get_ref().0).set_tcp_user_timeout(None)?;
+                Ok(Box::new(stream) as Stream)
+            })
             .boxed()
     }
 
+    fn manager(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+        self.dial(address, ExpectedPeer::AnyManager, Alpn::Grpc)
+            .map_ok(|stream| Box::new(stream) as Stream)
+            .boxed()
+    }
+}
+
+impl DialNode for TlsDialer {
     fn node(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
         let (permits, address) = (self.handshakes.with(node), address.to_owned());
         let this = self.clone();
         async move {
             let _permit = permits.acquire_owned().await.map_err(io::Error::other)?;
-            let stream = this.dial(&address, Expect::Node(node), Alpn::Relay).await?;
-            Ok(Box::new(Relayed::new(stream)?) as Stream)
+            let stream = this
+                .dial(&address, ExpectedPeer::Node(node), Alpn::Relay)
+                .await?;
+            Ok(Box::new(RelayedStream::new(stream)?) as Stream)
         }
         .boxed()
     }
 }
 
-impl Connect for Secured {
+impl Connect for TlsDialer {
     fn connect(&self, peer: &Peer) -> BoxFuture<'static, io::Result<connect::Stream>> {
-        let stream = self.dial(&peer.address, Expect::Node(peer.node_id), Alpn::Grpc);
+        let stream = self.dial(&peer.address, ExpectedPeer::Node(peer.node_id), Alpn::Grpc);
         stream
             .map_ok(|stream| Box::new(stream) as connect::Stream)
             .boxed()

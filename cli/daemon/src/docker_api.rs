@@ -23,14 +23,14 @@ use tonic::{
 use tower::service_fn;
 
 use crate::{
-    engine::Kind,
+    engine::EngineKind,
     host::Host,
     metrics::{self, Exporter},
     socket::Listener,
 };
 
-/// Maximum length shown of a program's path. Managers accept 256 bytes.
-const PROGRAM_CHARS_MAX: usize = 64;
+/// Maximum length shown of an executable's path. Managers accept 256 bytes.
+const EXECUTABLE_CHARS_MAX: usize = 64;
 
 #[derive(Debug)]
 struct ThisDaemon {
@@ -45,18 +45,18 @@ impl Daemon for ThisDaemon {
         match self.host.announced_manager() {
             Some(manager) => match manager.state().await {
                 // The socket finds the leader, also after an election. This manager's copy follows the leader's.
-                Err(refused) if refused.metadata().contains_key(REPEAT_METADATA) => {
+                Err(rejected) if rejected.metadata().contains_key(REPEAT_METADATA) => {
                     let mut control = ControlClient::new(self.channel());
                     let cluster = control.get_cluster(v1::GetClusterRequest {}).await?;
                     manager.state_at(cluster.into_inner().applied_index).await
                 }
-                answered => answered,
+                result => result,
             },
             // The local socket knows why there is no manager.
             None => {
                 let mut control = ControlClient::new(self.channel());
-                let refused = control.get_cluster(v1::GetClusterRequest {}).await;
-                Err(refused.err().unwrap_or_else(|| {
+                let rejected = control.get_cluster(v1::GetClusterRequest {}).await;
+                Err(rejected.err().unwrap_or_else(|| {
                     Status::unavailable("this node's manager has just started; repeat the request")
                 }))
             }
@@ -65,13 +65,13 @@ impl Daemon for ThisDaemon {
 
     async fn nodes(&self) -> Result<Vec<v1::Node>, Status> {
         let manager = self.host.announced_manager();
-        // Clients that wait ask several times a second.
+        // Clients that wait poll several times a second.
         if let Some(nodes) = manager.and_then(|manager| manager.nodes_if_leading()) {
             return Ok(nodes);
         }
         let mut control = ControlClient::new(self.channel());
-        let answer = control.list_nodes(v1::ListNodesRequest {}).await?;
-        Ok(answer.into_inner().nodes)
+        let response = control.list_nodes(v1::ListNodesRequest {}).await?;
+        Ok(response.into_inner().nodes)
     }
 
     fn channel(&self) -> Channel {
@@ -80,8 +80,8 @@ impl Daemon for ThisDaemon {
 
     async fn engine(&self) -> Engine {
         match self.host.engine_kind().await {
-            Kind::Docker => Engine::Docker(self.host.settings().docker_socket.clone()),
-            Kind::Embedded | Kind::Sim => Engine::Embedded,
+            EngineKind::Docker => Engine::Docker(self.host.settings().docker_socket.clone()),
+            EngineKind::Embedded | EngineKind::Sim => Engine::Embedded,
         }
     }
 
@@ -107,7 +107,7 @@ impl Daemon for ThisDaemon {
         let request = v1::NoteExecRequest {
             request_id: RequestId::from_bits(rand::random()).to_string(),
             task_id: task.to_string(),
-            program: program.chars().take(PROGRAM_CHARS_MAX).collect(),
+            program: program.chars().take(EXECUTABLE_CHARS_MAX).collect(),
         };
         let host = Arc::clone(&self.host);
         tokio::spawn(async move {

@@ -17,26 +17,26 @@ async fn init(daemon: &Daemon, settings: Value) -> String {
     for (field, value) in settings.as_object().expect("an object") {
         request[field] = value.clone();
     }
-    let (status, id) = daemon.ask("POST", "/v1.41/swarm/init", request).await;
+    let (status, id) = daemon.call("POST", "/v1.41/swarm/init", request).await;
     assert_eq!(status, 200, "{id}");
     id.as_str().expect("an id").to_owned()
 }
 
 async fn post(daemon: &Daemon, path: &str, body: Value) -> (u16, String) {
-    let (status, answer) = daemon.ask("POST", path, body).await;
+    let (status, response) = daemon.call("POST", path, body).await;
     (
         status,
-        answer["message"].as_str().unwrap_or_default().to_owned(),
+        response["message"].as_str().unwrap_or_default().to_owned(),
     )
 }
 
 async fn ping(daemon: &Daemon) -> String {
-    let answer = daemon.send("GET", "/_ping", Value::Null).await;
+    let response = daemon.send("GET", "/_ping", Value::Null).await;
     assert_eq!(
-        (answer.status().as_u16(), &answer.body()[..]),
+        (response.status().as_u16(), &response.body()[..]),
         (200, &b"OK"[..])
     );
-    answer.headers()["swarm"].to_str().unwrap().to_owned()
+    response.headers()["swarm"].to_str().unwrap().to_owned()
 }
 
 /// Joins the cluster of `of` with the command that the docker command would print there.
@@ -71,7 +71,7 @@ async fn until(daemon: &Daemon, path: &str, wanted: impl Fn(&Value) -> bool) -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_begins_and_ends_a_cluster() {
+async fn a_host_creates_and_dissolves_a_cluster() {
     let daemon = Daemon::alone().await;
     assert_eq!(ping(&daemon).await, "inactive");
     let (_, info) = daemon.get("/info").await;
@@ -79,10 +79,10 @@ async fn a_host_begins_and_ends_a_cluster() {
         (&info["Swarm"]["LocalNodeState"], &info["Swarm"]["NodeID"]),
         (&json!("inactive"), &json!(""))
     );
-    let (status, refused) = daemon.get("/swarm").await;
+    let (status, rejected) = daemon.get("/swarm").await;
     assert!(
         status == 503
-            && refused["message"]
+            && rejected["message"]
                 .as_str()
                 .unwrap()
                 .starts_with("This node is not a swarm manager.")
@@ -136,7 +136,7 @@ async fn a_host_begins_and_ends_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_cluster_leaves_nothing_behind() {
+async fn a_rejected_cluster_leaves_nothing_behind() {
     let daemon = Daemon::alone().await;
     for (settings, status) in [
         (json!({"SubnetSize": 99}), 400),
@@ -206,9 +206,9 @@ async fn managers_are_locked_and_get_another_key() {
     let daemon = Daemon::alone().await;
     init(&daemon, json!({"AutoLockManagers": true})).await;
     let key = async || {
-        let (status, answer) = daemon.get("/swarm/unlockkey").await;
-        assert_eq!(status, 200, "{answer}");
-        answer["UnlockKey"].as_str().unwrap().to_owned()
+        let (status, response) = daemon.get("/swarm/unlockkey").await;
+        assert_eq!(status, 200, "{response}");
+        response["UnlockKey"].as_str().unwrap().to_owned()
     };
     let update = async |settings: &str, locks: bool| {
         let (_, swarm) = daemon.get("/swarm").await;
@@ -301,13 +301,13 @@ async fn nodes_join_change_and_go() {
     assert_eq!(first.get(&path).await.1["Spec"], demoted);
 
     assert_eq!(
-        first.ask("DELETE", "/nodes/nobody", Value::Null).await.0,
+        first.call("DELETE", "/nodes/nobody", Value::Null).await.0,
         404
     );
-    assert_eq!(first.ask("DELETE", &path, Value::Null).await.0, 400);
+    assert_eq!(first.call("DELETE", &path, Value::Null).await.0, 400);
     assert_eq!(
         first
-            .ask("DELETE", &format!("{path}?force=1"), Value::Null)
+            .call("DELETE", &format!("{path}?force=1"), Value::Null)
             .await,
         (200, Value::Null)
     );

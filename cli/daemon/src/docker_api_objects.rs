@@ -26,7 +26,7 @@ use crate::{Settings, docker_api::channel, serve};
 const DEADLINE: Duration = Duration::from_secs(60);
 
 pub(crate) struct Daemon {
-    folder: TempDir,
+    dir: TempDir,
     running: AbortOnDropHandle<anyhow::Result<()>>,
 }
 
@@ -41,18 +41,18 @@ impl Daemon {
 
     /// Starts a daemon that is in no cluster.
     pub(crate) async fn alone() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let [a, b, c] = rand::random();
         let place = SocketAddr::from(([127, a, b, c | 1], 7377));
         let settings = Settings {
-            // Only an empty folder can become a data folder.
-            data_dir: folder.path().join("data"),
+            // Only an empty directory can become a data directory.
+            data_dir: dir.path().join("data"),
             listen_addr: place,
-            docker_api_socket: Some(folder.path().join("docker.sock")),
-            ..Settings::for_tests(folder.path(), &place.to_string())
+            docker_api_socket: Some(dir.path().join("docker.sock")),
+            ..Settings::for_tests(dir.path(), &place.to_string())
         };
         let mut daemon = Self {
-            folder,
+            dir,
             running: AbortOnDropHandle::new(tokio::spawn(serve(settings))),
         };
         let socket = daemon.socket("docker.sock");
@@ -63,13 +63,13 @@ impl Daemon {
         };
         tokio::select! {
             started = timeout(DEADLINE, is_there) => started.expect("the daemon starts"),
-            ended = &mut daemon.running => panic!("the daemon ended: {ended:?}"),
+            exited = &mut daemon.running => panic!("the daemon exited: {exited:?}"),
         }
         daemon
     }
 
     fn socket(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn control(&self) -> ControlClient<tonic::transport::Channel> {
@@ -77,13 +77,14 @@ impl Daemon {
     }
 
     /// Returns the status and the body, which is null if it is empty.
-    pub(crate) async fn ask(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
-        let answer = self.send(method, path, body).await;
-        let value = match answer.body().is_empty() {
-            true => Value::Null,
-            false => serde_json::from_slice(answer.body()).unwrap(),
+    pub(crate) async fn call(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
+        let response = self.send(method, path, body).await;
+        let value = if response.body().is_empty() {
+            Value::Null
+        } else {
+            serde_json::from_slice(response.body()).unwrap()
         };
-        (answer.status().as_u16(), value)
+        (response.status().as_u16(), value)
     }
 
     pub(crate) async fn send(&self, method: &str, path: &str, body: Value) -> Response<Bytes> {
@@ -104,21 +105,21 @@ impl Daemon {
             .header(header::CONTENT_TYPE, "application/json")
             .body(Full::<Bytes>::from(body))
             .unwrap();
-        let answer = timeout(DEADLINE, sender.send_request(request))
+        let response = timeout(DEADLINE, sender.send_request(request))
             .await
             .unwrap()
             .unwrap();
-        let (head, body) = answer.into_parts();
+        let (head, body) = response.into_parts();
         Response::from_parts(head, body.collect().await.unwrap().to_bytes())
     }
 
     pub(crate) async fn get(&self, path: &str) -> (u16, Value) {
-        self.ask("GET", path, Value::Null).await
+        self.call("GET", path, Value::Null).await
     }
 
     /// Creates an object and returns its id.
     async fn create(&self, path: &str, body: Value) -> String {
-        let (status, created) = self.ask("POST", path, body).await;
+        let (status, created) = self.call("POST", path, body).await;
         assert_eq!(status, 201, "{created}");
         let id = created.get("ID").or_else(|| created.get("Id"));
         id.and_then(Value::as_str).expect("an id").to_owned()
@@ -131,7 +132,7 @@ fn field<'a>(list: &'a Value, pointer: &str) -> Vec<&'a str> {
     list.map(|one| {
         one.pointer(pointer)
             .and_then(Value::as_str)
-            .expect("a text")
+            .expect("a string")
     })
     .collect()
 }
@@ -145,7 +146,7 @@ async fn secrets_and_configs_are_kept_until_nobody_uses_them() {
         let id = daemon.create(&create, spec.clone()).await;
         let other = json!({"Name": "other", "Data": "YQ=="});
         daemon.create(&create, other).await;
-        assert_eq!(daemon.ask("POST", &create, spec).await.0, 409);
+        assert_eq!(daemon.call("POST", &create, spec).await.0, 409);
 
         let (_, found) = daemon.get(&format!("/v1.41/{kind}/site")).await;
         assert_eq!(found["ID"], id);
@@ -169,10 +170,10 @@ async fn secrets_and_configs_are_kept_until_nobody_uses_them() {
         let version = &found["Version"]["Index"];
         let mut spec = found["Spec"].clone();
         spec["Labels"] = json!({"team": "bank"});
-        let changed = daemon.ask("POST", &update(version), spec.clone()).await;
+        let changed = daemon.call("POST", &update(version), spec.clone()).await;
         assert_eq!(changed, (200, Value::Null));
-        let (status, refused) = daemon.ask("POST", &update(version), spec.clone()).await;
-        let said = refused["message"].as_str().unwrap();
+        let (status, rejected) = daemon.call("POST", &update(version), spec.clone()).await;
+        let said = rejected["message"].as_str().unwrap();
         assert!(
             status == 500 && said.contains("update out of sequence"),
             "{said}"
@@ -182,10 +183,10 @@ async fn secrets_and_configs_are_kept_until_nobody_uses_them() {
         let version = &found["Version"]["Index"];
         let mut wrong = spec.clone();
         wrong["Name"] = json!("new");
-        assert_eq!(daemon.ask("POST", &update(version), wrong).await.0, 400);
+        assert_eq!(daemon.call("POST", &update(version), wrong).await.0, 400);
         // `docker stack deploy` writes the content again.
         spec["Data"] = json!("Yg==");
-        let changed = daemon.ask("POST", &update(version), spec).await;
+        let changed = daemon.call("POST", &update(version), spec).await;
         assert_eq!(changed, (200, Value::Null));
         let (_, found) = daemon.get(&format!("/{kind}/{id}")).await;
         let content = found["Spec"].get("Data").and_then(Value::as_str);
@@ -193,10 +194,10 @@ async fn secrets_and_configs_are_kept_until_nobody_uses_them() {
 
         let path = format!("/{kind}/{id}");
         assert_eq!(
-            daemon.ask("DELETE", &path, Value::Null).await,
+            daemon.call("DELETE", &path, Value::Null).await,
             (204, Value::Null)
         );
-        assert_eq!(daemon.ask("DELETE", &path, Value::Null).await.0, 404);
+        assert_eq!(daemon.call("DELETE", &path, Value::Null).await.0, 404);
     }
 }
 
@@ -228,12 +229,12 @@ async fn a_secret_keeps_its_id_over_new_revisions() {
     assert_eq!(status, 200);
     assert!(after["Version"]["Index"].as_u64() > before["Version"]["Index"].as_u64());
 
-    let (status, refused) = daemon
-        .ask("DELETE", &format!("/secrets/{id}"), Value::Null)
+    let (status, rejected) = daemon
+        .call("DELETE", &format!("/secrets/{id}"), Value::Null)
         .await;
     assert_eq!(status, 400);
     assert_eq!(
-        refused["message"],
+        rejected["message"],
         "secret 'db' is in use by the following services: web"
     );
     // Its tasks are still stopping when the secret is removed.
@@ -242,7 +243,7 @@ async fn a_secret_keeps_its_id_over_new_revisions() {
     };
     daemon.control().remove_service(service).await.unwrap();
     let removed = daemon
-        .ask("DELETE", &format!("/secrets/{id}"), Value::Null)
+        .call("DELETE", &format!("/secrets/{id}"), Value::Null)
         .await;
     assert_eq!(removed, (204, Value::Null));
 }
@@ -255,7 +256,7 @@ async fn networks_of_the_cluster_are_listed_beside_those_of_the_host() {
         "IPAM": {"Config": [{"Subnet": "10.9.0.0/24", "Gateway": "10.9.0.1"}]},
     });
     let id = daemon.create("/networks/create", spec.clone()).await;
-    assert_eq!(daemon.ask("POST", "/networks/create", spec).await.0, 409);
+    assert_eq!(daemon.call("POST", "/networks/create", spec).await.0, 409);
     let (_, list) = daemon.get("/networks").await;
     assert_eq!(field(&list, "/Name"), ["app", "bridge", "host"]);
     let (_, list) = daemon
@@ -283,11 +284,11 @@ async fn networks_of_the_cluster_are_listed_beside_those_of_the_host() {
     );
 
     let bridge = json!({"Name": "own", "Driver": "bridge"});
-    assert_eq!(daemon.ask("POST", "/networks/create", bridge).await.0, 501);
-    let (_, pruned) = daemon.ask("POST", "/networks/prune", Value::Null).await;
+    assert_eq!(daemon.call("POST", "/networks/create", bridge).await.0, 501);
+    let (_, pruned) = daemon.call("POST", "/networks/prune", Value::Null).await;
     assert_eq!(pruned, json!({"NetworksDeleted": ["app"]}));
     assert_eq!(
-        daemon.ask("DELETE", "/networks/app", Value::Null).await.0,
+        daemon.call("DELETE", "/networks/app", Value::Null).await.0,
         404
     );
 }
@@ -297,7 +298,7 @@ async fn the_network_for_published_ports_can_be_replaced() {
     let daemon = Daemon::start().await;
     assert_eq!(
         daemon
-            .ask("DELETE", "/networks/ingress", Value::Null)
+            .call("DELETE", "/networks/ingress", Value::Null)
             .await
             .0,
         204
@@ -309,24 +310,24 @@ async fn the_network_for_published_ports_can_be_replaced() {
         true
     );
     let second = json!({"Name": "second", "Driver": "overlay", "Ingress": true});
-    assert_eq!(daemon.ask("POST", "/networks/create", second).await.0, 409);
+    assert_eq!(daemon.call("POST", "/networks/create", second).await.0, 409);
     assert_eq!(
-        daemon.ask("DELETE", "/networks/own", Value::Null).await.0,
+        daemon.call("DELETE", "/networks/own", Value::Null).await.0,
         204
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_without_images_asks_no_registry() {
+async fn a_host_without_images_queries_no_registry() {
     let daemon = Daemon::start().await;
     // Nobody connects to it.
     let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = registry.local_addr().unwrap().to_string();
     let path = format!("/distribution/{address}/team/app:1.0/json");
-    let (status, refused) = daemon.get(&path).await;
-    assert_eq!(status, 400, "{refused}");
+    let (status, rejected) = daemon.get(&path).await;
+    assert_eq!(status, 400, "{rejected}");
     let login = json!({"username": "anna", "password": "hunter2", "serveraddress": address});
-    let (status, refused) = daemon.ask("POST", "/auth", login).await;
-    let said = refused["message"].as_str().unwrap();
+    let (status, rejected) = daemon.call("POST", "/auth", login).await;
+    let said = rejected["message"].as_str().unwrap();
     assert!(status == 500 && said.contains("simulates"), "{said}");
 }

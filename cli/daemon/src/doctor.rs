@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     data_dir,
-    engine::{self, HostSetup, Kind, Reason},
+    engine::{self, ChoiceReason, EngineKind, HostSetup},
     host::{Host, locking::LOCKED},
     membership::Membership,
     record::{Phase, Record},
@@ -52,11 +52,11 @@ pub struct Options {
 
 /// The host under examination.
 #[derive(Debug)]
-struct Subject {
+struct ExaminedHost {
     data_dir: PathBuf,
     listen_addr: SocketAddr,
     /// The engine whose requirements apply.
-    kind: Kind,
+    kind: EngineKind,
     /// `None` if the embedded engine is not open. It is then tried in a temporary directory.
     engine: Option<EngineDescription>,
     /// Why Docker Engine is unavailable, for a host that waits for it because the embedded engine failed.
@@ -104,18 +104,18 @@ impl Doctor for Service {
             described.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
         let settings = self.0.settings();
         // The reason why the embedded engine was not chosen matters more than that Docker Engine is absent.
-        let has_no_engine = (view.kind, settings.engine) == (Kind::Docker, Engine::Auto)
-            && matches!(view.reason, None | Some(Reason::NoOther))
+        let has_no_engine = (view.kind, settings.engine) == (EngineKind::Docker, Engine::Auto)
+            && matches!(view.reason, None | Some(ChoiceReason::NoOther))
             && engine.health != EngineHealth::Ok;
         let waits_for_docker = match &engine.health {
             EngineHealth::Unavailable(why) if has_no_engine => Some(why.clone()),
             EngineHealth::Unavailable(_) | EngineHealth::Ok => None,
         };
-        let subject = Subject {
+        let subject = ExaminedHost {
             data_dir: settings.data_dir.clone(),
             listen_addr: settings.listen_addr,
             kind: if has_no_engine {
-                Kind::Embedded
+                EngineKind::Embedded
             } else {
                 view.kind
             },
@@ -144,14 +144,14 @@ pub async fn examine_without_daemon(options: Options, request: v1::ExamineReques
         engine_dir: data_dir::engine(&options.data_dir),
     };
     let (kind, engine) = match kind {
-        Some(Kind::Embedded) => (Kind::Embedded, None),
+        Some(EngineKind::Embedded) => (EngineKind::Embedded, None),
         Some(kind) => (kind, Some(describe(kind, &place).await)),
-        None => match describe(Kind::Docker, &place).await {
-            docker if docker.health == EngineHealth::Ok => (Kind::Docker, Some(docker)),
-            _ => (Kind::Embedded, None),
+        None => match describe(EngineKind::Docker, &place).await {
+            docker if docker.health == EngineHealth::Ok => (EngineKind::Docker, Some(docker)),
+            _ => (EngineKind::Embedded, None),
         },
     };
-    let subject = Subject {
+    let subject = ExaminedHost {
         data_dir: options.data_dir,
         listen_addr: options.listen_addr,
         kind,
@@ -173,14 +173,14 @@ pub async fn examine_without_daemon(options: Options, request: v1::ExamineReques
     daemon.into_iter().chain(findings).collect()
 }
 
-async fn describe(kind: Kind, place: &HostSetup) -> EngineDescription {
+async fn describe(kind: EngineKind, place: &HostSetup) -> EngineDescription {
     match engine::open(kind, place, engine::nobody(), engine::Role::Guard) {
         Ok(executor) => executor.describe().await,
         Err(error) => engine::unavailable(kind, &error),
     }
 }
 
-impl Subject {
+impl ExaminedHost {
     async fn examine(&self, request: &v1::ExamineRequest) -> Vec<Finding> {
         use HostCheck::{
             Certificates, Cgroups, Clock, Disk, Engine, Firewall, Kernel, Modules, Mtu, Nft, Nodes,
@@ -188,9 +188,10 @@ impl Subject {
         };
         let is_wanted =
             |check: HostCheck| request.checks.is_empty() || request.checks.contains(&check.into());
-        let limit = match request.quick {
-            true => QUICK_CHECK_MAX,
-            false => CHECK_MAX,
+        let limit = if request.quick {
+            QUICK_CHECK_MAX
+        } else {
+            CHECK_MAX
         };
         let local: [(HostCheck, BoxFuture<'_, Vec<Finding>>); 11] = [
             (Kernel, async { self.kernel() }.boxed()),
@@ -210,9 +211,10 @@ impl Subject {
             running.push(self.run(check, work, limit));
         }
         let remote = async {
-            match [Nodes, Mtu].into_iter().any(is_wanted) {
-                true => nodes::check(self.membership.as_ref(), request).await,
-                false => Vec::new(),
+            if [Nodes, Mtu].into_iter().any(is_wanted) {
+                nodes::check(self.membership.as_ref(), request).await
+            } else {
+                Vec::new()
             }
         };
         let (local, remote) = tokio::join!(join_all(running), remote);
@@ -229,7 +231,7 @@ impl Subject {
         use HostCheck::{Certificates, Cgroups, Engine, Firewall, Kernel, Modules, Nft};
         let needs_root = [Modules, Nft, Firewall].contains(&check);
         let is_for_containers = needs_root || [Kernel, Cgroups, Certificates].contains(&check);
-        let why = if is_for_containers && self.kind == Kind::Sim {
+        let why = if is_for_containers && self.kind == EngineKind::Sim {
             "containers are simulated".to_owned()
         } else if (needs_root || check == Engine) && !self.has_rights {
             "needs root".to_owned()
@@ -247,20 +249,21 @@ impl Subject {
 
     fn kernel(&self) -> Vec<Finding> {
         let problem = match self.kind {
-            Kind::Embedded => embedded::host::check_kernel().err(),
-            Kind::Docker | Kind::Sim => None,
+            EngineKind::Embedded => embedded::host::check_kernel().err(),
+            EngineKind::Docker | EngineKind::Sim => None,
         };
         let release = embedded::host::release();
         problems_or(HostCheck::Kernel, problem, format!("Linux {release}"))
     }
 
     async fn engine(&self) -> Vec<Finding> {
-        let (subject, rejoin) = match self.is_member {
-            true => (
+        let (subject, rejoin) = if self.is_member {
+            (
                 "node",
                 ", or run `muster leave` and join again once the embedded engine works",
-            ),
-            false => ("host", ""),
+            )
+        } else {
+            ("host", "")
         };
         let idle = |why: &String| format!("this {subject} runs no tasks yet: {why}");
         let Some(engine) = &self.engine else {
@@ -317,7 +320,7 @@ impl Subject {
             problems.extend(firewalls.against_nodes(port));
         }
         problems.extend(firewalls.against_networks());
-        if self.kind == Kind::Embedded {
+        if self.kind == EngineKind::Embedded {
             problems.extend(firewalls.against_default_bridge(None));
         }
         let right = format!("blocks neither port {port} nor containers");
@@ -335,7 +338,7 @@ impl Subject {
                 return vec![finding(HostCheck::Ports, Severity::Skipped, why)];
             };
             let closed = agent.ingress().closed_ports().borrow().clone();
-            let problems = closed.iter().map(muster_agent::ingress::problem);
+            let problems = closed.iter().map(ToString::to_string);
             let right = format!("{address} and all published ports are open");
             return problems_or(HostCheck::Ports, problems, right);
         }
@@ -355,9 +358,12 @@ impl Subject {
         let problem = |message| finding(HostCheck::Status, Severity::Problem, message);
         // A node that has just joined may have no session yet.
         let membership = self.membership.as_ref().filter(|_| !is_quick);
-        let session = membership.and_then(|membership| match membership.record.is_locked() {
-            true => Some(LOCKED.to_owned()),
-            false => membership.trouble(),
+        let session = membership.and_then(|membership| {
+            if membership.record.is_locked() {
+                Some(LOCKED.to_owned())
+            } else {
+                membership.trouble()
+            }
         });
         engine.chain(node).chain(session).map(problem).collect()
     }

@@ -13,15 +13,15 @@ use anyhow::Context;
 use muster_agent::executor::{
     EngineDescription, Executor, Identity,
     docker::{self, Docker},
-    embedded::{self, Embedded},
-    images::Pruned,
+    embedded::{self, EmbeddedExecutor},
+    images::PruneResult,
     sim::Sim,
 };
 use muster_types::{id::NodeId, node::EngineHealth, resources::Resources};
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
-pub(super) use choice::{Choice, Kind, Reason, choose, named, recorded, resume};
+pub(super) use choice::{Choice, ChoiceReason, EngineKind, choose, named, recorded, resume};
 pub(super) use processes::{guard, ingress, network};
 
 use super::{data_dir, settings::Settings};
@@ -30,9 +30,9 @@ use super::{data_dir, settings::Settings};
 #[derive(Clone, Debug)]
 pub(super) struct HostSetup {
     pub(super) docker_socket: PathBuf,
-    /// The agent's folder, which exists while this host is in a cluster.
+    /// The agent's directory, which exists while this host is in a cluster.
     pub(super) agent_dir: PathBuf,
-    /// Folder of the embedded engine. Its images outlive the membership.
+    /// Directory of the embedded engine. Its images outlive the membership.
     pub(super) engine_dir: PathBuf,
 }
 
@@ -54,30 +54,30 @@ pub(super) enum Role {
     Guard,
 }
 
-/// Creates an executor. An engine that does not answer yet is no error: the node then reports that
-/// its engine is unavailable, and takes tasks as soon as the engine answers.
+/// Creates an executor. An engine that does not respond yet is no error: the node then reports that
+/// its engine is unavailable, and takes tasks as soon as the engine responds.
 pub(super) fn open(
-    kind: Kind,
+    kind: EngineKind,
     place: &HostSetup,
     identity: Identity,
     role: Role,
 ) -> anyhow::Result<Arc<dyn Executor>> {
     match kind {
-        Kind::Docker => Ok(Arc::new(Docker::connect(docker::Options {
+        EngineKind::Docker => Ok(Arc::new(Docker::connect(docker::Options {
             socket: place.docker_socket.clone(),
             identity,
-            folder: place.agent_dir.clone(),
-            files: muster_agent::files_folder(identity.node_id),
+            dir: place.agent_dir.clone(),
+            files: muster_agent::files_dir(identity.node_id),
         }))),
-        Kind::Embedded => {
+        EngineKind::Embedded => {
             let options = embedded::Options {
                 identity,
-                folder: place.engine_dir.clone(),
-                files: muster_agent::files_folder(identity.node_id),
+                dir: place.engine_dir.clone(),
+                files: muster_agent::files_dir(identity.node_id),
             };
             let opened = match role {
-                Role::Daemon => Embedded::open(options),
-                Role::Guard => Embedded::attach(options),
+                Role::Daemon => EmbeddedExecutor::open(options),
+                Role::Guard => EmbeddedExecutor::attach(options),
             };
             let engine = opened.with_context(|| {
                 format!(
@@ -87,26 +87,26 @@ pub(super) fn open(
             })?;
             Ok(Arc::new(engine))
         }
-        Kind::Sim => Ok(Arc::new(Sim::new(identity))),
+        EngineKind::Sim => Ok(Arc::new(Sim::new(identity))),
     }
 }
 
 /// The executor that the parts of this daemon share. An engine inside the daemon must not be opened
 /// twice.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct SharedExecutor {
     place: HostSetup,
-    open: Mutex<Option<Open>>,
+    open: Mutex<Option<OpenEngine>>,
 }
 
 #[derive(Debug)]
-struct Open {
-    kind: Kind,
+struct OpenEngine {
+    kind: EngineKind,
     identity: Identity,
     executor: Arc<dyn Executor>,
 }
 
-impl Shared {
+impl SharedExecutor {
     pub(super) fn new(settings: &Settings) -> Self {
         Self {
             place: HostSetup::of(settings),
@@ -118,7 +118,7 @@ impl Shared {
     /// membership.
     pub(super) async fn executor(
         &self,
-        kind: Kind,
+        kind: EngineKind,
         identity: Identity,
     ) -> anyhow::Result<Arc<dyn Executor>> {
         let mut slot = self.open.lock().await;
@@ -134,8 +134,8 @@ impl Shared {
     /// to begin keeps its executor.
     pub(super) async fn without_membership(
         &self,
-        kind: Kind,
-    ) -> (Kind, anyhow::Result<Arc<dyn Executor>>) {
+        kind: EngineKind,
+    ) -> (EngineKind, anyhow::Result<Arc<dyn Executor>>) {
         let mut slot = self.open.lock().await;
         match &*slot {
             Some(open) if open.kind == kind || open.identity != nobody() => {
@@ -145,7 +145,7 @@ impl Shared {
         }
     }
 
-    /// Ends the use of the executor by a membership. It remains open for the images.
+    /// Releases the executor from a membership. It remains open for the images.
     pub(super) async fn release(&self) {
         if let Some(open) = &mut *self.open.lock().await {
             open.identity = nobody();
@@ -154,14 +154,14 @@ impl Shared {
 
     fn replace(
         &self,
-        slot: &mut Option<Open>,
-        kind: Kind,
+        slot: &mut Option<OpenEngine>,
+        kind: EngineKind,
         identity: Identity,
     ) -> anyhow::Result<Arc<dyn Executor>> {
-        // Ends the earlier one first, unless a command still uses it.
+        // Closes the earlier one first, unless a command still uses it.
         *slot = None;
         let executor = open(kind, &self.place, identity, Role::Daemon)?;
-        *slot = Some(Open {
+        *slot = Some(OpenEngine {
             kind,
             identity,
             executor: Arc::clone(&executor),
@@ -177,15 +177,15 @@ pub(super) async fn remove_embedded_images(place: HostSetup) {
         return;
     }
     let removed = async {
-        let engine = open(Kind::Embedded, &place, nobody(), Role::Guard)?;
+        let engine = open(EngineKind::Embedded, &place, nobody(), Role::Guard)?;
         anyhow::Ok(match engine.images() {
             Some(images) => images.prune(true).await?,
-            None => Pruned::default(),
+            None => PruneResult::default(),
         })
     };
     match removed.await {
-        Ok(Pruned { bytes: 0, .. }) => {}
-        Ok(Pruned { bytes, .. }) => info!(bytes, "removed the images of the embedded engine"),
+        Ok(PruneResult { bytes: 0, .. }) => {}
+        Ok(PruneResult { bytes, .. }) => info!(bytes, "removed the images of the embedded engine"),
         Err(error) => warn!(
             "the images of the embedded engine remain in {}: {error:#}",
             place.engine_dir.display()
@@ -194,7 +194,7 @@ pub(super) async fn remove_embedded_images(place: HostSetup) {
 }
 
 /// Describes an engine that cannot be opened.
-pub(super) fn unavailable(kind: Kind, why: &anyhow::Error) -> EngineDescription {
+pub(super) fn unavailable(kind: EngineKind, why: &anyhow::Error) -> EngineDescription {
     EngineDescription {
         name: kind.name(),
         version: String::new(),
@@ -234,11 +234,11 @@ mod tests {
 
     #[tokio::test]
     async fn docker_engine_gets_the_space_of_embedded_images() {
-        let folder = tempfile::tempdir().unwrap();
-        let place = HostSetup::of(&Settings::for_tests(folder.path(), "127.0.0.1:1"));
+        let dir = tempfile::tempdir().unwrap();
+        let place = HostSetup::of(&Settings::for_tests(dir.path(), "127.0.0.1:1"));
         remove_embedded_images(place.clone()).await;
         assert!(!place.engine_dir.exists());
-        drop(open(Kind::Embedded, &place, nobody(), Role::Guard).unwrap());
+        drop(open(EngineKind::Embedded, &place, nobody(), Role::Guard).unwrap());
         let (layer, volume) = ("images/layers/1/bin/sh", "volumes/data/file");
         for file in [layer, volume].map(|file| place.engine_dir.join(file)) {
             fs::create_dir_all(file.parent().unwrap()).unwrap();

@@ -1,6 +1,6 @@
-//! The answer of a user to a command that can lose something.
+//! A user's confirmation of a command that can lose something.
 
-/// Tells whether a command continues where it would otherwise refuse.
+/// Whether a command continues where it would otherwise fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Force {
     No,

@@ -6,14 +6,14 @@ use anyhow::Context;
 use muster_agent::{clock::SystemClock, executor::Identity, guard};
 use muster_types::id::{ClusterId, NodeId};
 
-use super::engine::{self, HostSetup, Kind, Role};
+use super::engine::{self, EngineKind, HostSetup, Role};
 
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The agent's folder in the daemon's data folder.
+    /// The agent's directory in the daemon's data directory.
     pub agent_dir: PathBuf,
     pub docker_socket: PathBuf,
-    /// Folder of the embedded engine. `None` if Docker Engine has the containers.
+    /// Directory of the embedded engine. `None` if Docker Engine has the containers.
     pub engine_dir: Option<PathBuf>,
     /// Cluster and node that the containers belong to.
     pub cluster: ClusterId,
@@ -37,8 +37,8 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
     };
     runtime.block_on(async {
         let kind = match settings.engine_dir {
-            Some(_) => Kind::Embedded,
-            None => Kind::Docker,
+            Some(_) => EngineKind::Embedded,
+            None => EngineKind::Docker,
         };
         let place = HostSetup {
             docker_socket: settings.docker_socket.clone(),

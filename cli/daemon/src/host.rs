@@ -1,11 +1,11 @@
 //! Membership of this host: in no cluster, or a member of one. Only this module changes it. Each
-//! change is recorded on disk before it begins, so that the next daemon can finish it.
+//! change is recorded on disk before it begins so that the next daemon can finish it.
 
-mod beginning;
-mod ending;
 mod engine_view;
 pub(super) mod locking;
 mod membership_view;
+mod setup;
+mod teardown;
 
 use std::{
     sync::{Arc, atomic::AtomicBool},
@@ -15,7 +15,8 @@ use std::{
 use anyhow::{Context, anyhow, bail};
 use muster_agent::ingress::{Sockets, process};
 use muster_manager::{
-    Start as Beginning, api::leaderless::Leaderless, membership::recovery::Recovered,
+    Start as Beginning,
+    membership::{leaderless::LeaderlessReport, recovery::RecoveredCluster},
     replica::digest::StateDigest,
 };
 use muster_proto::v1;
@@ -32,9 +33,9 @@ use super::{
     data_dir::DataDir,
     engine,
     force::Force,
-    join::{self, Wish},
+    join::{self, JoinArgs},
     leave,
-    member::{Member, Surroundings},
+    member::{Member, MemberEnvironment},
     membership::Membership,
     quorum,
     record::{Phase, Record},
@@ -63,7 +64,7 @@ pub(super) struct Host {
     sockets: Sockets,
     data_dir: Arc<DataDir>,
     proxy: ManagerProxy,
-    engine: engine::Shared,
+    engine: engine::SharedExecutor,
     member: Mutex<Option<Member>>,
     /// Current membership. Every change is announced here.
     changed: watch::Sender<Option<Membership>>,
@@ -77,26 +78,26 @@ pub(super) struct Host {
 
 /// Result of `join`: a new member.
 #[derive(Debug)]
-pub(super) struct Joined {
+pub(super) struct JoinOutcome {
     pub(super) record: Record,
     pub(super) voter: bool,
 }
 
-/// Result of `leave`: the end of a membership.
+/// Result of `leave`.
 #[derive(Debug)]
-pub(super) struct Left {
+pub(super) struct LeaveOutcome {
     pub(super) containers_removed: u32,
     /// Problems that the user has to solve in the cluster that was left.
     pub(super) warnings: Vec<String>,
 }
 
 impl Host {
-    /// Opens the data folder and continues where its last daemon stopped.
+    /// Opens the data directory and continues where its last daemon stopped.
     pub(super) async fn open(settings: Settings, sockets: Sockets) -> anyhow::Result<Self> {
         let data_dir = Arc::new(DataDir::open(&settings.data_dir)?);
         let (sender, receiver) = mpsc::channel(FAILURES_MAX);
         let host = Self {
-            engine: engine::Shared::new(&settings),
+            engine: engine::SharedExecutor::new(&settings),
             settings,
             sockets,
             data_dir,
@@ -109,8 +110,8 @@ impl Host {
         match Record::read(&host.data_dir.member())? {
             Some(record) => host.resume(record).await?,
             None if host.data_dir.manager().exists() => bail!(
-                "{} is missing, but {} holds the state of a cluster; restore the folder `member` from a copy, or move \
-                 the data folder away to start anew",
+                "{} is missing, but {} holds the state of a cluster; restore the directory `member` from a copy, or move \
+                 the data directory away to start anew",
                 host.data_dir.member().join("node.json").display(),
                 host.data_dir.manager().display()
             ),
@@ -223,7 +224,7 @@ impl Host {
         };
         if let Some(member) = slot.take() {
             member.stop().await;
-            self.proxy.refuse(STOPPING, None);
+            self.proxy.reject(STOPPING, None);
         }
         Some(slot)
     }
@@ -234,7 +235,7 @@ impl Host {
         beginning: Beginning,
         listener: TcpListener,
     ) -> anyhow::Result<Member> {
-        let surroundings = Surroundings {
+        let environment = MemberEnvironment {
             executor: self.executor(&record).await?,
             settings: self.settings.clone(),
             sockets: self.sockets.clone(),
@@ -243,8 +244,8 @@ impl Host {
             failures: self.failures.0.clone(),
         };
         let engine = engine::recorded(self.settings.engine, record.engine);
-        let member = Member::start(surroundings, record, beginning, listener).await?;
-        if engine.kind == engine::Kind::Docker {
+        let member = Member::start(environment, record, beginning, listener).await?;
+        if engine.kind == engine::EngineKind::Docker {
             let place = engine::HostSetup::of(&self.settings);
             tokio::spawn(engine::remove_embedded_images(place));
         }
@@ -280,17 +281,17 @@ impl Host {
         })
     }
 
-    /// Adopts what the cluster has granted to the node that `asked`. The grant is dropped if the
+    /// Adopts what the cluster has granted to the node that `requested`. The grant is dropped if the
     /// membership has changed since.
-    pub(super) async fn take_on(&self, asked: &Record, grant: v1::Grant) -> anyhow::Result<()> {
+    pub(super) async fn take_on(&self, requested: &Record, grant: v1::Grant) -> anyhow::Result<()> {
         let mut slot = self.member.lock().await;
-        let Some(member) = slot.as_mut().filter(|member| member.record() == asked) else {
+        let Some(member) = slot.as_mut().filter(|member| member.record() == requested) else {
             return Ok(());
         };
-        let granted = asked.granted(grant)?;
-        if granted.cluster_id != asked.cluster_id {
+        let granted = requested.granted(grant)?;
+        if granted.cluster_id != requested.cluster_id {
             bail!(
-                "the managers granted membership of another cluster, {}; check which hosts answer at their addresses",
+                "the managers granted membership of another cluster, {}; check which hosts respond at their addresses",
                 granted.cluster_id
             );
         }
@@ -314,7 +315,7 @@ impl Host {
     }
 
     /// Handles a manager's message that node `own` was removed. From then on, callers that need a
-    /// manager here are told about the removal.
+    /// manager here are notified of the removal.
     pub(super) async fn say_removed(&self, own: NodeId) {
         let slot = self.member.lock().await;
         if let Some(member) = slot
@@ -326,28 +327,31 @@ impl Host {
     }
 
     /// Makes this host a node of an existing cluster.
-    pub(super) async fn join(&self, request: &v1::JoinClusterRequest) -> anyhow::Result<Joined> {
+    pub(super) async fn join(
+        &self,
+        request: &v1::JoinClusterRequest,
+    ) -> anyhow::Result<JoinOutcome> {
         let mut slot = self.member.lock().await;
-        let earlier = self.refuse_members(slot.as_ref())?;
-        let wish = Wish::read(request)?;
+        let earlier = self.reject_members(slot.as_ref())?;
+        let wish = JoinArgs::read(request)?;
         let advertise_addr = self.advertise(&request.advertise_addr)?;
-        let folder = self.data_dir.member();
+        let dir = self.data_dir.member();
         let listener = join::listen(self.settings.listen_addr).await?;
         let newcomer = Record {
             engine: Some(engine::choose(&self.settings).await),
             ..join::newcomer(earlier.as_ref(), &wish, advertise_addr)?
         };
-        newcomer.write(&folder)?;
-        let granted = match join::ask(&wish, &newcomer, &listener).await {
+        newcomer.write(&dir)?;
+        let granted = match join::request_admission(&wish, &newcomer, &listener).await {
             Ok(granted) => granted,
-            Err(refused) => {
-                if refused.leaves_nothing(earlier.as_ref()) {
+            Err(rejected) => {
+                if rejected.leaves_nothing(earlier.as_ref()) {
                     self.erase().await?;
                 }
-                return Err(refused.into());
+                return Err(rejected.into());
             }
         };
-        granted.write(&folder)?;
+        granted.write(&dir)?;
         let started = self
             .start(granted.clone(), Beginning::Again, listener)
             .await;
@@ -374,23 +378,23 @@ impl Host {
             let _ = tokio::time::timeout(SEEN_MAX, orders.wait_for(Option::is_some)).await;
         };
         let (voter, ()) = tokio::join!(voter, seen);
-        Ok(Joined {
+        Ok(JoinOutcome {
             record: granted,
             voter,
         })
     }
 
     /// Returns the address that this host will advertise, and the listener behind it.
-    async fn listen(&self, asked: &str) -> anyhow::Result<(String, TcpListener)> {
-        let address = self.advertise(asked)?;
+    async fn listen(&self, requested: &str) -> anyhow::Result<(String, TcpListener)> {
+        let address = self.advertise(requested)?;
         let listener = join::listen(self.settings.listen_addr).await?;
         advertise::check(&address, &listener).await?;
         Ok((address, listener))
     }
 
-    fn advertise(&self, asked: &str) -> anyhow::Result<String> {
+    fn advertise(&self, requested: &str) -> anyhow::Result<String> {
         advertise::choose(
-            asked,
+            requested,
             self.settings.advertise_addr.as_deref(),
             self.settings.listen_addr,
         )
@@ -401,7 +405,7 @@ impl Host {
         &self,
         force: Force,
         advertise_addr: &str,
-    ) -> anyhow::Result<(Record, Recovered)> {
+    ) -> anyhow::Result<(Record, RecoveredCluster)> {
         let mut slot = self.member.lock().await;
         let Some(member) = slot.as_mut() else {
             bail!(
@@ -410,9 +414,9 @@ impl Host {
         };
         let address = match advertise_addr {
             "" => member.record().advertise_addr.clone(),
-            asked => advertise::moved(
+            requested => advertise::moved(
                 &member.record().advertise_addr,
-                asked,
+                requested,
                 self.settings.listen_addr,
             )?,
         };
@@ -427,7 +431,7 @@ impl Host {
 
     /// Returns why no manager leads. None if one does, if this host has no manager, or while its
     /// membership changes.
-    pub(super) async fn leaderless(&self) -> Option<Leaderless> {
+    pub(super) async fn leaderless(&self) -> Option<LeaderlessReport> {
         let manager = self
             .member
             .try_lock()

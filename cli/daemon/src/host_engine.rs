@@ -46,11 +46,11 @@ fn inventory(executor: &dyn Executor) -> Result<&dyn Inventory, Status> {
     })
 }
 
-fn refused(error: &ExecutorError) -> Status {
+fn rejected(error: &ExecutorError) -> Status {
     match error {
         ExecutorError::Unavailable(_) => Status::unavailable(error.to_string()),
         ExecutorError::Gone => Status::not_found(error.to_string()),
-        ExecutorError::Refused(_) | ExecutorError::Failed(_) => {
+        ExecutorError::Rejected(_) | ExecutorError::Failed(_) => {
             Status::failed_precondition(error.to_string())
         }
     }
@@ -68,7 +68,7 @@ impl HostEngine for Service {
     ) -> RpcResult<v1::ListHostContainersResponse> {
         let executor = self.executor().await?;
         let containers = inventory(&*executor)?.containers().await;
-        let containers = containers.map_err(|error| refused(&error))?;
+        let containers = containers.map_err(|error| rejected(&error))?;
         Ok(Response::new(v1::ListHostContainersResponse {
             containers: containers.into_iter().map(container).collect(),
         }))
@@ -82,8 +82,9 @@ impl HostEngine for Service {
         inventory(&*executor)?;
         let container = |id: &str| Ok(ContainerId(id.to_owned()));
         let never = std::future::pending();
-        let answers = muster_agent::run_command(&executor, request.into_inner(), container, never);
-        Ok(Response::new(answers.await?))
+        let responses =
+            muster_agent::run_command(&executor, request.into_inner(), container, never);
+        Ok(Response::new(responses.await?))
     }
 
     async fn stats(&self, request: Request<v1::HostContainerRequest>) -> RpcResult<v1::TaskUsage> {
@@ -109,10 +110,10 @@ impl HostEngine for Service {
             since,
         };
         let mut lines = executor.logs(&ContainerId(id), options);
-        // The log is open from here on, so that the caller misses nothing.
+        // The log is open from here on, so the caller misses nothing.
         let first = lines.next().await;
         if let Some(Err(error)) = &first {
-            return Err(refused(error));
+            return Err(rejected(error));
         }
         let lines = stream::iter(first).chain(lines).filter_map(|item| {
             ready(match item {
@@ -123,7 +124,7 @@ impl HostEngine for Service {
                     ..v1::LogLine::default()
                 })),
                 Ok(LogItem::CaughtUp) => None,
-                Err(error) => Some(Err(refused(&error))),
+                Err(error) => Some(Err(rejected(&error))),
             })
         });
         Ok(Response::new(lines.boxed()))
@@ -136,8 +137,10 @@ impl HostEngine for Service {
         let container = ContainerId(request.into_inner().id);
         let executor = self.executor().await?;
         inventory(&*executor)?;
-        let ended = executor.wait(&container).await;
-        Ok(Response::new(exit(ended.map_err(|error| refused(&error))?)))
+        let exited = executor.wait(&container).await;
+        Ok(Response::new(exit(
+            exited.map_err(|error| rejected(&error))?,
+        )))
     }
 
     async fn signal(
@@ -149,7 +152,7 @@ impl HostEngine for Service {
         let sent = inventory(&*executor)?
             .signal(&ContainerId(id), number)
             .await;
-        sent.map_err(|error| refused(&error))?;
+        sent.map_err(|error| rejected(&error))?;
         Ok(Response::new(v1::HostSignalResponse {}))
     }
 
@@ -165,7 +168,7 @@ impl HostEngine for Service {
         };
         let executor = self.executor().await?;
         let input = inventory(&*executor)?.input(&ContainerId(first.id)).await;
-        let mut input = input.map_err(|error| refused(&error))?;
+        let mut input = input.map_err(|error| rejected(&error))?;
         let mut bytes = first.bytes;
         loop {
             let written = input.write_all(&bytes).await;
@@ -192,7 +195,7 @@ impl HostEngine for Service {
             executor.stop(&container, Duration::ZERO).await?;
             executor.remove(&container).await
         };
-        removed.await.map_err(|error| refused(&error))?;
+        removed.await.map_err(|error| rejected(&error))?;
         Ok(Response::new(v1::HostRemoveResponse::default()))
     }
 
@@ -238,8 +241,8 @@ impl HostEngine for Service {
             .create_volume(&name, options)
             .await;
         created.map_err(|error| match error {
-            ExecutorError::Refused(why) => Status::invalid_argument(why),
-            error => refused(&error),
+            ExecutorError::Rejected(why) => Status::invalid_argument(why),
+            error => rejected(&error),
         })?;
         Ok(Response::new(v1::CreateVolumeResponse {}))
     }
@@ -252,7 +255,7 @@ impl HostEngine for Service {
             .remove_volume(&request.into_inner().name)
             .await;
         Ok(Response::new(v1::HostRemoveResponse {
-            bytes: removed.map_err(|error| refused(&error))?,
+            bytes: removed.map_err(|error| rejected(&error))?,
         }))
     }
 
@@ -264,7 +267,7 @@ impl HostEngine for Service {
         let pruned = inventory(&*self.executor().await?)?
             .remove_images(ids.into_iter().collect(), all)
             .await;
-        let pruned = pruned.map_err(|error| refused(&error))?;
+        let pruned = pruned.map_err(|error| rejected(&error))?;
         Ok(Response::new(v1::PruneImagesResponse {
             images: pruned.images,
             bytes: pruned.bytes,
@@ -279,10 +282,10 @@ impl HostEngine for Service {
         let volumes = inventory(&*executor)?
             .volumes(request.into_inner().sizes)
             .await;
-        let volumes = volumes.map_err(|error| refused(&error))?;
+        let volumes = volumes.map_err(|error| rejected(&error))?;
         let volumes = volumes.into_iter().map(|volume| v1::HostVolume {
             name: volume.name,
-            folder: volume.folder.display().to_string(),
+            folder: volume.dir.display().to_string(),
             created_at: volume.created_ms,
             labels: volume.labels,
             options: volume.options,
@@ -307,9 +310,9 @@ impl HostEngine for Service {
         let found = inventory.image(&name).await;
         let (id, config) = found.map_err(|error| match error {
             ExecutorError::Gone => missing(),
-            error => refused(&error),
+            error => rejected(&error),
         })?;
-        let present = images.images().await.map_err(|error| refused(&error))?;
+        let present = images.images().await.map_err(|error| rejected(&error))?;
         let image = present.into_iter().find(|present| present.id == id);
         Ok(Response::new(v1::InspectImageResponse {
             image: Some(super::images::shown(image.ok_or_else(missing)?)),
@@ -330,7 +333,7 @@ fn container(container: inventory::ContainerDetails) -> v1::HostContainer {
     let (process, exit) = match container.state {
         ContainerState::Created => (None, None),
         ContainerState::Running { .. } => (Some(container.process), None),
-        ContainerState::Exited(ended) => (None, Some(exit(ended))),
+        ContainerState::Exited(exited) => (None, Some(exit(exited))),
     };
     v1::HostContainer {
         id: container.id.0,
@@ -347,7 +350,7 @@ fn container(container: inventory::ContainerDetails) -> v1::HostContainer {
         input: container.takes_input,
         created_at: container.created_ms,
         started_at: container.started_ms,
-        ended_at: container.ended_ms,
+        ended_at: container.exited_ms,
         process,
         exit,
         memory_bytes: container.memory_bytes,

@@ -1,6 +1,6 @@
 //! The Images service: images of this host's engine. It also works on a host that is in no cluster.
 //!
-//! Work ends when its caller disconnects.
+//! Work stops when its caller disconnects.
 
 mod archive;
 mod name;
@@ -15,8 +15,8 @@ use muster_agent::executor::{
 use muster_proto::v1::{self, images_server::Images};
 use muster_types::{
     parse,
-    pin::Unresolved,
-    registry::{Login, LoginSecret, Registry, Unconfirmed},
+    pin::ResolveError,
+    registry::{CredentialsError, Registry, RegistryCredentials, RegistrySecret},
     validate,
 };
 use tokio::sync::mpsc;
@@ -24,7 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 pub(super) use self::name::resolve;
-use super::{engine::Kind, host::Host};
+use super::{engine::EngineKind, host::Host};
 
 /// Maximum number of status messages that wait for a slow caller. Later ones are dropped.
 const PROGRESS_MAX: usize = 16;
@@ -36,7 +36,7 @@ pub(super) struct Service {
 
 /// The engine, which is known to have images.
 struct Engine {
-    kind: Kind,
+    kind: EngineKind,
     executor: Arc<dyn Executor>,
 }
 
@@ -68,46 +68,50 @@ impl Service {
         Ok(engine)
     }
 
-    /// Returns the login for an image: that of the request, or else the cluster's.
-    fn login(&self, image: &str, given: Option<v1::Login>) -> Result<Option<Login>, Status> {
+    /// Returns the credentials for an image: those of the request, or else the cluster's.
+    fn credentials(
+        &self,
+        image: &str,
+        given: Option<v1::Login>,
+    ) -> Result<Option<RegistryCredentials>, Status> {
         match given {
-            Some(login) => {
-                let login = Login::try_from(login);
-                login
+            Some(credentials) => {
+                let credentials = RegistryCredentials::try_from(credentials);
+                credentials
                     .map(Some)
                     .map_err(|error| Status::invalid_argument(error.to_string()))
             }
             None => {
-                let login = self.host.login_for(image);
-                login.map_err(|error| Status::internal(format!("{error:#}")))
+                let credentials = self.host.credentials_for(image);
+                credentials.map_err(|error| Status::internal(format!("{error:#}")))
             }
         }
     }
 }
 
 /// Converts an error about the image `name`.
-fn refused(name: &str, error: ExecutorError) -> Status {
+fn rejected(name: &str, error: ExecutorError) -> Status {
     match error {
         ExecutorError::Gone => Status::not_found(format!(
             "this host has no image {name}; `muster image ls` lists them"
         )),
-        ExecutorError::Refused(_) | ExecutorError::Unavailable(_) | ExecutorError::Failed(_) => {
+        ExecutorError::Rejected(_) | ExecutorError::Unavailable(_) | ExecutorError::Failed(_) => {
             Status::failed_precondition(error.to_string())
         }
     }
 }
 
-/// Converts the refusal of a registry to describe `image`.
-fn undescribed(image: &str, why: Unresolved) -> Status {
+/// Converts the rejection of a registry to describe `image`.
+fn undescribed(image: &str, why: ResolveError) -> Status {
     let registry = Registry::of_image(image);
     match why {
-        Unresolved::Missing(said) => Status::not_found(format!(
+        ResolveError::Missing(said) => Status::not_found(format!(
             "{registry} has no image {image} ({said}); check the name, or push the image"
         )),
-        Unresolved::Denied(said) => Status::permission_denied(format!(
+        ResolveError::Denied(said) => Status::permission_denied(format!(
             "{registry} denies access to {image} ({said}); log in there, and check the name"
         )),
-        Unresolved::Unreachable(said) | Unresolved::Unknown(said) => {
+        ResolveError::Unreachable(said) | ResolveError::Unknown(said) => {
             Status::unavailable(format!("{registry} does not describe {image}: {said}"))
         }
     }
@@ -124,11 +128,13 @@ pub(super) fn shown(image: ImageSummary) -> v1::Image {
     }
 }
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// Runs `work` until its end, or until the caller disconnects. Its result is the last answer.
-fn answers<T, W>(work: impl FnOnce(mpsc::Sender<Result<T, Status>>) -> W) -> Answers<T>
+/// Runs `work` to completion, or until the caller disconnects. Its result is the last response.
+fn response_stream<T, W>(
+    work: impl FnOnce(mpsc::Sender<Result<T, Status>>) -> W,
+) -> ResponseStream<T>
 where
     T: Send + 'static,
     W: Future<Output = Result<T, Status>> + Send + 'static,
@@ -146,14 +152,14 @@ where
 
 #[tonic::async_trait]
 impl Images for Service {
-    type LoadStream = Answers<v1::LoadImagesResponse>;
-    type PullStream = Answers<v1::PullImageResponse>;
-    type PruneStream = Answers<v1::PruneImagesResponse>;
+    type LoadStream = ResponseStream<v1::LoadImagesResponse>;
+    type PullStream = ResponseStream<v1::PullImageResponse>;
+    type PruneStream = ResponseStream<v1::PruneImagesResponse>;
 
     async fn list(&self, _: Request<v1::ListImagesRequest>) -> RpcResult<v1::ListImagesResponse> {
         let engine = self.engine().await?;
         let images = engine.images()?.images().await;
-        let images = images.map_err(|error| refused("", error))?;
+        let images = images.map_err(|error| rejected("", error))?;
         Ok(Response::new(v1::ListImagesResponse {
             images: images.into_iter().map(shown).collect(),
         }))
@@ -164,48 +170,48 @@ impl Images for Service {
         request: Request<Streaming<v1::LoadImagesRequest>>,
     ) -> RpcResult<Self::LoadStream> {
         use v1::load_images_response::Message;
-        let answer = |message| v1::LoadImagesResponse {
+        let response = |message| v1::LoadImagesResponse {
             message: Some(message),
         };
         let engine = self.engine().await?;
-        let folder = self.host.settings().data_dir.clone();
+        let dir = self.host.settings().data_dir.clone();
         let messages = request.into_inner();
-        Ok(Response::new(answers(move |sender| async move {
-            let archive = archive::receive(messages, Path::new(&folder), engine.kind).await?;
-            let progress = |text| drop(sender.try_send(Ok(answer(Message::Progress(text)))));
+        Ok(Response::new(response_stream(move |sender| async move {
+            let archive = archive::receive(messages, Path::new(&dir), engine.kind).await?;
+            let progress = |text| drop(sender.try_send(Ok(response(Message::Progress(text)))));
             let names = engine.images()?.load(archive, &progress).await;
-            let names = names.map_err(|error| refused("", error))?;
-            Ok(answer(Message::Loaded(v1::LoadedImages { names })))
+            let names = names.map_err(|error| rejected("", error))?;
+            Ok(response(Message::Loaded(v1::LoadedImages { names })))
         })))
     }
 
     async fn pull(&self, request: Request<v1::PullImageRequest>) -> RpcResult<Self::PullStream> {
         use v1::pull_image_response::Message;
-        let answer = |message| v1::PullImageResponse {
+        let response = |message| v1::PullImageResponse {
             message: Some(message),
         };
         let request = request.into_inner();
         parse::image(&request.image)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (engine, login) = (
+        let (engine, credentials) = (
             self.engine().await?,
-            self.login(&request.image, request.login.clone())?,
+            self.credentials(&request.image, request.login.clone())?,
         );
-        let lacks_logins = login.is_none() && self.host.is_worker();
-        Ok(Response::new(answers(move |sender| async move {
-            let progress = |text| drop(sender.try_send(Ok(answer(Message::Progress(text)))));
+        let lacks_credentials = credentials.is_none() && self.host.is_worker();
+        Ok(Response::new(response_stream(move |sender| async move {
+            let progress = |text| drop(sender.try_send(Ok(response(Message::Progress(text)))));
             let id = engine
                 .images()?
-                .pull(&request.image, login.as_ref(), &progress)
+                .pull(&request.image, credentials.as_ref(), &progress)
                 .await;
             let id = id.map_err(|error| match error {
-                ExecutorError::Refused(why) if lacks_logins => Status::failed_precondition(format!(
-                    "{why}; this node is a worker and pulls here without the cluster's logins, so add \
+                ExecutorError::Rejected(why) if lacks_credentials => Status::failed_precondition(format!(
+                    "{why}; this node is a worker and pulls here without the cluster's credentials, so add \
                      --with-registry-auth if the image is private"
                 )),
-                error => refused(&request.image, error),
+                error => rejected(&request.image, error),
             })?;
-            Ok(answer(Message::Id(id)))
+            Ok(response(Message::Id(id)))
         })))
     }
 
@@ -217,7 +223,7 @@ impl Images for Service {
         let engine = self.engine().await?;
         let name = name::resolve(engine.images()?, &image).await?;
         let removed = engine.images()?.remove(&name).await;
-        let removed = removed.map_err(|error| refused(&image, error))?;
+        let removed = removed.map_err(|error| rejected(&image, error))?;
         Ok(Response::new(v1::RemoveImageResponse { removed }))
     }
 
@@ -227,9 +233,9 @@ impl Images for Service {
     ) -> RpcResult<Self::PruneStream> {
         let v1::PruneImagesRequest { all } = request.into_inner();
         let engine = self.engine().await?;
-        Ok(Response::new(answers(move |_sender| async move {
+        Ok(Response::new(response_stream(move |_sender| async move {
             let pruned = engine.images()?.prune(all).await;
-            let pruned = pruned.map_err(|error| refused("", error))?;
+            let pruned = pruned.map_err(|error| rejected("", error))?;
             Ok(v1::PruneImagesResponse {
                 images: pruned.images,
                 bytes: pruned.bytes,
@@ -241,10 +247,16 @@ impl Images for Service {
         &self,
         request: Request<v1::DescribeImageRequest>,
     ) -> RpcResult<v1::DescribeImageResponse> {
-        let v1::DescribeImageRequest { image, login } = request.into_inner();
+        let v1::DescribeImageRequest {
+            image,
+            login: credentials,
+        } = request.into_inner();
         parse::image(&image).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (engine, login) = (self.engine().await?, self.login(&image, login)?);
-        let found = engine.images()?.describe(&image, login.as_ref()).await;
+        let (engine, credentials) = (self.engine().await?, self.credentials(&image, credentials)?);
+        let found = engine
+            .images()?
+            .describe(&image, credentials.as_ref())
+            .await;
         let found = found.map_err(|why| undescribed(&image, why))?;
         let platforms = found.platforms.into_iter();
         let platforms = platforms.map(|platform| v1::ImagePlatform {
@@ -265,25 +277,27 @@ impl Images for Service {
         request: Request<v1::CheckLoginRequest>,
     ) -> RpcResult<v1::CheckLoginResponse> {
         let invalid = |error: &dyn std::fmt::Display| Status::invalid_argument(error.to_string());
-        let login = request.into_inner().login;
-        let login = login.ok_or_else(|| invalid(&"the request has no login; send one"))?;
-        let login = Login::try_from(login).map_err(|error| invalid(&error))?;
-        validate::login(&login).map_err(|error| invalid(&error))?;
+        let credentials = request.into_inner().login;
+        let credentials =
+            credentials.ok_or_else(|| invalid(&"the request has no credentials; send them"))?;
+        let credentials =
+            RegistryCredentials::try_from(credentials).map_err(|error| invalid(&error))?;
+        validate::credentials(&credentials).map_err(|error| invalid(&error))?;
         let view = self.host.engine().await;
         let executor = view.and_then(|view| view.executor);
         let executor =
             executor.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
-        match executor.check_login(&login).await {
+        match executor.check_login(&credentials).await {
             Ok(issued) => {
-                let issued = issued.map(LoginSecret::IdentityToken);
+                let issued = issued.map(RegistrySecret::IdentityToken);
                 Ok(Response::new(v1::CheckLoginResponse {
                     issued: issued.as_ref().map(Into::into),
                 }))
             }
-            Err(Unconfirmed::Refused(said)) => Err(Status::unauthenticated(said)),
-            Err(Unconfirmed::Unknown(said)) => Err(Status::unavailable(format!(
-                "{} cannot be asked about the login: {said}",
-                login.registry
+            Err(CredentialsError::Rejected(said)) => Err(Status::unauthenticated(said)),
+            Err(CredentialsError::Unknown(said)) => Err(Status::unavailable(format!(
+                "{} cannot be queried about the credentials: {said}",
+                credentials.registry
             ))),
         }
     }

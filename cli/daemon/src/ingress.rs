@@ -8,10 +8,10 @@ use std::{collections::BTreeSet, ffi::OsString, io, path::PathBuf, process::Exit
 use anyhow::Context;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use muster_agent::{
-    dial::{Dial, Stream},
+    dial::{DialNode, Stream},
     ingress::process::{Process, Slot},
 };
-use muster_manager::api::authorization::{NodeMembership, Roll};
+use muster_manager::api::authorization::{MemberList, NodeMembership};
 use muster_types::id::NodeId;
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     data_dir,
-    dial::Secured,
-    port::{Hops, Options, Port},
+    dial::TlsDialer,
+    port::{Options, Port, RelayTarget},
     stored_identity::StoredIdentity,
 };
 
@@ -61,7 +61,7 @@ fn run(mut args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
         .build()
         .context("cannot start the runtime")?;
     let result = runtime.block_on(serve(identity, data_dir::agent(&data_dir), slot));
-    // The daemon takes the end of its connection for the exit of this process, so all sockets close together.
+    // The daemon treats a closed connection as the exit of this process, so all sockets close together.
     std::mem::forget(runtime);
     result
 }
@@ -73,7 +73,7 @@ async fn serve(identity: StoredIdentity, directory: PathBuf, slot: Slot) -> anyh
     let keeper = identity.present();
     let dial = Dialer {
         identity: identity.clone(),
-        secured: Secured::new(keeper.clone()),
+        secured: TlsDialer::new(keeper.clone()),
     };
     let (process, incoming) = Process::new(keeper.node(), Arc::new(dial));
     let (proxy, networks) = (process.proxy(), directory.clone());
@@ -81,7 +81,8 @@ async fn serve(identity: StoredIdentity, directory: PathBuf, slot: Slot) -> anyh
         keeper,
         roll: Arc::new(RemovedNodes(process.removed_nodes())),
         services: None,
-        hops: Hops::Serve(Arc::new(move |node, stream| {
+        volumes: None,
+        hops: RelayTarget::Serve(Arc::new(move |node, stream| {
             proxy.accept_relay(node, stream)
         })),
         network: Arc::new(move |stream| muster_agent::pass_to_network_process(&networks, &stream)),
@@ -106,15 +107,10 @@ async fn serve(identity: StoredIdentity, directory: PathBuf, slot: Slot) -> anyh
 struct Dialer {
     identity: StoredIdentity,
     /// Shares its keeper with `identity`.
-    secured: Secured,
+    secured: TlsDialer,
 }
 
-impl Dial for Dialer {
-    fn manager(&self, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
-        self.identity.present();
-        self.secured.manager(address)
-    }
-
+impl DialNode for Dialer {
     fn node(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
         self.identity.present();
         self.secured.node(node, address)
@@ -125,7 +121,7 @@ impl Dial for Dialer {
 #[derive(Debug)]
 struct RemovedNodes(watch::Receiver<BTreeSet<NodeId>>);
 
-impl Roll for RemovedNodes {
+impl MemberList for RemovedNodes {
     fn membership(&self, node: NodeId) -> NodeMembership {
         if self.0.borrow().contains(&node) {
             NodeMembership::Removed

@@ -1,8 +1,8 @@
 //! `muster join`: from a token and an address to a member.
 //!
-//! Before the host asks the managers, it records the id and the key that it uses, and listens at
-//! the address that they will check. If the answer is lost, repeating the join completes it. A
-//! refused join leaves nothing behind, unless an earlier attempt may have succeeded.
+//! Before the host calls the managers, it records the id and the key that it uses, and listens at
+//! the address that they will check. If the response is lost, repeating the join completes it. A
+//! rejected join leaves nothing behind, unless an earlier attempt may have succeeded.
 
 use std::net::SocketAddr;
 
@@ -34,14 +34,14 @@ use super::{
 
 /// Arguments of the join command.
 #[derive(Debug)]
-pub(super) struct Wish {
+pub(super) struct JoinArgs {
     pub(super) token: JoinToken,
     /// Address of a manager, `host:port`.
     pub(super) address: String,
     pub(super) availability: Availability,
 }
 
-impl Wish {
+impl JoinArgs {
     pub(super) fn read(request: &v1::JoinClusterRequest) -> anyhow::Result<Self> {
         let token = request.token.parse::<JoinToken>()?;
         let address = match parse::address(&request.address) {
@@ -69,7 +69,7 @@ impl Wish {
 /// its id and key.
 pub(super) fn newcomer(
     earlier: Option<&Record>,
-    wish: &Wish,
+    wish: &JoinArgs,
     advertise_addr: String,
 ) -> anyhow::Result<Record> {
     let (node_id, key) = match earlier {
@@ -107,64 +107,66 @@ pub(super) fn newcomer(
 
 /// Reasons why a join failed.
 #[derive(Debug)]
-pub(super) enum Refused {
+pub(super) enum JoinFailure {
     /// The cluster does not know this host, or has learned nothing new from this attempt.
-    Clearly(anyhow::Error),
-    /// The cluster permanently refuses the id or the key that this host uses.
-    AsSuch(anyhow::Error),
-    /// The answer was lost, so the cluster may know this host.
-    Unheard(anyhow::Error),
+    Definite(anyhow::Error),
+    /// The cluster permanently rejects the id or the key that this host uses.
+    IdentityRejected(anyhow::Error),
+    /// The response was lost, so the cluster may know this host.
+    NoResponse(anyhow::Error),
 }
 
-impl Refused {
+impl JoinFailure {
     /// Returns true if no cluster knows this host. If an earlier attempt may have succeeded, a
-    /// refusal of this attempt does not prove that.
+    /// rejection of this attempt does not prove that.
     pub(super) fn leaves_nothing(&self, earlier: Option<&Record>) -> bool {
         match self {
-            Refused::AsSuch(_) => true,
-            Refused::Clearly(_) => earlier.is_none(),
-            Refused::Unheard(_) => false,
+            JoinFailure::IdentityRejected(_) => true,
+            JoinFailure::Definite(_) => earlier.is_none(),
+            JoinFailure::NoResponse(_) => false,
         }
     }
 }
 
-impl From<Refused> for anyhow::Error {
-    fn from(refused: Refused) -> Self {
-        match refused {
-            Refused::Clearly(error) | Refused::AsSuch(error) | Refused::Unheard(error) => error,
+impl From<JoinFailure> for anyhow::Error {
+    fn from(rejected: JoinFailure) -> Self {
+        match rejected {
+            JoinFailure::Definite(error)
+            | JoinFailure::IdentityRejected(error)
+            | JoinFailure::NoResponse(error) => error,
         }
     }
 }
 
-/// Asks the cluster to admit this host and returns the record of the new member. Other nodes will
+/// Requests admission to the cluster and returns the record of the new member. Other nodes will
 /// reach `listener` at the advertised address.
-pub(super) async fn ask(
-    wish: &Wish,
+pub(super) async fn request_admission(
+    wish: &JoinArgs,
     record: &Record,
     listener: &TcpListener,
-) -> Result<Record, Refused> {
+) -> Result<Record, JoinFailure> {
     let nonce = hex(&rand::random::<[u8; 16]>());
-    let request = request(wish, record, &nonce).map_err(Refused::Clearly)?;
+    let request = request(wish, record, &nonce).map_err(JoinFailure::Definite)?;
     let call = async {
         let (channel, _root) = dial_pinned(&wish.address, wish.token.ca)
             .await
-            .map_err(|error| Refused::Clearly(error.into()))?;
+            .map_err(|error| JoinFailure::Definite(error.into()))?;
         let mut client = MembershipClient::new(channel);
         client
             .join(request)
             .await
-            .map_err(|status| refused(&wish.address, &status))
+            .map_err(|status| rejected(&wish.address, &status))
     };
     let granted = tokio::select! {
         granted = call => granted?.into_inner(),
-        Err(error) = probe::answer(listener, &nonce) => {
-            return Err(Refused::Unheard(anyhow::Error::new(error).context("cannot listen for the managers' check")));
+        Err(error) = probe::respond(listener, &nonce) => {
+            return Err(JoinFailure::NoResponse(anyhow::Error::new(error).context("cannot listen for the managers' check")));
         }
     };
-    record.granted(granted).map_err(Refused::Unheard)
+    record.granted(granted).map_err(JoinFailure::NoResponse)
 }
 
-fn request(wish: &Wish, record: &Record, nonce: &str) -> anyhow::Result<v1::JoinRequest> {
+fn request(wish: &JoinArgs, record: &Record, nonce: &str) -> anyhow::Result<v1::JoinRequest> {
     Ok(v1::JoinRequest {
         protocol: JOIN_PROTOCOL,
         secret: wish.token.secret.to_string(),
@@ -179,21 +181,21 @@ fn request(wish: &Wish, record: &Record, nonce: &str) -> anyhow::Result<v1::Join
     })
 }
 
-fn refused(address: &str, status: &Status) -> Refused {
+fn rejected(address: &str, status: &Status) -> JoinFailure {
     let error = anyhow::anyhow!("{}", said(status));
     if status.metadata().contains_key(NOT_AS_SUCH_METADATA) {
-        return Refused::AsSuch(error);
+        return JoinFailure::IdentityRejected(error);
     }
     if status.metadata().contains_key(UNTOUCHED_METADATA) {
-        return Refused::Clearly(error);
+        return JoinFailure::Definite(error);
     }
     match status.code() {
         Code::Unavailable | Code::DeadlineExceeded | Code::Unknown | Code::Cancelled | Code::Internal => {
-            Refused::Unheard(error.context(format!(
-                "the answer from {address} was lost; repeat the command, which continues where this one stopped"
+            JoinFailure::NoResponse(error.context(format!(
+                "the response from {address} was lost; repeat the command, which continues where this one stopped"
             )))
         }
-        _ => Refused::Clearly(error),
+        _ => JoinFailure::Definite(error),
     }
 }
 
@@ -214,8 +216,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unfinished_join_keeps_its_identity_until_that_is_refused() {
-        let wish = Wish {
+    fn an_unfinished_join_keeps_its_identity_until_that_is_rejected() {
+        let wish = JoinArgs {
             token: JoinToken {
                 ca: Digest([0; 32]),
                 secret: "0".repeat(25).parse().expect("a secret"),
@@ -234,28 +236,28 @@ mod tests {
         for_good
             .metadata_mut()
             .insert(NOT_AS_SUCH_METADATA, "1".parse().expect("ASCII"));
-        let unreachable = Refused::Clearly(anyhow::anyhow!("cannot connect"));
-        let refusals = [
+        let unreachable = JoinFailure::Definite(anyhow::anyhow!("cannot connect"));
+        let rejections = [
             (unreachable, true, false),
             (
-                refused("b", &Status::resource_exhausted("wait")),
+                rejected("b", &Status::resource_exhausted("wait")),
                 true,
                 false,
             ),
             (
-                refused("b", &Status::permission_denied("no such token")),
+                rejected("b", &Status::permission_denied("no such token")),
                 true,
                 false,
             ),
-            (refused("b", &for_good), true, true),
-            (refused("b", &Status::unavailable("lost")), false, false),
+            (rejected("b", &for_good), true, true),
+            (rejected("b", &Status::unavailable("lost")), false, false),
         ];
-        for (refused, first, repeated) in refusals {
+        for (rejected, first, repeated) in rejections {
             let erased = (
-                refused.leaves_nothing(None),
-                refused.leaves_nothing(Some(&earlier)),
+                rejected.leaves_nothing(None),
+                rejected.leaves_nothing(Some(&earlier)),
             );
-            assert_eq!(erased, (first, repeated), "{refused:?}");
+            assert_eq!(erased, (first, repeated), "{rejected:?}");
         }
     }
 }

@@ -5,26 +5,26 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use anyhow::{anyhow, bail};
 use muster_agent::executor::Executor;
-use muster_manager::ca::Keeper;
+use muster_manager::ca::IdentityKeeper;
 use muster_proto::v1;
 use muster_types::{id::NodeId, node::Role, show::counted, task_state::DesiredState};
 use tracing::{debug, warn};
 
 use super::{
     force::Force,
-    managers::{AskError, Managers},
+    managers::{ManagerCallError, Managers},
     member::Member,
     record::Record,
 };
 use crate::manager_addresses::ManagerAddresses;
 
-/// Has the cluster remove this node. Without `force`, this is refused if it would end the cluster
+/// Has the cluster remove this node. Without `force`, this is rejected if it would dissolve the cluster
 /// or cost its quorum. Returns warnings about the remaining cluster.
 pub(super) async fn part(member: &Member, force: Force) -> anyhow::Result<Vec<String>> {
     if is_only_manager(member) {
         return match force {
             Force::Yes => Ok(Vec::new()),
-            Force::No => bail!("{}", ends_the_cluster(member)),
+            Force::No => bail!("{}", dissolves_the_cluster(member)),
         };
     }
     // Taken from this manager's own copy of the state. A removed node is disconnected immediately,
@@ -32,7 +32,7 @@ pub(super) async fn part(member: &Member, force: Force) -> anyhow::Result<Vec<St
     let advice = member
         .serving()
         .and_then(|manager| manager.advice_without(member.record().node_id));
-    let warnings = ask(&member.managers(), member.record(), force).await?;
+    let warnings = request_removal(&member.managers(), member.record(), force).await?;
     Ok(if warnings.is_empty() {
         advice.into_iter().collect()
     } else {
@@ -46,8 +46,8 @@ pub(super) async fn part_as(
     managers: &ManagerAddresses,
     force: Force,
 ) -> anyhow::Result<Vec<String>> {
-    let keeper = Keeper::new(record.credentials()?)?;
-    ask(
+    let keeper = IdentityKeeper::new(record.credentials()?)?;
+    request_removal(
         &Managers {
             keeper,
             addresses: managers.all(),
@@ -58,11 +58,11 @@ pub(super) async fn part_as(
     .await
 }
 
-/// Same as [`part`], for a locked manager. It cannot tell the cluster anything.
+/// Same as [`part`], for a locked manager. It cannot notify the cluster.
 pub(super) fn part_locked(id: NodeId, force: Force) -> anyhow::Result<Vec<String>> {
     match force {
         Force::No => bail!(
-            "this manager is locked, so it cannot tell the cluster that it leaves; unlock it first with `muster unlock`, or \
+            "this manager is locked, so it cannot notify the cluster that it leaves; unlock it first with `muster unlock`, or \
              leave with --force"
         ),
         Force::Yes => Ok(vec![format!(
@@ -71,20 +71,24 @@ pub(super) fn part_locked(id: NodeId, force: Force) -> anyhow::Result<Vec<String
     }
 }
 
-/// Asks without `force` first, even if the user forces the leave. The cluster's objection tells the
+/// Calls without `force` first, even if the user forces the leave. The cluster's objection shows the
 /// user what to take care of afterwards.
-async fn ask(managers: &Managers, record: &Record, force: Force) -> anyhow::Result<Vec<String>> {
+async fn request_removal(
+    managers: &Managers,
+    record: &Record,
+    force: Force,
+) -> anyhow::Result<Vec<String>> {
     let depart = |force| managers.depart(record.node_id, v1::DepartRequest { force });
     let why_not = match (depart(false).await, force) {
         (Ok(()), _) => return Ok(Vec::new()),
         (Err(why), Force::No) => {
-            return Err(anyhow!("{}", refusal(&why, record.node_id, record.role)));
+            return Err(anyhow!("{}", rejection(&why, record.node_id, record.role)));
         }
         (Err(why), Force::Yes) => why,
     };
     let outcome = match &why_not {
-        AskError::Refused { .. } => depart(true).await,
-        AskError::Unheard(_) | AskError::Nobody => Ok(()),
+        ManagerCallError::Rejected { .. } => depart(true).await,
+        ManagerCallError::NoResponse(_) | ManagerCallError::Nobody => Ok(()),
     };
     let warnings = consequences(
         &why_not,
@@ -99,49 +103,52 @@ async fn ask(managers: &Managers, record: &Record, force: Force) -> anyhow::Resu
 }
 
 /// Names the safe way first, and then the cost of `--force`.
-fn refusal(why: &AskError, id: NodeId, role: Role) -> String {
-    if let AskError::Refused { .. } = why
+fn rejection(why: &ManagerCallError, id: NodeId, role: Role) -> String {
+    if let ManagerCallError::Rejected { .. } = why
         && why.to_string().contains("--force")
     {
         return why.to_string();
     }
     match (why, role) {
-        (AskError::Refused { .. }, Role::Manager) => format!(
+        (ManagerCallError::Rejected { .. }, Role::Manager) => format!(
             "the cluster refused to remove this node: {why}; if that is impossible, leave with --force, but the remaining \
              managers may then have no quorum"
         ),
-        (AskError::Refused { .. }, Role::Worker) => format!(
+        (ManagerCallError::Rejected { .. }, Role::Worker) => format!(
             "the cluster refused to remove this node: {why}; with --force it leaves anyway, and stays in the cluster's list \
              until `muster node rm --force {id}`"
         ),
-        (AskError::Unheard(_) | AskError::Nobody, Role::Manager | Role::Worker) => format!(
-            "the cluster was not told that this node leaves: {why}; repeat the command once a manager can be reached, or \
+        (
+            ManagerCallError::NoResponse(_) | ManagerCallError::Nobody,
+            Role::Manager | Role::Worker,
+        ) => format!(
+            "the cluster was not notified that this node leaves: {why}; repeat the command once a manager can be reached, or \
              leave with --force, and take the node out with `muster node rm --force {id}` on a manager later"
         ),
     }
 }
 
-/// Returns the warnings after a node has left despite `why_not`. `untold` is set if the cluster has
-/// not removed the node in the end.
+/// Returns the warnings after a node has left despite `why_not`. `unreported` is set if the cluster has
+/// still not removed the node.
 fn consequences(
-    why_not: &AskError,
-    untold: Option<&AskError>,
+    why_not: &ManagerCallError,
+    unreported: Option<&ManagerCallError>,
     id: NodeId,
     role: Role,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
-    let untold = match why_not {
-        AskError::Refused { .. } => untold,
-        AskError::Unheard(_) | AskError::Nobody => Some(why_not),
+    let unreported = match why_not {
+        ManagerCallError::Rejected { .. } => unreported,
+        ManagerCallError::NoResponse(_) | ManagerCallError::Nobody => Some(why_not),
     };
-    if let (AskError::Refused { .. }, Role::Manager) = (why_not, role) {
+    if let (ManagerCallError::Rejected { .. }, Role::Manager) = (why_not, role) {
         warnings.push(format!(
             "{}; if the remaining managers have no leader now, start the others again, or run `muster recover` on one of \
              them",
             why_not.happened()
         ));
     }
-    warnings.extend(untold.map(|why| {
+    warnings.extend(unreported.map(|why| {
         format!(
             "the cluster does not know that this node has left: {}; take it out with `muster node rm --force {id}` on a \
              manager",
@@ -162,7 +169,7 @@ fn is_only_manager(member: &Member) -> bool {
     })
 }
 
-fn ends_the_cluster(member: &Member) -> String {
+fn dissolves_the_cluster(member: &Member) -> String {
     let counts = member.manager().map(|manager| {
         manager.replica().read(|state| {
             let wanted = state
@@ -188,11 +195,11 @@ fn ends_the_cluster(member: &Member) -> String {
     };
     match others {
         0 => format!(
-            "this node is the cluster's only manager: leaving ends the cluster and stops {services} with {tasks}; repeat \
+            "this node is the cluster's only manager: leaving dissolves the cluster and stops {services} with {tasks}; repeat \
              with --force to do that"
         ),
         _ => format!(
-            "this node is the cluster's only manager; promote another node first with `muster node promote`, or end \
+            "this node is the cluster's only manager; promote another node first with `muster node promote`, or dissolve \
              the cluster, with {services} and {tasks}, by repeating the command with --force"
         ),
     }
@@ -216,38 +223,38 @@ pub(super) async fn remove_containers(
     let warning = remove_traces(&*executor, node).await;
     // Without these rules there is nothing to remove.
     if let Err(error) = muster_network::plumbing::clients::remove(node).await {
-        debug!(%error, "no packet rules for clients' addresses were removed");
+        debug!(%error, "no nftables rules for clients' addresses were removed");
     }
     Ok((removed, warning.into_iter().collect()))
 }
 
-/// Removes the bridges and the packet rules of a node without containers. They do no harm, so an error
+/// Removes the bridges and the nftables rules of a node without containers. They do no harm, so an error
 /// is only a warning.
 pub(super) async fn remove_traces(executor: &dyn Executor, node: NodeId) -> Option<String> {
     let of_networks = remove_networks(node).await;
     let of_engine = executor.leave().await.err().map(|error| error.to_string());
     let error = of_engine.or(of_networks)?;
     let warning = format!(
-        "a bridge or packet rules of this node remain on the host: {error}; restart the host to remove them"
+        "a bridge or nftables rules of this node remain on the host: {error}; restart the host to remove them"
     );
     warn!("{warning}");
     Some(warning)
 }
 
-/// Maximum number of further attempts to remove a bridge, and the pause before each.
+/// Maximum number of further attempts to remove a bridge, and the delay before each.
 const REMOVALS_MAX: usize = 25;
-const REMOVAL_PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
+const REMOVAL_DELAY: std::time::Duration = std::time::Duration::from_millis(200);
 
-/// Returns the reason why a bridge or packet rules of the node's networks stay.
+/// Returns the reason why a bridge or nftables rules of the node's networks stay.
 async fn remove_networks(node: NodeId) -> Option<String> {
     let mut removed = muster_network::remove_networks(node).await;
-    // The kernel removes the interfaces of containers a moment after their end, and the network process may be
+    // The kernel removes the interfaces of containers a moment after they exit, and the network process may be
     // removing the same things.
     for _ in 0..REMOVALS_MAX {
         if removed.is_ok() {
             break;
         }
-        tokio::time::sleep(REMOVAL_PAUSE).await;
+        tokio::time::sleep(REMOVAL_DELAY).await;
         removed = muster_network::remove_networks(node).await;
     }
     removed.err().map(|error| error.to_string())
@@ -260,56 +267,62 @@ mod tests {
     use async_trait::async_trait;
     use futures_util::stream::{self, BoxStream, StreamExt};
     use muster_agent::executor::{
-        ContainerId, ContainerState, EngineDescription, ExecOutput, ExecutorError, Exit, Found,
-        LogItem, LogOptions, Logins, Prepared, Result,
-        command::{Attached, CommandSpec},
+        ContainerId, ContainerState, CredentialSource, EngineDescription, ExecOutput,
+        ExecutorError, Exit, FoundContainer, LogItem, LogOptions, PreparedContainer, Result,
+        command::{AttachedCommand, CommandSpec},
     };
     use muster_types::{
         assignment::Assignment,
-        pin::{Resolution, Unresolved},
-        registry::{Login, Unconfirmed},
+        pin::{Resolution, ResolveError},
+        registry::{CredentialsError, RegistryCredentials},
     };
 
     use super::*;
 
     const ID: NodeId = NodeId::from_bits(7);
 
-    /// An engine without containers, which may not change packet rules.
+    /// An engine without containers, which may not change nftables rules.
     #[derive(Debug)]
-    struct Restricted;
+    struct RestrictedEngine;
 
     #[async_trait]
-    impl Executor for Restricted {
+    impl Executor for RestrictedEngine {
         async fn leave(&self) -> Result<()> {
             Err(ExecutorError::Failed(
                 "iptables-legacy: Permission denied".to_owned(),
             ))
         }
 
-        async fn list(&self) -> Result<Vec<Found>> {
+        async fn list(&self) -> Result<Vec<FoundContainer>> {
             Ok(Vec::new())
         }
 
         async fn describe(&self) -> EngineDescription {
-            crate::engine::unavailable(crate::engine::Kind::Sim, &anyhow!("nothing runs here"))
+            crate::engine::unavailable(
+                crate::engine::EngineKind::Sim,
+                &anyhow!("nothing runs here"),
+            )
         }
 
         async fn resolve(
             &self,
             _: &str,
-            _: Option<&Login>,
-        ) -> std::result::Result<Resolution, Unresolved> {
-            Err(Unresolved::Missing(String::new()))
+            _: Option<&RegistryCredentials>,
+        ) -> std::result::Result<Resolution, ResolveError> {
+            Err(ResolveError::Missing(String::new()))
         }
 
-        async fn check_login(&self, _: &Login) -> std::result::Result<Option<String>, Unconfirmed> {
+        async fn check_login(
+            &self,
+            _: &RegistryCredentials,
+        ) -> std::result::Result<Option<String>, CredentialsError> {
             Ok(None)
         }
 
         async fn fetch(
             &self,
             _: &Assignment,
-            _: &dyn Logins,
+            _: &dyn CredentialSource,
             _: &(dyn Fn(String) + Send + Sync),
         ) -> Result<()> {
             Err(ExecutorError::Gone)
@@ -319,7 +332,7 @@ mod tests {
             &self,
             _: &Assignment,
             _: &(dyn Fn(String) + Send + Sync),
-        ) -> Result<Prepared> {
+        ) -> Result<PreparedContainer> {
             Err(ExecutorError::Gone)
         }
 
@@ -347,7 +360,7 @@ mod tests {
             Err(ExecutorError::Gone)
         }
 
-        async fn attach(&self, _: &ContainerId, _: CommandSpec) -> Result<Attached> {
+        async fn attach(&self, _: &ContainerId, _: CommandSpec) -> Result<AttachedCommand> {
             Err(ExecutorError::Gone)
         }
 
@@ -362,7 +375,9 @@ mod tests {
 
     #[tokio::test]
     async fn packet_rules_that_remain_are_a_warning() {
-        let (removed, warnings) = remove_containers(Arc::new(Restricted), ID).await.unwrap();
+        let (removed, warnings) = remove_containers(Arc::new(RestrictedEngine), ID)
+            .await
+            .unwrap();
         assert_eq!((removed, warnings.len()), (0, 1));
         assert!(
             warnings[0].contains("Permission denied; restart the host"),
@@ -370,26 +385,26 @@ mod tests {
         );
     }
 
-    fn few_left() -> AskError {
+    fn few_left() -> ManagerCallError {
         let said = "without it only 1 of 2 managers would be up; bring the others back up first"
             .to_owned();
-        AskError::Refused { said, reason: None }
+        ManagerCallError::Rejected { said, reason: None }
     }
 
-    fn unheard() -> AskError {
-        AskError::Unheard("10.0.0.1:7377 did not answer in time".to_owned())
+    fn no_response() -> ManagerCallError {
+        ManagerCallError::NoResponse("10.0.0.1:7377 did not respond in time".to_owned())
     }
 
     #[test]
-    fn a_refusal_says_the_safe_way_first_and_what_force_costs() {
-        let said = refusal(&few_left(), ID, Role::Manager);
+    fn a_rejection_says_the_safe_way_first_and_what_force_costs() {
+        let said = rejection(&few_left(), ID, Role::Manager);
         let (safe, forced) = (said.find("bring the others back up"), said.find("--force"));
         assert!(
             safe.is_some() && safe < forced && said.contains("may then have no quorum"),
             "{said}"
         );
         for role in [Role::Worker, Role::Manager] {
-            let said = refusal(&unheard(), ID, role);
+            let said = rejection(&no_response(), ID, role);
             let (safe, forced) = (said.find("repeat the command"), said.find("--force"));
             assert!(safe.is_some() && safe < forced, "{said}");
             assert!(
@@ -407,16 +422,16 @@ mod tests {
             said.len() == 1 && said[0].starts_with(quorum) && said[0].contains("`muster recover`"),
             "{said:?}"
         );
-        let untold = format!(
-            "10.0.0.1:7377 did not answer in time; take it out with `muster node rm --force {ID}`"
+        let unreported = format!(
+            "10.0.0.1:7377 did not respond in time; take it out with `muster node rm --force {ID}`"
         );
-        let said = consequences(&few_left(), Some(&unheard()), ID, Role::Manager);
+        let said = consequences(&few_left(), Some(&no_response()), ID, Role::Manager);
         assert!(
-            said.len() == 2 && said[0].starts_with(quorum) && said[1].contains(&untold),
+            said.len() == 2 && said[0].starts_with(quorum) && said[1].contains(&unreported),
             "{said:?}"
         );
-        let said = consequences(&unheard(), None, ID, Role::Worker);
-        assert!(said.len() == 1 && said[0].contains(&untold), "{said:?}");
+        let said = consequences(&no_response(), None, ID, Role::Worker);
+        assert!(said.len() == 1 && said[0].contains(&unreported), "{said:?}");
         assert_eq!(
             consequences(&few_left(), None, ID, Role::Worker),
             Vec::<String>::new()

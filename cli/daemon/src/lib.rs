@@ -1,4 +1,4 @@
-//! `muster daemon` runs on every host. It opens the data folder, serves the local socket, and, once
+//! `muster daemon` runs on every host. It opens the data directory, serves the local socket, and, once
 //! the host is in a cluster, runs an agent and (depending on its role) a manager.
 //!
 //! This module is wiring: it defines which parts exist, in which order they start and stop, and
@@ -50,11 +50,14 @@ pub mod shutdown;
 mod socket;
 mod stored_identity;
 
-use muster_proto::v1::{volume_data_server::VolumeDataServer, volumes_server::VolumesServer};
+use muster_proto::v1::{
+    routes_server::RoutesServer, stacks_server::StacksServer, volume_data_server::VolumeDataServer,
+    volumes_server::VolumesServer,
+};
 use std::sync::Arc;
 
 use anyhow::Context;
-use muster_manager::api::authorization::Authorize;
+use muster_manager::api::authorization::AuthorizationLayer;
 use muster_proto::v1::{
     containers_server::ContainersServer, doctor_server::DoctorServer, events_server::EventsServer,
     host_engine_server::HostEngineServer, images_server::ImagesServer, local_server::LocalServer,
@@ -83,7 +86,7 @@ pub fn run(settings: Settings) -> anyhow::Result<()> {
 }
 
 /// Raises the soft limit on open files to the hard limit. Each connection through the ingress takes
-/// two descriptors, and the usual soft limit of 1,024 is meant for programs that use `select`.
+/// two descriptors, and the usual soft limit of 1,024 is meant for processes that use `select`.
 fn raise_open_files() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map(|()| hard));
@@ -105,7 +108,7 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     let sockets = socket::share(listeners.chain([&listener]))?;
     let host = tokio::select! {
         opened = Host::open(settings, sockets) => Arc::new(opened?),
-        // An engine or a disk that does not answer must not prevent the daemon from stopping. The
+        // An engine or a disk that does not respond must not prevent the daemon from stopping. The
         // next start finds what was begun.
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
@@ -114,7 +117,7 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     let commands = local::Service::new(Arc::clone(&host), changes.clone(), shutdown.clone());
     let local = tokio::spawn(
         Server::builder()
-            .layer(Authorize::at_socket())
+            .layer(AuthorizationLayer::at_socket())
             .add_service(LocalServer::new(commands))
             .add_service(DoctorServer::new(doctor::Service(Arc::clone(&host))))
             .add_service(ImagesServer::new(images::Service::new(Arc::clone(&host))))
@@ -122,6 +125,8 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
                 Arc::clone(&host),
             )))
             .add_service(host.proxy())
+            .add_service(proxy::ServiceProxy::<StacksServer<()>>::new(host.proxy()))
+            .add_service(proxy::ServiceProxy::<RoutesServer<()>>::new(host.proxy()))
             .add_service(proxy::ServiceProxy::<VolumesServer<()>>::new(host.proxy()))
             .add_service(proxy::ServiceProxy::<VolumeDataServer<()>>::new(
                 host.proxy(),
@@ -137,7 +142,7 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     let renewed = tokio::spawn(renewal::run(Arc::clone(&host), renewing.clone()));
     let locking = tokio::spawn(host::locking::follow(Arc::clone(&host), renewing.clone()));
     tracing::info!(socket = %listener.path().display(), "ready");
-    // Only this task waits for an engine that does not answer.
+    // Only this task waits for an engine that does not respond.
     let described = Arc::clone(&host);
     let engine = tokio::spawn(async move {
         if let Ok((_, _, engine)) = described.describe().await {
@@ -152,11 +157,11 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     };
     tracing::info!("stopping; containers keep running");
     engine.abort();
-    // The renewal may wait for an answer that never comes, while it holds the membership lock that a
+    // The renewal may wait for a response that never comes, while it holds the membership lock that a
     // clean stop needs.
     renewing.cancel();
     let stopped = host.stop().await;
-    // Cancel before the membership lock is released, so that no waiting command can take it.
+    // Cancel before the membership lock is released so that no waiting command can take it.
     shutdown.cancel();
     drop(stopped);
     changes.close();

@@ -3,7 +3,7 @@
 use std::{future::Future, sync::Arc};
 
 use anyhow::anyhow;
-use muster_manager::api::leaderless::Leaderless;
+use muster_manager::membership::leaderless::LeaderlessReport;
 use muster_proto::{
     unlock_key::UnlockKey,
     v1::{self, local_server::Local},
@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     force::Force,
-    host::{Host, Joined, Left, locking::LOCKED},
+    host::{Host, JoinOutcome, LeaveOutcome, locking::LOCKED},
     member::hostname,
     membership::Membership,
     record::{Lock, WrongKey},
@@ -43,7 +43,7 @@ impl Service {
         }
     }
 
-    /// Runs a change of the membership to its end, in a task of its own. The call's own future is
+    /// Runs a change of the membership to completion, in a task of its own. The call's own future is
     /// dropped when the command line disconnects, which would leave this host with only half of the
     /// parts that it should run.
     async fn change<T, W>(&self, change: impl FnOnce(Arc<Host>) -> W) -> Result<T, Status>
@@ -51,7 +51,7 @@ impl Service {
         T: Send + 'static,
         W: Future<Output = anyhow::Result<T>> + Send + 'static,
     {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let (change, shutdown) = (change(Arc::clone(&self.host)), self.shutdown.clone());
         self.changes.spawn(async move {
             let done = tokio::select! {
@@ -59,12 +59,12 @@ impl Service {
                 () = shutdown.cancelled() => Err(anyhow!("this host's daemon is stopping; repeat the command once it runs again")),
                 done = change => done,
             };
-            if let Err(Err(error)) = tell.send(done) {
+            if let Err(Err(error)) = sender.send(done) {
                 tracing::warn!("a command failed after its client disconnected: {error:#}");
             }
         });
-        match told.await {
-            Ok(done) => done.map_err(|error| refused(&error)),
+        match receiver.await {
+            Ok(done) => done.map_err(|error| rejected(&error)),
             Err(_broken_off) => Err(Status::internal(
                 "this host's daemon aborted the command; see its log",
             )),
@@ -77,7 +77,7 @@ fn wrong_key(why: impl std::fmt::Display) -> Status {
 }
 
 /// Every error here is a message for the user, followed by its causes.
-fn refused(error: &anyhow::Error) -> Status {
+fn rejected(error: &anyhow::Error) -> Status {
     if let Some(why) = error.downcast_ref::<WrongKey>() {
         return wrong_key(why);
     }
@@ -131,7 +131,7 @@ impl Local for Service {
         } else {
             Force::No
         };
-        let Left {
+        let LeaveOutcome {
             containers_removed,
             warnings,
         } = self
@@ -151,19 +151,19 @@ impl Local for Service {
             .host
             .describe()
             .await
-            .map_err(|error| refused(&error))?;
+            .map_err(|error| rejected(&error))?;
         let settings = self.host.settings();
         let v1::InfoRequest {
             state_digest,
             quorum,
         } = request.into_inner();
-        let state = match state_digest {
-            true => self
-                .host
+        let state = if state_digest {
+            self.host
                 .state_digest()
                 .await
-                .map_err(|error| refused(&error))?,
-            false => None,
+                .map_err(|error| rejected(&error))?
+        } else {
+            None
         };
         let leaderless = if quorum {
             self.host.leaderless().await
@@ -200,7 +200,7 @@ impl Local for Service {
         request: Request<v1::JoinClusterRequest>,
     ) -> Result<Response<v1::JoinClusterResponse>, Status> {
         let request = request.into_inner();
-        let Joined { record, voter } = self
+        let JoinOutcome { record, voter } = self
             .change(|host| async move { host.join(&request).await })
             .await?;
         Ok(Response::new(v1::JoinClusterResponse {
@@ -223,12 +223,17 @@ impl Local for Service {
         self.host
             .check_restore(&advertise_addr)
             .await
-            .map_err(|error| refused(&error))?;
+            .map_err(|error| rejected(&error))?;
         if first.check_only {
             return Ok(Response::new(v1::RestoreResponse::default()));
         }
         let force = if first.force { Force::Yes } else { Force::No };
-        let backup = collect(first.bytes, messages).await?;
+        let (backup, stored) = match first.repository {
+            Some(repository) => crate::restore::fetch(repository, first.backup_id)
+                .await
+                .map_err(|error| rejected(&error))?,
+            None => (collect(first.bytes, messages).await?, None),
+        };
         let (record, recovered) = self
             .change(|host| async move { host.restore(&advertise_addr, force, backup).await })
             .await?;
@@ -238,6 +243,7 @@ impl Local for Service {
             advertise_addr: record.advertise_addr,
             services: u32::try_from(recovered.services).unwrap_or(u32::MAX),
             nodes: u32::try_from(recovered.nodes).unwrap_or(u32::MAX),
+            backup: stored,
         }))
     }
 
@@ -296,7 +302,7 @@ impl Local for Service {
     }
 }
 
-fn membership(member: Membership, leaderless: Option<Leaderless>) -> v1::Member {
+fn membership(member: Membership, leaderless: Option<LeaderlessReport>) -> v1::Member {
     let (managers, trouble, record) = (member.managers(), member.trouble(), member.record);
     let locked = record.is_locked();
     let trouble = trouble.or_else(|| locked.then(|| LOCKED.to_owned()));
@@ -313,7 +319,7 @@ fn membership(member: Membership, leaderless: Option<Leaderless>) -> v1::Member 
         incarnation: record.incarnation,
         certificate_expires_at: held.map(|identity| identity.expires_at.millis()),
         leaderless: leaderless.is_some(),
-        trouble: leaderless.map(|look| look.to_string()).or(trouble),
+        trouble: leaderless.map(|state| state.to_string()).or(trouble),
         locked,
     }
 }

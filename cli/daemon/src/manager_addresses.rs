@@ -13,40 +13,40 @@ use super::record::Record;
 #[derive(Clone, Debug)]
 pub(super) struct ManagerAddresses {
     /// `host:port` each, like `granted`. Empty until a manager has sent the list.
-    heard: watch::Receiver<Vec<String>>,
+    received: watch::Receiver<Vec<String>>,
     granted: Vec<String>,
 }
 
 impl ManagerAddresses {
     pub(super) fn of(agent: &muster_agent::Handle, record: &Record) -> Self {
         Self {
-            heard: agent.managers(),
+            received: agent.managers(),
             granted: record.managers.clone(),
         }
     }
 
-    /// Reads the list from the agent's folder, for a node whose agent does not run. Blocking.
+    /// Reads the list from the agent's directory, for a node whose agent does not run. Blocking.
     pub(super) fn remembered(agent: &Path, record: &Record) -> Self {
-        let (_, heard) = watch::channel(muster_agent::known_managers(agent));
+        let (_, received) = watch::channel(muster_agent::known_managers(agent));
         Self {
-            heard,
+            received,
             granted: record.managers.clone(),
         }
     }
 
     /// Returns the addresses to show to users. Former addresses of managers are of no use to them.
     pub(super) fn latest(&self) -> Vec<String> {
-        let heard = self.heard.borrow().clone();
-        if heard.is_empty() {
+        let received = self.received.borrow().clone();
+        if received.is_empty() {
             self.granted.clone()
         } else {
-            heard
+            received
         }
     }
 
-    /// Returns all addresses to ask one after another, the most likely one first.
+    /// Returns all addresses to try one after another, the most likely one first.
     pub(super) fn all(&self) -> Vec<String> {
-        let mut all = self.heard.borrow().clone();
+        let mut all = self.received.borrow().clone();
         for address in &self.granted {
             if !all.contains(address) {
                 all.push(address.clone());
@@ -58,9 +58,9 @@ impl ManagerAddresses {
 
 #[cfg(test)]
 impl ManagerAddresses {
-    pub(super) fn new(heard: watch::Receiver<Vec<String>>, granted: &[&str]) -> Self {
+    pub(super) fn new(received: watch::Receiver<Vec<String>>, granted: &[&str]) -> Self {
         Self {
-            heard,
+            received,
             granted: granted
                 .iter()
                 .map(|address| (*address).to_owned())
@@ -75,13 +75,13 @@ mod tests {
 
     #[test]
     fn the_latest_list_of_managers_comes_first() {
-        let (told, heard) = watch::channel(Vec::new());
-        let managers = ManagerAddresses::new(heard, &["a", "b"]);
+        let (sender, received) = watch::channel(Vec::new());
+        let managers = ManagerAddresses::new(received, &["a", "b"]);
         assert_eq!(
             (managers.latest(), managers.all()),
             (strings(&["a", "b"]), strings(&["a", "b"]))
         );
-        told.send_replace(strings(&["c", "b"]));
+        sender.send_replace(strings(&["c", "b"]));
         assert_eq!(
             (managers.latest(), managers.all()),
             (strings(&["c", "b"]), strings(&["c", "b", "a"]))

@@ -1,7 +1,7 @@
 //! Requests that this node sends to its cluster's managers in its own name: for the next
 //! certificate, for the addresses of containers, for events, and to leave.
 //!
-//! Any manager can answer, and the first answer counts. A manager that is unreachable or has no
+//! Any manager can respond, and the first response counts. A manager that is unreachable or has no
 //! leader is skipped.
 
 use std::{
@@ -9,17 +9,17 @@ use std::{
     time::Duration,
 };
 
-use muster_manager::ca::{DialError, Expect, Keeper};
+use muster_manager::ca::{DialError, ExpectedPeer, IdentityKeeper};
 use muster_proto::{
     metadata::{LEADER_METADATA, NO_MANAGER_METADATA},
-    refusal::Reason,
+    rejection::RejectionReason,
     v1::{self, events_client::EventsClient, membership_client::MembershipClient},
 };
 use muster_types::id::NodeId;
 use tonic::{Code, Status, transport::Channel};
 
-/// Timeout for one manager's answer. The manager may have to wait for an election.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
+/// Timeout for one manager's response. The manager may have to wait for an election.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum number of calls that are repeated because their connection broke. They go to the same
 /// manager.
@@ -27,41 +27,44 @@ const REPEATS_MAX: u32 = 3;
 
 #[derive(Clone, Debug)]
 pub(super) struct Managers {
-    pub(super) keeper: Keeper,
+    pub(super) keeper: IdentityKeeper,
     /// `host:port` each.
     pub(super) addresses: Vec<String>,
 }
 
 /// Reasons why a request failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum AskError {
-    /// The refusal of a manager that could have carried out the request.
+pub(super) enum ManagerCallError {
+    /// The rejection of a manager that could have carried out the request.
     #[error("{said}")]
-    Refused {
+    Rejected {
         said: String,
-        reason: Option<Reason>,
+        reason: Option<RejectionReason>,
     },
-    #[error("no manager could answer; the last error: {0}")]
-    Unheard(String),
+    #[error("no manager could respond; the last error: {0}")]
+    NoResponse(String),
     #[error("no manager's address is known; run `muster leave --force` and join again")]
     Nobody,
 }
 
-impl AskError {
+impl ManagerCallError {
     /// Returns the error without the advice on what to do.
     pub(super) fn happened(&self) -> &str {
         match self {
-            AskError::Refused { said, .. } | AskError::Unheard(said) => {
+            ManagerCallError::Rejected { said, .. } | ManagerCallError::NoResponse(said) => {
                 said.split("; ").next().unwrap_or_default()
             }
-            AskError::Nobody => "no manager's address is known",
+            ManagerCallError::Nobody => "no manager's address is known",
         }
     }
 }
 
 impl Managers {
-    pub(super) async fn renew(&self, request: v1::RenewRequest) -> Result<v1::Grant, AskError> {
-        self.ask(|channel| {
+    pub(super) async fn renew(
+        &self,
+        request: v1::RenewRequest,
+    ) -> Result<v1::Grant, ManagerCallError> {
+        self.call_any(|channel| {
             let mut client = MembershipClient::new(channel);
             let request = request.clone();
             async move { client.renew(request).await.map(tonic::Response::into_inner) }
@@ -69,18 +72,22 @@ impl Managers {
         .await
     }
 
-    /// Asks the cluster to remove node `own`. Managers refuse every call of a removed node, so if
-    /// the first answer was lost, that refusal confirms the removal.
+    /// Requests the removal of node `own`. Managers reject every call of a removed node, so if
+    /// the first response was lost, that rejection confirms the removal.
     pub(super) async fn depart(
         &self,
         own: NodeId,
         request: v1::DepartRequest,
-    ) -> Result<(), AskError> {
-        self.ask(|channel| async move {
+    ) -> Result<(), ManagerCallError> {
+        self.call_any(|channel| async move {
             let mut client = MembershipClient::new(channel);
             match client.depart(request).await {
                 Ok(_departed) => Ok(()),
-                Err(status) if Reason::of(&status) == Some(Reason::NodeRemoved(own)) => Ok(()),
+                Err(status)
+                    if RejectionReason::of(&status) == Some(RejectionReason::NodeRemoved(own)) =>
+                {
+                    Ok(())
+                }
                 Err(status) => Err(status),
             }
         })
@@ -91,20 +98,23 @@ impl Managers {
     pub(super) async fn attach(
         &self,
         request: v1::AttachContainerRequest,
-    ) -> Result<v1::AttachContainerResponse, AskError> {
-        self.ask(|channel| {
+    ) -> Result<v1::AttachContainerResponse, ManagerCallError> {
+        self.call_any(|channel| {
             let mut client = MembershipClient::new(channel);
             let request = request.clone();
             async move {
-                let answer = client.attach_container(request).await;
-                answer.map(tonic::Response::into_inner)
+                let response = client.attach_container(request).await;
+                response.map(tonic::Response::into_inner)
             }
         })
         .await
     }
 
-    pub(super) async fn detach(&self, request: v1::DetachContainerRequest) -> Result<(), AskError> {
-        self.ask(|channel| {
+    pub(super) async fn detach(
+        &self,
+        request: v1::DetachContainerRequest,
+    ) -> Result<(), ManagerCallError> {
+        self.call_any(|channel| {
             let mut client = MembershipClient::new(channel);
             let request = request.clone();
             async move { client.detach_container(request).await.map(drop) }
@@ -112,44 +122,47 @@ impl Managers {
         .await
     }
 
-    /// Has the cluster record that a program was started in a container of this node.
-    pub(super) async fn note_exec(&self, request: v1::NoteExecRequest) -> Result<(), AskError> {
-        self.ask(|channel| {
+    /// Has the cluster record that a command was started in a container of this node.
+    pub(super) async fn note_exec(
+        &self,
+        request: v1::NoteExecRequest,
+    ) -> Result<(), ManagerCallError> {
+        self.call_any(|channel| {
             let (mut client, request) = (EventsClient::new(channel), request.clone());
             async move { client.note_exec(request).await.map(drop) }
         })
         .await
     }
 
-    /// Asks one manager after another. A manager that does not lead names the leader, which is
-    /// asked next.
-    async fn ask<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<T, AskError>
+    /// Calls one manager after another. A manager that does not lead names the leader, which is
+    /// called next.
+    async fn call_any<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<T, ManagerCallError>
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let mut to_ask: VecDeque<String> = self.addresses.iter().cloned().collect();
-        let mut asked = BTreeSet::new();
+        let mut candidates: VecDeque<String> = self.addresses.iter().cloned().collect();
+        let mut tried = BTreeSet::new();
         let mut repeats_left = REPEATS_MAX;
         let mut last = None;
-        while let Some(address) = to_ask.pop_front() {
-            if !asked.insert(address.clone()) {
+        while let Some(address) = candidates.pop_front() {
+            if !tried.insert(address.clone()) {
                 continue;
             }
-            let channel = match self.keeper.channel(&address, Expect::AnyManager) {
+            let channel = match self.keeper.channel(&address, ExpectedPeer::AnyManager) {
                 Ok(channel) => channel,
                 Err(error) => {
                     last = Some(error.to_string());
                     continue;
                 }
             };
-            match tokio::time::timeout(ANSWER_MAX, call(channel)).await {
-                Ok(Ok(answer)) => return Ok(answer),
+            match tokio::time::timeout(RESPONSE_TIMEOUT, call(channel)).await {
+                Ok(Ok(response)) => return Ok(response),
                 // A manager that leaves is demoted first, which cuts its connection in the middle
                 // of the call. It may repeat the call in its new role.
                 Ok(Err(status)) if is_broken(&status) && repeats_left > 0 => {
                     repeats_left -= 1;
-                    asked.remove(&address);
-                    to_ask.push_front(address);
+                    tried.remove(&address);
+                    candidates.push_front(address);
                 }
                 Ok(Err(status)) if passes_over(&status) => {
                     let leader = status
@@ -158,19 +171,19 @@ impl Managers {
                         .and_then(|leader| leader.to_str().ok());
                     leader
                         .into_iter()
-                        .for_each(|leader| to_ask.push_front(leader.to_owned()));
+                        .for_each(|leader| candidates.push_front(leader.to_owned()));
                     last = Some(said(&status));
                 }
                 Ok(Err(status)) => {
-                    return Err(AskError::Refused {
+                    return Err(ManagerCallError::Rejected {
                         said: said(&status),
-                        reason: Reason::of(&status),
+                        reason: RejectionReason::of(&status),
                     });
                 }
-                Err(_elapsed) => last = Some(format!("{address} did not answer in time")),
+                Err(_elapsed) => last = Some(format!("{address} did not respond in time")),
             }
         }
-        Err(last.map_or(AskError::Nobody, AskError::Unheard))
+        Err(last.map_or(ManagerCallError::Nobody, ManagerCallError::NoResponse))
     }
 }
 
@@ -179,7 +192,7 @@ fn is_broken(status: &Status) -> bool {
     std::error::Error::source(status).is_some() && DialError::behind(status).is_none()
 }
 
-/// Returns true if another manager may be able to answer.
+/// Returns true if another manager may be able to respond.
 fn passes_over(status: &Status) -> bool {
     // The list may contain a node that runs no manager, because it is only being promoted or was
     // demoted.

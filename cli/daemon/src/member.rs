@@ -2,34 +2,35 @@
 //! other nodes, and the agent.
 //!
 //! They start in this order and stop in the order agent, manager, port. The manager starts and
-//! stops with the node's role, while the port and the agent keep running. If a part ends by itself,
-//! the daemon ends, so that the host never runs only half of its parts.
+//! stops with the node's role, while the port and the agent keep running. If a part exits by itself,
+//! the daemon exits so that the host never runs only half of its parts.
 
 mod agent;
+mod environment;
 mod manager;
-mod surroundings;
 
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use muster_manager::{
     Manager, Start as Beginning,
-    api::authorization::Denied,
-    ca::{Alpn, DIAL_MAX, DialError, Expect, Keeper},
-    membership::recovery::{self, Recovered},
-    raft::{group::HandOverError, peer_authorization::Dismissal},
+    api::authorization::AccessDenied,
+    ca::{Alpn, DIAL_MAX, DialError, ExpectedPeer, IdentityKeeper},
+    membership::recovery::{self, RecoveredCluster},
+    raft::peer_authorization::Dismissal,
+    raft_group::HandOverError,
 };
-use muster_proto::refusal::Reason;
+use muster_proto::rejection::RejectionReason;
 use tokio::{net::TcpListener, sync::watch};
 use tower::util::BoxCloneSyncService;
 
-use self::manager::{heal, open, run_until_told, services};
-pub(super) use self::surroundings::{Surroundings, hostname};
+pub(super) use self::environment::{MemberEnvironment, hostname};
+use self::manager::{heal, open, run_until_shutdown, services};
 use super::{
     advertise,
     data_dir::{DataDir, remove},
     managers::Managers,
-    port::{self, Hops, Port},
+    port::{self, Port, RelayTarget},
     preflight::LocalHost,
     record::{Lock, Record},
     recover,
@@ -50,9 +51,9 @@ struct ManagerPart {
 
 #[derive(Debug)]
 pub(super) struct Member {
-    surroundings: Surroundings,
+    environment: MemberEnvironment,
     record: Record,
-    keeper: Keeper,
+    keeper: IdentityKeeper,
     preflight: Arc<LocalHost>,
     agent: muster_agent::Handle,
     containers: Containers,
@@ -62,24 +63,24 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Starts the parts. `listener` was bound before anything was written to disk, so that a port
+    /// Starts the parts. `listener` was bound before anything was written to disk so that a port
     /// that is in use leaves nothing behind.
     pub(super) async fn start(
-        surroundings: Surroundings,
+        environment: MemberEnvironment,
         record: Record,
         beginning: Beginning,
         listener: TcpListener,
     ) -> anyhow::Result<Self> {
-        let keeper = Keeper::new(record.credentials()?).context(
-            "the node's certificate cannot be used; restore the folder `member` from a copy",
+        let keeper = IdentityKeeper::new(record.credentials()?).context(
+            "the node's certificate cannot be used; restore the directory `member` from a copy",
         )?;
-        let executor = Arc::clone(&surroundings.executor);
+        let executor = Arc::clone(&environment.executor);
         let preflight = Arc::new(LocalHost::new(Arc::clone(&executor)));
         let mut record = record;
         let manager = match record.raft_id {
             Some(raft_id) => Some(
                 open(
-                    &surroundings,
+                    &environment,
                     &mut record,
                     raft_id,
                     &keeper,
@@ -91,24 +92,21 @@ impl Member {
             None => None,
         };
         let record = match &manager {
-            Some(manager) => heal(&surroundings, record, &keeper, &manager.handle()).await?,
+            Some(manager) => heal(&environment, record, &keeper, &manager.handle()).await?,
             None => record,
         };
         let (agent, containers) =
-            agent::open(&surroundings, &record, &keeper, executor, &listener).await?;
+            agent::open(&environment, &record, &keeper, executor, &listener).await?;
         let handle = agent.handle();
         preflight.attach(handle.ingress());
-        surroundings.proxy.heed(handle.removed());
+        environment.proxy.heed(handle.removed());
 
         // Everything that can fail comes before the first part runs, because a running part would
         // survive the failure.
-        let port = Port::new(
-            port_options(&keeper, &surroundings.proxy, &handle),
-            listener,
-        );
-        let failures = surroundings.failures.clone();
+        let port = Port::new(port_options(&keeper, &environment.proxy, &handle), listener);
+        let failures = environment.failures.clone();
         let mut member = Self {
-            surroundings,
+            environment,
             record,
             keeper,
             preflight,
@@ -144,7 +142,7 @@ impl Member {
         &self.record
     }
 
-    pub(super) fn keeper(&self) -> &Keeper {
+    pub(super) fn keeper(&self) -> &IdentityKeeper {
         &self.keeper
     }
 
@@ -171,10 +169,10 @@ impl Member {
         self.manager().map(muster_manager::Handle::dismissed)
     }
 
-    /// Returns the managers to ask. This node's own manager comes first if it has one.
+    /// Returns the managers to call. This node's own manager comes first if it has one.
     pub(super) fn managers(&self) -> Managers {
         let here = &self.record.advertise_addr;
-        // A removed manager answers no calls, even if the list names this node again.
+        // A removed manager serves no calls, even if the list names this node again.
         let own = self.serving().map(|_| here.clone());
         let others = self
             .manager_addresses()
@@ -187,21 +185,21 @@ impl Member {
         }
     }
 
-    /// Refuses an address that does not lead to this node's port.
+    /// Rejects an address that does not lead to this node's port.
     pub(super) async fn check_address(&self, address: &str) -> anyhow::Result<()> {
         let why = match self
             .keeper
-            .dial(address, Expect::Node(self.record.node_id), Alpn::Grpc)
+            .dial(address, ExpectedPeer::Node(self.record.node_id), Alpn::Grpc)
             .await
         {
-            // This node has answered. The validity of its certificate does not matter here.
+            // This node has responded. The validity of its certificate does not matter here.
             Ok(_) | Err(DialError::Expired { .. } | DialError::NotYetValid { .. }) => return Ok(()),
             Err(DialError::Unreachable { source, .. } | DialError::Closed { source, .. }) => {
                 source.to_string()
             }
-            Err(DialError::TimedOut { .. }) => format!("no answer in {} s", DIAL_MAX.as_secs()),
+            Err(DialError::TimedOut { .. }) => format!("no response in {} s", DIAL_MAX.as_secs()),
             Err(error @ DialError::OwnCertificate(_)) => return Err(error.into()),
-            Err(_) => "another host answers there".to_owned(),
+            Err(_) => "another host responds there".to_owned(),
         };
         Err(advertise::elsewhere(address, &why))
     }
@@ -216,15 +214,15 @@ impl Member {
         {
             self.stop_manager().await;
         }
-        record.write(&self.surroundings.data_dir.member())?;
+        record.write(&self.environment.data_dir.member())?;
         self.keeper.replace(credentials)?;
         self.record = record;
         match (self.record.raft_id, &self.manager) {
             (Some(raft_id), None) => {
-                let (surroundings, preflight, again) =
-                    (&self.surroundings, &self.preflight, Beginning::Again);
+                let (environment, preflight, again) =
+                    (&self.environment, &self.preflight, Beginning::Again);
                 let manager = open(
-                    surroundings,
+                    environment,
                     &mut self.record,
                     raft_id,
                     &self.keeper,
@@ -235,7 +233,7 @@ impl Member {
                 self.run_manager(manager);
             }
             (None, _) => {
-                remove(&self.surroundings.data_dir.manager())?;
+                remove(&self.environment.data_dir.manager())?;
                 self.point_to_managers();
             }
             (Some(_), Some(_)) => {}
@@ -250,7 +248,7 @@ impl Member {
         }
         let mut record = self.record.clone();
         record.identity.lock = lock;
-        record.write(&self.surroundings.data_dir.member())?;
+        record.write(&self.environment.data_dir.member())?;
         self.record = record;
         Ok(true)
     }
@@ -262,7 +260,7 @@ impl Member {
             return Ok(());
         };
         self.record = heal(
-            &self.surroundings,
+            &self.environment,
             self.record.clone(),
             &self.keeper,
             &manager,
@@ -273,9 +271,9 @@ impl Member {
 
     /// Continues as a cluster of this manager alone. If the preparation fails, the manager
     /// continues as before.
-    pub(super) async fn recover(&mut self, address: String) -> anyhow::Result<Recovered> {
-        let data_dir = Arc::clone(&self.surroundings.data_dir);
-        self.end_manager().await;
+    pub(super) async fn recover(&mut self, address: String) -> anyhow::Result<RecoveredCluster> {
+        let data_dir = Arc::clone(&self.environment.data_dir);
+        self.shut_down_manager().await;
         let prepared = recover::prepare(&data_dir, &self.record, address).await;
         let outcome = match prepared {
             Ok((record, recovered)) => {
@@ -285,10 +283,10 @@ impl Member {
             Err(error) => Err(error),
         };
         if let Some(raft_id) = self.record.raft_id {
-            let (surroundings, preflight) = (&self.surroundings, &self.preflight);
+            let (environment, preflight) = (&self.environment, &self.preflight);
             let again = Beginning::Again;
             let manager = open(
-                surroundings,
+                environment,
                 &mut self.record,
                 raft_id,
                 &self.keeper,
@@ -297,7 +295,7 @@ impl Member {
             )
             .await?;
             self.record = heal(
-                surroundings,
+                environment,
                 self.record.clone(),
                 &self.keeper,
                 &manager.handle(),
@@ -313,28 +311,28 @@ impl Member {
     pub(super) fn say_removed(&self) {
         if self.serving().is_none() {
             let own = self.record.node_id;
-            self.surroundings.proxy.refuse(
-                &Denied::Removed(own).to_string(),
-                Some(Reason::NodeRemoved(own)),
+            self.environment.proxy.reject(
+                &AccessDenied::Removed(own).to_string(),
+                Some(RejectionReason::NodeRemoved(own)),
             );
         }
     }
 
     fn run_manager(&mut self, manager: Manager) {
         let handle = manager.handle();
-        let proxy = self.surroundings.proxy.clone();
-        let part = Component::run("manager", &self.surroundings.failures, |shutdown| {
-            run_until_told(manager, proxy, shutdown)
+        let proxy = self.environment.proxy.clone();
+        let part = Component::run("manager", &self.environment.failures, |shutdown| {
+            run_until_shutdown(manager, proxy, shutdown)
         });
-        self.surroundings.proxy.open(
+        self.environment.proxy.open(
             services(&handle, &self.keeper),
             Arc::new(handle.replica().clone()),
         );
-        self.surroundings.proxy.share(handle.replica().clone());
+        self.environment.proxy.share(handle.replica().clone());
         self.manager = Some(ManagerPart { handle, part });
     }
 
-    /// Transfers the leadership, so that the cluster does not have to detect the loss of its
+    /// Transfers the leadership so that the cluster does not have to detect the loss of its
     /// leader.
     async fn hand_over(&self) {
         let Some(ManagerPart { handle, .. }) = &self.manager else {
@@ -349,14 +347,14 @@ impl Member {
 
     async fn stop_manager(&mut self) {
         self.hand_over().await;
-        self.end_manager().await;
+        self.shut_down_manager().await;
     }
 
-    async fn end_manager(&mut self) {
+    async fn shut_down_manager(&mut self) {
         let Some(ManagerPart { part, .. }) = self.manager.take() else {
             return;
         };
-        self.surroundings.proxy.pause();
+        self.environment.proxy.pause();
         part.stop().await;
     }
 
@@ -365,15 +363,15 @@ impl Member {
     }
 
     fn point_to_managers(&self) {
-        self.surroundings.proxy.point_to(self.manager_addresses());
+        self.environment.proxy.point_to(self.manager_addresses());
     }
 
-    /// Stops all parts. Containers keep running. The caller sets what the proxy answers from then
+    /// Stops all parts. Containers keep running. The caller sets the proxy's response from then
     /// on.
     pub(super) async fn stop(mut self) {
         self.hand_over().await;
         // The agent sends its last reports while its manager still accepts them, and the manager
-        // sends its last answers through the port.
+        // sends its last responses through the port.
         if let Some(agent) = self.parts.pop() {
             agent.stop().await;
         }
@@ -385,16 +383,16 @@ impl Member {
 }
 
 fn port_options(
-    keeper: &Keeper,
+    keeper: &IdentityKeeper,
     proxy: &ManagerProxy,
     agent: &muster_agent::Handle,
 ) -> port::Options {
     let (ingress, carrier) = (agent.ingress(), agent.clone());
     let hops = match ingress.proxy().cloned() {
-        Some(proxy) => Hops::Serve(Arc::new(move |node, stream| {
+        Some(proxy) => RelayTarget::Serve(Arc::new(move |node, stream| {
             proxy.accept_relay(node, stream)
         })),
-        None => Hops::Pass(Arc::new(move |stream| ingress.pass_hop(stream))),
+        None => RelayTarget::Pass(Arc::new(move |stream| ingress.pass_hop(stream))),
     };
     port::Options {
         keeper: keeper.clone(),
@@ -405,6 +403,7 @@ fn port_options(
             keeper.clone(),
         ))),
         hops,
+        volumes: Some(agent.containers().volume_data()),
         network: Arc::new(move |stream| carrier.accept_network(&stream)),
     }
 }
@@ -417,5 +416,5 @@ pub(super) fn erase(data_dir: &DataDir) -> anyhow::Result<()> {
     // removal and finishes it.
     [data_dir.manager(), data_dir.agent(), data_dir.member()]
         .iter()
-        .try_for_each(|folder| remove(folder))
+        .try_for_each(|dir| remove(dir))
 }

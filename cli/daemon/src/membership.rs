@@ -1,4 +1,4 @@
-//! Information that this host has about its own membership, even while no other node answers.
+//! Information that this host has about its own membership, even while no other node responds.
 
 use std::path::Path;
 
@@ -28,7 +28,7 @@ impl Membership {
         }
     }
 
-    /// Describes a member whose parts did not start. `agent` is the agent's folder. Blocking.
+    /// Describes a member whose parts did not start. `agent` is the agent's directory. Blocking.
     pub(super) fn of_nothing_but(record: Record, agent: &Path) -> Self {
         Self {
             manager: None,
@@ -42,7 +42,7 @@ impl Membership {
         self.managers.latest()
     }
 
-    /// Returns the managers with their ids, as far as the managers have told them.
+    /// Returns the managers with their ids, as far as the managers have reported them.
     pub(super) fn identified_managers(&self) -> Vec<(Option<NodeId>, String)> {
         let orders = self.agent.as_ref().map(muster_agent::Handle::orders);
         let ids = orders.and_then(|orders| {
@@ -66,6 +66,8 @@ impl Membership {
 
     /// Returns why no manager has a session with this node.
     pub(super) fn trouble(&self) -> Option<String> {
-        self.agent.as_ref().and_then(muster_agent::Handle::trouble)
+        self.agent
+            .as_ref()
+            .and_then(muster_agent::Handle::session_problem)
     }
 }

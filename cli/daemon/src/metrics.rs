@@ -1,13 +1,15 @@
 //! Metrics for Prometheus, at the sockets of Docker's API and at `--metrics-addr`.
 //!
 //! Each node reports about itself, and the leader about the whole cluster. The sum over all nodes therefore
-//! counts nothing twice. No metric needs a leader, another node or the container engine to answer.
+//! counts nothing twice. No metric needs a leader, another node or the container engine to respond.
 
+mod backups;
 mod cluster;
 mod exposition;
 mod listener;
 mod node;
 mod raft;
+mod routes;
 mod services;
 mod tally;
 
@@ -28,7 +30,7 @@ pub(super) struct Exporter {
     tally: tally::Tally,
 }
 
-/// Begins to count, and opens the address that the settings name. Ends with `shutdown`.
+/// Begins to count, and opens the address that the settings name. Stops on `shutdown`.
 pub(super) fn start(
     host: &Arc<Host>,
     tasks: &TaskTracker,
@@ -98,14 +100,21 @@ impl Exporter {
             self.tally.write(&mut out, &state);
             if raft.is_leader {
                 cluster::write(&mut out, &state, &manager.leases().liveness());
+                backups::write(&mut out, &state, crate::clock::now());
+                routes::write_certificates(
+                    &mut out,
+                    &state,
+                    &manager.route_table(&state),
+                    crate::clock::now(),
+                );
             }
         }
         out.into_text()
     }
 
     async fn disk(&self) -> Option<Space> {
-        let folder = self.host.settings().data_dir.clone();
-        let read = tokio::task::spawn_blocking(move || Platform::space(&folder));
+        let dir = self.host.settings().data_dir.clone();
+        let read = tokio::task::spawn_blocking(move || Platform::space(&dir));
         read.await.ok()?.ok()
     }
 }

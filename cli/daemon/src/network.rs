@@ -6,10 +6,10 @@ use std::{io, num::NonZeroUsize, path::PathBuf, sync::Arc};
 use anyhow::Context;
 use futures_util::{FutureExt, future::BoxFuture};
 use muster_manager::{
-    ca::{Alpn, DialError, NETWORK_PREFACE, Presented},
+    ca::{Alpn, DialError, NETWORK_PREFACE, PresentedCertificate},
     platform::clock::{Clock, WallClock},
 };
-use muster_network::{Connect, Secure, Secured};
+use muster_network::{LinkAcceptor, LinkConnector, TlsLink};
 use muster_types::id::NodeId;
 use tokio::{io::AsyncReadExt, net::TcpStream};
 
@@ -20,7 +20,7 @@ const THREADS_MAX: usize = 4;
 
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The daemon's data folder.
+    /// The daemon's data directory.
     pub data_dir: PathBuf,
 }
 
@@ -42,7 +42,7 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
         let _hangup = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())?;
         let settings = muster_network::Settings {
             node: identity.present().node(),
-            folder: data_dir::agent(&settings.data_dir),
+            dir: data_dir::agent(&settings.data_dir),
             secure: Arc::new(identity),
         };
         muster_network::run(settings)
@@ -51,18 +51,18 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
     })
 }
 
-/// Encryption is the most work, and the host's containers need its processors, too. On a host with two
-/// processors, a second thread would only slow down the first one.
+/// Encryption is the most work, and the host's containers need its CPUs, too. On a host with two
+/// CPUs, a second thread would only slow down the first one.
 fn threads() -> usize {
-    let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    (processors / 2).clamp(1, THREADS_MAX)
+    let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    (cpus / 2).clamp(1, THREADS_MAX)
 }
 
-impl Connect for StoredIdentity {
-    fn connect(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Secured>> {
+impl LinkConnector for StoredIdentity {
+    fn connect(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<TlsLink>> {
         let (keeper, address) = (self.present(), address.to_owned());
         async move {
-            let link = keeper.dial_network(&address, node, Secured::connect).await;
+            let link = keeper.dial_network(&address, node, TlsLink::connect).await;
             let link = link.map_err(io::Error::other)?;
             if Alpn::of(link.protocol()) != Some(Alpn::Network) {
                 return Err(io::Error::other(DialError::NotMuster { address }));
@@ -73,20 +73,20 @@ impl Connect for StoredIdentity {
     }
 }
 
-impl Secure for StoredIdentity {
-    fn accept(&self, mut stream: TcpStream) -> BoxFuture<'static, io::Result<(NodeId, Secured)>> {
+impl LinkAcceptor for StoredIdentity {
+    fn accept(&self, mut stream: TcpStream) -> BoxFuture<'static, io::Result<(NodeId, TlsLink)>> {
         let keeper = self.present();
         async move {
             if stream.read_u8().await? != NETWORK_PREFACE {
                 return Err(io::Error::other("it is not for networks"));
             }
-            let link = Secured::accept(stream, keeper.server_config()).await?;
+            let link = TlsLink::accept(stream, keeper.server_config()).await?;
             if Alpn::of(link.protocol()) != Some(Alpn::Network) {
-                return Err(io::Error::other("it asked for another protocol"));
+                return Err(io::Error::other("it requested another protocol"));
             }
             match keeper.presented(link.certificates(), WallClock.now()) {
-                Presented::Certificate(peer) => Ok((peer.node_id, link)),
-                Presented::Nothing | Presented::Worthless(_) => {
+                PresentedCertificate::Certificate(peer) => Ok((peer.node_id, link)),
+                PresentedCertificate::Nothing | PresentedCertificate::Invalid(_) => {
                     Err(io::Error::other("it has no valid certificate"))
                 }
             }

@@ -4,8 +4,8 @@
 //!
 //! A peer is a stranger until it has shown a valid certificate. Strangers have few permits, little
 //! time and only the rights of an unauthenticated caller (`unauthenticated`). Connections of
-//! members are kept by node, so that a removed node is disconnected immediately (`connections`).
-//! Every call passes [`Authorize`]. Bytes that are no handshake end their connection, and the log
+//! members are kept by node so that a removed node is disconnected immediately (`connections`).
+//! Every call passes [`AuthorizationLayer`]. Bytes that are no handshake close their connection, and the log
 //! reports such connections at most once a minute. The daemon's member runs this module, and so does
 //! the ingress process for hops. It deliberately does not know the services behind it.
 
@@ -13,7 +13,7 @@ mod connection;
 mod connections;
 mod peek;
 pub(crate) mod probe;
-mod refusal_log;
+mod rejection_log;
 mod secure;
 #[cfg(test)]
 mod tests;
@@ -23,7 +23,7 @@ use std::{
     fmt, io,
     net::SocketAddr,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -33,12 +33,12 @@ use muster_agent::{
     ingress::{SocketName, process},
 };
 use muster_manager::{
-    api::authorization::{Authorize, Roll},
-    ca::{Keeper, Presented},
+    api::authorization::{AuthorizationLayer, MemberList},
+    ca::{IdentityKeeper, PresentedCertificate},
     platform::clock::{Clock, WallClock},
 };
-use muster_types::id::NodeId;
-use refusal_log::RefusalLog;
+use muster_types::{id::NodeId, lock::MutexExt};
+use rejection_log::RejectionLog;
 use tokio::{
     net::{TcpListener, TcpStream},
     task::JoinSet,
@@ -47,26 +47,26 @@ use tokio::{
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
 use tower::Layer;
-use unauthenticated::Unauthenticated;
+use unauthenticated::UnauthenticatedConnections;
 
 use crate::proxy::Inner;
-use connections::{Connections, Purpose};
+use connections::{ConnectionPurpose, Connections};
 
-/// Maximum time that open calls may take to end when the daemon stops.
+/// Maximum time that open calls may take to finish when the daemon stops.
 const STOP_GRACE: Duration = Duration::from_secs(2);
-/// Pause after a failed accept. If the process is out of descriptors, or the connection was already
+/// Backoff after a failed accept. If the process is out of descriptors, or the connection was already
 /// gone, an immediate retry does not help.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Minimum time between two reviews of the members' connections. The first change after a quiet
 /// period is reviewed immediately.
-const REVIEW_PAUSE: Duration = Duration::from_millis(100);
+const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Takes a connection before its handshake, for another process.
 type Pass = Arc<dyn Fn(TcpStream) + Send + Sync>;
 
 /// The destination of the connections that other nodes' proxies relay to this node.
 #[derive(Clone)]
-pub(super) enum Hops {
+pub(super) enum RelayTarget {
     /// The proxy runs in this process.
     Serve(Arc<dyn Fn(NodeId, Stream) + Send + Sync>),
     Pass(Pass),
@@ -74,14 +74,16 @@ pub(super) enum Hops {
 
 #[derive(Clone)]
 pub(super) struct Options {
-    pub(super) keeper: Keeper,
+    pub(super) keeper: IdentityKeeper,
     /// The members that this host knows.
-    pub(super) roll: Arc<dyn Roll>,
+    pub(super) roll: Arc<dyn MemberList>,
     /// All gRPC services of this port. Without them, connections for calls are closed.
     pub(super) services: Option<Inner>,
-    pub(super) hops: Hops,
+    pub(super) hops: RelayTarget,
     /// Takes connections for the networks of containers.
     pub(super) network: Pass,
+    /// Takes connections for moves of volumes. Without it, they are closed.
+    pub(super) volumes: Option<muster_agent::VolumeData>,
 }
 
 impl fmt::Debug for Options {
@@ -99,14 +101,14 @@ pub(super) struct Port {
 }
 
 /// State that the tasks of all connections share.
-struct Shared {
+struct PortState {
     options: Options,
     /// The services behind the authorization table.
     authorized: Option<Inner>,
-    unauthenticated: Unauthenticated,
+    unauthenticated: UnauthenticatedConnections,
     calls: Connections,
     relays: Connections,
-    refusals: Mutex<RefusalLog>,
+    rejections: Mutex<RejectionLog>,
     shutdown: CancellationToken,
 }
 
@@ -122,24 +124,24 @@ impl Port {
         Self { options, incoming }
     }
 
-    /// Runs until `shutdown`. Open calls then have [`STOP_GRACE`] to end.
+    /// Runs until `shutdown`. Open calls then have [`STOP_GRACE`] to finish.
     pub(super) async fn run(self, shutdown: CancellationToken) -> anyhow::Result<()> {
         let Self {
             options,
             mut incoming,
         } = self;
-        let authorize = Authorize::at_port(Arc::clone(&options.roll), Arc::new(WallClock));
+        let authorize = AuthorizationLayer::at_port(Arc::clone(&options.roll), Arc::new(WallClock));
         let authorized = options
             .services
             .clone()
             .map(|services| Inner::new(authorize.layer(services)));
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(PortState {
             authorized,
             options,
-            unauthenticated: Unauthenticated::default(),
-            calls: Connections::new(Purpose::Calls),
-            relays: Connections::new(Purpose::Relays),
-            refusals: Mutex::default(),
+            unauthenticated: UnauthenticatedConnections::default(),
+            calls: Connections::new(ConnectionPurpose::Calls),
+            relays: Connections::new(ConnectionPurpose::Relays),
+            rejections: Mutex::default(),
             shutdown: shutdown.clone(),
         });
         let mut tasks = JoinSet::new();
@@ -153,21 +155,21 @@ impl Port {
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => break,
-                Some(_ended) = tasks.join_next() => {}
+                Some(_finished) = tasks.join_next() => {}
                 Some(accepted) = incoming.next() => match accepted {
                     Ok(stream) => {
                         tasks.spawn(serve(Arc::clone(&shared), stream));
                     }
                     Err(error) => {
-                        shared.refused(&format!("this host cannot accept connections: {error}"));
-                        sleep(ACCEPT_PAUSE).await;
+                        shared.rejected(&format!("this host cannot accept connections: {error}"));
+                        sleep(ACCEPT_BACKOFF).await;
                     }
                 },
             }
         }
         drop(incoming);
-        let ended = async { while tasks.join_next().await.is_some() {} };
-        if timeout(STOP_GRACE, ended).await.is_err() {
+        let finished = async { while tasks.join_next().await.is_some() {} };
+        if timeout(STOP_GRACE, finished).await.is_err() {
             tasks.shutdown().await;
         }
         for reviews in reviews {
@@ -200,22 +202,18 @@ pub(super) async fn listen_again(
     }
 }
 
-async fn serve(shared: Arc<Shared>, stream: TcpStream) {
+async fn serve(shared: Arc<PortState>, stream: TcpStream) {
     // A connection without a peer has been reset.
     let Ok(from) = stream.peer_addr() else { return };
     if let Err(why) = secure::serve(&shared, stream, from).await {
-        shared.refused(&format!("the connection from {} {why}", from.ip()));
+        shared.rejected(&format!("the connection from {} {why}", from.ip()));
     }
 }
 
-impl Shared {
-    fn refused(&self, why: &str) {
+impl PortState {
+    fn rejected(&self, why: &str) {
         tracing::debug!("a connection failed: {why}");
-        let due = self
-            .refusals
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .count(Instant::now());
+        let due = self.rejections.locked().count(Instant::now());
         if let Some(count) = due {
             tracing::info!(
                 count,
@@ -226,9 +224,9 @@ impl Shared {
 }
 
 /// Cuts the connections of nodes that were removed or demoted, as soon as this host knows.
-async fn review(of_nodes: [Connections; 2], roll: Arc<dyn Roll>) {
+async fn review(of_nodes: [Connections; 2], roll: Arc<dyn MemberList>) {
     loop {
-        // Subscribe before the review, so that no change in between is missed.
+        // Subscribe before the review so that no change in between is missed.
         let changed = roll.changed();
         of_nodes
             .iter()
@@ -237,12 +235,12 @@ async fn review(of_nodes: [Connections; 2], roll: Arc<dyn Roll>) {
         of_nodes
             .iter()
             .for_each(|connections| connections.review(&*roll));
-        sleep(REVIEW_PAUSE).await;
+        sleep(REVIEW_INTERVAL).await;
     }
 }
 
 /// Cuts the connections whose certificate comes from a root that is no longer trusted.
-async fn recheck(connections: Connections, keeper: Keeper) {
+async fn recheck(connections: Connections, keeper: IdentityKeeper) {
     let mut roots = keeper.roots();
     loop {
         keeper.other_roots(&roots).await;
@@ -252,7 +250,7 @@ async fn recheck(connections: Connections, keeper: Keeper) {
             connections.recheck(|shown| {
                 !matches!(
                     keeper.presented(Some(shown), WallClock.now()),
-                    Presented::Worthless(_)
+                    PresentedCertificate::Invalid(_)
                 )
             });
         });
@@ -260,19 +258,19 @@ async fn recheck(connections: Connections, keeper: Keeper) {
     }
 }
 
-/// Reasons why a connection was refused. Each message continues a sentence about the connection.
+/// Reasons why a connection was rejected. Each message continues a sentence about the connection.
 #[derive(Debug, thiserror::Error)]
-enum Refused {
+enum AcceptError {
     #[error("did not finish its handshake in time")]
     Slow,
     #[error("was closed to make room for another, because it had shown no certificate")]
     Crowded,
     #[error("failed during its handshake: {0}")]
     Handshake(#[source] io::Error),
-    #[error("asked for no supported protocol")]
+    #[error("requested no supported protocol")]
     Protocol,
     #[error("is not allowed to relay clients: {0}")]
-    Relay(#[source] muster_manager::api::authorization::Denied),
+    Relay(#[source] muster_manager::api::authorization::AccessDenied),
     #[error(
         "was opened while this node replaced the roots that it trusts; the other node tries again"
     )]

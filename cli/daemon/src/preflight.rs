@@ -1,22 +1,30 @@
-//! Answers the manager's questions about its own host before it accepts a spec. The parts of the
-//! agent provide the answers.
+//! Serves the manager's queries about its own host before it accepts a spec. The parts of the
+//! agent provide the results.
 
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use muster_agent::executor::Executor;
 use muster_manager::platform::preflight::Preflight;
+use muster_proto::v1;
 use muster_types::{
     endpoint::Protocol,
-    pin::{Resolution, Unresolved},
-    registry::{Login, Unconfirmed},
+    pin::{Resolution, ResolveError},
+    registry::{CredentialsError, RegistryCredentials},
 };
+use tokio::sync::Semaphore;
+
+/// Number of processes at a time that open a store with its password. Each needs 128 MiB for that.
+const STORE_JOBS_MAX: usize = 3;
+/// Time after which a further one starts all the same. A store that hangs must not block the others.
+const STORE_TURN_MAX: std::time::Duration = std::time::Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct LocalHost {
     executor: Arc<dyn Executor>,
     /// Set once the agent is open. Before that, the manager has not published any port here.
     ingress: OnceLock<muster_agent::ingress::Handle>,
+    store_jobs: Semaphore,
 }
 
 impl LocalHost {
@@ -24,6 +32,7 @@ impl LocalHost {
         Self {
             executor,
             ingress: OnceLock::new(),
+            store_jobs: Semaphore::new(STORE_JOBS_MAX),
         }
     }
 
@@ -38,13 +47,21 @@ impl Preflight for LocalHost {
     async fn resolve_image(
         &self,
         image: &str,
-        login: Option<&Login>,
-    ) -> Result<Resolution, Unresolved> {
+        login: Option<&RegistryCredentials>,
+    ) -> Result<Resolution, ResolveError> {
         self.executor.resolve(image, login).await
     }
 
-    async fn check_login(&self, login: &Login) -> Result<Option<String>, Unconfirmed> {
+    async fn check_login(
+        &self,
+        login: &RegistryCredentials,
+    ) -> Result<Option<String>, CredentialsError> {
         self.executor.check_login(login).await
+    }
+
+    async fn access_store(&self, job: v1::VolumeJob, input: Vec<u8>) -> v1::VolumeJobStatus {
+        let _permit = tokio::time::timeout(STORE_TURN_MAX, self.store_jobs.acquire()).await;
+        muster_agent::run_volume_job(&job, &input).await.0
     }
 
     async fn check_ingress_port(&self, protocol: Protocol, port: u16) -> Result<(), String> {

@@ -1,5 +1,5 @@
 //! Proxy to the manager's services, on this host's port and on its local socket. The proxy is always
-//! there. It forwards calls to this host's manager while there is one, and otherwise answers them
+//! there. It forwards calls to this host's manager while there is one, and otherwise responds to them
 //! with advice on what to do.
 
 use std::{
@@ -12,11 +12,11 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use muster_manager::api::authorization::{NodeMembership, Roll};
+use muster_manager::api::authorization::{MemberList, NodeMembership};
 use muster_manager::replica::Replica;
 use muster_proto::{
     metadata::{NEXT_MANAGER_METADATA, NO_MANAGER_METADATA, UNTOUCHED_METADATA},
-    refusal::Reason,
+    rejection::RejectionReason,
 };
 use muster_types::id::NodeId;
 use tokio::sync::watch;
@@ -35,22 +35,22 @@ pub(super) type Inner =
     tower::util::BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
 
 #[derive(Clone)]
-enum Behind {
+enum ProxyTarget {
     Open {
         service: Inner,
-        roll: Arc<dyn Roll>,
+        roll: Arc<dyn MemberList>,
     },
     /// The managers run on other nodes.
     Elsewhere(ManagerAddresses),
     /// The manager is stopping. Another state follows within seconds.
     Between,
-    /// There is no manager. The text says why, and what to do.
-    Closed(Arc<str>, Option<Reason>),
+    /// There is no manager. The message says why, and what to do.
+    Closed(Arc<str>, Option<RejectionReason>),
 }
 
 #[derive(Clone)]
 pub(super) struct ManagerProxy {
-    behind: watch::Sender<Behind>,
+    behind: watch::Sender<ProxyTarget>,
     /// Ids of the removed nodes, as the managers have reported them to this host's agent.
     removed: watch::Sender<Removed>,
     /// The state of the manager behind the proxy.
@@ -63,7 +63,7 @@ impl Default for ManagerProxy {
     fn default() -> Self {
         let (_, nobody) = watch::channel(BTreeSet::new());
         Self {
-            behind: watch::Sender::new(Behind::Closed(NO_CLUSTER.into(), None)),
+            behind: watch::Sender::new(ProxyTarget::Closed(NO_CLUSTER.into(), None)),
             removed: watch::Sender::new(nobody),
             replica: watch::Sender::new(None),
         }
@@ -78,29 +78,29 @@ impl fmt::Debug for ManagerProxy {
 
 impl ManagerProxy {
     /// Forwards calls to `service`. `roll` is the list of members that this host's manager has.
-    pub(super) fn open(&self, service: Inner, roll: Arc<dyn Roll>) {
-        self.put(Behind::Open { service, roll });
+    pub(super) fn open(&self, service: Inner, roll: Arc<dyn MemberList>) {
+        self.put(ProxyTarget::Open { service, roll });
     }
 
-    /// Answers that this host is in no cluster.
+    /// Responds that this host is in no cluster.
     pub(super) fn close(&self) {
-        self.put(Behind::Closed(NO_CLUSTER.into(), None));
+        self.put(ProxyTarget::Closed(NO_CLUSTER.into(), None));
     }
 
     /// Refers callers to `managers`, because this host is in a cluster and has no manager.
     pub(super) fn point_to(&self, managers: ManagerAddresses) {
-        self.put(Behind::Elsewhere(managers));
+        self.put(ProxyTarget::Elsewhere(managers));
     }
 
-    /// Answers that this host's manager is stopping. The caller sets another state soon.
+    /// Responds that this host's manager is stopping. The caller sets another state soon.
     pub(super) fn pause(&self) {
-        self.put(Behind::Between);
+        self.put(ProxyTarget::Between);
     }
 
-    /// Refuses every call with `why`. This is for a member whose manager is absent for a special
+    /// Rejects every call with `why`. This is for a member whose manager is absent for a special
     /// reason, for example because it was removed or because the daemon is stopping.
-    pub(super) fn refuse(&self, why: &str, reason: Option<Reason>) {
-        self.put(Behind::Closed(why.into(), reason));
+    pub(super) fn reject(&self, why: &str, reason: Option<RejectionReason>) {
+        self.put(ProxyTarget::Closed(why.into(), reason));
     }
 
     /// Sets the list of removed nodes. It counts while this host has no manager, which would know
@@ -118,7 +118,7 @@ impl ManagerProxy {
         self.replica.borrow().clone()
     }
 
-    fn put(&self, behind: Behind) {
+    fn put(&self, behind: ProxyTarget) {
         self.replica.send_replace(None);
         self.behind.send_replace(behind);
     }
@@ -126,17 +126,19 @@ impl ManagerProxy {
 
 /// With a manager behind the proxy, the manager's list of members counts. Without one, this host
 /// knows only which nodes were removed.
-impl Roll for ManagerProxy {
+impl MemberList for ManagerProxy {
     fn membership(&self, node: NodeId) -> NodeMembership {
         match &*self.behind.borrow() {
-            Behind::Open { roll, .. } => roll.membership(node),
-            Behind::Elsewhere(_) | Behind::Between | Behind::Closed(..)
+            ProxyTarget::Open { roll, .. } => roll.membership(node),
+            ProxyTarget::Elsewhere(_) | ProxyTarget::Between | ProxyTarget::Closed(..)
                 if self.removed.borrow().borrow().contains(&node) =>
             {
                 NodeMembership::Removed
             }
             // Without a list of members, a valid certificate is sufficient.
-            Behind::Elsewhere(_) | Behind::Between | Behind::Closed(..) => NodeMembership::Unlisted,
+            ProxyTarget::Elsewhere(_) | ProxyTarget::Between | ProxyTarget::Closed(..) => {
+                NodeMembership::Unlisted
+            }
         }
     }
 
@@ -145,15 +147,15 @@ impl Roll for ManagerProxy {
         let mut removed = heeded.borrow_and_update().clone();
         removed.mark_unchanged();
         let state = match &*exchanged.borrow_and_update() {
-            Behind::Open { roll, .. } => roll.changed(),
-            Behind::Elsewhere(_) | Behind::Between | Behind::Closed(..) => {
+            ProxyTarget::Open { roll, .. } => roll.changed(),
+            ProxyTarget::Elsewhere(_) | ProxyTarget::Between | ProxyTarget::Closed(..) => {
                 Box::pin(std::future::pending())
             }
         };
         Box::pin(async move {
             tokio::select! {
                 // The proxy has been dropped, so no further change can follow.
-                ended = exchanged.changed() => if ended.is_err() {
+                finished = exchanged.changed() => if finished.is_err() {
                     std::future::pending::<()>().await;
                 },
                 Ok(()) = heeded.changed() => {}
@@ -221,17 +223,17 @@ impl Service<http::Request<Body>> for ManagerProxy {
         let behind = self.behind.borrow().clone();
         Box::pin(async move {
             match behind {
-                Behind::Open { mut service, .. } => service.call(request).await,
-                Behind::Elsewhere(managers) => {
+                ProxyTarget::Open { mut service, .. } => service.call(request).await,
+                ProxyTarget::Elsewhere(managers) => {
                     Ok(no_manager(&elsewhere(&managers.latest())).into_http())
                 }
-                Behind::Between => Ok(between().into_http()),
-                Behind::Closed(why, reason) => {
-                    let mut refusal = no_manager(&why);
+                ProxyTarget::Between => Ok(between().into_http()),
+                ProxyTarget::Closed(why, reason) => {
+                    let mut rejection = no_manager(&why);
                     if let Some(reason) = reason {
-                        reason.mark(&mut refusal);
+                        reason.mark(&mut rejection);
                     }
-                    Ok(refusal.into_http())
+                    Ok(rejection.into_http())
                 }
             }
         })
@@ -255,7 +257,7 @@ fn no_manager(why: &str) -> Status {
     status
 }
 
-/// Marks the call as not begun, so that the command line repeats it.
+/// Marks the call as not begun so that the command line repeats it.
 fn between() -> Status {
     let mut status = no_manager(BETWEEN);
     for mark in [UNTOUCHED_METADATA, NEXT_MANAGER_METADATA] {
@@ -272,13 +274,13 @@ mod tests {
 
     #[tokio::test]
     async fn users_of_a_worker_are_sent_to_the_current_managers() {
-        let (told, heard) = watch::channel(Vec::new());
+        let (sender, received) = watch::channel(Vec::new());
         let mut proxy = ManagerProxy::default();
-        proxy.point_to(ManagerAddresses::new(heard, &["a:1"]));
+        proxy.point_to(ManagerAddresses::new(received, &["a:1"]));
         let mut said = async || {
-            let answer = proxy.call(http::Request::new(Body::empty())).await.unwrap();
-            Status::from_header_map(answer.headers())
-                .expect("a refusal")
+            let response = proxy.call(http::Request::new(Body::empty())).await.unwrap();
+            Status::from_header_map(response.headers())
+                .expect("a rejection")
                 .message()
                 .to_owned()
         };
@@ -286,12 +288,12 @@ mod tests {
             said().await,
             "this node is a worker of its cluster; run the command on its manager, a:1"
         );
-        told.send_replace(vec!["b:1".to_owned(), "c:1".to_owned()]);
+        sender.send_replace(vec!["b:1".to_owned(), "c:1".to_owned()]);
         let now = "this node is a worker of its cluster; run the command on one of its managers: b:1, c:1";
         assert_eq!(said().await, now);
     }
 
-    /// The command line repeats a call if the answer has both marks.
+    /// The command line repeats a call if the response has both marks.
     #[tokio::test]
     async fn between_two_managers_a_call_is_marked_as_not_begun() {
         let mut proxy = ManagerProxy::default();
@@ -299,9 +301,9 @@ mod tests {
             if is_between {
                 proxy.pause();
             }
-            let answer = proxy.call(http::Request::new(Body::empty())).await.unwrap();
+            let response = proxy.call(http::Request::new(Body::empty())).await.unwrap();
             for mark in [UNTOUCHED_METADATA, NEXT_MANAGER_METADATA] {
-                assert_eq!(answer.headers().contains_key(mark), is_between, "{mark}");
+                assert_eq!(response.headers().contains_key(mark), is_between, "{mark}");
             }
         }
     }
@@ -312,11 +314,11 @@ mod tests {
         proxy.point_to(ManagerAddresses::new(watch::channel(Vec::new()).1, &[]));
         assert_eq!(proxy.membership(node), NodeMembership::Unlisted);
         let changed = proxy.changed();
-        let (told, removed) = watch::channel(BTreeSet::new());
+        let (sender, removed) = watch::channel(BTreeSet::new());
         proxy.heed(removed);
         changed.await;
         let changed = proxy.changed();
-        told.send_replace(BTreeSet::from([node]));
+        sender.send_replace(BTreeSet::from([node]));
         changed.await;
         assert_eq!(proxy.membership(node), NodeMembership::Removed);
         assert_eq!(
@@ -327,7 +329,7 @@ mod tests {
         assert_eq!(
             proxy.membership(node),
             NodeMembership::Removed,
-            "until it is told of another cluster"
+            "until it switches to another cluster"
         );
     }
 }

@@ -8,13 +8,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{force::Force, member::Member};
 
-/// Maximum time to look for a quorum. A majority that is alive answers within one or two elections.
+/// Maximum time to wait for a quorum. A majority that is alive responds within one or two elections.
 const QUORUM_MAX: Duration = Duration::from_secs(5);
-/// Pause between two attempts.
+/// Delay between attempts.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// Refuses nodes that are not managers. Without `force`, also refuses while a majority of the
-/// managers answers, or while this manager cannot tell.
+/// Rejects nodes that are not managers. Without `force`, also rejects while a majority of the
+/// managers responds, or while this manager cannot determine that.
 pub(super) async fn check_lost(member: &Member, force: Force) -> anyhow::Result<()> {
     let manager = match (member.manager(), member.record().raft_id) {
         (Some(manager), _) => manager,
@@ -31,7 +31,7 @@ pub(super) async fn check_lost(member: &Member, force: Force) -> anyhow::Result<
         Force::Yes => Ok(()),
         Force::No => match quorum(manager).await {
             Quorum::Lost => Ok(()),
-            Quorum::There(refusal) => bail!(refusal),
+            Quorum::There(rejection) => bail!(rejection),
         },
     }
 }
@@ -39,11 +39,11 @@ pub(super) async fn check_lost(member: &Member, force: Force) -> anyhow::Result<
 #[derive(Debug)]
 enum Quorum {
     Lost,
-    /// There is a quorum, or there may be one. The text explains why nothing is done.
+    /// There is a quorum, or there may be one. The message explains why nothing is done.
     There(String),
 }
 
-/// Looks for a quorum until [`QUORUM_MAX`] has passed. A single missing answer proves little,
+/// Polls for a quorum until [`QUORUM_MAX`] has passed. A single missing response proves little,
 /// because a leader under load misses one, too.
 async fn quorum(manager: &muster_manager::Handle) -> Quorum {
     let deadline = Instant::now() + QUORUM_MAX;

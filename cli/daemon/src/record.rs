@@ -1,4 +1,4 @@
-//! The record of this host's membership: its cluster, node id, role and keys. It is a single file,
+//! The record of this host's membership: its cluster, node id, role and keys. It is a single file
 //! so that a new certificate, a new role and new trusted roots are adopted together or not at all.
 //!
 //! The phase is written before the work that it names begins. After a crash in the middle of
@@ -15,7 +15,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use muster_manager::ca::{ClusterKey, Credentials, Keeper};
+use muster_manager::ca::{ClusterKey, Credentials, IdentityKeeper};
 use muster_proto::v1;
 use muster_types::{
     id::{ClusterId, NodeId},
@@ -42,8 +42,8 @@ pub(super) enum Phase {
     Leaving,
 }
 
-/// Content of the folder `manager` on a manager. The value is written before the folder is changed.
-/// It tells a lost store, which is an error, from one that has not been created yet.
+/// Content of the directory `manager` on a manager. The value is written before the directory is changed.
+/// It distinguishes a lost store, which is an error, from one that has not been created yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Store {
@@ -84,12 +84,12 @@ pub(super) struct Record {
     #[serde(default, skip_serializing_if = "Store::is_own")]
     pub(super) store: Store,
     /// Addresses of managers, `host:port` each, as of the last grant. Before the first grant, this
-    /// is the manager that `join` asks.
+    /// is the manager that `join` calls.
     pub(super) managers: Vec<String>,
     pub(super) incarnation: u64,
     /// A recovery whose new store is complete and may not be in its place yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) recovering: Option<Recovering>,
+    pub(super) recovering: Option<RecoveryIdentity>,
     /// This node's manager signed the certificate itself, and the cluster has not recorded it. The
     /// cluster remembers a removed node only until the last recorded certificate has expired, so it
     /// would forget this one too early.
@@ -128,7 +128,7 @@ impl fmt::Debug for Identity {
 
 /// Identity of the node once its new store is in place.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Recovering {
+pub(super) struct RecoveryIdentity {
     pub(super) raft_id: RaftId,
     pub(super) incarnation: u64,
     pub(super) advertise_addr: String,
@@ -136,12 +136,12 @@ pub(super) struct Recovering {
 
 impl Record {
     /// Returns None if this host is in no cluster.
-    pub(super) fn read(folder: &Path) -> anyhow::Result<Option<Self>> {
-        let path = folder.join(RECORD_FILE);
+    pub(super) fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
+        let path = dir.join(RECORD_FILE);
         match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).with_context(|| {
                 format!(
-                    "{} is damaged; restore it from a copy, or move the data folder away to start anew",
+                    "{} is damaged; restore it from a copy, or move the data directory away to start anew",
                     path.display()
                 )
             }),
@@ -151,21 +151,20 @@ impl Record {
     }
 
     /// Returns the time of the last change. `None` if there is no record.
-    pub(super) fn changed_at(folder: &Path) -> Option<SystemTime> {
-        fs::metadata(folder.join(RECORD_FILE)).ok()?.modified().ok()
+    pub(super) fn changed_at(dir: &Path) -> Option<SystemTime> {
+        fs::metadata(dir.join(RECORD_FILE)).ok()?.modified().ok()
     }
 
-    pub(super) fn write(&self, folder: &Path) -> anyhow::Result<()> {
+    pub(super) fn write(&self, dir: &Path) -> anyhow::Result<()> {
         let stored = Self {
             identity: self.identity.for_disk()?,
             ..self.clone()
         };
         let bytes =
             serde_json::to_vec_pretty(&stored).context("cannot encode the membership record")?;
-        fs::create_dir_all(folder)
-            .with_context(|| format!("cannot create {}", folder.display()))?;
-        write_durably(&folder.join(RECORD_FILE), &bytes, 0o600)
-            .with_context(|| format!("cannot write the membership record in {}", folder.display()))
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        write_durably(&dir.join(RECORD_FILE), &bytes, 0o600)
+            .with_context(|| format!("cannot write the membership record in {}", dir.display()))
     }
 
     pub(super) fn credentials(&self) -> anyhow::Result<Credentials> {
@@ -178,14 +177,15 @@ impl Record {
             roots, certificate, ..
         } = &self.identity;
         Credentials::from_pem(roots.clone(), certificate.clone(), key.to_owned()).context(
-            "the node's certificate cannot be used; restore the folder `member` from a copy",
+            "the node's certificate cannot be used; restore the directory `member` from a copy",
         )
     }
 
     pub(super) fn cluster_key(&self) -> anyhow::Result<ClusterKey> {
         let said = self.identity.cluster_key.as_deref().unwrap_or_default();
-        let bytes = from_hex(said)
-            .context("the cluster key cannot be read; restore the folder `member` from a copy")?;
+        let bytes = from_hex(said).context(
+            "the cluster key cannot be read; restore the directory `member` from a copy",
+        )?;
         Ok(ClusterKey::from_bytes(&bytes)?)
     }
 
@@ -195,7 +195,7 @@ impl Record {
             Ok(v1::Role::Worker) => Role::Worker,
             Ok(v1::Role::Manager) => Role::Manager,
             Ok(v1::Role::Unspecified) | Err(_) => {
-                bail!("the manager's answer names no role; {VERSIONS}")
+                bail!("the manager's response names no role; {VERSIONS}")
             }
         };
         let cluster_id = grant
@@ -204,7 +204,7 @@ impl Record {
             .with_context(|| format!("the manager names no cluster; {VERSIONS}"))?;
         if grant.node_id.parse() != Ok(self.node_id) {
             bail!(
-                "the manager's answer is meant for node {}, this is {}; {VERSIONS}",
+                "the manager's response is meant for node {}, this is {}; {VERSIONS}",
                 grant.node_id,
                 self.node_id
             );
@@ -217,7 +217,7 @@ impl Record {
                 (Some(RaftId(raft_id)), Some(hex(&key)), lock)
             }
             (Role::Manager, ..) => {
-                bail!("the manager's answer lacks the Raft id or the cluster key; {VERSIONS}")
+                bail!("the manager's response lacks the Raft id or the cluster key; {VERSIONS}")
             }
         };
         let granted = Self {
@@ -247,7 +247,7 @@ impl Record {
             ..self.clone()
         };
         // Checks that key, certificate and roots fit together.
-        Keeper::new(granted.credentials()?)?;
+        IdentityKeeper::new(granted.credentials()?)?;
         Ok(granted)
     }
 }
@@ -327,19 +327,19 @@ mod tests {
 
     #[test]
     fn a_record_is_read_as_written_for_its_owner_only_and_damage_is_said() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(Record::read(folder.path()).unwrap(), None);
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(Record::read(dir.path()).unwrap(), None);
         let record = joining();
-        record.write(folder.path()).unwrap();
-        assert_eq!(Record::read(folder.path()).unwrap(), Some(record));
-        let path = folder.path().join(RECORD_FILE);
+        record.write(dir.path()).unwrap();
+        assert_eq!(Record::read(dir.path()).unwrap(), Some(record));
+        let path = dir.path().join(RECORD_FILE);
         assert_eq!(
             fs::metadata(&path).unwrap().permissions().mode() & 0o777,
             0o600
         );
         fs::write(path, "{").unwrap();
         assert!(
-            Record::read(folder.path())
+            Record::read(dir.path())
                 .unwrap_err()
                 .to_string()
                 .contains("is damaged")
@@ -386,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_new_manager_does_not_reuse_the_store_of_an_earlier_one() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let granted = |record: &Record, raft_id| {
             let key = Some(ClusterKey::generate().unwrap().bytes().to_vec());
             record
@@ -413,22 +413,22 @@ mod tests {
         );
         let fourth = granted(&third, Some(4));
         assert_eq!(fourth.store, Store::Former, "demoted and promoted");
-        fourth.write(folder.path()).unwrap();
-        assert_eq!(Record::read(folder.path()).unwrap(), Some(fourth));
+        fourth.write(dir.path()).unwrap();
+        assert_eq!(Record::read(dir.path()).unwrap(), Some(fourth));
         // The default is omitted, as in records from versions without this field.
-        third.write(folder.path()).unwrap();
+        third.write(dir.path()).unwrap();
         assert!(
-            !fs::read_to_string(folder.path().join(RECORD_FILE))
+            !fs::read_to_string(dir.path().join(RECORD_FILE))
                 .unwrap()
                 .contains("store")
         );
     }
 
     #[test]
-    fn a_grant_that_does_not_add_up_is_refused() {
+    fn a_grant_that_does_not_add_up_is_rejected() {
         let record = joining();
         let good = || grant(&record, Role::Worker);
-        let refused = [
+        let rejected = [
             v1::Grant { role: 0, ..good() },
             v1::Grant {
                 cluster_id: String::new(),
@@ -450,7 +450,7 @@ mod tests {
                 ..grant(&record, Role::Manager)
             },
         ];
-        for grant in refused {
+        for grant in rejected {
             assert!(record.granted(grant.clone()).is_err(), "{grant:?}");
         }
     }

@@ -2,16 +2,16 @@
 //! state that it has.
 //!
 //! The agent and its containers are not affected. The new store is created beside the present one.
-//! The node's new identity is recorded before the new store replaces the old one, so that the next
+//! The node's new identity is recorded before the new store replaces the old one so that the next
 //! daemon can finish the recovery.
 
 use anyhow::{Context, anyhow};
 use muster_core::{recovery::Survivor, rejection::Rejection};
-use muster_manager::membership::recovery::{self, Recovered, RecoveryError};
+use muster_manager::membership::recovery::{self, RecoveredCluster, RecoveryError};
 
 use super::{
     data_dir::DataDir,
-    record::{Record, Recovering},
+    record::{Record, RecoveryIdentity},
 };
 
 /// Creates the new store. The manager must have stopped.
@@ -19,7 +19,7 @@ pub(super) async fn prepare(
     data_dir: &DataDir,
     record: &Record,
     address: String,
-) -> anyhow::Result<(Record, Recovered)> {
+) -> anyhow::Result<(Record, RecoveredCluster)> {
     let survivor = Survivor {
         id: record.node_id,
         address: address.clone(),
@@ -29,12 +29,12 @@ pub(super) async fn prepare(
     let recovered = recovery::prepare(data_dir.path(), &survivor, crate::clock::now())
         .await
         .map_err(unprepared)?;
-    let Recovered {
+    let RecoveredCluster {
         raft_id,
         incarnation,
         ..
     } = recovered;
-    let begun = Recovering {
+    let begun = RecoveryIdentity {
         raft_id,
         incarnation,
         advertise_addr: address,
@@ -61,7 +61,7 @@ fn unprepared(why: RecoveryError) -> anyhow::Error {
 
 /// Puts the new store in its place. Continues where an interrupted call stopped.
 pub(super) fn finish(data_dir: &DataDir, record: Record) -> anyhow::Result<Record> {
-    let Some(Recovering {
+    let Some(RecoveryIdentity {
         raft_id,
         incarnation,
         advertise_addr,
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manager_without_state_is_not_told_to_create_a_cluster() {
+    fn a_manager_without_state_is_not_advised_to_create_a_cluster() {
         let said = unprepared(RecoveryError::State(Rejection::NoCluster)).to_string();
         assert!(
             said.contains("run the command on a manager that has it")

@@ -12,15 +12,15 @@ use muster_manager::{
     ca::{self, NodeKey},
     raft::peer_authorization::Dismissal,
 };
-use muster_proto::{refusal::Reason, v1};
+use muster_proto::{rejection::RejectionReason, v1};
 use muster_types::{id::NodeId, node::Role, time::Timestamp, version::RaftId};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{host::Host, managers::AskError};
+use super::{host::Host, managers::ManagerCallError};
 use crate::host::MembershipView;
 
-/// Limits of the pause between attempts. The pause doubles with each attempt.
+/// Limits of the backoff between attempts. It doubles with each attempt.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Maximum sleep before the clock is read again. The clock may have been changed in the meantime.
@@ -28,7 +28,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 /// Reasons for a new grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Due {
+enum RenewalDue {
     /// The managers have ordered another role or other roots, or have not seen the certificate that
     /// they granted. Also applies if the manager in the record does not run here.
     Ordered,
@@ -44,9 +44,9 @@ enum Due {
     In(Duration),
 }
 
-/// Returns whether a grant is due, and why. Marks the orders as seen, so that only newer ones wake
+/// Returns whether a grant is due, and why. Marks the orders as seen so that only newer ones wake
 /// the task.
-fn due(membership: &mut MembershipView, now: Timestamp) -> Due {
+fn due(membership: &mut MembershipView, now: Timestamp) -> RenewalDue {
     let ordered = membership
         .orders
         .borrow_and_update()
@@ -57,16 +57,16 @@ fn due(membership: &mut MembershipView, now: Timestamp) -> Due {
                 || orders.show_certificate
         });
     if ordered || membership.record.raft_id != membership.serving {
-        return Due::Ordered;
+        return RenewalDue::Ordered;
     }
     if membership.record.is_self_signed {
-        return Due::Unrecorded;
+        return RenewalDue::Unrecorded;
     }
     if membership
         .log_format
         .is_some_and(|known| known != LOG_FORMAT)
     {
-        return Due::Upgraded;
+        return RenewalDue::Upgraded;
     }
     // A certificate that cannot be read is renewed immediately.
     let renew_at = membership
@@ -74,9 +74,9 @@ fn due(membership: &mut MembershipView, now: Timestamp) -> Due {
         .renew_at()
         .unwrap_or(Timestamp::EPOCH);
     if renew_at <= now {
-        Due::Aged
+        RenewalDue::Aged
     } else {
-        Due::In(renew_at.since(now))
+        RenewalDue::In(renew_at.since(now))
     }
 }
 
@@ -92,21 +92,24 @@ pub(super) async fn run(host: Arc<Host>, shutdown: CancellationToken) {
                 _ = changes.changed() => continue,
             }
         };
-        let pause = match due(&mut membership, crate::clock::now()) {
-            Due::In(span) => {
+        let delay = match due(&mut membership, crate::clock::now()) {
+            RenewalDue::In(span) => {
                 retry = RETRY_MIN;
                 span.min(SLEEP_MAX)
             }
-            why @ (Due::Ordered | Due::Unrecorded | Due::Upgraded | Due::Aged) => {
+            why @ (RenewalDue::Ordered
+            | RenewalDue::Unrecorded
+            | RenewalDue::Upgraded
+            | RenewalDue::Aged) => {
                 match renew(&host, &membership, why, &shutdown).await {
                     Ok(()) => {
                         // A grant changes the membership. If an order is still not fulfilled, that
                         // change must not trigger the next request immediately, which would be a
                         // busy loop.
                         changes.mark_unchanged();
-                        let pause = retry;
+                        let delay = retry;
                         retry = (retry * 2).min(RETRY_MAX);
-                        pause
+                        delay
                     }
                     Err(error) => {
                         tracing::warn!("the next certificate was not granted: {error:#}");
@@ -114,7 +117,7 @@ pub(super) async fn run(host: Arc<Host>, shutdown: CancellationToken) {
                             if says_removed(&error, membership.record.node_id) {
                                 host.say_removed(membership.record.node_id).await;
                             }
-                            // If no other manager answers, this host's own manager may be able to
+                            // If no other manager responds, this host's own manager may be able to
                             // sign a certificate.
                             host.heal().await
                         };
@@ -133,7 +136,7 @@ pub(super) async fn run(host: Arc<Host>, shutdown: CancellationToken) {
             _ = changes.changed() => {}
             _ = membership.orders.changed() => retry = RETRY_MIN,
             () = let_go(membership.dismissed) => retry = RETRY_MIN,
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }
@@ -142,7 +145,7 @@ pub(super) async fn run(host: Arc<Host>, shutdown: CancellationToken) {
 async fn let_go(dismissed: Option<watch::Receiver<Option<Dismissal>>>) {
     match dismissed {
         Some(mut dismissed) if dismissed.borrow().is_none() => {
-            // A manager that has ended sends no notification.
+            // A manager that has exited sends no notification.
             if dismissed.wait_for(Option::is_some).await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -151,20 +154,22 @@ async fn let_go(dismissed: Option<watch::Receiver<Option<Dismissal>>>) {
     }
 }
 
-/// Returns true if a manager itself has refused `own` as a removed node. Such a removal is final.
+/// Returns true if a manager itself has rejected `own` as a removed node. Such a removal is final.
 fn says_removed(error: &anyhow::Error, own: NodeId) -> bool {
     match error.downcast_ref() {
-        Some(AskError::Refused { reason, .. }) => *reason == Some(Reason::NodeRemoved(own)),
-        Some(AskError::Unheard(_) | AskError::Nobody) | None => false,
+        Some(ManagerCallError::Rejected { reason, .. }) => {
+            *reason == Some(RejectionReason::NodeRemoved(own))
+        }
+        Some(ManagerCallError::NoResponse(_) | ManagerCallError::Nobody) | None => false,
     }
 }
 
-/// Requests the next grant and adopts it. `shutdown` interrupts the wait for an answer that may
+/// Requests the next grant and adopts it. `shutdown` interrupts the wait for a response that may
 /// never come. A grant that is lost this way is requested again.
 async fn renew(
     host: &Host,
     membership: &MembershipView,
-    why: Due,
+    why: RenewalDue,
     shutdown: &CancellationToken,
 ) -> anyhow::Result<()> {
     let request = v1::RenewRequest {
@@ -180,16 +185,23 @@ async fn renew(
         .raft_id
         .is_some_and(|granted| Some(RaftId(granted)) != membership.record.raft_id);
     match (why, role, membership.record.role) {
-        (Due::Ordered, v1::Role::Manager, Role::Manager) if another => {
+        (RenewalDue::Ordered, v1::Role::Manager, Role::Manager) if another => {
             tracing::info!("this node was demoted and is promoted to a manager again");
         }
-        (Due::Ordered, v1::Role::Manager, Role::Worker) => {
+        (RenewalDue::Ordered, v1::Role::Manager, Role::Worker) => {
             tracing::info!("this node is promoted to a manager")
         }
-        (Due::Ordered, v1::Role::Worker, Role::Manager) => {
+        (RenewalDue::Ordered, v1::Role::Worker, Role::Manager) => {
             tracing::info!("this node is no longer a manager")
         }
-        (Due::Ordered | Due::Unrecorded | Due::Upgraded | Due::Aged | Due::In(_), ..) => {
+        (
+            RenewalDue::Ordered
+            | RenewalDue::Unrecorded
+            | RenewalDue::Upgraded
+            | RenewalDue::Aged
+            | RenewalDue::In(_),
+            ..,
+        ) => {
             tracing::info!("the node's certificate was renewed")
         }
     }
@@ -199,8 +211,8 @@ async fn renew(
 #[cfg(test)]
 mod tests {
     use muster_manager::{
-        api::authorization::Denied,
-        ca::{Authority, CertifiedRole, Keeper},
+        api::authorization::AccessDenied,
+        ca::{Authority, CertifiedRole, IdentityKeeper},
     };
     use muster_types::id::ClusterId;
 
@@ -226,7 +238,7 @@ mod tests {
         let (now, validity) = (crate::clock::now(), Duration::from_secs(3600));
         let credentials =
             Credentials::issue(&authority, node, CertifiedRole::Worker, now, validity).unwrap();
-        let keeper = Keeper::new(credentials.clone()).unwrap();
+        let keeper = IdentityKeeper::new(credentials.clone()).unwrap();
         let orders = NodeOrders {
             role: Role::Worker,
             roots_digest: ca::digests(&credentials.ca_pem),
@@ -235,8 +247,8 @@ mod tests {
             removed: Vec::new(),
             manager_ids: Vec::new(),
         };
-        let (tell, told) = watch::channel(None);
-        tell.send_replace(Some(orders.clone()));
+        let (sender, receiver) = watch::channel(None);
+        sender.send_replace(Some(orders.clone()));
         let membership = MembershipView {
             record: Record {
                 phase: Phase::Member,
@@ -261,19 +273,19 @@ mod tests {
             },
             credentials,
             managers: Managers { keeper, addresses },
-            orders: told,
+            orders: receiver,
             serving: None,
             dismissed: None,
             log_format: None,
         };
-        (membership, orders, tell)
+        (membership, orders, sender)
     }
 
     #[tokio::test]
     async fn a_stopping_node_does_not_wait_for_a_manager() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let host = Host::open(
-            Settings::for_tests(folder.path(), "127.0.0.1:7377"),
+            Settings::for_tests(dir.path(), "127.0.0.1:7377"),
             muster_agent::ingress::Sockets::new(),
         )
         .await
@@ -283,27 +295,30 @@ mod tests {
         let (membership, ..) = membership(vec![silent.local_addr().unwrap().to_string()]);
         let shutdown = CancellationToken::new();
         shutdown.cancel();
-        renew(&host, &membership, Due::Aged, &shutdown)
+        renew(&host, &membership, RenewalDue::Aged, &shutdown)
             .await
-            .expect("not to have asked to the end");
+            .expect("the request to be cancelled");
     }
 
     #[test]
     fn a_removal_is_believed_only_if_a_manager_reports_it() {
         let own = NodeId::from_bits(2);
-        let refused = |reason| AskError::Refused {
-            said: Denied::Removed(own).to_string(),
+        let rejected = |reason| ManagerCallError::Rejected {
+            said: AccessDenied::Removed(own).to_string(),
             reason,
         };
         let cases = [
-            (refused(Some(Reason::NodeRemoved(own))), true),
+            (rejected(Some(RejectionReason::NodeRemoved(own))), true),
             (
-                refused(Some(Reason::NodeRemoved(NodeId::from_bits(3)))),
+                rejected(Some(RejectionReason::NodeRemoved(NodeId::from_bits(3)))),
                 false,
             ),
-            (refused(None), false),
-            (AskError::Unheard(Denied::Removed(own).to_string()), false),
-            (AskError::Nobody, false),
+            (rejected(None), false),
+            (
+                ManagerCallError::NoResponse(AccessDenied::Removed(own).to_string()),
+                false,
+            ),
+            (ManagerCallError::Nobody, false),
         ];
         for (error, is_removed) in cases {
             assert_eq!(says_removed(&error.into(), own), is_removed);
@@ -313,16 +328,19 @@ mod tests {
     /// The agent hands out a receiver whose value counts as unseen. If `due` left it unseen, the
     /// loop would spin.
     #[test]
-    fn a_look_leaves_the_orders_seen() {
-        let (mut membership, orders, tell) = membership(Vec::new());
+    fn a_check_marks_the_orders_as_seen() {
+        let (mut membership, orders, sender) = membership(Vec::new());
         assert!(membership.orders.has_changed().unwrap());
         assert!(matches!(
             due(&mut membership, crate::clock::now()),
-            Due::In(_)
+            RenewalDue::In(_)
         ));
         assert!(!membership.orders.has_changed().unwrap());
         membership.record.is_self_signed = true;
-        assert_eq!(due(&mut membership, crate::clock::now()), Due::Unrecorded);
+        assert_eq!(
+            due(&mut membership, crate::clock::now()),
+            RenewalDue::Unrecorded
+        );
         let others = [
             NodeOrders {
                 role: Role::Manager,
@@ -338,8 +356,11 @@ mod tests {
             },
         ];
         for orders in others {
-            tell.send_replace(Some(orders));
-            assert_eq!(due(&mut membership, crate::clock::now()), Due::Ordered);
+            sender.send_replace(Some(orders));
+            assert_eq!(
+                due(&mut membership, crate::clock::now()),
+                RenewalDue::Ordered
+            );
         }
     }
 }

@@ -8,21 +8,22 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use muster_core::{recovery::Survivor, state::State};
 use muster_manager::{
-    ca::{Keeper, NodeKey, bootstrap},
+    ca::{IdentityKeeper, NodeKey, bootstrap},
     membership::recovery::{
-        self, Recovered,
-        alive::{self, Found},
+        self, RecoveredCluster,
+        alive::{self, ProbeReport},
     },
     platform::network::HostNetwork,
     storage::backup::{self, Backup},
 };
+use muster_proto::v1;
 use muster_types::{id::NodeId, node::Role, time::Timestamp};
 use tokio::net::TcpListener;
 
 use super::{
     advertise,
     data_dir::DataDir,
-    dial::Secured,
+    dial::TlsDialer,
     force::Force,
     record::{Identity, Phase, Record, Store, hex},
 };
@@ -36,6 +37,24 @@ pub(super) async fn read(bytes: Vec<u8>) -> anyhow::Result<Backup> {
     Ok(read.context("reading the backup was interrupted; repeat the command")??)
 }
 
+/// Reads the cluster's state from a backup store.
+pub(super) async fn fetch(
+    repository: v1::BackupRepository,
+    backup_id: String,
+) -> anyhow::Result<(Vec<u8>, Option<v1::StoredBackup>)> {
+    let job = v1::VolumeJob {
+        action: v1::volume_job::Action::Dump.into(),
+        repository: Some(repository),
+        backup_id,
+        ..v1::VolumeJob::default()
+    };
+    let (mut status, bytes) = muster_agent::run_volume_job(&job, &[]).await;
+    if status.state() != v1::volume_job_status::State::Done {
+        bail!("nothing was restored: {}", status.error);
+    }
+    Ok((bytes, status.backups.pop()))
+}
+
 /// Creates the manager's store. Returns the record of the node that this host is about to become.
 pub(super) async fn prepare(
     data_dir: &DataDir,
@@ -43,7 +62,7 @@ pub(super) async fn prepare(
     advertise_addr: String,
     force: Force,
     listener: &TcpListener,
-) -> anyhow::Result<(Record, Recovered)> {
+) -> anyhow::Result<(Record, RecoveredCluster)> {
     let Backup {
         state,
         cluster_key,
@@ -78,7 +97,7 @@ pub(super) async fn prepare(
         },
     };
     if force == Force::No {
-        refuse_beside_managers(&state, &record, now, listener).await?;
+        reject_beside_managers(&state, &record, now, listener).await?;
     }
     record.write(&data_dir.member())?;
     let survivor = Survivor {
@@ -93,20 +112,20 @@ pub(super) async fn prepare(
     Ok((record, recovered))
 }
 
-/// Refuses the restore while managers of the cluster run. They know more than the backup, and the
+/// Rejects the restore while managers of the cluster run. They know more than the backup, and the
 /// restore would shut them out.
-async fn refuse_beside_managers(
+async fn reject_beside_managers(
     state: &State,
     record: &Record,
     now: Timestamp,
     listener: &TcpListener,
 ) -> anyhow::Result<()> {
     let keeper =
-        Keeper::new(record.credentials()?).context("the new certificate cannot be used")?;
-    let Found { running, unclear } = alive::managers(
+        IdentityKeeper::new(record.credentials()?).context("the new certificate cannot be used")?;
+    let ProbeReport { running, unclear } = alive::managers(
         state,
         now,
-        Arc::new(Secured::new(keeper)),
+        Arc::new(TlsDialer::new(keeper)),
         Arc::new(HostNetwork),
     )
     .await;
@@ -118,19 +137,19 @@ async fn refuse_beside_managers(
             running.join(", ")
         );
     }
-    let mut untold = Vec::new();
+    let mut undetermined = Vec::new();
     for (address, why) in unclear {
-        // The address may be this host's own, where no manager answers yet.
+        // The address may be this host's own, where no manager responds yet.
         if advertise::check(&address, listener).await.is_err() {
-            untold.push(format!("{address}: {why}"));
+            undetermined.push(format!("{address}: {why}"));
         }
     }
-    if untold.is_empty() {
+    if undetermined.is_empty() {
         return Ok(());
     }
     bail!(
-        "cannot tell whether managers of this cluster still run ({}); stop the programs that listen there, or repeat \
+        "cannot determine whether managers of this cluster still run ({}); stop the processes that listen there, or repeat \
          with --force if they are not managers of this cluster",
-        untold.join(", ")
+        undetermined.join(", ")
     )
 }

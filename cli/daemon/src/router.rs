@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::{BoxFuture, FutureExt};
 use muster_agent::{Caller, Containers};
-use muster_manager::ca::{Keeper, PeerIdentity};
+use muster_manager::ca::{IdentityKeeper, PeerIdentity};
 use muster_proto::v1::{
     self,
     node_containers_server::NodeContainersServer,
@@ -30,7 +30,7 @@ const ADDRESS_BYTES_MAX: usize = 300;
 #[derive(Clone, Debug)]
 pub(super) struct Router {
     proxy: ManagerProxy,
-    everywhere: WhereaboutsServer<Told>,
+    everywhere: WhereaboutsServer<WhereaboutsService>,
     containers: NodeContainersServer<Containers>,
     volumes: NodeVolumeDataServer<VolumeData>,
     doctor: NodeDoctorServer<Responder>,
@@ -38,12 +38,16 @@ pub(super) struct Router {
 
 /// Receives the managers' addresses from a manager and passes them on to the agent.
 #[derive(Debug)]
-struct Told {
+struct WhereaboutsService {
     agent: muster_agent::Handle,
 }
 
 impl Router {
-    pub(super) fn new(proxy: ManagerProxy, agent: muster_agent::Handle, keeper: Keeper) -> Self {
+    pub(super) fn new(
+        proxy: ManagerProxy,
+        agent: muster_agent::Handle,
+        keeper: IdentityKeeper,
+    ) -> Self {
         Self {
             doctor: NodeDoctorServer::new(Responder {
                 keeper,
@@ -52,7 +56,7 @@ impl Router {
             proxy,
             containers: NodeContainersServer::new(agent.containers()),
             volumes: NodeVolumeDataServer::new(agent.containers().volume_data()),
-            everywhere: WhereaboutsServer::new(Told { agent }),
+            everywhere: WhereaboutsServer::new(WhereaboutsService { agent }),
         }
     }
 }
@@ -71,7 +75,7 @@ impl Service<http::Request<Body>> for Router {
             request.extensions_mut().insert(Caller(peer.node_id));
         }
         let service = request.uri().path().split('/').nth(1);
-        if service == Some(WhereaboutsServer::<Told>::NAME) {
+        if service == Some(WhereaboutsServer::<WhereaboutsService>::NAME) {
             self.everywhere.call(request).boxed()
         } else if service == Some(NodeContainersServer::<Containers>::NAME) {
             self.containers.call(request).boxed()
@@ -86,7 +90,7 @@ impl Service<http::Request<Body>> for Router {
 }
 
 #[tonic::async_trait]
-impl Whereabouts for Told {
+impl Whereabouts for WhereaboutsService {
     async fn tell(
         &self,
         request: Request<v1::TellRequest>,

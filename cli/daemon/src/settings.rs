@@ -14,7 +14,7 @@ pub enum LogFormat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
     /// The engine of the present membership. A host that joins a cluster takes Docker Engine where
-    /// its socket answers, else the embedded engine.
+    /// its socket responds, else the embedded engine.
     Auto,
     /// Docker Engine, through its socket.
     Docker,
@@ -26,7 +26,7 @@ pub enum Engine {
 
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Folder for everything that must outlive the daemon.
+    /// Directory for everything that must outlive the daemon.
     pub data_dir: PathBuf,
     /// Address for connections of other nodes. Published ports are opened on the same IP.
     pub listen_addr: SocketAddr,
@@ -38,32 +38,32 @@ pub struct Settings {
     pub socket_group: Option<String>,
     pub engine: Engine,
     pub docker_socket: PathBuf,
-    /// Socket for programs that speak Docker's API. The default is beside `socket`.
+    /// Socket for clients that speak Docker's API. The default is beside `socket`.
     pub docker_api_socket: Option<PathBuf>,
-    /// Socket for programs that only read through Docker's API. The default is in a directory beside `socket`.
+    /// Socket for clients that only read through Docker's API. The default is in a directory beside `socket`.
     pub docker_api_read_only_socket: Option<PathBuf>,
     /// Address at which Prometheus reads metrics.
     pub metrics_addr: Option<SocketAddr>,
     pub log_format: LogFormat,
-    /// Filter of the log. The default is `RUST_LOG`, or else the level info.
+    /// Filter of the log. The default is `RUST_LOG`, or else `info,openraft=off`.
     pub log_level: Option<String>,
     /// Commit that the binary was built from.
     pub commit: Option<&'static str>,
 }
 
 impl Settings {
-    /// Returns the settings of a daemon that keeps its files in `folder` and simulates its
+    /// Returns the settings of a daemon that keeps its files in `dir` and simulates its
     /// containers.
     #[cfg(test)]
-    pub(crate) fn for_tests(folder: &std::path::Path, address: &str) -> Self {
+    pub(crate) fn for_tests(dir: &std::path::Path, address: &str) -> Self {
         Self {
-            data_dir: folder.to_owned(),
+            data_dir: dir.to_owned(),
             listen_addr: "127.0.0.1:0".parse().expect("an address"),
             advertise_addr: Some(address.to_owned()),
-            socket: folder.join("socket"),
+            socket: dir.join("socket"),
             socket_group: None,
             engine: Engine::Sim,
-            docker_socket: folder.join("no-docker"),
+            docker_socket: dir.join("no-docker"),
             docker_api_socket: None,
             docker_api_read_only_socket: None,
             metrics_addr: None,

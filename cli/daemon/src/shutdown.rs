@@ -7,7 +7,7 @@ use std::{path::Path, time::Duration};
 use anyhow::{Context, ensure};
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use muster_agent::{Stopped, executor::Identity};
+use muster_agent::{ShutdownResult, executor::Identity};
 use muster_proto::v1::{self, local_client::LocalClient};
 use tokio::net::UnixStream;
 use tonic::transport::Endpoint;
@@ -48,7 +48,7 @@ pub fn run(settings: &Settings) -> anyhow::Result<u32> {
     Ok(stopped.tasks)
 }
 
-async fn through_daemon(socket: &Path) -> anyhow::Result<Stopped> {
+async fn through_daemon(socket: &Path) -> anyhow::Result<ShutdownResult> {
     let path = socket.to_owned();
     let connector = tower::service_fn(move |_: Uri| {
         let path = path.clone();
@@ -68,15 +68,15 @@ async fn through_daemon(socket: &Path) -> anyhow::Result<Stopped> {
         .await
         .map_err(|status| anyhow::anyhow!("{}: {}", status.code(), status.message()))?
         .into_inner();
-    Ok(Stopped {
+    Ok(ShutdownResult {
         tasks: response.stopped_tasks,
         remaining: response.remaining_tasks,
     })
 }
 
-async fn without_daemon(settings: &Settings) -> anyhow::Result<Stopped> {
+async fn without_daemon(settings: &Settings) -> anyhow::Result<ShutdownResult> {
     let Some(record) = Record::read(&data_dir::member(&settings.data_dir))? else {
-        return Ok(Stopped::default());
+        return Ok(ShutdownResult::default());
     };
     let identity = Identity {
         cluster_id: record.cluster_id,

@@ -1,4 +1,4 @@
-//! The local socket. It is bound before anything else, so that a second daemon fails immediately.
+//! The local socket. It is bound before anything else so that a second daemon fails immediately.
 
 use std::{
     fs::{self, File},
@@ -25,15 +25,15 @@ pub(super) const CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// Access for the owner and its group, as with Docker's socket. A process that can open the socket
 /// can run anything as root.
 const MODE: u32 = 0o660;
-/// Mode of a new folder for a socket, whatever the daemon's umask is. The socket's own mode guards it.
-const FOLDER_MODE: u32 = 0o755;
+/// Mode of a new directory for a socket, whatever the daemon's umask is. The socket's own mode guards it.
+const DIR_MODE: u32 = 0o755;
 /// Group of the sockets, if there is such a group.
 const GROUP: &str = "muster";
 
 #[derive(Debug)]
 pub(super) struct Listener {
     path: PathBuf,
-    /// Identifies the socket file, so that another daemon's socket at the same path is not removed.
+    /// Identifies the socket file so that another daemon's socket at the same path is not removed.
     inode: u64,
     listener: std::os::unix::net::UnixListener,
     /// The agent directory of the ingress processes that may hold the socket.
@@ -118,23 +118,22 @@ fn set_access(path: &Path, group: Option<Gid>) -> anyhow::Result<()> {
 /// Opens a socket. Without a group, it belongs to the one of this process.
 pub(super) fn bind(path: &Path, group: Option<Gid>) -> anyhow::Result<Listener> {
     let shown = path.display();
-    let folder = path
+    let dir = path
         .parent()
-        .filter(|folder| !folder.as_os_str().is_empty())
+        .filter(|dir| !dir.as_os_str().is_empty())
         .unwrap_or(Path::new("."));
     let unusable = || {
         format!(
-            "cannot use the folder of the socket {shown}; run as root, or name another with --socket"
+            "cannot use the directory of the socket {shown}; run as root, or name another with --socket"
         )
     };
-    if !folder.exists() {
-        fs::create_dir_all(folder).with_context(unusable)?;
-        fs::set_permissions(folder, fs::Permissions::from_mode(FOLDER_MODE))
-            .with_context(unusable)?;
+    if !dir.exists() {
+        fs::create_dir_all(dir).with_context(unusable)?;
+        fs::set_permissions(dir, fs::Permissions::from_mode(DIR_MODE)).with_context(unusable)?;
     }
-    // Lock the folder. If two daemons found the same old socket at once, the later one would remove
+    // Lock the directory. If two daemons found the same old socket at once, the later one would remove
     // the new socket of the earlier one.
-    let turn = File::open(folder).with_context(unusable)?;
+    let turn = File::open(dir).with_context(unusable)?;
     turn.lock().with_context(unusable)?;
     match StdUnixStream::connect(path) {
         Ok(_) => bail!(
@@ -155,7 +154,7 @@ pub(super) fn bind(path: &Path, group: Option<Gid>) -> anyhow::Result<Listener> 
         .set_nonblocking(true)
         .context("cannot use the socket without blocking")?;
     let inode = fs::metadata(path)
-        .with_context(|| format!("cannot look at the socket {shown}"))?
+        .with_context(|| format!("cannot inspect the socket {shown}"))?
         .ino();
     Ok(Listener {
         path: path.to_owned(),
@@ -199,11 +198,11 @@ mod tests {
 
     #[test]
     fn an_old_socket_is_replaced_and_a_live_one_is_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("sub/muster.sock");
-        drop(std::os::unix::net::UnixListener::bind(folder.path().join("old")).unwrap());
-        fs::create_dir(folder.path().join("sub")).unwrap();
-        fs::rename(folder.path().join("old"), &path).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("sub/muster.sock");
+        drop(std::os::unix::net::UnixListener::bind(dir.path().join("old")).unwrap());
+        fs::create_dir(dir.path().join("sub")).unwrap();
+        fs::rename(dir.path().join("old"), &path).unwrap();
         let first = bind(&path, None).unwrap();
         assert!(
             format!("{:#}", bind(&path, None).unwrap_err()).contains("another daemon listens on")
@@ -214,14 +213,14 @@ mod tests {
 
     #[test]
     fn a_socket_belongs_to_the_named_group() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let own = Group::from_gid(nix::unistd::getgid())
             .unwrap()
             .expect("this process has a group");
         let group = group(Some(&own.name)).unwrap();
         assert_eq!(group, Some(own.gid));
         assert_eq!(group_from_getent(&own.name), group);
-        let path = folder.path().join("muster.sock");
+        let path = dir.path().join("muster.sock");
         let _socket = bind(&path, group).unwrap();
         let file = fs::metadata(&path).unwrap();
         assert_eq!((file.gid(), file.mode() & 0o777), (own.gid.as_raw(), MODE));
@@ -231,10 +230,10 @@ mod tests {
 
     #[test]
     fn only_its_own_socket_is_removed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("muster.sock");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("muster.sock");
         let first = bind(&path, None).unwrap();
-        fs::rename(&path, folder.path().join("aside")).unwrap();
+        fs::rename(&path, dir.path().join("aside")).unwrap();
         let second = bind(&path, None).unwrap();
         drop(first);
         assert!(path.exists());
@@ -244,8 +243,8 @@ mod tests {
 
     #[test]
     fn only_one_of_many_simultaneous_daemons_gets_an_old_socket() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("muster.sock");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("muster.sock");
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         let bound: Vec<_> = std::thread::scope(|scope| {
             let threads: Vec<_> = (0..8)

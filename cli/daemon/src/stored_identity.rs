@@ -6,19 +6,20 @@
 use std::{
     fmt, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::SystemTime,
 };
 
 use anyhow::Context;
-use muster_manager::ca::Keeper;
+use muster_manager::ca::IdentityKeeper;
+use muster_types::lock::MutexExt;
 
 use super::{data_dir, record::Record};
 
 /// The node's identity as last read from disk.
 #[derive(Clone)]
 pub(super) struct StoredIdentity {
-    keeper: Keeper,
+    keeper: IdentityKeeper,
     /// In PEM. Secret.
     key: String,
     directory: PathBuf,
@@ -41,7 +42,7 @@ impl StoredIdentity {
         let directory = data_dir::member(data_dir);
         let record = Record::read(&directory)?.context("this host is in no cluster")?;
         Ok(Self {
-            keeper: Keeper::new(record.credentials_with(&key)?)?,
+            keeper: IdentityKeeper::new(record.credentials_with(&key)?)?,
             key,
             read_at: Arc::new(Mutex::new(Record::changed_at(&directory))),
             directory,
@@ -50,9 +51,9 @@ impl StoredIdentity {
 
     /// Returns the keeper with the present identity. A record that cannot be read leaves the last
     /// one in use.
-    pub(super) fn present(&self) -> Keeper {
+    pub(super) fn present(&self) -> IdentityKeeper {
         let changed = Record::changed_at(&self.directory);
-        let mut read_at = self.read_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut read_at = self.read_at.locked();
         if *read_at != changed
             && let Ok(Some(record)) = Record::read(&self.directory)
             && let Ok(credentials) = record.credentials_with(&self.key)

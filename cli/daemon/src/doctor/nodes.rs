@@ -8,7 +8,7 @@ use futures_util::{
     future::{join_all, select_ok},
 };
 use muster_manager::{
-    ca::{DialError, Expect, Keeper},
+    ca::{DialError, ExpectedPeer, IdentityKeeper},
     platform::clock::{Clock, WallClock},
 };
 use muster_network::plumbing;
@@ -51,7 +51,7 @@ enum Outcome {
     /// The TCP connection opened, but a request got no response.
     Stalled,
     /// The handshake or the request failed, with a sentence that has the remedy.
-    Refused(String),
+    Rejected(String),
     /// The connection opened. The host is not a node of this cluster, or its version has no probes.
     Connected,
     Probed {
@@ -66,9 +66,10 @@ pub(super) async fn check(
     membership: Option<&Membership>,
     request: &v1::ExamineRequest,
 ) -> Vec<Finding> {
-    let limit = match request.quick {
-        true => QUICK_STEP_MAX,
-        false => STEP_MAX,
+    let limit = if request.quick {
+        QUICK_STEP_MAX
+    } else {
+        STEP_MAX
     };
     let named = request.addresses.iter().take(NODES_MAX);
     let named = join_all(named.map(|address| connect(address, limit)));
@@ -121,7 +122,7 @@ async fn path_mtu(address: &str, limit: Duration) -> Option<u32> {
 #[derive(Debug)]
 struct Prober<'a> {
     membership: &'a Membership,
-    keeper: Keeper,
+    keeper: IdentityKeeper,
     limit: Duration,
     is_quick: bool,
 }
@@ -131,7 +132,7 @@ impl<'a> Prober<'a> {
     fn new(membership: &'a Membership, limit: Duration, is_quick: bool) -> Option<Self> {
         Some(Self {
             membership,
-            keeper: Keeper::new(membership.record.credentials().ok()?).ok()?,
+            keeper: IdentityKeeper::new(membership.record.credentials().ok()?).ok()?,
             limit,
             is_quick,
         })
@@ -178,7 +179,8 @@ impl<'a> Prober<'a> {
     }
 
     async fn list_nodes(&self, manager: &str) -> anyhow::Result<Vec<v1::ProbeTarget>> {
-        let mut client = NodeDoctorClient::new(self.keeper.channel(manager, Expect::AnyManager)?);
+        let mut client =
+            NodeDoctorClient::new(self.keeper.channel(manager, ExpectedPeer::AnyManager)?);
         let request = v1::ProbeRequest {
             list_nodes: true,
             ..Default::default()
@@ -207,10 +209,10 @@ impl<'a> Prober<'a> {
     /// Returns `None` if the first request times out.
     async fn probe(&self, target: &v1::ProbeTarget) -> Option<Outcome> {
         let expect = target.node_id.parse();
-        let expect = expect.map_or(Expect::AnyManager, Expect::Node);
+        let expect = expect.map_or(ExpectedPeer::AnyManager, ExpectedPeer::Node);
         let mut client = match self.keeper.channel(&target.address, expect) {
             Ok(channel) => NodeDoctorClient::new(channel),
-            Err(error) => return Some(Outcome::Refused(error.to_string())),
+            Err(error) => return Some(Outcome::Rejected(error.to_string())),
         };
         let (sent_at, sent) = (WallClock.now().millis(), Instant::now());
         let first = client.probe(v1::ProbeRequest::default());
@@ -244,9 +246,9 @@ impl<'a> Prober<'a> {
 fn failed(status: &Status) -> Outcome {
     match DialError::behind(status) {
         Some(DialError::Unreachable { source, .. }) => Outcome::Unreachable(source.to_string()),
-        Some(error) => Outcome::Refused(error.to_string()),
+        Some(error) => Outcome::Rejected(error.to_string()),
         None if status.code() == Code::Unimplemented => Outcome::Connected,
-        None => Outcome::Refused(crate::managers::said(status)),
+        None => Outcome::Rejected(crate::managers::said(status)),
     }
 }
 
@@ -280,7 +282,7 @@ fn judge(contacts: &[Contact], own: &str) -> Vec<Finding> {
                      lost; run `systemctl restart muster` there, or {shrink}"
                 ),
             ),
-            Outcome::Refused(why) => problem(HostCheck::Nodes, format!("{name}: {why}")),
+            Outcome::Rejected(why) => problem(HostCheck::Nodes, format!("{name}: {why}")),
             Outcome::Connected => outward += 1,
             Outcome::Probed {
                 called_back,
@@ -321,9 +323,10 @@ fn judge_skew(skew: Duration, name: &str) -> Finding {
         let message = format!("within {} s of the other nodes", SKEW_WARNING.as_secs());
         return finding(HostCheck::Clock, Severity::Ok, message);
     }
-    let severity = match skew < SKEW_PROBLEM {
-        true => Severity::Warning,
-        false => Severity::Problem,
+    let severity = if skew < SKEW_PROBLEM {
+        Severity::Warning
+    } else {
+        Severity::Problem
     };
     let message = format!(
         "the clock differs by {} s from that of {name}; {} on both hosts",

@@ -1,12 +1,12 @@
 //! Responds to the probes that `muster doctor` sends from other nodes.
 //!
-//! Only members can call it. A connection back to the caller ends after the handshake, and the response
+//! Only members can call it. A connection back to the caller closes after the handshake, and the response
 //! shows only whether the caller's own certificate was at that address.
 
 use std::time::Duration;
 
 use muster_manager::{
-    ca::{Alpn, Expect, Keeper, PeerIdentity},
+    ca::{Alpn, ExpectedPeer, IdentityKeeper, PeerIdentity},
     platform::clock::{Clock, WallClock},
     replica::Replica,
 };
@@ -21,7 +21,7 @@ pub(super) const PADDING_BYTES: usize = 16 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Responder {
-    pub(crate) keeper: Keeper,
+    pub(crate) keeper: IdentityKeeper,
     pub(crate) proxy: ManagerProxy,
 }
 
@@ -57,7 +57,7 @@ impl NodeDoctor for Responder {
         }
         // The dial has a limit of its own.
         let limit = Duration::from_millis(request.timeout_ms.into());
-        let expect = Expect::Node(caller.node_id);
+        let expect = ExpectedPeer::Node(caller.node_id);
         let dial = self.keeper.dial(&request.call_back, expect, Alpn::Grpc);
         let called_back =
             !request.call_back.is_empty() && matches!(timeout(limit, dial).await, Ok(Ok(_)));

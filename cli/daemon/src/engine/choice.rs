@@ -19,71 +19,71 @@ use crate::{
 /// An engine that can run the containers of this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Kind {
+pub(crate) enum EngineKind {
     Docker,
     Embedded,
     Sim,
 }
 
-impl Kind {
+impl EngineKind {
     /// Returns the engine's name in `--engine` and in the description of the node.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Kind::Docker => "docker",
-            Kind::Embedded => "embedded",
-            Kind::Sim => "sim",
+            EngineKind::Docker => "docker",
+            EngineKind::Embedded => "embedded",
+            EngineKind::Sim => "sim",
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Reason {
+pub(crate) enum ChoiceReason {
     /// The daemon was started with `--engine`.
     Requested,
-    /// Docker Engine answered when the host joined.
+    /// Docker Engine responded when the host joined.
     DockerAnswered,
     NoDocker,
     /// The host joined with a version that had Docker Engine only.
     EarlierVersion,
-    /// No Docker Engine answered, and the host cannot run containers itself.
+    /// No Docker Engine responded, and the host cannot run containers itself.
     NoOther,
 }
 
-impl From<Reason> for v1::EngineReason {
-    fn from(reason: Reason) -> Self {
+impl From<ChoiceReason> for v1::EngineReason {
+    fn from(reason: ChoiceReason) -> Self {
         match reason {
-            Reason::Requested => Self::Requested,
-            Reason::DockerAnswered => Self::DockerAnswered,
-            Reason::NoDocker => Self::NoDocker,
-            Reason::EarlierVersion => Self::EarlierVersion,
-            Reason::NoOther => Self::NoOther,
+            ChoiceReason::Requested => Self::Requested,
+            ChoiceReason::DockerAnswered => Self::DockerAnswered,
+            ChoiceReason::NoDocker => Self::NoDocker,
+            ChoiceReason::EarlierVersion => Self::EarlierVersion,
+            ChoiceReason::NoOther => Self::NoOther,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Choice {
-    pub(crate) kind: Kind,
-    pub(crate) reason: Reason,
+    pub(crate) kind: EngineKind,
+    pub(crate) reason: ChoiceReason,
 }
 
 impl Choice {
-    fn requested(kind: Kind) -> Self {
+    fn requested(kind: EngineKind) -> Self {
         Self {
             kind,
-            reason: Reason::Requested,
+            reason: ChoiceReason::Requested,
         }
     }
 }
 
 /// Returns the engine that the flag names. None means that the daemon chooses.
-pub(crate) fn named(asked: Engine) -> Option<Kind> {
-    match asked {
+pub(crate) fn named(requested: Engine) -> Option<EngineKind> {
+    match requested {
         Engine::Auto => None,
-        Engine::Docker => Some(Kind::Docker),
-        Engine::Embedded => Some(Kind::Embedded),
-        Engine::Sim => Some(Kind::Sim),
+        Engine::Docker => Some(EngineKind::Docker),
+        Engine::Embedded => Some(EngineKind::Embedded),
+        Engine::Sim => Some(EngineKind::Sim),
     }
 }
 
@@ -95,18 +95,18 @@ pub(crate) async fn choose(settings: &Settings) -> Choice {
     let docker = Docker::connect(docker::Options {
         socket: settings.docker_socket.clone(),
         identity: nobody(),
-        folder: data_dir::agent(&settings.data_dir),
-        files: muster_agent::files_folder(nobody().node_id),
+        dir: data_dir::agent(&settings.data_dir),
+        files: muster_agent::files_dir(nobody().node_id),
     });
     let (kind, reason) = match docker.ping().await {
-        Ok(()) => (Kind::Docker, Reason::DockerAnswered),
+        Ok(()) => (EngineKind::Docker, ChoiceReason::DockerAnswered),
         Err(_) => match embedded::check(&data_dir::engine(&settings.data_dir)).await {
-            Ok(()) => (Kind::Embedded, Reason::NoDocker),
+            Ok(()) => (EngineKind::Embedded, ChoiceReason::NoDocker),
             Err(why) => {
                 warn!(
                     "this host waits for Docker Engine, because it cannot run containers itself: {why}"
                 );
-                (Kind::Docker, Reason::NoOther)
+                (EngineKind::Docker, ChoiceReason::NoOther)
             }
         },
     };
@@ -115,24 +115,24 @@ pub(crate) async fn choose(settings: &Settings) -> Choice {
 
 /// Returns the engine that has the containers of a member. Records of earlier versions name none.
 /// The containers are then in Docker Engine, unless they are simulated.
-pub(crate) fn recorded(asked: Engine, record: Option<Choice>) -> Choice {
-    record.unwrap_or(match asked {
-        Engine::Sim => Choice::requested(Kind::Sim),
+pub(crate) fn recorded(requested: Engine, record: Option<Choice>) -> Choice {
+    record.unwrap_or(match requested {
+        Engine::Sim => Choice::requested(EngineKind::Sim),
         Engine::Auto | Engine::Docker | Engine::Embedded => Choice {
-            kind: Kind::Docker,
-            reason: Reason::EarlierVersion,
+            kind: EngineKind::Docker,
+            reason: ChoiceReason::EarlierVersion,
         },
     })
 }
 
 /// Returns the engine with which a member continues after a start of its daemon.
-pub(crate) fn resume(asked: Engine, record: Option<Choice>) -> anyhow::Result<Choice> {
-    let before = recorded(asked, record);
-    match named(asked) {
+pub(crate) fn resume(requested: Engine, record: Option<Choice>) -> anyhow::Result<Choice> {
+    let before = recorded(requested, record);
+    match named(requested) {
         None => Ok(before),
         Some(kind) if kind == before.kind => Ok(before),
-        // Simulated containers have ended with their daemon.
-        Some(kind) if before.kind == Kind::Sim => Ok(Choice::requested(kind)),
+        // Simulated containers have stopped with their daemon.
+        Some(kind) if before.kind == EngineKind::Sim => Ok(Choice::requested(kind)),
         Some(kind) => bail!(
             "this node joined its cluster with --engine {before}, and its tasks may still run there; start the daemon \
              with --engine {before}, run `muster leave`, and join again with --engine {kind}",
@@ -147,12 +147,12 @@ mod tests {
     use super::*;
 
     const DOCKER: Choice = Choice {
-        kind: Kind::Docker,
-        reason: Reason::DockerAnswered,
+        kind: EngineKind::Docker,
+        reason: ChoiceReason::DockerAnswered,
     };
     const EMBEDDED: Choice = Choice {
-        kind: Kind::Embedded,
-        reason: Reason::NoDocker,
+        kind: EngineKind::Embedded,
+        reason: ChoiceReason::NoDocker,
     };
 
     #[test]
@@ -161,8 +161,8 @@ mod tests {
             assert_eq!(resume(Engine::Auto, Some(choice)).unwrap(), choice);
         }
         assert_eq!(resume(Engine::Embedded, Some(EMBEDDED)).unwrap(), EMBEDDED);
-        let refused = resume(Engine::Docker, Some(EMBEDDED)).unwrap_err();
-        let said = refused.to_string();
+        let rejected = resume(Engine::Docker, Some(EMBEDDED)).unwrap_err();
+        let said = rejected.to_string();
         assert!(
             said.contains("with --engine embedded, run `muster leave`")
                 && said.ends_with("again with --engine docker"),
@@ -173,42 +173,45 @@ mod tests {
 
     #[test]
     fn a_member_of_an_earlier_version_has_docker() {
-        for asked in [Engine::Auto, Engine::Docker] {
-            let choice = resume(asked, None).unwrap();
+        for requested in [Engine::Auto, Engine::Docker] {
+            let choice = resume(requested, None).unwrap();
             assert_eq!(
                 (choice.kind, choice.reason),
-                (Kind::Docker, Reason::EarlierVersion)
+                (EngineKind::Docker, ChoiceReason::EarlierVersion)
             );
         }
         assert!(resume(Engine::Embedded, None).is_err());
-        assert_eq!(resume(Engine::Sim, None).unwrap().kind, Kind::Sim);
+        assert_eq!(resume(Engine::Sim, None).unwrap().kind, EngineKind::Sim);
     }
 
     #[test]
     fn simulated_containers_hold_nobody() {
-        let simulated = Some(Choice::requested(Kind::Sim));
-        assert_eq!(resume(Engine::Auto, simulated).unwrap().kind, Kind::Sim);
+        let simulated = Some(Choice::requested(EngineKind::Sim));
+        assert_eq!(
+            resume(Engine::Auto, simulated).unwrap().kind,
+            EngineKind::Sim
+        );
         let docker = resume(Engine::Docker, simulated).unwrap();
-        assert_eq!(docker, Choice::requested(Kind::Docker));
+        assert_eq!(docker, Choice::requested(EngineKind::Docker));
     }
 
     #[tokio::test]
     async fn a_host_without_any_engine_waits_for_docker() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let settings = Settings {
             engine: Engine::Auto,
-            ..Settings::for_tests(folder.path(), "127.0.0.1:1")
+            ..Settings::for_tests(dir.path(), "127.0.0.1:1")
         };
-        // This test program cannot run containers.
+        // This test binary cannot run containers.
         let waits = Choice {
-            kind: Kind::Docker,
-            reason: Reason::NoOther,
+            kind: EngineKind::Docker,
+            reason: ChoiceReason::NoOther,
         };
         assert_eq!(choose(&settings).await, waits);
         let named = Settings {
             engine: Engine::Docker,
             ..settings
         };
-        assert_eq!(choose(&named).await, Choice::requested(Kind::Docker));
+        assert_eq!(choose(&named).await, Choice::requested(EngineKind::Docker));
     }
 }

@@ -5,14 +5,14 @@ use std::{ffi::OsString, path::Path};
 
 use muster_agent::{GuardCommand, NetworkCommand, executor::Identity};
 
-use super::{HostSetup, Kind};
+use super::{EngineKind, HostSetup};
 
 /// Returns the command that starts the network process. Simulated containers have no networks. The
 /// process gets the node's key, which may be locked on the disk.
-pub(crate) fn network(kind: Kind, data_dir: &Path, key: &str) -> Option<NetworkCommand> {
+pub(crate) fn network(kind: EngineKind, data_dir: &Path, key: &str) -> Option<NetworkCommand> {
     match kind {
-        Kind::Sim => None,
-        Kind::Docker | Kind::Embedded => Some(NetworkCommand {
+        EngineKind::Sim => None,
+        EngineKind::Docker | EngineKind::Embedded => Some(NetworkCommand {
             program: "/proc/self/exe".into(),
             args: vec![
                 OsString::from("network-process"),
@@ -26,16 +26,20 @@ pub(crate) fn network(kind: Kind, data_dir: &Path, key: &str) -> Option<NetworkC
 
 /// Returns the command that starts the ingress process. Simulated containers exit with the daemon, so their
 /// ports need not outlive it.
-pub(crate) fn ingress(kind: Kind, data_dir: &Path, key: &str) -> Option<NetworkCommand> {
+pub(crate) fn ingress(kind: EngineKind, data_dir: &Path, key: &str) -> Option<NetworkCommand> {
     network(kind, data_dir, key).map(|command| NetworkCommand {
         args: vec![crate::ingress::PROCESS.into(), data_dir.into()],
         ..command
     })
 }
 
-/// Returns the command that starts the guard. Simulated containers end with the daemon and need no
+/// Returns the command that starts the guard. Simulated containers stop with the daemon and need no
 /// guard.
-pub(crate) fn guard(kind: Kind, place: &HostSetup, identity: Identity) -> Option<GuardCommand> {
+pub(crate) fn guard(
+    kind: EngineKind,
+    place: &HostSetup,
+    identity: Identity,
+) -> Option<GuardCommand> {
     let mut args = vec![
         OsString::from("guard"),
         OsString::from("--agent-dir"),
@@ -48,9 +52,9 @@ pub(crate) fn guard(kind: Kind, place: &HostSetup, identity: Identity) -> Option
         identity.node_id.to_string().into(),
     ];
     match kind {
-        Kind::Sim => return None,
-        Kind::Docker => {}
-        Kind::Embedded => args.extend([
+        EngineKind::Sim => return None,
+        EngineKind::Docker => {}
+        EngineKind::Embedded => args.extend([
             OsString::from("--engine-dir"),
             place.engine_dir.clone().into(),
         ]),

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use muster_agent::executor::{EngineDescription, Executor, Identity};
-use muster_types::{node::Role, registry::Login};
+use muster_types::{node::Role, registry::RegistryCredentials};
 
 use super::Host;
 use crate::{
-    engine::{self, Kind, Reason},
+    engine::{self, ChoiceReason, EngineKind},
     membership::Membership,
     record::{Phase, Record},
 };
@@ -15,9 +15,9 @@ use crate::{
 /// The engine that this host uses.
 #[derive(Debug)]
 pub(crate) struct EngineView {
-    pub(crate) kind: Kind,
+    pub(crate) kind: EngineKind,
     /// `None` if this host is in no cluster. The engine is then chosen again when it joins one.
-    pub(crate) reason: Option<Reason>,
+    pub(crate) reason: Option<ChoiceReason>,
     pub(crate) executor: anyhow::Result<Arc<dyn Executor>>,
 }
 
@@ -100,7 +100,7 @@ impl Host {
 
     /// Returns the kind of the engine that has this host's containers. Unlike [`Host::engine`], this opens
     /// nothing.
-    pub(crate) async fn engine_kind(&self) -> Kind {
+    pub(crate) async fn engine_kind(&self) -> EngineKind {
         let recorded = {
             let announced = self.changed.borrow();
             announced
@@ -119,8 +119,11 @@ impl Host {
         record.any(|record| record.role == Role::Worker)
     }
 
-    /// Returns the cluster's login for the registry of an image. Only managers have logins.
-    pub(crate) fn login_for(&self, image: &str) -> anyhow::Result<Option<Login>> {
+    /// Returns the cluster's credentials for the registry of an image. Only managers have them.
+    pub(crate) fn credentials_for(
+        &self,
+        image: &str,
+    ) -> anyhow::Result<Option<RegistryCredentials>> {
         let manager = self.announced_manager();
         match manager.filter(|manager| manager.dismissed().borrow().is_none()) {
             Some(manager) => Ok(manager.login_for(image)?),

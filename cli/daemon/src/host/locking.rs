@@ -1,7 +1,7 @@
 //! Managers whose keys are locked on their disks, as the cluster wants it.
 //!
 //! A manager that finds its keys locked at the start waits for the unlock key. Its containers keep
-//! running, and this host answers only questions about itself until then.
+//! running, and this host serves only requests about itself until then.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -16,10 +16,10 @@ use tokio_util::sync::CancellationToken;
 use super::Host;
 use crate::record::{Lock, Record};
 
-/// Answer of a locked manager.
+/// Response of a locked manager.
 pub(crate) const LOCKED: &str = "this manager is locked; run `muster unlock` here and type the unlock key, which a \
                                  manager that runs shows with `muster unlock-key`";
-/// Pause before the keys on the disk are written again after a failure.
+/// Delay before the keys on the disk are written again after a failure.
 const RETRY: Duration = Duration::from_secs(5);
 
 impl Host {
@@ -27,11 +27,11 @@ impl Host {
     pub(super) fn stay_locked(&self) {
         tracing::warn!("{LOCKED}");
         self.locked.store(true, Ordering::Relaxed);
-        self.proxy.refuse(LOCKED, None);
+        self.proxy.reject(LOCKED, None);
     }
 
     /// Notes that this host has no locked manager any more.
-    pub(super) fn end_lock(&self) {
+    pub(super) fn clear_lock(&self) {
         self.locked.store(false, Ordering::Relaxed);
     }
 
@@ -54,7 +54,7 @@ impl Host {
             "the key is right, but the node could not start; fix the cause and repeat the command",
         )?;
         let record = member.record().clone();
-        self.end_lock();
+        self.clear_lock();
         self.announce(Some(&member));
         *slot = Some(member);
         tracing::info!("this manager was unlocked");

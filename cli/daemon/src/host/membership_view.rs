@@ -38,7 +38,7 @@ impl Host {
     }
 
     /// Stops the node's tasks. The membership stays unlocked meanwhile, so the daemon can still stop.
-    pub(crate) async fn prepare_shutdown(&self) -> anyhow::Result<muster_agent::Stopped> {
+    pub(crate) async fn prepare_shutdown(&self) -> anyhow::Result<muster_agent::ShutdownResult> {
         let agent = (self.member.lock().await.as_ref()).map(|member| member.agent().clone());
         let agent = agent.context("this host is in no cluster, or its manager is locked")?;
         Ok(agent.prepare_shutdown().await)

@@ -26,19 +26,19 @@ use crate::{
 /// Much longer than it takes to acquire a free lock.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-async fn host(folder: &Path) -> Host {
-    Host::open(settings(folder), muster_agent::ingress::Sockets::new())
+async fn host(dir: &Path) -> Host {
+    Host::open(settings(dir), muster_agent::ingress::Sockets::new())
         .await
         .unwrap()
 }
 
 /// Returns the flags of a daemon at an address that no other test uses.
-fn settings(folder: &Path) -> Settings {
+fn settings(dir: &Path) -> Settings {
     let [a, b, c] = rand::random();
     let place = SocketAddr::from(([127, a, b, c | 1], 7377));
     Settings {
         listen_addr: place,
-        ..Settings::for_tests(folder, &place.to_string())
+        ..Settings::for_tests(dir, &place.to_string())
     }
 }
 
@@ -65,23 +65,23 @@ async fn in_vain() -> v1::JoinClusterRequest {
 
 #[tokio::test]
 async fn a_first_join_that_reaches_nobody_leaves_nothing_behind() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = host(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let host = host(dir.path()).await;
     host.join(&in_vain().await).await.unwrap_err();
     assert_eq!(Record::read(&host.data_dir.member()).unwrap(), None);
 }
 
 #[tokio::test]
 async fn a_repeated_join_keeps_what_the_cluster_may_know_of_this_host() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = host(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let host = host(dir.path()).await;
     let request = in_vain().await;
-    let wish = Wish {
+    let wish = JoinArgs {
         token: token(),
         address: request.address.clone(),
         availability: Availability::Active,
     };
-    // The answer to this attempt was lost.
+    // The response to this attempt was lost.
     let first = join::newcomer(None, &wish, "127.0.0.1:7377".to_owned()).unwrap();
     first.write(&host.data_dir.member()).unwrap();
     host.join(&request).await.unwrap_err();
@@ -99,22 +99,22 @@ async fn a_repeated_join_keeps_what_the_cluster_may_know_of_this_host() {
 }
 
 #[tokio::test]
-async fn a_host_tells_of_itself_while_it_joins() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = host(folder.path()).await;
+async fn a_host_describes_itself_while_it_joins() {
+    let dir = tempfile::tempdir().unwrap();
+    let host = host(dir.path()).await;
     let joining = host.member.lock().await;
-    let told = tokio::time::timeout(DEADLINE, host.describe())
+    let reported = tokio::time::timeout(DEADLINE, host.describe())
         .await
         .expect("does not wait for the join")
         .unwrap();
-    assert!(told.0.is_none());
+    assert!(reported.0.is_none());
     drop(joining);
 }
 
 #[tokio::test]
 async fn a_question_during_init_leaves_the_executor_alone() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = host(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let host = host(dir.path()).await;
     let record = host.init("", false).await.unwrap();
     host.stop().await;
     // As it is until a new member is complete.
@@ -128,9 +128,9 @@ async fn a_question_during_init_leaves_the_executor_alone() {
 }
 
 #[tokio::test]
-async fn a_login_is_known_during_a_change_of_the_membership() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = Arc::new(host(folder.path()).await);
+async fn credentials_are_available_during_a_membership_change() {
+    let dir = tempfile::tempdir().unwrap();
+    let host = Arc::new(host(dir.path()).await);
     host.init("", false).await.unwrap();
     let login = v1::StoreLoginRequest {
         login: Some(v1::Login {
@@ -145,15 +145,15 @@ async fn a_login_is_known_during_a_change_of_the_membership() {
     let mut users = ControlClient::new(host.proxy());
     users.store_login(login).await.unwrap();
     let changing = host.member.lock().await;
-    let found = host.login_for("127.0.0.1:1/web").unwrap();
+    let found = host.credentials_for("127.0.0.1:1/web").unwrap();
     assert_eq!(found.unwrap().username, "ci");
     drop(changing);
     host.stop().await;
 }
 
 /// Returns a manager that was started again and waits for its key, and its record with the key.
-async fn locked(folder: &Path) -> (Host, Record) {
-    let place = settings(folder);
+async fn locked(dir: &Path) -> (Host, Record) {
+    let place = settings(dir);
     let begun = Host::open(place.clone(), muster_agent::ingress::Sockets::new())
         .await
         .unwrap();
@@ -170,17 +170,20 @@ async fn locked(folder: &Path) -> (Host, Record) {
 
 #[tokio::test]
 async fn a_locked_manager_waits_for_its_key() {
-    let folder = tempfile::tempdir().unwrap();
-    let (host, record) = locked(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (host, record) = locked(dir.path()).await;
     let Lock::With(key) = record.identity.lock.clone() else {
         panic!("{:?}", record.identity.lock);
     };
     assert!(host.is_locked() && host.membership().await.is_none());
-    let told = host.describe().await.unwrap().0.expect("a member");
-    assert_eq!(told.record.node_id, record.node_id);
+    let reported = host.describe().await.unwrap().0.expect("a member");
+    assert_eq!(reported.record.node_id, record.node_id);
     let (begins, leaves) = (host.init("", false).await, host.leave(Force::No).await);
-    for refused in [begins.unwrap_err(), leaves.unwrap_err()] {
-        assert!(refused.to_string().contains("`muster unlock`"), "{refused}");
+    for rejected in [begins.unwrap_err(), leaves.unwrap_err()] {
+        assert!(
+            rejected.to_string().contains("`muster unlock`"),
+            "{rejected}"
+        );
     }
     let wrong = host.unlock(UnlockKey::from_bytes([1; 32])).await;
     assert!(wrong.unwrap_err().is::<WrongKey>() && host.is_locked());
@@ -194,8 +197,8 @@ async fn a_locked_manager_waits_for_its_key() {
 
 #[tokio::test]
 async fn a_manager_whose_key_is_lost_can_leave() {
-    let folder = tempfile::tempdir().unwrap();
-    let (host, _) = locked(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (host, _) = locked(dir.path()).await;
     let left = host.leave(Force::Yes).await.unwrap();
     assert!(left.warnings[0].contains("muster node rm"), "{left:?}");
     assert!(!host.is_locked());
@@ -205,8 +208,8 @@ async fn a_manager_whose_key_is_lost_can_leave() {
 
 #[tokio::test]
 async fn the_keys_on_the_disk_follow_the_clusters_lock() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = Arc::new(host(folder.path()).await);
+    let dir = tempfile::tempdir().unwrap();
+    let host = Arc::new(host(dir.path()).await);
     let end = CancellationToken::new();
     let following = tokio::spawn(locking::follow(Arc::clone(&host), end.clone()));
     host.init("", false).await.unwrap();
@@ -217,8 +220,8 @@ async fn the_keys_on_the_disk_follow_the_clusters_lock() {
         v1::LockChange::Off,
     ] {
         let change = change.into();
-        let answer = users.get_unlock_key(v1::GetUnlockKeyRequest { change });
-        let key: Option<UnlockKey> = answer
+        let response = users.get_unlock_key(v1::GetUnlockKeyRequest { change });
+        let key: Option<UnlockKey> = response
             .await
             .unwrap()
             .into_inner()
@@ -246,10 +249,10 @@ async fn the_keys_on_the_disk_follow_the_clusters_lock() {
 }
 
 #[tokio::test]
-async fn a_host_that_has_not_ended_one_membership_begins_no_other() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = host(folder.path()).await;
-    let wish = Wish {
+async fn a_host_that_has_not_left_one_cluster_enters_no_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let host = host(dir.path()).await;
+    let wish = JoinArgs {
         token: token(),
         address: "127.0.0.1:1".to_owned(),
         availability: Availability::Active,
@@ -292,38 +295,35 @@ async fn a_host_that_has_not_ended_one_membership_begins_no_other() {
 
 #[tokio::test]
 async fn a_daemon_with_another_engine_leaves_the_membership_alone() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = host(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let host = host(dir.path()).await;
     host.init("", false).await.unwrap();
     drop(host.stop().await);
     drop(host);
-    let path = crate::data_dir::member(folder.path());
+    let path = crate::data_dir::member(dir.path());
     let record = Record::read(&path).unwrap().unwrap();
     let has_containers = Record {
         engine: Some(engine::Choice {
-            kind: engine::Kind::Docker,
-            reason: engine::Reason::DockerAnswered,
+            kind: engine::EngineKind::Docker,
+            reason: engine::ChoiceReason::DockerAnswered,
         }),
         ..record
     };
     has_containers.write(&path).unwrap();
-    let refused = Host::open(
-        settings(folder.path()),
-        muster_agent::ingress::Sockets::new(),
-    )
-    .await
-    .unwrap_err();
+    let rejected = Host::open(settings(dir.path()), muster_agent::ingress::Sockets::new())
+        .await
+        .unwrap_err();
     assert!(
-        refused.to_string().contains("run `muster leave`"),
-        "{refused}"
+        rejected.to_string().contains("run `muster leave`"),
+        "{rejected}"
     );
     assert_eq!(Record::read(&path).unwrap(), Some(has_containers));
 }
 
 #[tokio::test]
-async fn a_leave_whose_command_line_goes_away_comes_to_its_end() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = Arc::new(host(folder.path()).await);
+async fn a_leave_completes_after_its_client_disconnects() {
+    let dir = tempfile::tempdir().unwrap();
+    let host = Arc::new(host(dir.path()).await);
     host.init("", false).await.unwrap();
     let service = Service::new(
         Arc::clone(&host),
@@ -347,8 +347,8 @@ async fn a_leave_whose_command_line_goes_away_comes_to_its_end() {
 
 #[tokio::test]
 async fn the_membership_of_a_stopping_daemon_does_not_change() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = Arc::new(host(folder.path()).await);
+    let dir = tempfile::tempdir().unwrap();
+    let host = Arc::new(host(dir.path()).await);
     let (changes, shutdown) = (TaskTracker::new(), CancellationToken::new());
     let service = Service::new(Arc::clone(&host), changes.clone(), shutdown.clone());
     let stopped = host.stop().await;
@@ -356,20 +356,20 @@ async fn the_membership_of_a_stopping_daemon_does_not_change() {
     assert!(futures_util::poll!(&mut init).is_pending());
     shutdown.cancel();
     drop(stopped);
-    let refused = timeout(DEADLINE, init)
+    let rejected = timeout(DEADLINE, init)
         .await
-        .expect("an answer")
+        .expect("a response")
         .unwrap_err();
-    assert!(refused.message().contains("is stopping"), "{refused}");
+    assert!(rejected.message().contains("is stopping"), "{rejected}");
     changes.close();
-    timeout(DEADLINE, changes.wait()).await.expect("an end");
+    timeout(DEADLINE, changes.wait()).await.expect("completion");
     assert_eq!(Record::read(&host.data_dir.member()).unwrap(), None);
 }
 
 #[tokio::test]
 async fn a_node_that_others_know_is_not_recovered_at_an_address_of_its_own_host() {
-    let folder = tempfile::tempdir().unwrap();
-    let begun = host(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let begun = host(dir.path()).await;
     let record = begun.init("", false).await.unwrap();
     drop(begun.stop().await);
     drop(begun);
@@ -377,43 +377,46 @@ async fn a_node_that_others_know_is_not_recovered_at_an_address_of_its_own_host(
         advertise_addr: "10.0.0.1:7377".to_owned(),
         ..record
     };
-    known.write(&folder.path().join("member")).unwrap();
+    known.write(&dir.path().join("member")).unwrap();
     let host = Host::open(
         Settings {
             advertise_addr: None,
-            ..settings(folder.path())
+            ..settings(dir.path())
         },
         muster_agent::ingress::Sockets::new(),
     )
     .await
     .unwrap();
-    let refused = host
+    let rejected = host
         .recover(Force::Yes, "127.0.0.1:7377")
         .await
         .unwrap_err()
         .to_string();
-    assert!(refused.contains("leads every host to itself"), "{refused}");
+    assert!(
+        rejected.contains("leads every host to itself"),
+        "{rejected}"
+    );
     assert_eq!(Record::read(&host.data_dir.member()).unwrap(), Some(known));
     host.stop().await;
 }
 
 #[tokio::test]
 async fn a_host_that_is_not_at_its_address_begins_nothing_and_leaves_nothing_behind() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = host(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let host = host(dir.path()).await;
     let nobody = TcpListener::bind("127.0.0.1:0")
         .await
         .unwrap()
         .local_addr()
         .unwrap()
         .to_string();
-    let refusals = [
+    let rejections = [
         host.init(&nobody, false).await.map(drop),
         host.check_restore(&nobody).await,
         host.restore(&nobody, Force::No, Vec::new()).await.map(drop),
     ];
-    for refused in refusals {
-        let said = refused.unwrap_err().to_string();
+    for rejected in rejections {
+        let said = rejected.unwrap_err().to_string();
         assert!(
             said.contains(&format!("{nobody} does not lead to this host")),
             "{said}"
@@ -441,13 +444,13 @@ async fn a_host_that_is_not_at_its_address_begins_nothing_and_leaves_nothing_beh
 }
 
 #[tokio::test]
-async fn a_manager_refuses_a_new_address_that_does_not_lead_to_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let begun = host(folder.path()).await;
+async fn a_manager_rejects_a_new_address_that_does_not_lead_to_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let begun = host(dir.path()).await;
     let record = begun.init("", false).await.unwrap();
     drop(begun.stop().await);
     drop(begun);
-    let (place, elsewhere) = (settings(folder.path()), settings(folder.path()));
+    let (place, elsewhere) = (settings(dir.path()), settings(dir.path()));
     let moved = Settings {
         listen_addr: place.listen_addr,
         ..elsewhere.clone()
@@ -458,62 +461,64 @@ async fn a_manager_refuses_a_new_address_that_does_not_lead_to_it() {
         .to_string();
     assert!(said.contains("does not lead to this host"), "{said}");
     assert_eq!(
-        Record::read(&folder.path().join("member")).unwrap(),
+        Record::read(&dir.path().join("member")).unwrap(),
         Some(record)
     );
     let host = Host::open(elsewhere.clone(), muster_agent::ingress::Sockets::new())
         .await
         .unwrap();
-    let told = host.describe().await.unwrap().0.unwrap().record;
-    assert_eq!(Some(told.advertise_addr), elsewhere.advertise_addr);
+    let reported = host.describe().await.unwrap().0.unwrap().record;
+    assert_eq!(Some(reported.advertise_addr), elsewhere.advertise_addr);
     host.stop().await;
 }
 
 #[tokio::test]
 async fn a_member_whose_parts_did_not_start_is_shown_as_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = host(folder.path()).await;
-    let told = async || host.describe().await.unwrap().0.map(|told| told.record);
-    assert_eq!(told().await, None);
+    let dir = tempfile::tempdir().unwrap();
+    let host = host(dir.path()).await;
+    let reported = async || {
+        host.describe()
+            .await
+            .unwrap()
+            .0
+            .map(|reported| reported.record)
+    };
+    assert_eq!(reported().await, None);
     let record = host.init("", false).await.unwrap();
     host.stop().await;
     host.announce(None);
-    assert_eq!(told().await, Some(record.clone()));
+    assert_eq!(reported().await, Some(record.clone()));
     // Written as an agent would write it.
     let known = concat!(
         r#"{"format":1,"managers":["c:1","b:1"],"incarnation":1,"removed":[]}"#,
         "\ncrc32 ba43a4ac\n"
     );
     fs::write(host.data_dir.agent().join("managers.json"), known).unwrap();
-    let told_now = host.describe().await.unwrap().0.unwrap();
-    assert_eq!(told_now.managers(), ["c:1", "b:1"]);
-    let to_ask = ManagerAddresses::remembered(&host.data_dir.agent(), &record).all();
-    assert_eq!(to_ask, ["c:1", "b:1", &*record.managers[0]]);
+    let reported_now = host.describe().await.unwrap().0.unwrap();
+    assert_eq!(reported_now.managers(), ["c:1", "b:1"]);
+    let candidates = ManagerAddresses::remembered(&host.data_dir.agent(), &record).all();
+    assert_eq!(candidates, ["c:1", "b:1", &*record.managers[0]]);
     Record {
         phase: Phase::Leaving,
         ..record
     }
     .write(&host.data_dir.member())
     .unwrap();
-    assert_eq!(told().await, None);
+    assert_eq!(reported().await, None);
 }
 
 #[tokio::test]
 async fn a_new_node_is_shown_by_its_name_at_once() {
-    let (first_folder, second_folder) =
-        (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (first, second) = (
-        host(first_folder.path()).await,
-        host(second_folder.path()).await,
-    );
+    let (first_dir, second_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (first, second) = (host(first_dir.path()).await, host(second_dir.path()).await);
     let begun = first.init("", false).await.unwrap();
     let mut users = ControlClient::new(first.proxy());
-    let asked = v1::GetJoinTokenRequest {
+    let requested = v1::GetJoinTokenRequest {
         role: v1::Role::Worker.into(),
         ..v1::GetJoinTokenRequest::default()
     };
     let token = users
-        .get_join_token(asked)
+        .get_join_token(requested)
         .await
         .unwrap()
         .into_inner()
@@ -541,21 +546,21 @@ async fn a_new_node_is_shown_by_its_name_at_once() {
 /// A router may forward other hosts' connections to this host, but not the host's own.
 #[tokio::test]
 async fn a_worker_accepts_a_new_address_that_it_cannot_reach_itself() {
-    let folder = tempfile::tempdir().unwrap();
-    let (place, elsewhere) = (settings(folder.path()), settings(folder.path()));
+    let dir = tempfile::tempdir().unwrap();
+    let (place, elsewhere) = (settings(dir.path()), settings(dir.path()));
     let begun = Host::open(place.clone(), muster_agent::ingress::Sockets::new())
         .await
         .unwrap();
     let record = begun.init("", false).await.unwrap();
     drop(begun.stop().await);
     drop(begun);
-    fs::remove_dir_all(folder.path().join("manager")).unwrap();
+    fs::remove_dir_all(dir.path().join("manager")).unwrap();
     let worker = Record {
         role: Role::Worker,
         raft_id: None,
         ..record
     };
-    worker.write(&folder.path().join("member")).unwrap();
+    worker.write(&dir.path().join("member")).unwrap();
     let host = Host::open(
         Settings {
             listen_addr: place.listen_addr,
@@ -565,17 +570,17 @@ async fn a_worker_accepts_a_new_address_that_it_cannot_reach_itself() {
     )
     .await
     .unwrap();
-    let told = host.describe().await.unwrap().0.unwrap().record;
-    assert_eq!(Some(told.advertise_addr), elsewhere.advertise_addr);
+    let reported = host.describe().await.unwrap().0.unwrap().record;
+    assert_eq!(Some(reported.advertise_addr), elsewhere.advertise_addr);
     host.stop().await;
 }
 
-/// The backup contains a manager at this host's own address, where no manager answers during the
+/// The backup contains a manager at this host's own address, where no manager responds during the
 /// restore.
 #[tokio::test]
 async fn a_backup_is_restored_on_the_host_of_a_manager_that_it_knows() {
-    let folder = tempfile::tempdir().unwrap();
-    let host = host(folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let host = host(dir.path()).await;
     let record = host.init("", false).await.unwrap();
     let mut chunks = ControlClient::new(host.proxy())
         .backup(v1::BackupRequest {})

@@ -1,5 +1,5 @@
 //! Archives of images on their way to the engine. An archive waits in a file without a name in the
-//! data folder. The kernel removes such a file when it is closed, also after a crash.
+//! data directory. The kernel removes such a file when it is closed, also after a crash.
 
 use std::{io, path::Path};
 
@@ -12,7 +12,7 @@ use tokio::{
 };
 use tonic::{Status, Streaming};
 
-use crate::engine::Kind;
+use crate::engine::EngineKind;
 
 /// Space that archives leave free. The cluster's state is on the same disk.
 const RESERVE_BYTES: u64 = 256 << 20;
@@ -33,10 +33,10 @@ const NEXT: &str = "write one with `docker save --output FILE NAME:TAG`";
 /// Collects the archive, and returns it from its beginning.
 pub(super) async fn receive(
     mut messages: Streaming<v1::LoadImagesRequest>,
-    folder: &Path,
-    engine: Kind,
+    dir: &Path,
+    engine: EngineKind,
 ) -> Result<File, Status> {
-    let file = tempfile::tempfile_in(folder).map_err(|error| unwritable(folder, &error))?;
+    let file = tempfile::tempfile_in(dir).map_err(|error| unwritable(dir, &error))?;
     let mut file = File::from_std(file);
     let (mut head, mut length, mut checked) = (Vec::new(), 0, 0);
     let mut is_known = false;
@@ -51,11 +51,11 @@ pub(super) async fn receive(
         }
         length += message.bytes.len() as u64;
         if length >= checked {
-            check_space(folder)?;
+            check_space(dir)?;
             checked = length + CHECK_BYTES;
         }
         let written = file.write_all(&message.bytes).await;
-        written.map_err(|error| unwritable(folder, &error))?;
+        written.map_err(|error| unwritable(dir, &error))?;
     }
     if !is_known {
         check(&head, engine)?;
@@ -64,12 +64,12 @@ pub(super) async fn receive(
         file.flush().await?;
         file.rewind().await
     };
-    rewound.await.map_err(|error| unwritable(folder, &error))?;
+    rewound.await.map_err(|error| unwritable(dir, &error))?;
     Ok(file)
 }
 
-/// Refuses files that the engine cannot read, before the rest of them arrives.
-fn check(head: &[u8], engine: Kind) -> Result<(), Status> {
+/// Rejects files that the engine cannot read, before the rest of them arrives.
+fn check(head: &[u8], engine: EngineKind) -> Result<(), Status> {
     if head.is_empty() {
         return Err(Status::invalid_argument(format!(
             "the archive is empty; {NEXT}"
@@ -80,9 +80,9 @@ fn check(head: &[u8], engine: Kind) -> Result<(), Status> {
         .find(|(_, magic)| head.starts_with(magic));
     let is_compressed = COMPRESSED.iter().any(|magic| head.starts_with(magic));
     match only_docker {
-        Some((format, _)) if engine != Kind::Docker => Err(Status::invalid_argument(format!(
-            "this host's engine does not read archives in {format}; use gzip or zstd"
-        ))),
+        Some((format, _)) if engine != EngineKind::Docker => Err(Status::invalid_argument(
+            format!("this host's engine does not read archives in {format}; use gzip or zstd"),
+        )),
         Some(_) => Ok(()),
         None if is_compressed || is_tar(head) => Ok(()),
         None => Err(Status::invalid_argument(format!(
@@ -110,27 +110,28 @@ fn is_tar(head: &[u8]) -> bool {
     u32::from_str_radix(&digits, 8) == Ok(sum)
 }
 
-fn check_space(folder: &Path) -> Result<(), Status> {
-    // The write itself fails if this cannot be told.
-    let Ok(disk) = statvfs(folder) else {
+fn check_space(dir: &Path) -> Result<(), Status> {
+    // The write itself fails if this cannot be determined.
+    let Ok(disk) = statvfs(dir) else {
         return Ok(());
     };
     let free = disk.blocks_available().saturating_mul(disk.fragment_size());
-    match free < RESERVE_BYTES {
-        true => Err(Status::resource_exhausted(format!(
+    if free < RESERVE_BYTES {
+        Err(Status::resource_exhausted(format!(
             "the disk of {} has only {} left, and the archive has to wait there; free some space, for example with \
              `muster image prune`",
-            folder.display(),
+            dir.display(),
             show::bytes(free)
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
-fn unwritable(folder: &Path, error: &io::Error) -> Status {
+fn unwritable(dir: &Path, error: &io::Error) -> Status {
     Status::failed_precondition(format!(
         "the daemon cannot write the archive to {}: {error}; check that disk",
-        folder.display()
+        dir.display()
     ))
 }
 
@@ -144,15 +145,15 @@ mod tests {
         header.set_path("manifest.json").unwrap();
         header.set_size(0);
         header.set_cksum();
-        assert!(check(header.as_bytes(), Kind::Embedded).is_ok());
-        assert!(check(b"\x1f\x8b\x08", Kind::Embedded).is_ok());
+        assert!(check(header.as_bytes(), EngineKind::Embedded).is_ok());
+        assert!(check(b"\x1f\x8b\x08", EngineKind::Embedded).is_ok());
         let said = |head: &[u8]| {
-            let refused = check(head, Kind::Embedded).unwrap_err();
-            refused.message().to_owned()
+            let rejected = check(head, EngineKind::Embedded).unwrap_err();
+            rejected.message().to_owned()
         };
         for head in [&b"BZh9"[..], b"\xfd7zXZ\0\0"] {
             assert!(said(head).ends_with("use gzip or zstd"));
-            assert!(check(head, Kind::Docker).is_ok());
+            assert!(check(head, EngineKind::Docker).is_ok());
         }
         assert!(said(b"").starts_with("the archive is empty"));
         for head in [&b"hello"[..], &[0; HEADER_BYTES], &[b'7'; HEADER_BYTES]] {

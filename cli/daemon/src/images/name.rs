@@ -4,35 +4,35 @@ use muster_agent::executor::images::{ImageStore, ImageSummary};
 use muster_types::{parse, show::counted};
 use tonic::Status;
 
-use super::refused;
+use super::rejected;
 
 const DIGEST: &str = "sha256:";
 
 /// Returns a name as it is, and the beginning of an id as the whole id. A name comes first, because
 /// it can look like an id.
-pub(crate) async fn resolve(images: &dyn ImageStore, asked: &str) -> Result<String, Status> {
-    let digits = asked.strip_prefix(DIGEST).unwrap_or(asked);
+pub(crate) async fn resolve(images: &dyn ImageStore, requested: &str) -> Result<String, Status> {
+    let digits = requested.strip_prefix(DIGEST).unwrap_or(requested);
     let is_id = !digits.is_empty()
         && digits
             .bytes()
             .all(|digit| digit.is_ascii_digit() || (b'a'..=b'f').contains(&digit));
     if !is_id {
-        parse::image(asked).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        return Ok(asked.to_owned());
+        parse::image(requested).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        return Ok(requested.to_owned());
     }
     let present = images.images().await;
     choose(
-        &present.map_err(|error| refused(asked, error))?,
-        asked,
+        &present.map_err(|error| rejected(requested, error))?,
+        requested,
         digits,
     )
 }
 
-fn choose(images: &[ImageSummary], asked: &str, digits: &str) -> Result<String, Status> {
-    let latest = format!("{asked}:latest");
+fn choose(images: &[ImageSummary], requested: &str, digits: &str) -> Result<String, Status> {
+    let latest = format!("{requested}:latest");
     let mut tags = images.iter().flat_map(|image| &image.tags);
-    if tags.any(|tag| *tag == asked || *tag == latest) {
-        return Ok(asked.to_owned());
+    if tags.any(|tag| *tag == requested || *tag == latest) {
+        return Ok(requested.to_owned());
     }
     let is_meant = |image: &&ImageSummary| {
         let id = image.id.strip_prefix(DIGEST).unwrap_or(&image.id);
@@ -40,10 +40,10 @@ fn choose(images: &[ImageSummary], asked: &str, digits: &str) -> Result<String, 
     };
     let found: Vec<&ImageSummary> = images.iter().filter(is_meant).collect();
     match found.as_slice() {
-        [] => Ok(asked.to_owned()),
+        [] => Ok(requested.to_owned()),
         [only] => Ok(only.id.clone()),
         several => Err(Status::invalid_argument(format!(
-            "the ids of {} begin with {asked}; write more of the id",
+            "the ids of {} begin with {requested}; write more of the id",
             counted(several.len(), "image")
         ))),
     }
@@ -61,7 +61,8 @@ mod tests {
             ..ImageSummary::default()
         };
         let images = [image("ab01", "web:1"), image("ab02", "cafe:latest")];
-        let choose = |asked: &str| choose(&images, asked, asked.trim_start_matches(DIGEST));
+        let choose =
+            |requested: &str| choose(&images, requested, requested.trim_start_matches(DIGEST));
         assert_eq!(choose("ab01").unwrap(), "sha256:ab01");
         assert_eq!(choose("sha256:ab02").unwrap(), "sha256:ab02");
         assert_eq!(choose("cafe").unwrap(), "cafe");

@@ -7,29 +7,29 @@ use muster_agent::{
     executor::{Executor, Identity},
     ingress::{SocketName, Sockets, process},
 };
-use muster_manager::ca::Keeper;
+use muster_manager::ca::IdentityKeeper;
 use tokio::net::TcpListener;
 
-use super::surroundings::{Surroundings, hostname};
+use super::environment::{MemberEnvironment, hostname};
 use crate::{
     containers::Containers,
-    dial::Secured,
+    dial::TlsDialer,
     engine::{self, HostSetup},
     manager_addresses::ManagerAddresses,
     record::Record,
 };
 
 pub(super) async fn open(
-    surroundings: &Surroundings,
+    environment: &MemberEnvironment,
     record: &Record,
-    keeper: &Keeper,
+    keeper: &IdentityKeeper,
     executor: Arc<dyn Executor>,
     listener: &TcpListener,
 ) -> anyhow::Result<(Agent, Containers)> {
-    let mut sockets = surroundings.sockets.clone();
-    let node_port = SocketName::NodePort(surroundings.settings.listen_addr);
+    let mut sockets = environment.sockets.clone();
+    let node_port = SocketName::NodePort(environment.settings.listen_addr);
     sockets.insert(node_port, Arc::new(listener.as_fd().try_clone_to_owned()?));
-    let config = config(surroundings, record, keeper, Arc::clone(&executor), sockets);
+    let config = config(environment, record, keeper, Arc::clone(&executor), sockets);
     let agent = Agent::open(config).await?;
     let handle = agent.handle();
     let containers = Containers {
@@ -43,9 +43,9 @@ pub(super) async fn open(
 }
 
 fn config(
-    surroundings: &Surroundings,
+    environment: &MemberEnvironment,
     record: &Record,
-    keeper: &Keeper,
+    keeper: &IdentityKeeper,
     executor: Arc<dyn Executor>,
     sockets: Sockets,
 ) -> muster_agent::Config {
@@ -62,17 +62,18 @@ fn config(
         .iter()
         .filter(|address| Some(*address) != own.as_ref())
         .cloned();
-    let (settings, data_dir) = (&surroundings.settings, &surroundings.data_dir);
+    let (settings, data_dir) = (&environment.settings, &environment.data_dir);
     let engine = engine::recorded(settings.engine, record.engine).kind;
     muster_agent::Config {
+        node_key: muster_types::route::table::SecretString(keeper.credentials().key_pem),
         identity,
         data_dir: data_dir.agent(),
         managers: own.iter().cloned().chain(others).collect(),
-        dial: Arc::new(Secured::new(keeper.clone())),
+        dial: Arc::new(TlsDialer::new(keeper.clone())),
         executor,
         guard: engine::guard(engine, &HostSetup::of(settings), identity),
         network: engine::network(engine, data_dir.path(), &record.identity.key),
-        files: muster_agent::files_folder(identity.node_id),
+        files: muster_agent::files_dir(identity.node_id),
         api_sockets: crate::api_sockets::of_containers(settings),
         ingress_ip: settings.ingress_ip(),
         ingress_process: engine::ingress(engine, data_dir.path(), &record.identity.key).map(

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use muster_manager::{
     Manager, RunError, Start as Beginning,
-    ca::{Keeper, NodeKey},
+    ca::{IdentityKeeper, NodeKey},
     platform::{Platform, connect::Connect},
     raft::grpc::Grpc,
 };
@@ -14,11 +14,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tower::util::BoxCloneSyncService;
 
-use super::surroundings::Surroundings;
+use super::environment::MemberEnvironment;
 use crate::{
     clock::now,
     data_dir::remove,
-    dial::Secured,
+    dial::TlsDialer,
     preflight::LocalHost,
     proxy::{Inner, ManagerProxy},
     record::{Record, Store},
@@ -31,25 +31,25 @@ const HEAL_MAX: Duration = Duration::from_secs(10);
 /// Opens this node's manager. Creates its store first if it has none. After an interruption, a
 /// repeated call continues where the last one stopped.
 pub(super) async fn open(
-    surroundings: &Surroundings,
+    environment: &MemberEnvironment,
     record: &mut Record,
     raft_id: RaftId,
-    keeper: &Keeper,
+    keeper: &IdentityKeeper,
     preflight: &Arc<LocalHost>,
     beginning: Beginning,
 ) -> anyhow::Result<Manager> {
-    let folder = surroundings.data_dir.member();
+    let dir = environment.data_dir.member();
     if record.store == Store::Former {
-        remove(&surroundings.data_dir.manager())?;
+        remove(&environment.data_dir.manager())?;
         record.store = Store::Begun;
-        record.write(&folder)?;
+        record.write(&dir)?;
     }
     let beginning = match record.store {
         Store::Own => beginning,
         Store::Begun | Store::Former => Beginning::Member,
     };
     let config = muster_manager::Config {
-        data_dir: surroundings.data_dir.path().to_owned(),
+        data_dir: environment.data_dir.path().to_owned(),
         cluster_id: record.cluster_id,
         node_id: record.node_id,
         raft_id: raft_id.0,
@@ -57,40 +57,42 @@ pub(super) async fn open(
         cluster_key: record.cluster_key()?,
         preflight: Arc::clone(preflight) as _,
     };
-    let transport = Arc::new(Grpc::new(Arc::new(Secured::new(keeper.clone()))));
+    let transport = Arc::new(Grpc::new(Arc::new(TlsDialer::new(keeper.clone()))));
     let manager = Manager::open(config, Platform::of_host(transport), beginning).await?;
     if record.store != Store::Own {
         record.store = Store::Own;
-        record.write(&folder)?;
+        record.write(&dir)?;
     }
     Ok(manager)
 }
 
-/// Runs the manager until `shutdown`. A manager that the other managers have removed ends earlier.
+/// Runs the manager until `shutdown`. A manager that the other managers have removed exits earlier.
 /// Its node keeps running, because the manager does not decide about the node.
-pub(super) async fn run_until_told(
+pub(super) async fn run_until_shutdown(
     manager: Manager,
     proxy: ManagerProxy,
     shutdown: CancellationToken,
 ) -> anyhow::Result<()> {
     match manager.run(shutdown.clone()).await {
         Err(RunError::Dismissed(why)) => {
-            tracing::warn!("this node's manager has ended: {why}");
-            proxy.refuse(&why.to_string(), why.reason());
+            tracing::warn!("this node's manager has exited: {why}");
+            proxy.reject(&why.to_string(), why.reason());
             shutdown.cancelled().await;
             Ok(())
         }
-        ended => Ok(ended?),
+        exited => Ok(exited?),
     }
 }
 
 /// Returns the services of the manager. The authorization table limits the callers of each service.
 /// Requests that only the leader can carry out are forwarded to the leader.
-pub(super) fn services(manager: &muster_manager::Handle, keeper: &Keeper) -> Inner {
-    let connect: Arc<dyn Connect> = Arc::new(Secured::new(keeper.clone()));
+pub(super) fn services(manager: &muster_manager::Handle, keeper: &IdentityKeeper) -> Inner {
+    let connect: Arc<dyn Connect> = Arc::new(TlsDialer::new(keeper.clone()));
     let routes = Routes::new(manager.forward(Arc::clone(&connect), manager.control()))
         .add_service(manager.forward(Arc::clone(&connect), manager.membership()))
         .add_service(manager.forward(Arc::clone(&connect), manager.volumes()))
+        .add_service(manager.forward(Arc::clone(&connect), manager.stacks()))
+        .add_service(manager.forward(Arc::clone(&connect), manager.routes()))
         .add_service(manager.containers(Arc::clone(&connect)))
         .add_service(manager.volume_data(Arc::clone(&connect)))
         .add_service(manager.events(connect))
@@ -102,9 +104,9 @@ pub(super) fn services(manager: &muster_manager::Handle, keeper: &Keeper) -> Inn
 /// Has the manager sign its own certificate if the present one has expired or belongs to another
 /// Raft id. Other nodes would otherwise not accept it as this manager.
 pub(super) async fn heal(
-    surroundings: &Surroundings,
+    environment: &MemberEnvironment,
     record: Record,
-    keeper: &Keeper,
+    keeper: &IdentityKeeper,
     manager: &muster_manager::Handle,
 ) -> anyhow::Result<Record> {
     let identity = keeper.identity();
@@ -123,7 +125,7 @@ pub(super) async fn heal(
             match manager.certify_self(&public_key) {
                 Ok(grant) if grant.raft_id.map(RaftId) == record.raft_id => return grant,
                 // The node was demoted and promoted in the meantime. The other managers have to
-                // remove this manager first, and will tell it so.
+                // remove this manager first, and will notify it.
                 Ok(_) => tracing::debug!("this manager is about to be replaced"),
                 // The manager is still reading its state from disk.
                 Err(why) => tracing::debug!(
@@ -140,7 +142,7 @@ pub(super) async fn heal(
                 is_self_signed: true,
                 ..record.granted(grant)?
             };
-            healed.write(&surroundings.data_dir.member())?;
+            healed.write(&environment.data_dir.member())?;
             keeper.replace(healed.credentials()?)?;
             tracing::warn!(
                 "this node's certificate {why}; the manager has signed a new one itself"

@@ -94,7 +94,7 @@ fn nodes(out: &mut Exposition, state: &State, liveness: &Liveness) {
     nodes.sort_unstable_by_key(|node| (node.created_at, node.id));
     nodes.truncate(NODES_MAX);
     let help = format!(
-        "Whether the node is up and its engine answers. Only the {NODES_MAX} oldest nodes are listed."
+        "Whether the node is up and its engine responds. Only the {NODES_MAX} oldest nodes are listed."
     );
     let mut ready = out.gauge("muster_node_ready", &help);
     for node in nodes {
@@ -124,7 +124,7 @@ fn tasks(out: &mut Exposition, state: &State) {
     for task in state.tasks() {
         *counts.entry(task.status.state).or_default() += 1;
     }
-    let help = "Tasks that the managers remember, by state. Ended tasks are kept as history.";
+    let help = "Tasks that the managers remember, by state. Finished tasks are kept as history.";
     let mut tasks = out.gauge("muster_tasks", help);
     for task_state in TaskState::ALL {
         let name = task_state.to_string().to_lowercase();

@@ -28,7 +28,7 @@ pub(super) enum Value {
 }
 
 impl Exposition {
-    /// Begins a metric whose value only grows, until the daemon ends.
+    /// Begins a metric whose value only grows, until the daemon exits.
     pub(super) fn counter(&mut self, name: &'static str, help: &str) -> Metric<'_> {
         self.begin(name, "counter", help)
     }

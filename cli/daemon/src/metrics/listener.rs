@@ -22,33 +22,33 @@ use super::Exporter;
 
 /// Maximum number of connections at a time. Others wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 16;
-/// Maximum time for a request and its answer. Prometheus gives up after 10 s by default.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// Pause after an error of the socket, for example when there are no more file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum time for a request and its response. Prometheus gives up after 10 s by default.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Backoff after a socket error, for example when there are no more file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 pub(super) async fn serve(listener: TcpListener, exporter: Exporter, shutdown: CancellationToken) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            Some(_ended) = connections.join_next() => {}
+            Some(_finished) = connections.join_next() => {}
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                 Ok((stream, _)) => {
-                    let served = timeout(ANSWER_MAX, answer(stream, exporter.clone()));
+                    let served = timeout(RESPONSE_TIMEOUT, respond(stream, exporter.clone()));
                     connections.spawn(served);
                 }
                 Err(error) => {
                     tracing::warn!("cannot take a connection for metrics: {error}");
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
             },
         }
     }
 }
 
-/// Answers one request. The client connects again for the next one.
-async fn answer(stream: TcpStream, exporter: Exporter) {
+/// Serves one request. The client connects again for the next one.
+async fn respond(stream: TcpStream, exporter: Exporter) {
     let service = service_fn(|request| page(&exporter, request));
     let served = http1::Builder::new()
         .keep_alive(false)
@@ -90,8 +90,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_metrics_are_served() {
-        let folder = tempfile::tempdir().unwrap();
-        let settings = Settings::for_tests(folder.path(), "127.0.0.1:1");
+        let dir = tempfile::tempdir().unwrap();
+        let settings = Settings::for_tests(dir.path(), "127.0.0.1:1");
         let exporter = Exporter {
             host: Arc::new(
                 Host::open(settings, muster_agent::ingress::Sockets::new())
@@ -114,14 +114,14 @@ mod tests {
             let mut client = TcpStream::connect(address).await.unwrap();
             let head = format!("{request} HTTP/1.1\r\nHost: a\r\n\r\n");
             client.write_all(head.as_bytes()).await.unwrap();
-            let mut answer = String::new();
-            client.read_to_string(&mut answer).await.unwrap();
+            let mut response = String::new();
+            client.read_to_string(&mut response).await.unwrap();
             assert!(
-                answer.starts_with(&format!("HTTP/1.1 {status}")),
-                "{request}: {answer}"
+                response.starts_with(&format!("HTTP/1.1 {status}")),
+                "{request}: {response}"
             );
-            let has_metrics = answer.contains("\nmuster_build_info{version=");
-            assert_eq!(has_metrics, status == "200 OK", "{request}: {answer}");
+            let has_metrics = response.contains("\nmuster_build_info{version=");
+            assert_eq!(has_metrics, status == "200 OK", "{request}: {response}");
         }
         shutdown.cancel();
         serving.await.unwrap();

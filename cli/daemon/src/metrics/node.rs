@@ -14,10 +14,10 @@ pub(super) fn write_host(out: &mut Exposition, version: &str, disk: Option<Space
     )
     .add(&[("version", version)], true);
     if let Some(disk) = disk {
-        let help = "Free space on the disk with the daemon's data folder.";
+        let help = "Free space on the disk with the daemon's data directory.";
         out.gauge("muster_disk_free_bytes", help)
             .add(&[], disk.free_bytes);
-        let help = "Size of the disk with the daemon's data folder.";
+        let help = "Size of the disk with the daemon's data directory.";
         out.gauge("muster_disk_size_bytes", help)
             .add(&[], disk.total_bytes);
     }
@@ -25,12 +25,12 @@ pub(super) fn write_host(out: &mut Exposition, version: &str, disk: Option<Space
 
 /// The node's agent, with the containers and the published ports of this host.
 pub(super) fn write(out: &mut Exposition, node: &NodeMetrics) {
-    let help = "Whether this node has a session with a manager, or looks for its first one.";
+    let help = "Whether this node has a session with a manager, or is opening its first one.";
     out.gauge("muster_agent_connected", help)
         .add(&[], node.is_connected);
     out.gauge(
         "muster_engine_up",
-        "Whether the container engine of this node answers.",
+        "Whether the container engine of this node responds.",
     )
     .add(&[], node.is_engine_up);
     let help = "Containers of this node's tasks. Stopped ones are kept for their logs.";
@@ -41,6 +41,7 @@ pub(super) fn write(out: &mut Exposition, node: &NodeMetrics) {
     out.gauge("muster_ingress_closed_ports", help)
         .add(&[], node.closed_ports);
     ingress(out, &node.ports);
+    super::routes::write_requests(out, &node.routes);
 }
 
 fn ingress(out: &mut Exposition, ports: &[PortTraffic]) {
@@ -51,7 +52,7 @@ fn ingress(out: &mut Exposition, ports: &[PortTraffic]) {
     let mut accepted = out.counter("muster_ingress_connections_total", &help);
     each(ports, |labels, port| accepted.add(labels, port.accepted));
     let help =
-        "Connections that no task accepted, or whose task ended before its answer was complete.";
+        "Connections that no task accepted, or whose task exited before its response was complete.";
     let mut failed = out.counter("muster_ingress_failed_connections_total", help);
     each(ports, |labels, port| failed.add(labels, port.failed));
     let mut open = out.gauge(
@@ -59,12 +60,12 @@ fn ingress(out: &mut Exposition, ports: &[PortTraffic]) {
         "Connections that are open now.",
     );
     each(ports, |labels, port| open.add(labels, port.open));
-    let help = "Time from a client's request to the first byte of the answer. A connection without HTTP/1 counts \
+    let help = "Time from a client's request to the first byte of the response. A connection without HTTP/1 counts \
                 as one request.";
     let mut waits = out.histogram("muster_ingress_response_seconds", help);
     each(ports, |labels, port| match port.protocol {
         Protocol::Tcp => waits.add_timings(labels, &port.waits),
-        // Datagrams do not tell requests from answers.
+        // Datagrams do not distinguish requests from responses.
         Protocol::Udp => {}
     });
 }

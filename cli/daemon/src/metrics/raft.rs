@@ -25,7 +25,7 @@ pub(super) struct RaftMetrics {
 pub(super) struct Follower {
     pub(super) node_id: NodeId,
     pub(super) hostname: String,
-    pub(super) answers: bool,
+    pub(super) is_responsive: bool,
     /// Number of entries that it lacks.
     pub(super) lag: u64,
 }
@@ -45,7 +45,7 @@ pub(super) fn read(manager: &Handle) -> RaftMetrics {
         Some(Follower {
             node_id,
             hostname: hostname.unwrap_or_default(),
-            answers: group.is_heard(*id, own),
+            is_responsive: group.is_reachable(*id, own),
             lag: group.last.saturating_sub(*matched),
         })
     };
@@ -82,12 +82,12 @@ pub(super) fn write(out: &mut Exposition, raft: &RaftMetrics) {
     let help = "Time until a change that this manager proposed was on the disks of a majority and applied here.";
     out.histogram("muster_raft_write_seconds", help)
         .add_timings(&[], &raft.writes);
-    let mut answers = out.gauge(
+    let mut is_responsive = out.gauge(
         "muster_raft_follower_answers",
-        "Whether another manager answers the leader. Only the leader knows.",
+        "Whether another manager responds to the leader. Only the leader knows.",
     );
     each(&raft.followers, |labels, follower| {
-        answers.add(labels, follower.answers)
+        is_responsive.add(labels, follower.is_responsive)
     });
     let mut lag = out.gauge(
         "muster_raft_follower_lag_entries",

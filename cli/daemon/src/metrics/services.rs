@@ -13,7 +13,7 @@ use muster_types::{
     task_state::TaskState,
 };
 
-/// Maximum number of services with time series of their own. Others are added up, so that a cluster never
+/// Maximum number of services with time series of their own. Others are added up so that a cluster never
 /// has more series than a small Prometheus can keep.
 pub(super) const SERVICES_MAX: usize = 500;
 /// Label in place of the name for services that are added up. No service can have this name.
@@ -38,7 +38,7 @@ impl AddAssign for TaskCounts {
     }
 }
 
-/// Returns the services with time series of their own, and all others. The oldest services come first, so
+/// Returns the services with time series of their own, and all others. The oldest services come first so
 /// that a new service takes no series from another.
 pub(super) fn split(state: &State) -> (Vec<&Service>, Vec<&Service>) {
     let mut services: Vec<&Service> = state.services().collect();

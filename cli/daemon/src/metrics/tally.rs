@@ -7,14 +7,15 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     future::pending,
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use muster_core::state::State;
-use muster_manager::{Handle, changes::Changed, replica::Replica};
+use muster_manager::{Handle, changes::ChangeScope, replica::Replica};
 use muster_types::{
     id::{ServiceId, TaskId},
+    lock::MutexExt,
     task::{Slot, Task},
     task_state::TaskState,
     version::TemplateVersion,
@@ -26,14 +27,14 @@ use super::{
     services::{OTHERS, SERVICES_MAX, split},
 };
 
-/// Pause between two looks at the state. It limits the cost while much changes. A failed task is remembered
+/// Interval between passes over the state. It limits the cost while much changes. A failed task is remembered
 /// longer, unless the cluster keeps no history.
-const PAUSE: Duration = Duration::from_millis(250);
+const INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tally(Arc<Mutex<Totals>>);
 
-/// Numbers since the daemon started. Services are known by name, so that one that was removed and created
+/// Numbers since the daemon started. Services are known by name so that one that was removed and created
 /// again continues its numbers.
 #[derive(Debug, Default)]
 struct Totals {
@@ -49,7 +50,7 @@ struct Counts {
 
 /// Events that were counted before, by the tasks that show them.
 #[derive(Debug, Default)]
-struct Seen(BTreeMap<ServiceId, SeenService>);
+struct CountedEvents(BTreeMap<ServiceId, SeenService>);
 
 #[derive(Debug, Default)]
 struct SeenService {
@@ -66,7 +67,7 @@ impl Tally {
         loop {
             let leads = leadership.wait_for(|now| now.leading().is_some()).await;
             let Ok(term) = leads.map(|now| now.leading()) else {
-                // The manager has ended.
+                // The manager has exited.
                 return pending().await;
             };
             // Earlier leaders have counted what happened in their terms.
@@ -76,30 +77,30 @@ impl Tally {
                     _ = leadership.wait_for(|now| now.leading() != term) => {}
                 }
             }
-            sleep(PAUSE).await;
+            sleep(INTERVAL).await;
         }
     }
 
     /// Counts all events from now on. Never returns.
     async fn count(&self, replica: &Replica) {
-        let (changes, mut seen) = (replica.watch(), Seen::default());
+        let (changes, mut seen) = (replica.watch(), CountedEvents::default());
         let mut is_first = true;
         loop {
             let changed = changes.changed().await;
             {
                 let state = replica.read(State::clone);
-                let news = seen.look(&state, &changed);
-                // The first look finds what happened before.
+                let news = seen.observe(&state, &changed);
+                // The first pass finds what happened before.
                 if !mem::take(&mut is_first) {
                     self.totals().add(&state, news);
                 }
             }
-            sleep(PAUSE).await;
+            sleep(INTERVAL).await;
         }
     }
 
     fn totals(&self) -> MutexGuard<'_, Totals> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     pub(super) fn write(&self, out: &mut Exposition, state: &State) {
@@ -113,13 +114,13 @@ impl Tally {
         if !others.is_empty() || totals.others != Counts::default() {
             rows.push((OTHERS, totals.others));
         }
-        let help = "Tasks of the service that ended with an error or could not start. Each manager counts while it \
+        let help = "Tasks of the service that exited with an error or could not start. Each manager counts while it \
                     leads, since its daemon started. Add up the managers.";
         let mut failures = out.counter("muster_service_task_failures_total", help);
         for (service, counts) in &rows {
             failures.add(&[("service", service)], counts.failures);
         }
-        let help = "Tasks of the service that were started because the one before ended by itself. Each manager \
+        let help = "Tasks of the service that were started because the one before exited by itself. Each manager \
                     counts while it leads, since its daemon started. Add up the managers.";
         let mut restarts = out.counter("muster_service_task_restarts_total", help);
         for (service, counts) in &rows {
@@ -155,12 +156,12 @@ impl Totals {
     }
 }
 
-impl Seen {
-    /// Returns the events of the changed services since the last look.
-    fn look(&mut self, state: &State, changed: &Changed) -> Vec<(ServiceId, Counts)> {
+impl CountedEvents {
+    /// Returns the events of the changed services since the last pass.
+    fn observe(&mut self, state: &State, changed: &ChangeScope) -> Vec<(ServiceId, Counts)> {
         let services: Vec<ServiceId> = match changed {
-            Changed::Everything => state.service_ids().collect(),
-            Changed::Some(touched) => touched.services.iter().copied().collect(),
+            ChangeScope::Everything => state.service_ids().collect(),
+            ChangeScope::Some(touched) => touched.services.iter().copied().collect(),
         };
         let mut news = Vec::new();
         for id in services {
@@ -169,7 +170,7 @@ impl Seen {
                 self.0.remove(&id);
                 continue;
             }
-            let counts = self.0.entry(id).or_default().look(&tasks);
+            let counts = self.0.entry(id).or_default().observe(&tasks);
             if counts != Counts::default() {
                 news.push((id, counts));
             }
@@ -180,7 +181,7 @@ impl Seen {
 
 impl SeenService {
     /// `tasks` are in order of slot.
-    fn look(&mut self, tasks: &[&Task]) -> Counts {
+    fn observe(&mut self, tasks: &[&Task]) -> Counts {
         let failed = tasks.iter().filter(|task| has_failed(task));
         let failed: BTreeSet<TaskId> = failed.map(|task| task.id).collect();
         let mut counts = Counts {
@@ -207,7 +208,7 @@ impl SeenService {
 }
 
 fn has_failed(task: &Task) -> bool {
-    // The end of an orphaned task is unknown.
+    // The outcome of an orphaned task is unknown.
     matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
 }
 
@@ -222,7 +223,7 @@ mod tests {
     use super::*;
     use crate::metrics::tests::{cluster_of, run};
 
-    /// Ends the task, which was assigned by the command before the last one.
+    /// Finishes the task, which was assigned by the command before the last one.
     fn fail(state: &mut State, task_id: TaskId) {
         let fence = state.task(task_id).expect("a task").fence;
         let status = TaskStatus::new(TaskState::Failed, Timestamp::EPOCH, "");
@@ -261,26 +262,26 @@ mod tests {
 
     #[test]
     fn each_failure_and_each_restart_counts_once() {
-        let (mut state, mut seen) = (cluster_of(2), Seen::default());
-        let mut look = |state: &State| seen.look(state, &Changed::Everything);
+        let (mut state, mut seen) = (cluster_of(2), CountedEvents::default());
+        let mut observe = |state: &State| seen.observe(state, &ChangeScope::Everything);
         let (service, others) = (ServiceId::from_bits(1), 1_000_u128);
         let first = state.tasks_of_service(service).next().expect("a task").id;
-        assert_eq!(look(&state), []);
+        assert_eq!(observe(&state), []);
         let counts = |failures, restarts| {
             let counts = Counts { failures, restarts };
             vec![(service, counts)]
         };
         fail(&mut state, first);
-        assert_eq!(look(&state), counts(1, 0));
-        assert_eq!(look(&state), []);
+        assert_eq!(observe(&state), counts(1, 0));
+        assert_eq!(observe(&state), []);
         let (second, third) = (TaskId::from_bits(others), TaskId::from_bits(others + 1));
         restart(&mut state, service, second, 1);
-        assert_eq!(look(&state), counts(0, 1));
-        // Two more attempts between two looks, of which only the last one is left.
+        assert_eq!(observe(&state), counts(0, 1));
+        // Two more attempts between two passes, of which only the last one is left.
         fail(&mut state, second);
         restart(&mut state, service, third, 3);
-        assert_eq!(look(&state), counts(1, 2));
-        assert_eq!(look(&state), []);
+        assert_eq!(observe(&state), counts(1, 2));
+        assert_eq!(observe(&state), []);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use muster_agent::metrics::{ContainerCounts, NodeMetrics, PortTraffic};
 use muster_core::{
     action::Action,
     apply::apply,
-    command::{Command, Entry, LogPosition},
+    command::{Command, CommandEntry, LogPosition},
     liveness::Liveness,
 };
 use muster_types::{
@@ -43,7 +43,11 @@ pub(super) fn run(state: &mut State, command: Command) {
         term: Term(1),
         index: state.applied().index + 1,
     };
-    apply(state, at, &Entry::new(Timestamp::EPOCH, None, command));
+    apply(
+        state,
+        at,
+        &CommandEntry::new(Timestamp::EPOCH, None, command),
+    );
 }
 
 fn id(number: usize) -> u128 {
@@ -157,6 +161,7 @@ fn everything() -> String {
         waits: timings.clone(),
     };
     let metrics = NodeMetrics {
+        routes: Default::default(),
         is_engine_up: true,
         containers: ContainerCounts {
             running: 2,
@@ -173,7 +178,7 @@ fn everything() -> String {
     let follower = Follower {
         node_id: NodeId::from_bits(2),
         hostname: "host2".to_owned(),
-        answers: true,
+        is_responsive: true,
         lag: 3,
     };
     let raft = RaftMetrics {
@@ -196,10 +201,12 @@ fn everything() -> String {
     raft::write(&mut out, &raft);
     Tally::default().write(&mut out, &state);
     cluster::write(&mut out, &state, &liveness());
+    super::backups::write(&mut out, &state, state.stamped());
+    super::routes::write_certificates(&mut out, &state, &Default::default(), state.stamped());
     out.into_text()
 }
 
-/// Returns the words in a text that look like names of Muster's metrics.
+/// Returns the words in a string that look like names of Muster's metrics.
 fn names(text: &str) -> BTreeSet<&str> {
     let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     words.filter(|word| word.starts_with("muster_")).collect()
@@ -237,8 +244,8 @@ fn the_dashboard_and_the_guide_know_the_metrics() {
 
 #[test]
 fn prometheus_accepts_the_metrics() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let page = folder.path().join("metrics");
+    let dir = tempfile::tempdir().expect("a directory");
+    let page = dir.path().join("metrics");
     std::fs::write(&page, everything()).expect("written");
     let input = std::fs::File::open(&page).expect("readable");
     let mut promtool = Process::new("promtool");

@@ -15,14 +15,14 @@ use tokio::{
 };
 use tokio_rustls::server::TlsStream;
 
-use super::connections::Seat;
+use super::connections::ConnectionPermit;
 use crate::{port::unauthenticated::UnauthenticatedPermit, relayed::OverTcp};
 
 /// Share of the limits on connections that the peer holds. It is released with the connection.
 #[derive(Debug)]
 pub(super) enum PeerPermit {
     Stranger(UnauthenticatedPermit),
-    Member(Seat),
+    Member(ConnectionPermit),
 }
 
 pub(super) struct Connection {
@@ -41,7 +41,7 @@ impl fmt::Debug for Connection {
 }
 
 impl Connection {
-    /// Creates a connection that ends after `life` at the latest.
+    /// Creates a connection that closes after `life` at the latest.
     pub(super) fn new(
         stream: TlsStream<TcpStream>,
         peer_permit: PeerPermit,

@@ -1,41 +1,41 @@
 //! The connections from other nodes, by node. A node that is removed or demoted is disconnected
 //! immediately instead of at its next call. The same applies to a node whose certificate comes from
-//! a root that is given up. Connections for ingress clients are counted separately from calls, so
+//! a root that is given up. Connections for ingress clients are counted separately from calls so
 //! that nodes and managers can reach each other however many clients there are.
 //!
-//! This module is pure except for its lock. A [`Roll`] tells which nodes are members.
+//! This module is pure except for its lock. A [`MemberList`] reports which nodes are members.
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
-use muster_manager::api::authorization::{NodeMembership, Roll};
-use muster_types::{id::NodeId, node::Role};
+use muster_manager::api::authorization::{MemberList, NodeMembership};
+use muster_types::{id::NodeId, lock::MutexExt, node::Role};
 use rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
 /// Purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum ConnectionPurpose {
     /// Calls to the services of this node's manager and agent.
     Calls,
     /// The bytes of a client. The node opens one connection for each client.
     Relays,
 }
 
-/// Certificates that a connection has presented. The connection ends when they are no longer
+/// Certificates that a connection has presented. The connection closes when they are no longer
 /// trusted. Connections that have presented the same certificates share one value.
 pub(super) type Certificates = Arc<[CertificateDer<'static>]>;
 
-impl Purpose {
+impl ConnectionPurpose {
     /// Maximum number of connections from one node.
     fn of_one_max(self) -> usize {
         match self {
             // One session, two connections for Raft, and those for the commands of the node's
             // users.
-            Purpose::Calls => 256,
-            Purpose::Relays => 4_096,
+            ConnectionPurpose::Calls => 256,
+            ConnectionPurpose::Relays => 4_096,
         }
     }
 
@@ -43,7 +43,7 @@ impl Purpose {
     fn all_max(self) -> usize {
         match self {
             // Enough for ten thousand nodes with one session each, and some to spare.
-            Purpose::Calls | Purpose::Relays => 16_384,
+            ConnectionPurpose::Calls | ConnectionPurpose::Relays => 16_384,
         }
     }
 
@@ -51,27 +51,27 @@ impl Purpose {
     /// must not interrupt the requests of its clients.
     fn needs_role(self) -> bool {
         match self {
-            Purpose::Calls => true,
-            Purpose::Relays => false,
+            ConnectionPurpose::Calls => true,
+            ConnectionPurpose::Relays => false,
         }
     }
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Connections {
-    purpose: Purpose,
+    purpose: ConnectionPurpose,
     table: Arc<Mutex<Table>>,
 }
 
 #[derive(Debug, Default)]
 struct Table {
-    by_node: BTreeMap<NodeId, BTreeMap<u64, Entry>>,
+    by_node: BTreeMap<NodeId, BTreeMap<u64, ConnectionEntry>>,
     count: usize,
     numbers_given: u64,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct ConnectionEntry {
     cut: CancellationToken,
     certificates: Certificates,
     /// Set once the state has listed the node as a manager since the connection began. A copy of
@@ -81,16 +81,16 @@ struct Entry {
 
 /// Place of a connection in the table. Released when dropped.
 #[derive(Debug)]
-pub(super) struct Seat {
+pub(super) struct ConnectionPermit {
     connections: Connections,
     node: NodeId,
     number: u64,
-    /// Cancelled when the connection must end.
+    /// Cancelled when the connection must close.
     pub(super) cut: CancellationToken,
 }
 
 impl Connections {
-    pub(super) fn new(purpose: Purpose) -> Self {
+    pub(super) fn new(purpose: ConnectionPurpose) -> Self {
         Self {
             purpose,
             table: Arc::default(),
@@ -98,13 +98,13 @@ impl Connections {
     }
 
     /// Adds a connection, or returns None if there are too many. The roll is read while the table
-    /// is locked, so that a review catches every later change.
+    /// is locked so that a review catches every later change.
     pub(super) fn enter(
         &self,
         node: NodeId,
         certificates: &[CertificateDer<'static>],
-        roll: &dyn Roll,
-    ) -> Option<Seat> {
+        roll: &dyn MemberList,
+    ) -> Option<ConnectionPermit> {
         let mut table = self.table();
         let of_one = table.by_node.get(&node).map_or(0, BTreeMap::len);
         if table.count >= self.purpose.all_max() || of_one >= self.purpose.of_one_max() {
@@ -123,13 +123,13 @@ impl Connections {
         let certificates = same.unwrap_or_else(|| certificates.into());
         entries.insert(
             number,
-            Entry {
+            ConnectionEntry {
                 cut: cut.clone(),
                 certificates,
                 was_manager,
             },
         );
-        Some(Seat {
+        Some(ConnectionPermit {
             connections: self.clone(),
             node,
             number,
@@ -138,7 +138,7 @@ impl Connections {
     }
 
     /// Cuts the connections of removed nodes, and the calls of demoted managers.
-    pub(super) fn review(&self, roll: &dyn Roll) {
+    pub(super) fn review(&self, roll: &dyn MemberList) {
         for (node, entries) in &mut self.table().by_node {
             let membership = roll.membership(*node);
             for entry in entries.values_mut() {
@@ -187,11 +187,11 @@ impl Connections {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.locked()
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut table = self.connections.table();
         let Some(entries) = table.by_node.get_mut(&self.node) else {
@@ -215,9 +215,9 @@ mod tests {
     const OTHER: NodeId = NodeId::from_bits(2);
 
     #[derive(Debug)]
-    struct Says(NodeMembership);
+    struct FixedRoll(NodeMembership);
 
-    impl Roll for Says {
+    impl MemberList for FixedRoll {
         fn membership(&self, node: NodeId) -> NodeMembership {
             if node == NODE {
                 self.0
@@ -233,9 +233,13 @@ mod tests {
 
     #[test]
     fn a_removed_or_demoted_node_is_cut_off_and_an_unknown_one_is_not() {
-        let connections = Connections::new(Purpose::Calls);
-        let enter = |node, membership| connections.enter(node, &[], &Says(membership)).unwrap();
-        let review = |membership| connections.review(&Says(membership));
+        let connections = Connections::new(ConnectionPurpose::Calls);
+        let enter = |node, membership| {
+            connections
+                .enter(node, &[], &FixedRoll(membership))
+                .unwrap()
+        };
+        let review = |membership| connections.review(&FixedRoll(membership));
         let (seat, other) = (
             enter(NODE, NodeMembership::Unlisted),
             enter(OTHER, NodeMembership::Unlisted),
@@ -264,11 +268,11 @@ mod tests {
 
     #[test]
     fn an_untrusted_certificate_cuts_its_connections_and_is_checked_once() {
-        let connections = Connections::new(Purpose::Calls);
+        let connections = Connections::new(ConnectionPurpose::Calls);
         let enter = |node, shown: u8| {
             let shown = [CertificateDer::from(vec![shown])];
             connections
-                .enter(node, &shown, &Says(NodeMembership::Unlisted))
+                .enter(node, &shown, &FixedRoll(NodeMembership::Unlisted))
                 .unwrap()
         };
         let seats = [
@@ -277,23 +281,23 @@ mod tests {
             enter(NODE, 2),
             enter(OTHER, 1),
         ];
-        let asked = std::cell::Cell::new(0);
+        let calls = std::cell::Cell::new(0);
         connections.recheck(|shown| {
-            asked.set(asked.get() + 1);
+            calls.set(calls.get() + 1);
             shown[0].as_ref() == [2]
         });
         assert_eq!(
             seats.map(|seat| seat.cut.is_cancelled()),
             [true, true, false, true]
         );
-        assert_eq!(asked.get(), 3);
+        assert_eq!(calls.get(), 3);
     }
 
     #[test]
     fn the_connections_of_a_node_are_limited() {
-        let connections = Connections::new(Purpose::Calls);
-        let enter = |node| connections.enter(node, &[], &Says(NodeMembership::Unlisted));
-        let seats: Vec<Seat> = (0..Purpose::Calls.of_one_max())
+        let connections = Connections::new(ConnectionPurpose::Calls);
+        let enter = |node| connections.enter(node, &[], &FixedRoll(NodeMembership::Unlisted));
+        let seats: Vec<ConnectionPermit> = (0..ConnectionPurpose::Calls.of_one_max())
             .map(|_| enter(NODE).unwrap())
             .collect();
         assert!(enter(NODE).is_none());
@@ -304,17 +308,17 @@ mod tests {
     }
 
     #[test]
-    fn relays_go_on_when_their_node_is_demoted_and_end_when_it_is_removed() {
-        let connections = Connections::new(Purpose::Relays);
+    fn relays_survive_demotion_and_close_on_removal() {
+        let connections = Connections::new(ConnectionPurpose::Relays);
         let seat = connections
-            .enter(NODE, &[], &Says(NodeMembership::Member(Role::Manager)))
+            .enter(NODE, &[], &FixedRoll(NodeMembership::Member(Role::Manager)))
             .unwrap();
-        connections.review(&Says(NodeMembership::Member(Role::Worker)));
+        connections.review(&FixedRoll(NodeMembership::Member(Role::Worker)));
         assert!(
             !seat.cut.is_cancelled(),
-            "a client's request ended because a role changed"
+            "a client's request was cancelled because a role changed"
         );
-        connections.review(&Says(NodeMembership::Removed));
+        connections.review(&FixedRoll(NodeMembership::Removed));
         assert!(seat.cut.is_cancelled());
     }
 }

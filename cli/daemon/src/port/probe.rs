@@ -7,10 +7,10 @@ use tokio::{io::AsyncWriteExt, net::TcpListener};
 
 /// Timeout for one connection. A peer that does not accept a single line in this time is no
 /// manager.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends `word` to every peer that connects, one after another, until the future is dropped.
-pub(crate) async fn answer(listener: &TcpListener, word: &str) -> io::Result<Infallible> {
+pub(crate) async fn respond(listener: &TcpListener, word: &str) -> io::Result<Infallible> {
     loop {
         let (mut stream, _from) = listener.accept().await?;
         let said = async {
@@ -18,7 +18,7 @@ pub(crate) async fn answer(listener: &TcpListener, word: &str) -> io::Result<Inf
             stream.shutdown().await
         };
         // Connections of strangers may break off. Only the manager's connection matters.
-        drop(tokio::time::timeout(ANSWER_MAX, said).await);
+        drop(tokio::time::timeout(RESPONSE_TIMEOUT, said).await);
     }
 }
 
@@ -32,22 +32,22 @@ mod tests {
     async fn every_caller_gets_the_word_even_after_a_broken_connection() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let (address, word) = (listener.local_addr().unwrap(), "a word".to_owned());
-        let ask = async {
+        let client = async {
             drop(TcpStream::connect(address).await.unwrap());
             for _ in 0..2 {
-                let mut heard = String::new();
+                let mut received = String::new();
                 TcpStream::connect(address)
                     .await
                     .unwrap()
-                    .read_to_string(&mut heard)
+                    .read_to_string(&mut received)
                     .await
                     .unwrap();
-                assert_eq!(heard, word);
+                assert_eq!(received, word);
             }
         };
         tokio::select! {
-            ended = answer(&listener, &word) => panic!("{ended:?}"),
-            () = ask => {}
+            finished = respond(&listener, &word) => panic!("{finished:?}"),
+            () = client => {}
         }
     }
 }

@@ -6,7 +6,7 @@ use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use muster_manager::{
     api::authorization::{self, Caller},
-    ca::{Alpn, PeerIdentity, Presented},
+    ca::{Alpn, PeerIdentity, PresentedCertificate},
     platform::clock::{Clock, WallClock},
 };
 use muster_types::node::Role;
@@ -17,21 +17,21 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tonic::{body::Body, transport::server::TcpConnectInfo};
 use tower::Service;
 
-use super::{Hops, Refused, Shared, connection::Connection, peek};
-use crate::{port::connection::PeerPermit, relayed::Relayed};
+use super::{AcceptError, PortState, RelayTarget, connection::Connection, peek};
+use crate::{port::connection::PeerPermit, relayed::RelayedStream};
 
 /// Maximum time for a handshake, during which the connection holds an unauthenticated permit.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// Maximum life of a connection without a valid certificate. Such a peer wants to join or to renew
 /// its certificate, and a minute outlasts an election and a slow disk.
 const STRANGER_MAX: Duration = Duration::from_secs(60);
-/// HTTP/2 keep-alive. A peer that stops answering is detected after one interval and the timeout.
+/// HTTP/2 keep-alive. A peer that stops responding is detected after one interval and the timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// TCP keep-alive, for relayed connections, which have no HTTP/2 pings.
 const TCP_KEEPALIVE_AFTER: Duration = Duration::from_secs(5);
 const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-const TCP_UNANSWERED_MAX: Duration = Duration::from_secs(8);
+const TCP_UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(8);
 /// Maximum number of concurrent calls on a manager's connection. A manager forwards the calls of
 /// all its users over one connection.
 const CALLS_MAX: u32 = 512;
@@ -42,7 +42,7 @@ const CALLS_OF_STRANGERS_MAX: u32 = 4;
 /// Maximum size of a call's metadata. Muster's own metadata takes a few hundred bytes.
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
 /// Maximum number of calls that the caller has reset before they were accepted, and of calls that
-/// this end has reset because of protocol errors. Beyond either limit, the connection ends as a
+/// this side has reset because of protocol errors. Beyond either limit, the connection closes as a
 /// flood ("rapid reset").
 const RESETS_MAX: usize = 64;
 /// Flow control: maximum number of unread bytes from the peer, over all calls of a connection and
@@ -51,21 +51,21 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
 pub(super) async fn serve(
-    shared: &Shared,
+    shared: &PortState,
     stream: TcpStream,
     from: SocketAddr,
-) -> Result<(), Refused> {
+) -> Result<(), AcceptError> {
     let place = shared.unauthenticated.enter(from.ip());
     let secured = tokio::select! {
-        secured = timeout(HANDSHAKE_MAX, handshake(shared, stream)) => secured.map_err(|_elapsed| Refused::Slow)??,
-        () = place.taken.cancelled() => return Err(Refused::Crowded),
+        secured = timeout(HANDSHAKE_MAX, handshake(shared, stream)) => secured.map_err(|_elapsed| AcceptError::Slow)??,
+        () = place.taken.cancelled() => return Err(AcceptError::Crowded),
         () = shared.shutdown.cancelled() => return Ok(()),
     };
     let Some(secured) = secured else {
         return Ok(());
     };
     let session = secured.get_ref().1;
-    let alpn = Alpn::of(session.alpn_protocol()).ok_or(Refused::Protocol)?;
+    let alpn = Alpn::of(session.alpn_protocol()).ok_or(AcceptError::Protocol)?;
     let now = WallClock.now();
     let keeper = &shared.options.keeper;
     let (roots, certificates) = (keeper.roots(), owned(session.peer_certificates()));
@@ -73,12 +73,12 @@ pub(super) async fn serve(
     // Take the seat first and read the roll afterwards. A later change of the roll then finds this
     // connection.
     let (peer_permit, life) = match presented {
-        Presented::Certificate(identity) => {
+        PresentedCertificate::Certificate(identity) => {
             drop(place);
             let connections = match alpn {
                 Alpn::Grpc => &shared.calls,
-                Alpn::Relay => &shared.relays,
-                Alpn::Network => return Err(Refused::Protocol),
+                Alpn::Relay | Alpn::Volume => &shared.relays,
+                Alpn::Network => return Err(AcceptError::Protocol),
             };
             let seat = connections.enter(identity.node_id, &certificates, &*shared.options.roll);
             let left = identity.expires_at.since(now);
@@ -86,29 +86,39 @@ pub(super) async fn serve(
             // one.
             let life = if left.is_zero() { STRANGER_MAX } else { left };
             (
-                PeerPermit::Member(seat.ok_or(Refused::TooMany(identity.node_id))?),
+                PeerPermit::Member(seat.ok_or(AcceptError::TooMany(identity.node_id))?),
                 life,
             )
         }
-        Presented::Nothing | Presented::Worthless(_) => (PeerPermit::Stranger(place), STRANGER_MAX),
+        PresentedCertificate::Nothing | PresentedCertificate::Invalid(_) => {
+            (PeerPermit::Stranger(place), STRANGER_MAX)
+        }
     };
     // For the same reason: if the roots changed before the seat was taken, the recheck has missed
     // this connection.
     if keeper.roots() != roots {
-        return Err(Refused::Roots);
+        return Err(AcceptError::Roots);
     }
     drop(certificates);
     let caller = Caller::of(presented, now, &*shared.options.roll);
     let connection = Connection::new(secured, peer_permit, life);
     match alpn {
         Alpn::Grpc => calls(shared, presented, from, connection).await,
-        Alpn::Network => return Err(Refused::Protocol),
+        Alpn::Network => return Err(AcceptError::Protocol),
+        Alpn::Volume => {
+            authorization::decide(authorization::RELAY, caller).map_err(AcceptError::Relay)?;
+            if let (PresentedCertificate::Certificate(identity), Some(volumes)) =
+                (presented, &shared.options.volumes)
+            {
+                volumes.accept(identity.node_id, Box::new(connection));
+            }
+        }
         Alpn::Relay => {
-            authorization::decide(authorization::RELAY, caller).map_err(Refused::Relay)?;
-            if let (Presented::Certificate(identity), Hops::Serve(relay)) =
+            authorization::decide(authorization::RELAY, caller).map_err(AcceptError::Relay)?;
+            if let (PresentedCertificate::Certificate(identity), RelayTarget::Serve(relay)) =
                 (presented, &shared.options.hops)
             {
-                let relayed = Relayed::new(connection).map_err(Refused::Handshake)?;
+                let relayed = RelayedStream::new(connection).map_err(AcceptError::Handshake)?;
                 relay(identity.node_id, Box::new(relayed));
             }
         }
@@ -128,38 +138,45 @@ fn owned(certificates: Option<&[CertificateDer<'_>]>) -> Vec<CertificateDer<'sta
 
 /// Returns `None` if the connection is not for this process.
 async fn handshake(
-    shared: &Shared,
+    shared: &PortState,
     stream: TcpStream,
-) -> Result<Option<TlsStream<TcpStream>>, Refused> {
+) -> Result<Option<TlsStream<TcpStream>>, AcceptError> {
     // A heartbeat must not wait for the acknowledgement of the previous message.
-    stream.set_nodelay(true).map_err(Refused::Handshake)?;
+    stream.set_nodelay(true).map_err(AcceptError::Handshake)?;
     let socket = SockRef::from(&stream);
     let keepalive = TcpKeepalive::new()
         .with_time(TCP_KEEPALIVE_AFTER)
         .with_interval(TCP_KEEPALIVE_INTERVAL);
     socket
         .set_tcp_keepalive(&keepalive.with_retries(3))
-        .map_err(Refused::Handshake)?;
+        .map_err(AcceptError::Handshake)?;
     socket
-        .set_tcp_user_timeout(Some(TCP_UNANSWERED_MAX))
-        .map_err(Refused::Handshake)?;
+        .set_tcp_user_timeout(Some(TCP_UNACKNOWLEDGED_MAX))
+        .map_err(AcceptError::Handshake)?;
     let options = &shared.options;
-    let protocol = peek::protocol(&stream).await.map_err(Refused::Handshake)?;
+    let protocol = peek::protocol(&stream)
+        .await
+        .map_err(AcceptError::Handshake)?;
     match (protocol, &options.hops) {
         (Some(Alpn::Network), _) => (options.network)(stream),
-        (Some(Alpn::Relay), Hops::Pass(pass)) => pass(stream),
-        (Some(Alpn::Grpc) | None, _) if shared.authorized.is_none() => {}
-        (Some(Alpn::Grpc | Alpn::Relay) | None, _) => {
+        (Some(Alpn::Relay), RelayTarget::Pass(pass)) => pass(stream),
+        (Some(Alpn::Grpc | Alpn::Volume) | None, _) if shared.authorized.is_none() => {}
+        (Some(Alpn::Grpc | Alpn::Relay | Alpn::Volume) | None, _) => {
             let accepted = TlsAcceptor::from(options.keeper.server_config()).accept(stream);
-            return accepted.await.map(Some).map_err(Refused::Handshake);
+            return accepted.await.map(Some).map_err(AcceptError::Handshake);
         }
     }
     Ok(None)
 }
 
 /// Serves calls until the peer disconnects, the connection is cut, or the port stops and the open
-/// calls have ended.
-async fn calls(shared: &Shared, presented: Presented, from: SocketAddr, connection: Connection) {
+/// calls have finished.
+async fn calls(
+    shared: &PortState,
+    presented: PresentedCertificate,
+    from: SocketAddr,
+    connection: Connection,
+) {
     let Some(authorized) = shared.authorized.clone() else {
         return;
     };
@@ -175,14 +192,14 @@ async fn calls(shared: &Shared, presented: Presented, from: SocketAddr, connecti
         authorized.clone().call(request)
     });
     let at_once = match presented {
-        Presented::Certificate(PeerIdentity {
+        PresentedCertificate::Certificate(PeerIdentity {
             role: Role::Manager,
             ..
         }) => CALLS_MAX,
-        Presented::Certificate(PeerIdentity {
+        PresentedCertificate::Certificate(PeerIdentity {
             role: Role::Worker, ..
         }) => CALLS_OF_WORKERS_MAX,
-        Presented::Nothing | Presented::Worthless(_) => CALLS_OF_STRANGERS_MAX,
+        PresentedCertificate::Nothing | PresentedCertificate::Invalid(_) => CALLS_OF_STRANGERS_MAX,
     };
     let served = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
@@ -196,14 +213,14 @@ async fn calls(shared: &Shared, presented: Presented, from: SocketAddr, connecti
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .serve_connection(TokioIo::new(connection), service);
     let mut served = std::pin::pin!(served);
-    let ended = tokio::select! {
-        ended = &mut served => ended,
+    let finished = tokio::select! {
+        finished = &mut served => finished,
         () = shared.shutdown.cancelled() => {
             served.as_mut().graceful_shutdown();
             served.await
         }
     };
-    if let Err(error) = ended {
+    if let Err(error) = finished {
         tracing::debug!("a connection failed: {error}");
     }
 }

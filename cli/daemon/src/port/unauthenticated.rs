@@ -9,9 +9,10 @@
 use std::{
     collections::BTreeMap,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
+use muster_types::lock::MutexExt;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of connections from one address. Hosts behind one NAT address can join at the
@@ -21,7 +22,7 @@ const OF_ONE_MAX: usize = 64;
 const ALL_MAX: usize = 512;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Unauthenticated(Arc<Mutex<Table>>);
+pub(super) struct UnauthenticatedConnections(Arc<Mutex<Table>>);
 
 #[derive(Debug, Default)]
 struct Table {
@@ -33,13 +34,13 @@ struct Table {
 /// A permit for one unauthenticated connection. Released when dropped.
 #[derive(Debug)]
 pub(super) struct UnauthenticatedPermit {
-    unauthenticated: Unauthenticated,
+    unauthenticated: UnauthenticatedConnections,
     number: u64,
     /// Cancelled when another connection needs the permit.
     pub(super) taken: CancellationToken,
 }
 
-impl Unauthenticated {
+impl UnauthenticatedConnections {
     pub(super) fn enter(&self, from: IpAddr) -> UnauthenticatedPermit {
         let taken = CancellationToken::new();
         let number = self.table().enter(from, taken.clone());
@@ -51,7 +52,7 @@ impl Unauthenticated {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 
@@ -114,7 +115,7 @@ mod tests {
 
     #[test]
     fn the_oldest_of_the_same_host_makes_room() {
-        let unauthenticated = Unauthenticated::default();
+        let unauthenticated = UnauthenticatedConnections::default();
         let other = unauthenticated.enter(ip(9));
         let permits: Vec<UnauthenticatedPermit> = (0..OF_ONE_MAX + 3)
             .map(|_| unauthenticated.enter(ip(1)))
@@ -130,7 +131,7 @@ mod tests {
 
     #[test]
     fn at_the_limit_the_host_with_the_most_connections_loses_one() {
-        let unauthenticated = Unauthenticated::default();
+        let unauthenticated = UnauthenticatedConnections::default();
         let greedy: Vec<UnauthenticatedPermit> = (0..OF_ONE_MAX)
             .map(|_| unauthenticated.enter(ip(1)))
             .collect();
@@ -149,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_place_is_given_back() {
-        let unauthenticated = Unauthenticated::default();
+        let unauthenticated = UnauthenticatedConnections::default();
         drop(
             (0..3 * OF_ONE_MAX)
                 .map(|_| unauthenticated.enter(ip(1)))

@@ -1,4 +1,4 @@
-//! Locks the keys of a manager on its disk, so that a stolen disk gives nobody access to the cluster.
+//! Locks the keys of a manager on its disk so that a stolen disk gives nobody access to the cluster.
 //!
 //! In memory, a record always has its keys, except after a start: then it waits for the unlock key.
 
@@ -47,7 +47,7 @@ impl Lock {
     pub(super) fn granted(key: Option<String>) -> anyhow::Result<Self> {
         let key = key.map(|key| key.parse()).transpose();
         Ok(Self::from(key.context(
-            "the manager's answer has no usable unlock key; run the same version of muster on both",
+            "the manager's response has no usable unlock key; run the same version of muster on both",
         )?))
     }
 }
@@ -87,7 +87,7 @@ impl Record {
         let Lock::Locked(locked) = &self.identity.lock else {
             return Ok(self);
         };
-        let damaged = "the locked keys cannot be read; restore the folder `member` from a copy";
+        let damaged = "the locked keys cannot be read; restore the directory `member` from a copy";
         let locked = from_hex(locked).context(damaged)?;
         let keys = unlock::unlock(&unlock_key, &locked).map_err(|_| WrongKey)?;
         let Keys { key, cluster_key } = serde_json::from_slice(&keys).context(damaged)?;
@@ -109,25 +109,25 @@ mod tests {
 
     #[test]
     fn the_disk_has_no_key_of_a_locked_manager() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let (mut record, key) = (joining(), unlock::generate().unwrap());
         record.identity.cluster_key = Some("c1a5".to_owned());
         record.identity.lock = Lock::With(key.clone());
-        record.write(folder.path()).unwrap();
-        let written = fs::read_to_string(folder.path().join("node.json")).unwrap();
+        record.write(dir.path()).unwrap();
+        let written = fs::read_to_string(dir.path().join("node.json")).unwrap();
         assert!(
             !written.contains("PRIVATE KEY") && !written.contains("c1a5"),
             "{written}"
         );
 
-        let read = Record::read(folder.path()).unwrap().unwrap();
+        let read = Record::read(dir.path()).unwrap().unwrap();
         assert!(read.is_locked() && read.credentials_with(&record.identity.key).is_err());
         let wrong = unlock::generate().unwrap();
-        let refused = read.clone().unlocked(wrong).unwrap_err();
-        assert!(refused.is::<WrongKey>(), "{refused}");
+        let rejected = read.clone().unlocked(wrong).unwrap_err();
+        assert!(rejected.is::<WrongKey>(), "{rejected}");
         // What a locked daemon writes can still be unlocked.
-        read.write(folder.path()).unwrap();
-        let read = Record::read(folder.path()).unwrap().unwrap();
+        read.write(dir.path()).unwrap();
+        let read = Record::read(dir.path()).unwrap().unwrap();
         assert_eq!(read.unlocked(key).unwrap(), record);
     }
 }

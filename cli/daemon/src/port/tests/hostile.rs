@@ -18,29 +18,29 @@ use tonic::{Code, body::Body};
 
 use super::{
     super::Inner,
-    site::{CLUSTER, MANAGER, SESSION, Site, WORKER, call, hold, send, soon},
+    site::{CLUSTER, MANAGER, SESSION, TestPort, WORKER, call, hold, send, soon},
 };
 
 /// Number of permits for unauthenticated connections from one address.
 const PERMITS: usize = 64;
 
-async fn connect(site: &Site) -> TcpStream {
+async fn connect(site: &TestPort) -> TcpStream {
     soon("connecting", TcpStream::connect(site.address))
         .await
         .expect("accepted")
 }
 
 /// Waits until the other end closes or resets the connection.
-async fn ends(stream: &mut TcpStream) {
-    let mut answer = Vec::new();
+async fn expect_closed(stream: &mut TcpStream) {
+    let mut response = Vec::new();
     // A TLS alert may arrive first.
-    let read = soon("the end", stream.read_to_end(&mut answer)).await;
-    assert!(read.is_err() || answer.len() < 64, "{answer:?}");
+    let read = soon("EOF", stream.read_to_end(&mut response)).await;
+    assert!(read.is_err() || response.len() < 64, "{response:?}");
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_handshake_end_the_connection() {
-    let site = Site::start().await;
+async fn bytes_that_are_no_handshake_close_the_connection() {
+    let site = TestPort::start().await;
     let random: Vec<u8> = (0..100_000).map(|_| rand::random()).collect();
     let begun = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[0xff; 600]].concat();
     let http = b"GET / HTTP/1.1\r\nHost: muster\r\n\r\n".to_vec();
@@ -49,7 +49,7 @@ async fn bytes_that_are_no_handshake_end_the_connection() {
         let mut stream = connect(&site).await;
         // The connection may be closed before it has taken all bytes.
         drop(stream.write_all(&bytes).await);
-        ends(&mut stream).await;
+        expect_closed(&mut stream).await;
     }
     site.still_serves().await;
     site.stop().await;
@@ -57,19 +57,19 @@ async fn bytes_that_are_no_handshake_end_the_connection() {
 
 #[tokio::test]
 async fn a_handshake_that_is_never_finished_is_given_up() {
-    let site = Site::start().await;
+    let site = TestPort::start().await;
     let mut stream = connect(&site).await;
     stream.write_all(&[0x16, 3, 1]).await.expect("taken");
     let mut silent = connect(&site).await;
-    ends(&mut stream).await;
-    ends(&mut silent).await;
+    expect_closed(&mut stream).await;
+    expect_closed(&mut silent).await;
     site.still_serves().await;
     site.stop().await;
 }
 
 #[tokio::test]
 async fn a_thousand_that_say_nothing_keep_nobody_out() {
-    let site = Site::start().await;
+    let site = TestPort::start().await;
     let mut silent = Vec::new();
     for _ in 0..1_000 {
         silent.push(connect(&site).await);
@@ -83,13 +83,17 @@ async fn a_thousand_that_say_nothing_keep_nobody_out() {
     // All but the last few have lost their permits to later connections, long before the handshake
     // timeout.
     let early = silent.len() - PERMITS;
-    soon("their end", join_all(silent[..early].iter_mut().map(ends))).await;
+    soon(
+        "EOF on each",
+        join_all(silent[..early].iter_mut().map(expect_closed)),
+    )
+    .await;
     site.stop().await;
 }
 
 #[tokio::test]
 async fn strangers_that_stay_lose_their_permits_to_others() {
-    let site = Site::start().await;
+    let site = TestPort::start().await;
     let first = site.nobody().await;
     let (held, ()) = tokio::join!(hold_as_stranger(&first), async {
         for _ in 0..2 * PERMITS {
@@ -112,8 +116,8 @@ async fn hold_as_stranger(channel: &tonic::transport::Channel) -> tonic::Status 
 }
 
 #[tokio::test]
-async fn metadata_without_end_reaches_nothing() {
-    let site = Site::start().await;
+async fn endless_metadata_reaches_nothing() {
+    let site = TestPort::start().await;
     let worker = site.channel(&site.keeper(WORKER, Role::Worker));
     let value = "x".repeat(1 << 10);
     let names: Vec<String> = (0..64).map(|number| format!("name-{number}")).collect();
@@ -121,8 +125,8 @@ async fn metadata_without_end_reaches_nothing() {
         .iter()
         .map(|name| (name.as_str(), value.as_str()))
         .collect();
-    let refused = send(&worker, SESSION, &headers).await;
-    assert_ne!(refused.code(), Code::Ok, "{refused}");
+    let rejected = send(&worker, SESSION, &headers).await;
+    assert_ne!(rejected.code(), Code::Ok, "{rejected}");
     site.still_serves().await;
     site.stop().await;
 }
@@ -144,7 +148,7 @@ async fn a_worker_has_few_calls_at_once() {
         });
         std::future::pending::<Result<http::Response<Body>, Infallible>>()
     }));
-    let site = Site::start_with(
+    let site = TestPort::start_with(
         Authority::create(CLUSTER, WallClock.now()).expect("a CA"),
         services,
     )
@@ -163,12 +167,12 @@ async fn a_worker_has_few_calls_at_once() {
         .expect("counted");
         // The manager's calls come after the worker's, and all of them arrive.
         tokio::select! {
-            _answered = held(MANAGER, Role::Manager) => panic!("nothing is answered"),
+            _responded = held(MANAGER, Role::Manager) => panic!("no call gets a response"),
             all = soon("a manager's calls", seen.wait_for(|(_, managers)| *managers == 64)) => *all.expect("counted"),
         }
     };
     tokio::select! {
-        _answered = held(WORKER, Role::Worker) => panic!("nothing is answered"),
+        _responded = held(WORKER, Role::Worker) => panic!("no call gets a response"),
         counts = counts => assert_eq!(counts, (16, 64)),
     }
     site.stop().await;
@@ -176,7 +180,7 @@ async fn a_worker_has_few_calls_at_once() {
 
 #[tokio::test]
 async fn calls_that_are_given_up_at_once_keep_nobody_out() {
-    let site = Site::start().await;
+    let site = TestPort::start().await;
     let worker = site.channel(&site.keeper(WORKER, Role::Worker));
     for _ in 0..2_000 {
         tokio::select! {
@@ -190,8 +194,8 @@ async fn calls_that_are_given_up_at_once_keep_nobody_out() {
 }
 
 #[tokio::test]
-async fn a_call_that_does_not_end_does_not_hold_up_the_stop() {
-    let site = Site::start().await;
+async fn a_call_that_never_finishes_does_not_block_shutdown() {
+    let site = TestPort::start().await;
     let worker = site.channel(&site.keeper(WORKER, Role::Worker));
     assert_eq!(call(&worker, SESSION).await.code(), Code::Ok);
     let (held, ()) = tokio::join!(hold(&worker), async { site.stop().await });

@@ -22,7 +22,7 @@ use muster_manager::{
         preflight::Preflight,
         random::HostRandom,
     },
-    raft::{Peer, alone::Alone},
+    raft::{Peer, alone::SingleNodeTransport},
 };
 use muster_proto::v1::{
     self,
@@ -37,8 +37,8 @@ use muster_types::{
     endpoint::Protocol,
     id::{NodeId, ServiceId, TaskId},
     node::{Availability, NodeSpec, Role},
-    pin::{Resolution, Unresolved},
-    registry::{Login, Unconfirmed},
+    pin::{Resolution, ResolveError},
+    registry::{CredentialsError, RegistryCredentials},
     service::ServiceSpec,
     task_state::TaskState,
 };
@@ -52,7 +52,7 @@ use tonic::{
 use tower::{Service, ServiceExt, util::BoxCloneSyncService};
 
 use super::site::{
-    ANOTHER_WORKER, CLUSTER, MYSELF, NEW, ORIGIN, PASSED_ON, Site, WORKER, name_of, soon,
+    ANOTHER_WORKER, CLUSTER, MYSELF, NEW, ORIGIN, PASSED_ON, TestPort, WORKER, name_of, soon,
 };
 
 #[derive(Debug)]
@@ -63,12 +63,15 @@ impl Preflight for NoHost {
     async fn resolve_image(
         &self,
         _image: &str,
-        _login: Option<&Login>,
-    ) -> Result<Resolution, Unresolved> {
-        Err(Unresolved::Missing("no registry has it".to_owned()))
+        _login: Option<&RegistryCredentials>,
+    ) -> Result<Resolution, ResolveError> {
+        Err(ResolveError::Missing("no registry has it".to_owned()))
     }
 
-    async fn check_login(&self, _login: &Login) -> Result<Option<String>, Unconfirmed> {
+    async fn check_login(
+        &self,
+        _login: &RegistryCredentials,
+    ) -> Result<Option<String>, CredentialsError> {
         Ok(None)
     }
 
@@ -79,18 +82,18 @@ impl Preflight for NoHost {
 
 /// The only manager forwards nothing.
 #[derive(Debug)]
-struct Nowhere;
+struct NoForwarding;
 
-impl Connect for Nowhere {
+impl Connect for NoForwarding {
     fn connect(&self, _peer: &Peer) -> BoxFuture<'static, io::Result<Duplex>> {
         Box::pin(async { Err(io::ErrorKind::HostUnreachable.into()) })
     }
 }
 
-/// A body that sends these bytes and never ends.
-struct Unfinished(Option<Bytes>);
+/// A body that sends these bytes and never completes.
+struct EndlessBody(Option<Bytes>);
 
-impl HttpBody for Unfinished {
+impl HttpBody for EndlessBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -105,17 +108,17 @@ impl HttpBody for Unfinished {
     }
 }
 
-struct Running {
-    site: Site,
+struct RunningManager {
+    site: TestPort,
     handle: Handle,
     stop: CancellationToken,
     manager: JoinHandle<()>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
-impl Running {
+impl RunningManager {
     async fn start() -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let (cluster_key, key) = (
             ClusterKey::generate().expect("random"),
             NodeKey::generate().expect("random"),
@@ -132,7 +135,7 @@ impl Running {
         )
         .expect("a CA");
         let config = Config {
-            data_dir: folder.path().to_owned(),
+            data_dir: dir.path().to_owned(),
             cluster_id: CLUSTER,
             node_id: MYSELF,
             raft_id: 1,
@@ -141,12 +144,12 @@ impl Running {
             preflight: Arc::new(NoHost),
         };
         let begin = Start::Cluster(begun.bootstrap);
-        let outside = Platform::of_host(Arc::new(Alone));
+        let outside = Platform::of_host(Arc::new(SingleNodeTransport));
         let manager = soon("opening", Manager::open(config, outside, begin))
             .await
             .expect("opens");
         let handle = manager.handle();
-        let membership = handle.forward(Arc::new(Nowhere), handle.membership());
+        let membership = handle.forward(Arc::new(NoForwarding), handle.membership());
         let routes = Routes::new(handle.dispatcher())
             .add_service(membership)
             .prepare();
@@ -154,13 +157,13 @@ impl Running {
         let shutdown = stop.clone();
         let manager = tokio::spawn(async move { manager.run(shutdown).await.expect("runs") });
         let authority = Authority::create(CLUSTER, now).expect("a CA");
-        let site = Site::start_with(authority, BoxCloneSyncService::new(routes)).await;
+        let site = TestPort::start_with(authority, BoxCloneSyncService::new(routes)).await;
         Self {
             site,
             handle,
             stop,
             manager,
-            _folder: folder,
+            _dir: dir,
         }
     }
 
@@ -212,13 +215,13 @@ impl Running {
         let opened = soon("the session", client.session(ReceiverStream::new(said))).await?;
         Ok(Session {
             say,
-            heard: opened.into_inner(),
+            received: opened.into_inner(),
         })
     }
 
     async fn stop(self) {
         self.stop.cancel();
-        soon("the manager's end", self.manager)
+        soon("the manager's exit", self.manager)
             .await
             .expect("no panic");
         self.site.stop().await;
@@ -227,20 +230,20 @@ impl Running {
 
 struct Session {
     say: mpsc::Sender<v1::AgentMessage>,
-    heard: Streaming<v1::ManagerMessage>,
+    received: Streaming<v1::ManagerMessage>,
 }
 
 impl Session {
     /// Waits for the first message that `find` recognizes.
-    async fn hear<T>(
+    async fn receive<T>(
         &mut self,
         what: &str,
         find: impl Fn(manager_message::Message) -> Option<T>,
     ) -> T {
-        let heard = async {
+        let received = async {
             loop {
                 let message = self
-                    .heard
+                    .received
                     .message()
                     .await
                     .expect("the session goes on")
@@ -250,7 +253,7 @@ impl Session {
                 }
             }
         };
-        soon(what, heard).await
+        soon(what, received).await
     }
 
     /// Returns the tasks of the next message about tasks for which `holds` is true.
@@ -259,7 +262,7 @@ impl Session {
         what: &str,
         holds: impl Fn(&[v1::Assignment]) -> bool,
     ) -> Vec<v1::Assignment> {
-        self.hear(what, |message| match message {
+        self.receive(what, |message| match message {
             manager_message::Message::Assignments(tasks) => {
                 Some(tasks.assign).filter(|tasks| holds(tasks))
             }
@@ -280,7 +283,7 @@ impl Session {
             })
             .await
             .expect("the session goes on");
-        self.hear("the acknowledgement", |message| match message {
+        self.receive("the acknowledgement", |message| match message {
             manager_message::Message::ReportsAck(ack) => Some(ack),
             _ => None,
         })
@@ -339,47 +342,47 @@ fn hello(node: NodeId) -> Message {
 
 #[tokio::test]
 async fn a_session_is_that_of_the_certificates_node() {
-    let running = Running::start().await;
+    let running = RunningManager::start().await;
     running.admit(ANOTHER_WORKER, Availability::Active).await;
     let mut own = running
         .session(MYSELF, Role::Manager, hello(MYSELF))
         .await
         .expect("its own");
     assert!(
-        soon("the welcome", own.heard.message())
+        soon("the welcome", own.received.message())
             .await
             .expect("no error")
             .is_some()
     );
 
     for (node, role) in [(NEW, Role::Manager), (ANOTHER_WORKER, Role::Worker)] {
-        let Err(refused) = running.session(node, role, hello(MYSELF)).await else {
+        let Err(rejected) = running.session(node, role, hello(MYSELF)).await else {
             panic!("another's")
         };
-        assert_eq!(refused.code(), Code::PermissionDenied);
+        assert_eq!(rejected.code(), Code::PermissionDenied);
         assert!(
-            refused
+            rejected
                 .message()
                 .contains("its certificate is that of node"),
-            "{refused}"
+            "{rejected}"
         );
     }
-    let Err(refused) = running.session(NEW, Role::Manager, hello(NEW)).await else {
+    let Err(rejected) = running.session(NEW, Role::Manager, hello(NEW)).await else {
         panic!("no member")
     };
-    assert_eq!(refused.code(), Code::PermissionDenied);
+    assert_eq!(rejected.code(), Code::PermissionDenied);
     assert!(
-        refused
+        rejected
             .message()
             .contains("is not a member of this cluster"),
-        "{refused}"
+        "{rejected}"
     );
     running.stop().await;
 }
 
 #[tokio::test]
 async fn a_worker_reports_on_no_task_of_another() {
-    let running = Running::start().await;
+    let running = RunningManager::start().await;
     running.admit(WORKER, Availability::Active).await;
     running.admit(ANOTHER_WORKER, Availability::Drain).await;
     let spec = ServiceSpec::new("web", "app:1");
@@ -403,7 +406,7 @@ async fn a_worker_reports_on_no_task_of_another() {
     assert_eq!(
         another.tasks("the whole set", |_| true).await,
         [],
-        "nor does it hear of it"
+        "nor does it receive it"
     );
     another.report(vec![runs(&tasks[0])]).await;
     assert!(
@@ -417,7 +420,7 @@ async fn a_worker_reports_on_no_task_of_another() {
 
 #[tokio::test]
 async fn a_worker_cannot_renew_or_leave_for_another() {
-    let running = Running::start().await;
+    let running = RunningManager::start().await;
     running.admit(WORKER, Availability::Active).await;
     running.admit(ANOTHER_WORKER, Availability::Active).await;
     let mut another = running.membership(ANOTHER_WORKER);
@@ -450,30 +453,30 @@ async fn a_worker_cannot_renew_or_leave_for_another() {
 /// The manager holds a message in memory before it checks anything in it.
 #[tokio::test]
 async fn a_request_of_a_stranger_is_limited_to_the_size_of_a_join() {
-    let running = Running::start().await;
+    let running = RunningManager::start().await;
     let mut stranger = running.site.nobody().await;
     let request = http::Request::post("/muster.v1.Membership/Join")
         .header("content-type", "application/grpc");
     let request = request
-        .body(Body::new(Unfinished(Some(vec![0; 64 << 10].into()))))
+        .body(Body::new(EndlessBody(Some(vec![0; 64 << 10].into()))))
         .expect("a request");
-    let answered = async { stranger.ready().await?.call(request).await };
-    let answer = soon("an answer before the end", answered)
+    let responded = async { stranger.ready().await?.call(request).await };
+    let response = soon("a response before the body is complete", responded)
         .await
-        .expect("an answer");
-    let told = Status::from_header_map(answer.headers()).expect("a status");
-    assert_eq!(told.code(), Code::OutOfRange, "{told}");
+        .expect("a response");
+    let reply = Status::from_header_map(response.headers()).expect("a status");
+    assert_eq!(reply.code(), Code::OutOfRange, "{reply}");
     running.stop().await;
 }
 
 #[tokio::test]
-async fn a_message_beyond_the_limit_ends_its_session_and_nothing_else() {
-    let running = Running::start().await;
+async fn a_message_beyond_the_limit_closes_only_its_session() {
+    let running = RunningManager::start().await;
     let mut other = running
         .session(MYSELF, Role::Manager, hello(MYSELF))
         .await
         .expect("a session");
-    soon("the welcome", other.heard.message())
+    soon("the welcome", other.received.message())
         .await
         .expect("no error");
 
@@ -481,10 +484,10 @@ async fn a_message_beyond_the_limit_ends_its_session_and_nothing_else() {
     if let Message::Hello(hello) = &mut huge {
         hello.cluster_id = "x".repeat(AGENT_MESSAGE_BYTES_MAX + 1);
     }
-    let Err(refused) = running.session(MYSELF, Role::Manager, huge).await else {
+    let Err(rejected) = running.session(MYSELF, Role::Manager, huge).await else {
         panic!("too large")
     };
-    assert_eq!(refused.code(), Code::OutOfRange, "{refused}");
+    assert_eq!(rejected.code(), Code::OutOfRange, "{rejected}");
     other.report(Vec::new()).await;
     running.stop().await;
 }

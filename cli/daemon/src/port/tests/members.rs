@@ -1,11 +1,11 @@
-//! Connections of members: relays, and the end of connections when a node is no longer a member.
+//! Connections of members: relays, and closing connections when a node is no longer a member.
 
 use std::time::Duration;
 
-use muster_agent::dial::Dial as _;
+use muster_agent::dial::DialNode as _;
 use muster_manager::{
     api::authorization::NodeMembership,
-    ca::{Authority, CertifiedRole, Credentials, Keeper, NODE_VALIDITY},
+    ca::{Authority, CertifiedRole, Credentials, IdentityKeeper, NODE_VALIDITY},
     platform::clock::{Clock, WallClock},
 };
 use muster_types::node::Role;
@@ -13,13 +13,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Code;
 
 use super::site::{
-    CLUSTER, DEMOTED, MANAGER, MYSELF, NEW, REMOVED, SESSION, Site, WORKER, call, hold, issue, soon,
+    CLUSTER, DEMOTED, MANAGER, MYSELF, NEW, REMOVED, SESSION, TestPort, WORKER, call, hold, issue,
+    soon,
 };
-use crate::dial::Secured;
+use crate::dial::TlsDialer;
 
 #[tokio::test]
 async fn a_connection_that_an_agent_passes_on_arrives_with_its_bytes_and_its_node() {
-    let site = Site::start().await;
+    let site = TestPort::start().await;
     for (node, role) in [
         (WORKER, Role::Worker),
         (MANAGER, Role::Manager),
@@ -28,30 +29,30 @@ async fn a_connection_that_an_agent_passes_on_arrives_with_its_bytes_and_its_nod
         let keeper = site.keeper(node, role);
         let mut here = site.relay(&keeper).await;
         here.write_all(b"ping").await.expect("sends");
-        here.shutdown().await.expect("ends its half");
+        here.shutdown().await.expect("closes its half");
         let (from, mut there) = soon("arriving", async { site.relayed.lock().await.recv().await })
             .await
             .expect("one");
         assert_eq!(from, node);
-        let mut heard = String::new();
-        soon("the bytes", there.read_to_string(&mut heard))
+        let mut received = String::new();
+        soon("the bytes", there.read_to_string(&mut received))
             .await
             .expect("read");
-        assert_eq!(heard, "ping");
+        assert_eq!(received, "ping");
         there.write_all(b"pong").await.expect("sends");
-        there.shutdown().await.expect("ends its half");
-        heard.clear();
-        soon("the answer", here.read_to_string(&mut heard))
+        there.shutdown().await.expect("closes its half");
+        received.clear();
+        soon("the response", here.read_to_string(&mut received))
             .await
             .expect("read");
-        assert_eq!(heard, "pong");
+        assert_eq!(received, "pong");
     }
     site.stop().await;
 }
 
 #[tokio::test]
 async fn connections_of_strangers_are_not_relayed() {
-    let site = Site::start().await;
+    let site = TestPort::start().await;
     let strangers = [
         site.foreign(),
         site.expired(WORKER).await,
@@ -59,16 +60,19 @@ async fn connections_of_strangers_are_not_relayed() {
     ];
     for keeper in strangers {
         let mut stream = site.relay(&keeper).await;
-        let ended = soon("the end", stream.read_to_end(&mut Vec::new())).await;
-        assert!(matches!(ended, Ok(0) | Err(_)), "{keeper:?}: {ended:?}");
+        let finished = soon("EOF", stream.read_to_end(&mut Vec::new())).await;
+        assert!(
+            matches!(finished, Ok(0) | Err(_)),
+            "{keeper:?}: {finished:?}"
+        );
         assert!(site.relayed.lock().await.try_recv().is_err());
     }
     site.stop().await;
 }
 
 #[tokio::test]
-async fn a_removed_node_is_cut_off_at_once_and_told_so_when_it_comes_back() {
-    let site = Site::start().await;
+async fn a_removed_node_is_disconnected_at_once_and_notified_when_it_returns() {
+    let site = TestPort::start().await;
     let keeper = site.keeper(WORKER, Role::Worker);
     let channel = site.channel(&keeper);
     assert_eq!(call(&channel, SESSION).await.code(), Code::Ok);
@@ -79,30 +83,26 @@ async fn a_removed_node_is_cut_off_at_once_and_told_so_when_it_comes_back() {
 
     let (held, ()) = tokio::join!(hold(&channel), async {
         site.roll.write(WORKER, NodeMembership::Removed);
-        soon("the end there", there.read_u8())
-            .await
-            .expect_err("cut");
+        soon("EOF there", there.read_u8()).await.expect_err("cut");
         drop(there);
-        soon("the end here", relayed.read_u8())
-            .await
-            .expect_err("cut");
+        soon("EOF here", relayed.read_u8()).await.expect_err("cut");
     });
     assert_ne!(held.code(), Code::Ok, "{held}");
 
-    let refused = call(&channel, SESSION).await;
-    assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
+    let rejected = call(&channel, SESSION).await;
+    assert_eq!(rejected.code(), Code::PermissionDenied, "{rejected}");
     assert!(
-        refused
+        rejected
             .message()
             .contains("was removed from this cluster; run `muster leave --force` there"),
-        "{refused}"
+        "{rejected}"
     );
     site.stop().await;
 }
 
 #[tokio::test]
 async fn a_demoted_manager_is_cut_off_and_may_do_what_a_worker_may() {
-    let site = Site::start().await;
+    let site = TestPort::start().await;
     let channel = site.channel(&site.keeper(MANAGER, Role::Manager));
     assert_eq!(
         call(&channel, "muster.v1.Control/ListNodes").await.code(),
@@ -127,7 +127,7 @@ async fn a_demoted_manager_is_cut_off_and_may_do_what_a_worker_may() {
 /// The bytes belong to a client, for which the role of the relaying node does not matter.
 #[tokio::test]
 async fn a_demoted_managers_clients_are_served_on() {
-    let site = Site::start().await;
+    let site = TestPort::start().await;
     let keeper = site.keeper(MANAGER, Role::Manager);
     let channel = site.channel(&keeper);
     assert_eq!(call(&channel, SESSION).await.code(), Code::Ok);
@@ -141,23 +141,23 @@ async fn a_demoted_managers_clients_are_served_on() {
     });
     assert_ne!(held.code(), Code::Ok, "calls were cut off: {held}");
     there.write_all(b"still here").await.expect("sends");
-    there.shutdown().await.expect("ends its half");
-    let mut heard = String::new();
-    soon("the bytes", here.read_to_string(&mut heard))
+    there.shutdown().await.expect("closes its half");
+    let mut received = String::new();
+    soon("the bytes", here.read_to_string(&mut received))
         .await
         .expect("read");
-    assert_eq!(heard, "still here");
+    assert_eq!(received, "still here");
     site.stop().await;
 }
 
 /// Longer than a host may stay silent.
-const PAUSE: Duration = Duration::from_secs(12);
+const DELAY: Duration = Duration::from_secs(12);
 
 #[tokio::test]
 async fn a_client_may_take_its_time_to_read() {
-    let site = Site::start().await;
+    let site = TestPort::start().await;
     let keeper = site.keeper(WORKER, Role::Worker);
-    let dialled = Secured::new(keeper).node(MYSELF, &site.address.to_string());
+    let dialled = TlsDialer::new(keeper).node(MYSELF, &site.address.to_string());
     let mut here = soon("dialling", dialled).await.expect("is secured");
     let (_, mut there) = soon("arriving", async { site.relayed.lock().await.recv().await })
         .await
@@ -168,20 +168,20 @@ async fn a_client_may_take_its_time_to_read() {
         there.write_all(&sent).await?;
         there.shutdown().await
     });
-    // The pause itself is under test: bytes must survive it while they wait.
-    tokio::time::sleep(PAUSE).await;
-    let mut heard = Vec::new();
-    soon("the body", here.read_to_end(&mut heard))
+    // The delay itself is under test: bytes must survive it while they wait.
+    tokio::time::sleep(DELAY).await;
+    let mut received = Vec::new();
+    soon("the body", here.read_to_end(&mut received))
         .await
         .expect("whole");
-    assert!(heard == body);
+    assert!(received == body);
     sending.await.expect("no panic").expect("sent");
     site.stop().await;
 }
 
 #[tokio::test]
 async fn a_node_that_is_behind_does_not_cut_off_an_unknown_manager() {
-    let site = Site::start().await;
+    let site = TestPort::start().await;
     let channel = site.channel(&site.keeper(DEMOTED, Role::Manager));
     let (first, ()) = tokio::join!(hold_until(&channel, &site), async {
         for membership in [
@@ -200,11 +200,11 @@ async fn a_node_that_is_behind_does_not_cut_off_an_unknown_manager() {
     soon("stopping", site.running)
         .await
         .expect("no panic")
-        .expect("a clean end");
+        .expect("a clean close");
 }
 
 /// Holds a call until the port stops. A connection that is cut earlier fails the test.
-async fn hold_until(channel: &tonic::transport::Channel, site: &Site) -> tonic::Status {
+async fn hold_until(channel: &tonic::transport::Channel, site: &TestPort) -> tonic::Status {
     let held = hold(channel).await;
     assert!(site.shutdown.is_cancelled(), "cut before its time: {held}");
     held
@@ -212,7 +212,7 @@ async fn hold_until(channel: &tonic::transport::Channel, site: &Site) -> tonic::
 
 #[tokio::test]
 async fn a_connection_ends_with_the_root_that_signed_its_certificate() {
-    let site = Site::start().await;
+    let site = TestPort::start().await;
     let next = Authority::create(CLUSTER, WallClock.now()).expect("a CA");
     let (old, new) = (
         site.authority.cert_pem().to_owned(),
@@ -235,7 +235,7 @@ async fn a_connection_ends_with_the_root_that_signed_its_certificate() {
         .await
         .expect("one");
     let renewed = trusting(MANAGER, Role::Manager, format!("{new}{old}"), &crossed);
-    let renewed = site.channel(&Keeper::new(renewed).expect("a keeper"));
+    let renewed = site.channel(&IdentityKeeper::new(renewed).expect("a keeper"));
     let exchange = |roots: String| {
         site.keeper
             .replace(trusting(MYSELF, Role::Manager, roots, &crossed))
@@ -258,7 +258,7 @@ async fn a_connection_ends_with_the_root_that_signed_its_certificate() {
     assert_eq!(
         soon("the byte", there.read_u8())
             .await
-            .expect("a client's is left to end"),
+            .expect("a client's is left to finish"),
         b'!'
     );
     site.stop().await;
@@ -266,7 +266,7 @@ async fn a_connection_ends_with_the_root_that_signed_its_certificate() {
 
 #[tokio::test]
 async fn a_connection_ends_with_the_certificate_that_it_was_opened_with() {
-    let site = Site::start().await;
+    let site = TestPort::start().await;
     let short = Credentials::issue(
         &site.authority,
         WORKER,
@@ -275,12 +275,12 @@ async fn a_connection_ends_with_the_certificate_that_it_was_opened_with() {
         Duration::from_secs(2),
     )
     .expect("issued");
-    let keeper = Keeper::new(short).expect("a keeper");
+    let keeper = IdentityKeeper::new(short).expect("a keeper");
     let channel = site.channel(&keeper);
     let held = hold(&channel).await;
     assert_ne!(held.code(), Code::Ok, "{held}");
-    let refused = call(&channel, SESSION).await;
-    assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
+    let rejected = call(&channel, SESSION).await;
+    assert_eq!(rejected.code(), Code::Unauthenticated, "{rejected}");
     assert_eq!(
         call(&channel, "muster.v1.Membership/Renew").await.code(),
         Code::Ok

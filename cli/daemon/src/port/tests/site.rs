@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, sync::Arc
 use futures_util::future::BoxFuture;
 use muster_agent::dial::Stream;
 use muster_manager::{
-    api::authorization::{NodeMembership, Roll},
+    api::authorization::{MemberList, NodeMembership},
     ca::{
-        Alpn, Authority, CertifiedRole, Credentials, Expect, Keeper, NODE_VALIDITY, PeerIdentity,
-        Presented, dial_pinned, digest,
+        Alpn, Authority, CertifiedRole, Credentials, ExpectedPeer, IdentityKeeper, NODE_VALIDITY,
+        PeerIdentity, PresentedCertificate, dial_pinned, digest,
     },
     platform::clock::{Clock, WallClock},
 };
@@ -44,7 +44,7 @@ pub(super) const ANOTHER_WORKER: NodeId = NodeId::from_bits(16);
 pub(super) const NEW: NodeId = NodeId::from_bits(15);
 /// Raft id of every manager in these tests.
 const RAFT_ID: RaftId = RaftId(7);
-/// Timeout for every expected event. It is far longer than any event takes, so that only a hang
+/// Timeout for every expected event. It is far longer than any event takes so that only a hang
 /// reaches it.
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -66,7 +66,7 @@ impl FakeRoll {
     }
 }
 
-impl Roll for FakeRoll {
+impl MemberList for FakeRoll {
     fn membership(&self, node: NodeId) -> NodeMembership {
         self.0
             .borrow()
@@ -81,33 +81,33 @@ impl Roll for FakeRoll {
     }
 }
 
-pub(super) struct Site {
+pub(super) struct TestPort {
     pub(super) address: SocketAddr,
     pub(super) authority: Authority,
     pub(super) roll: Arc<FakeRoll>,
     /// Identity of this host.
-    pub(super) keeper: Keeper,
+    pub(super) keeper: IdentityKeeper,
     pub(super) relayed: Mutex<mpsc::UnboundedReceiver<(NodeId, Stream)>>,
     pub(super) shutdown: CancellationToken,
     pub(super) running: JoinHandle<anyhow::Result<()>>,
 }
 
-/// Answers each call with the identity of its caller. A call with the header `hold` is never
-/// answered.
+/// Responds to each call with the identity of its caller. A call with the header `hold` never gets
+/// a response.
 pub(super) fn reached() -> Inner {
     Inner::new(tower::service_fn(
         |request: http::Request<Body>| async move {
             if request.headers().contains_key("hold") {
                 std::future::pending::<()>().await;
             }
-            if request.extensions().get::<Presented>().is_some() {
+            if request.extensions().get::<PresentedCertificate>().is_some() {
                 let from = request
                     .extensions()
                     .get()
                     .and_then(TcpConnectInfo::remote_addr);
                 assert!(
                     from.is_some_and(|from| from.ip().is_loopback()),
-                    "services are told from where a call comes"
+                    "services receive the origin of a call"
                 );
             }
             let by = request
@@ -121,7 +121,7 @@ pub(super) fn reached() -> Inner {
     ))
 }
 
-impl Site {
+impl TestPort {
     pub(super) async fn start() -> Self {
         Self::start_with(
             Authority::create(CLUSTER, WallClock.now()).expect("a CA"),
@@ -143,13 +143,14 @@ impl Site {
         ]);
         let roll = Arc::new(FakeRoll(watch::Sender::new(rows)));
         let (sender, relayed) = mpsc::unbounded_channel();
-        let keeper =
-            Keeper::new(issue(&authority, MYSELF, Role::Manager, NODE_VALIDITY)).expect("a keeper");
+        let keeper = IdentityKeeper::new(issue(&authority, MYSELF, Role::Manager, NODE_VALIDITY))
+            .expect("a keeper");
         let options = Options {
             keeper: keeper.clone(),
             roll: roll.clone(),
             services: Some(services),
-            hops: crate::port::Hops::Serve(Arc::new(move |node, stream| {
+            volumes: None,
+            hops: crate::port::RelayTarget::Serve(Arc::new(move |node, stream| {
                 drop(sender.send((node, stream)))
             })),
             network: Arc::new(|_| {}),
@@ -167,43 +168,43 @@ impl Site {
         }
     }
 
-    pub(super) fn keeper(&self, node: NodeId, role: Role) -> Keeper {
-        Keeper::new(issue(&self.authority, node, role, NODE_VALIDITY)).expect("a keeper")
+    pub(super) fn keeper(&self, node: NodeId, role: Role) -> IdentityKeeper {
+        IdentityKeeper::new(issue(&self.authority, node, role, NODE_VALIDITY)).expect("a keeper")
     }
 
     /// Returns a keeper that trusts this cluster and has a certificate from another CA. The
     /// certificate names the same cluster and one of its managers.
-    pub(super) fn foreign(&self) -> Keeper {
+    pub(super) fn foreign(&self) -> IdentityKeeper {
         let other = Authority::create(CLUSTER, WallClock.now()).expect("a CA");
         let mut forged = issue(&other, MANAGER, Role::Manager, NODE_VALIDITY);
         forged.ca_pem.push_str(self.authority.cert_pem());
-        Keeper::new(forged).expect("a keeper")
+        IdentityKeeper::new(forged).expect("a keeper")
     }
 
     /// Returns a keeper whose certificate has expired, but so recently that it can be renewed.
-    pub(super) async fn expired(&self, node: NodeId) -> Keeper {
+    pub(super) async fn expired(&self, node: NodeId) -> IdentityKeeper {
         let credentials = issue(&self.authority, node, Role::Worker, Duration::ZERO);
-        let ended = async {
+        let finished = async {
             while credentials.identity().expect("its own").expires_at >= WallClock.now() {
                 tokio::task::yield_now().await;
             }
         };
-        soon("the end of the certificate", ended).await;
-        Keeper::new(credentials).expect("a keeper")
+        soon("the expiry of the certificate", finished).await;
+        IdentityKeeper::new(credentials).expect("a keeper")
     }
 
-    pub(super) fn channel(&self, keeper: &Keeper) -> Channel {
+    pub(super) fn channel(&self, keeper: &IdentityKeeper) -> Channel {
         keeper
-            .channel(&self.address.to_string(), Expect::AnyManager)
+            .channel(&self.address.to_string(), ExpectedPeer::AnyManager)
             .expect("an address")
     }
 
     /// Connects as an agent does to relay a client's connection.
-    pub(super) async fn relay(&self, keeper: &Keeper) -> TlsStream<TcpStream> {
+    pub(super) async fn relay(&self, keeper: &IdentityKeeper) -> TlsStream<TcpStream> {
         let address = self.address.to_string();
         soon(
             "dialling",
-            keeper.dial(&address, Expect::Node(MYSELF), Alpn::Relay),
+            keeper.dial(&address, ExpectedPeer::Node(MYSELF), Alpn::Relay),
         )
         .await
         .expect("is secured")
@@ -219,9 +220,9 @@ impl Site {
 
     /// Checks that a legitimate peer is still served.
     pub(super) async fn still_serves(&self) {
-        let told = call(&self.channel(&self.keeper(WORKER, Role::Worker)), SESSION).await;
+        let reply = call(&self.channel(&self.keeper(WORKER, Role::Worker)), SESSION).await;
         assert_eq!(
-            (told.code(), told.message()),
+            (reply.code(), reply.message()),
             (Code::Ok, &*format!("reached by {WORKER} worker"))
         );
     }
@@ -231,7 +232,7 @@ impl Site {
         soon("stopping", self.running)
             .await
             .expect("no panic")
-            .expect("a clean end");
+            .expect("a clean exit");
     }
 }
 
@@ -259,7 +260,7 @@ pub(super) fn issue(
     Credentials::issue(authority, node, part, WallClock.now(), validity).expect("issued")
 }
 
-/// Returns the status of the answer. The message is empty, because authorization does not depend on
+/// Returns the status of the response. The message is empty, because authorization does not depend on
 /// it.
 pub(super) async fn call(channel: &Channel, rpc: &str) -> Status {
     send(channel, rpc, &[]).await
@@ -276,11 +277,11 @@ pub(super) async fn send(channel: &Channel, rpc: &str, headers: &[(&str, &str)])
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    let answered = async {
+    let responded = async {
         let request = request.body(Body::empty()).expect("a request");
         channel.ready().await?.call(request).await
     };
-    match soon("an answer", answered).await {
+    match soon("a response", responded).await {
         Ok(response) => Status::from_header_map(response.headers()).unwrap_or_else(|| {
             Status::unknown(format!("HTTP status {}", response.status().as_u16()))
         }),

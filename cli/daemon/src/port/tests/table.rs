@@ -8,7 +8,7 @@ use expect_test::expect;
 use futures_util::StreamExt;
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use muster_manager::api::authorization::{self, Authorize};
+use muster_manager::api::authorization::{self, AuthorizationLayer};
 use muster_types::node::Role;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -22,8 +22,8 @@ use tower::{Layer, ServiceExt};
 use super::{
     super::Inner,
     site::{
-        ANOTHER_WORKER, DEMOTED, MANAGER, NEW, ORIGIN, PASSED_ON, REMOVED, SESSION, Site, WORKER,
-        call, name_of, reached, send, soon,
+        ANOTHER_WORKER, DEMOTED, MANAGER, NEW, ORIGIN, PASSED_ON, REMOVED, SESSION, TestPort,
+        WORKER, call, name_of, reached, send, soon,
     },
 };
 use crate::socket;
@@ -32,16 +32,16 @@ use crate::socket;
 struct Socket {
     channel: Channel,
     _serving: JoinSet<()>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Socket {
     async fn open() -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let path = folder.path().join("muster.sock");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("muster.sock");
         let listener = socket::bind(&path, None).expect("a socket");
         let mut incoming = listener.incoming().expect("takes connections");
-        let service = Inner::new(Authorize::at_socket().layer(reached()));
+        let service = Inner::new(AuthorizationLayer::at_socket().layer(reached()));
         let mut serving = JoinSet::new();
         serving.spawn(async move {
             // The socket file is removed with the listener.
@@ -65,7 +65,7 @@ impl Socket {
         Self {
             channel,
             _serving: serving,
-            _folder: folder,
+            _dir: dir,
         }
     }
 }
@@ -73,7 +73,7 @@ impl Socket {
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "mostly expected output")]
 async fn every_rpc_by_every_caller() {
-    let (site, socket) = (Site::start().await, Socket::open().await);
+    let (site, socket) = (TestPort::start().await, Socket::open().await);
     let channels = [
         ("nobody", site.nobody().await),
         ("other CA", site.channel(&site.foreign())),
@@ -110,34 +110,34 @@ async fn every_rpc_by_every_caller() {
     let in_the_workers_name = [PASSED_ON, (ORIGIN, &name)];
     let mut shown = String::new();
     for rpc in authorization::rpcs() {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for (caller, channel) in &channels {
             let headers = if *caller == "another worker" {
                 &in_the_workers_name[..]
             } else {
                 &[]
             };
-            answers.push((*caller, send(channel, &rpc, headers).await));
+            responses.push((*caller, send(channel, &rpc, headers).await));
         }
-        let allowed: Vec<&str> = answers
+        let allowed: Vec<&str> = responses
             .iter()
-            .filter(|(name, answer)| match answer.code() {
+            .filter(|(name, response)| match response.code() {
                 Code::Ok => {
                     assert!(
-                        answer.message().starts_with("reached"),
-                        "{rpc} by {name}: {answer}"
+                        response.message().starts_with("reached"),
+                        "{rpc} by {name}: {response}"
                     );
                     true
                 }
                 Code::Unauthenticated | Code::PermissionDenied => {
                     assert!(
-                        answer.message().contains("; "),
-                        "what to do next: {rpc} by {name}: {answer}"
+                        response.message().contains("; "),
+                        "what to do next: {rpc} by {name}: {response}"
                     );
                     false
                 }
                 Code::Unavailable if *name == "new manager" => false,
-                _ => panic!("{rpc} by {name}: {answer}"),
+                _ => panic!("{rpc} by {name}: {response}"),
             })
             .map(|(name, _)| *name)
             .collect();
@@ -176,10 +176,32 @@ async fn every_rpc_by_every_caller() {
         NodeVolumeData/Upload: new manager, demoted, manager
         VolumeData/Export: manager, local
         VolumeData/Upload: manager, local
+        Stacks/PlanStack: manager, local
+        Stacks/DeployStack: manager, local
+        Stacks/ListStacks: manager, local
+        Stacks/WatchStack: manager, local
+        Stacks/ForgetStack: manager, local
+        Routes/ListRoutes: manager, local
+        Routes/GetRoutingSettings: manager, local
+        Routes/UpdateRoutingSettings: manager, local
+        Routes/ListCertificates: manager, local
+        Routes/AddCertificate: manager, local
+        Routes/RemoveCertificate: manager, local
+        Routes/RenewCertificate: manager, local
+        Routes/GetLocalRoot: manager, local
         Volumes/ListVolumes: manager, local
         Volumes/CreateVolume: manager, local
         Volumes/DeleteVolume: manager, local
         Volumes/ReplaceVolume: manager, local
+        Volumes/MoveVolume: manager, local
+        Volumes/BackUpVolume: manager, local
+        Volumes/RestoreVolume: manager, local
+        Volumes/GetVolumeOperation: manager, local
+        Volumes/CancelVolumeOperation: manager, local
+        Volumes/ListBackups: manager, local
+        Volumes/PutBackupStore: manager, local
+        Volumes/ListBackupStores: manager, local
+        Volumes/DeleteBackupStore: manager, local
         Control/CreateService: manager, local
         Control/UpdateService: manager, local
         Control/RollbackService: manager, local
@@ -206,12 +228,15 @@ async fn every_rpc_by_every_caller() {
         Control/StoreLogin: manager, local
         Control/RemoveLogin: manager, local
         Control/ListLogins: manager, local
+        Control/ListProblems: manager, local
         Control/GetNode: manager, local
         Control/UpdateNode: manager, local
         Control/ListNodes: manager, local
         Control/RemoveNode: manager, local
         Control/GetCluster: manager, local
         Control/UpdateCluster: manager, local
+        Control/PreviewServices: manager, local
+        Control/PreviewNode: manager, local
         Control/Rebalance: manager, local
         Control/GetJoinToken: manager, local
         Control/RotateCa: manager, local
@@ -256,31 +281,31 @@ async fn every_rpc_by_every_caller() {
 }
 
 #[tokio::test]
-async fn a_service_hears_who_calls() {
-    let site = Site::start().await;
+async fn a_service_receives_the_callers_identity() {
+    let site = TestPort::start().await;
     for (node, role) in [
         (MANAGER, Role::Manager),
         (MANAGER, Role::Worker),
         (WORKER, Role::Worker),
     ] {
-        let told = call(&site.channel(&site.keeper(node, role)), SESSION).await;
-        assert_eq!(told.message(), format!("reached by {node} {role}"));
+        let reply = call(&site.channel(&site.keeper(node, role)), SESSION).await;
+        assert_eq!(reply.message(), format!("reached by {node} {role}"));
     }
     let another = site.channel(&site.keeper(ANOTHER_WORKER, Role::Worker));
-    let told = send(&another, SESSION, &[PASSED_ON, (ORIGIN, &name_of(WORKER))]).await;
+    let reply = send(&another, SESSION, &[PASSED_ON, (ORIGIN, &name_of(WORKER))]).await;
     assert_eq!(
-        told.message(),
+        reply.message(),
         format!("reached by {ANOTHER_WORKER} worker"),
         "whatever it says of itself"
     );
-    let told = call(&site.nobody().await, "muster.v1.Membership/Join").await;
-    assert_eq!(told.message(), "reached by nobody");
+    let reply = call(&site.nobody().await, "muster.v1.Membership/Join").await;
+    assert_eq!(reply.message(), "reached by nobody");
     site.stop().await;
 }
 
 #[tokio::test]
 async fn a_call_that_is_not_in_the_table_reaches_nothing() {
-    let site = Site::start().await;
+    let site = TestPort::start().await;
     let manager = site.channel(&site.keeper(MANAGER, Role::Manager));
     for rpc in [
         "muster.v1.Control/Nope",

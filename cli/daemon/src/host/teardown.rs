@@ -1,8 +1,8 @@
-//! The end of a membership, and the remains of one that did not begin or end completely.
+//! Teardown of a membership, and cleanup after an incomplete setup or teardown.
 
 use anyhow::bail;
 
-use super::{Force, Host, Left};
+use super::{Force, Host, LeaveOutcome};
 use crate::{
     leave,
     manager_addresses::ManagerAddresses,
@@ -11,8 +11,8 @@ use crate::{
 };
 
 impl Host {
-    /// Ends this host's membership. If this host has the only manager, the cluster ends, too.
-    pub(crate) async fn leave(&self, force: Force) -> anyhow::Result<Left> {
+    /// Terminates this host's membership. If this host has the only manager, the cluster is dissolved.
+    pub(crate) async fn leave(&self, force: Force) -> anyhow::Result<LeaveOutcome> {
         let mut slot = self.member.lock().await;
         let (left, mut warnings) = match slot.as_ref() {
             Some(member) => {
@@ -44,14 +44,14 @@ impl Host {
             },
         };
         self.proxy.close();
-        self.end_lock();
+        self.clear_lock();
         self.announce(None);
-        // The record is erased only after the containers. Without it, the host could not tell which
+        // The record is erased only after the containers. Without it, the host could not determine which
         // containers belonged to the cluster.
         match removed {
             Ok((containers_removed, more)) => {
                 warnings.extend(more);
-                self.erase().await.map(|()| Left { containers_removed, warnings })
+                self.erase().await.map(|()| LeaveOutcome { containers_removed, warnings })
             }
             Err(error) => Err(error.context(
                 "this host has left its cluster, but not all of its containers could be removed; make sure that the engine \
@@ -60,7 +60,7 @@ impl Host {
         }
     }
 
-    /// Removes everything that belongs to a membership that has ended, or has not begun.
+    /// Removes everything that belongs to a membership that was terminated or never started.
     pub(super) async fn erase(&self) -> anyhow::Result<()> {
         self.engine.release().await;
         member::erase(&self.data_dir)
@@ -98,9 +98,9 @@ impl Host {
         Ok(left)
     }
 
-    /// Refuses if this host is in a cluster, because it can only be in one. Returns the record of a
+    /// Rejects if this host is in a cluster, because it can only be in one. Returns the record of a
     /// `join` that was not completed.
-    pub(super) fn refuse_members(&self, member: Option<&Member>) -> anyhow::Result<Option<Record>> {
+    pub(super) fn reject_members(&self, member: Option<&Member>) -> anyhow::Result<Option<Record>> {
         if let Some(member) = member {
             bail!(
                 "this host is in cluster {} already; see it with `muster info`, or leave it first with `muster leave`",

@@ -9,14 +9,14 @@ use crate::{data_dir::DataDir, proxy::ManagerProxy, settings::Settings};
 
 /// Everything that a member needs to start.
 #[derive(Clone, Debug)]
-pub(crate) struct Surroundings {
+pub(crate) struct MemberEnvironment {
     pub(crate) settings: Settings,
     /// The daemon's Unix sockets.
     pub(crate) sockets: muster_agent::ingress::Sockets,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) data_dir: Arc<DataDir>,
     pub(crate) proxy: ManagerProxy,
-    /// Receives the error of a part that ended by itself.
+    /// Receives the error of a part that exited by itself.
     pub(crate) failures: mpsc::Sender<anyhow::Error>,
 }
 

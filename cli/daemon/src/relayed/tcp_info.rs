@@ -14,14 +14,14 @@ const UNACKED_AT: usize = 24;
 const NOTSENT_AT: usize = 144;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Answers {
-    /// Number of unanswered repetitions, either of data or of zero-window probes.
+pub(super) struct TcpInfo {
+    /// Number of unacknowledged retransmissions, either of data or of zero-window probes.
     pub(super) repeated: u8,
     /// Some bytes are not acknowledged or not sent yet.
     pub(super) is_something_waiting: bool,
 }
 
-impl Answers {
+impl TcpInfo {
     pub(super) fn of(socket: &TcpStream) -> io::Result<Self> {
         info(socket).map(|info| Self::read(&info))
     }
@@ -42,7 +42,7 @@ fn info(socket: &TcpStream) -> io::Result<[u8; BYTES]> {
     let mut length = libc::socklen_t::try_from(BYTES).map_err(io::Error::other)?;
     // SAFETY: the descriptor is open as long as the socket is borrowed, and the kernel writes at
     // most `length` bytes.
-    let answer = unsafe {
+    let result = unsafe {
         libc::getsockopt(
             socket.as_raw_fd(),
             libc::IPPROTO_TCP,
@@ -51,7 +51,7 @@ fn info(socket: &TcpStream) -> io::Result<[u8; BYTES]> {
             &raw mut length,
         )
     };
-    if answer == 0 {
+    if result == 0 {
         Ok(info)
     } else {
         Err(io::Error::last_os_error())
@@ -70,8 +70,8 @@ mod tests {
     /// Waits until the kernel reports this state. Bytes in transit take a moment.
     async fn until(socket: &TcpStream, is_something_waiting: bool) {
         let seen = async {
-            while Answers::of(socket).expect("the kernel answers")
-                != (Answers {
+            while TcpInfo::of(socket).expect("the kernel responds")
+                != (TcpInfo {
                     repeated: 0,
                     is_something_waiting,
                 })

@@ -4,7 +4,7 @@
 use muster_manager::{
     Start as Beginning,
     ca::{ClusterKey, NodeKey, bootstrap, unlock},
-    membership::recovery::Recovered,
+    membership::recovery::RecoveredCluster,
     platform::random::HostRandom,
     storage::backup::Backup,
 };
@@ -28,7 +28,7 @@ impl Host {
     /// Creates a cluster of this host alone. With `locks`, the keys of its managers are locked.
     pub(crate) async fn init(&self, advertise_addr: &str, locks: bool) -> anyhow::Result<Record> {
         let mut slot = self.member.lock().await;
-        self.refuse_members(slot.as_ref())?;
+        self.reject_members(slot.as_ref())?;
         let (advertise_addr, listener) = self.listen(advertise_addr).await?;
         match self.create(advertise_addr, locks, listener).await {
             Ok(member) => {
@@ -88,8 +88,8 @@ impl Host {
                 lock: Lock::from(unlock_key),
             },
         };
-        let folder = self.data_dir.member();
-        record.write(&folder)?;
+        let dir = self.data_dir.member();
+        record.write(&dir)?;
         let member = self
             .start(
                 record.clone(),
@@ -104,7 +104,7 @@ impl Host {
     /// backup.
     pub(crate) async fn check_restore(&self, advertise_addr: &str) -> anyhow::Result<()> {
         let slot = self.member.lock().await;
-        self.refuse_members(slot.as_ref())?;
+        self.reject_members(slot.as_ref())?;
         self.listen(advertise_addr).await.map(|_| ())
     }
 
@@ -114,9 +114,9 @@ impl Host {
         advertise_addr: &str,
         force: Force,
         backup: Vec<u8>,
-    ) -> anyhow::Result<(Record, Recovered)> {
+    ) -> anyhow::Result<(Record, RecoveredCluster)> {
         let mut slot = self.member.lock().await;
-        self.refuse_members(slot.as_ref())?;
+        self.reject_members(slot.as_ref())?;
         let (advertise_addr, listener) = self.listen(advertise_addr).await?;
         let backup = restore::read(backup).await?;
         match self
@@ -142,7 +142,7 @@ impl Host {
         advertise_addr: String,
         force: Force,
         listener: TcpListener,
-    ) -> anyhow::Result<(Member, Recovered)> {
+    ) -> anyhow::Result<(Member, RecoveredCluster)> {
         let (record, recovered) =
             restore::prepare(&self.data_dir, backup, advertise_addr, force, &listener).await?;
         let record = Record {
