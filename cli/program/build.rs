@@ -1,4 +1,4 @@
-//! Compiles the demo app into one static program that the binary carries: an image made of it holds
+//! Compiles the demo app into one static executable that the binary carries: an image made of it holds
 //! nothing else, so the demo needs no registry and no network. The app is compressed, because it is
 //! mostly the C library.
 
@@ -44,10 +44,10 @@ fn main() {
         .status();
     match status {
         Ok(status) if status.success() => {
-            let program = fs::read(&output).expect("rustc has written the program");
+            let program = fs::read(&output).expect("rustc has written the executable");
             let compressed = miniz_oxide::deflate::compress_to_vec(&program, COMPRESSION);
             fs::write(output.with_extension("deflate"), compressed)
-                .expect("the folder takes another file");
+                .expect("the directory takes another file");
         }
         Ok(status) => panic!(
             "rustc could not link {SOURCE} statically ({status}); on Debian the static C library is in libc6-dev, on \

@@ -8,19 +8,19 @@ use clap_complete::Shell;
 use futures_util::FutureExt;
 
 use crate::{
-    backup, ca, cluster,
+    backup, ca, cert, cluster,
     connect::Host,
     context::Context,
+    environment::CommandEnvironment,
     error::Error,
     events, exec, file, flags,
-    help::{self, Length},
+    help::{self, HelpLength},
     image, join_token, local, network, node,
     out::Out,
-    programs::{self, Programs},
-    rebalance, registry, service, stack, stats,
-    surroundings::Surroundings,
-    unlock_key,
-    usage::{self, line::Line},
+    rebalance, registry, route, service, stack,
+    standalone::{self, StandaloneCommands},
+    stats, status, unlock_key,
+    usage::{self, line::CommandLine},
 };
 
 #[derive(Debug, Parser)]
@@ -32,13 +32,14 @@ use crate::{
                   commands talk to the daemon on the host where you type them, through its socket. Commands, flags and \
                   columns are the same as in the docker CLI where it has an equivalent.",
     after_help = "Start here:
-  muster demo                      try it on this machine; everything is removed at the end
+  muster demo                      try it on this machine; everything is removed afterwards
   muster daemon                    on every host
   muster init                      on the first host; prints the join command for the others
   muster service create --name web --replicas 3 -p 8000:8000 myapp:1.0.0
   muster service ps web
+  muster status                    is anything wrong?
 
-Exit codes: 0 done, 1 refused or failed, 2 wrong usage."
+Exit codes: 0 done, 1 rejected or failed, 2 wrong usage."
 )]
 struct App {
     /// Socket of the daemon: unix:///path or a path [env: MUSTER_HOST] [default:
@@ -71,9 +72,18 @@ enum Command {
     /// Manage networks
     #[command(subcommand)]
     Network(network::Command),
+    /// Show the routes, which lead from host names to services
+    #[command(subcommand)]
+    Route(route::Command),
+    /// Manage the certificates of routes
+    #[command(subcommand)]
+    Cert(cert::Command),
     /// Manage volumes
     #[command(subcommand)]
     Volume(volume::Command),
+    /// Manage the places that backups go to
+    #[command(subcommand)]
+    BackupStore(backup::store::Command),
     /// Manage the images of this host
     #[command(subcommand)]
     Image(image::Command),
@@ -83,12 +93,13 @@ enum Command {
     /// Manage configs, which containers read as files
     #[command(subcommand)]
     Config(file::Config),
-    /// Log the cluster in to registries, so that its nodes can pull private images
+    /// Log the cluster in to registries, for pulls of private images
     #[command(subcommand)]
     Registry(registry::Command),
     /// Show and change the settings of the cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
+    Status(status::Args),
     Exec(exec::Args),
     Stats(stats::Args),
     Events(events::Args),
@@ -106,7 +117,7 @@ enum Command {
     Info(local::info::Args),
     Doctor(local::doctor::Args),
     Version(local::version::Args),
-    Daemon(programs::daemon::Args),
+    Daemon(standalone::daemon::Args),
     /// Move and stop this host's tasks before the host shuts down; run by muster-shutdown.service
     #[command(
         hide = true,
@@ -116,10 +127,10 @@ enum Command {
 
 It takes the options of this host's daemon. The node takes tasks again when its daemon restarts."
     )]
-    PrepareShutdown(programs::daemon::Args),
-    Guard(programs::guard::Args),
-    NetworkProcess(programs::network_process::Args),
-    Demo(programs::demo::Args),
+    PrepareShutdown(standalone::daemon::Args),
+    Guard(standalone::guard::Args),
+    NetworkProcess(standalone::network_process::Args),
+    Demo(standalone::demo::Args),
     Completion(CompletionArgs),
 }
 
@@ -138,15 +149,15 @@ struct CompletionArgs {
 pub fn run(
     args: impl IntoIterator<Item = OsString>,
     out: &mut Out,
-    surroundings: &dyn Surroundings,
-    programs: &dyn Programs,
+    environment: &dyn CommandEnvironment,
+    standalone: &dyn StandaloneCommands,
 ) -> u8 {
     let mut words: Vec<OsString> = args.into_iter().collect();
     match parse(&mut words, out) {
         Ok(app) => {
             let outcome = app
-                .host(surroundings)
-                .and_then(|host| execute(app.command, host, out, surroundings, programs));
+                .host(environment)
+                .and_then(|host| execute(app.command, host, out, environment, standalone));
             let outcome = outcome.and_then(|()| out.flush());
             exit_code(outcome, out)
         }
@@ -168,7 +179,7 @@ pub(crate) fn plain() -> clap::Command {
 }
 
 /// Returns the exit code as an error if nothing is left to do: help was shown, or the line was
-/// refused.
+/// rejected.
 fn parse(words: &mut [OsString], out: &mut Out) -> Result<App, u8> {
     let mut command = flags::alike(plain());
     usage::hosts::rename(&command, words);
@@ -177,24 +188,29 @@ fn parse(words: &mut [OsString], out: &mut Out) -> Result<App, u8> {
         .skip(1)
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
-    let line = Line::read(&command, &typed);
+    let line = CommandLine::read(&command, &typed);
     let warnings = usage::check(&command, &line).map_err(|error| exit_code(Err(error), out))?;
     let parsed = command
         .try_get_matches_from_mut(words.iter())
         .and_then(|matches| App::from_arg_matches(&matches));
-    let app = parsed.map_err(|error| answer(error, &command, &line, out))?;
+    let app = parsed.map_err(|error| report_clap_error(error, &command, &line, out))?;
     out.warn(&warnings);
     Ok(app)
 }
 
 /// Prints requested help to stdout and mistakes to stderr. Returns the exit code.
-fn answer(error: clap::Error, command: &clap::Command, line: &Line<'_>, out: &mut Out) -> u8 {
-    let asked = match error.kind() {
-        ErrorKind::DisplayHelp => help::page(&line.path, Length::asked(line), out.screen),
+fn report_clap_error(
+    error: clap::Error,
+    command: &clap::Command,
+    line: &CommandLine<'_>,
+    out: &mut Out,
+) -> u8 {
+    let requested = match error.kind() {
+        ErrorKind::DisplayHelp => help::page(&line.path, HelpLength::requested(line), out.screen),
         ErrorKind::DisplayVersion => help::shown(&error.render(), out.screen),
         // Clap would list the commands in one line, including hidden ones.
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand | ErrorKind::MissingSubcommand => {
-            out.note(help::page(&line.path, Length::Short, out.screen).trim_end());
+            out.note(help::page(&line.path, HelpLength::Short, out.screen).trim_end());
             return Error::EXIT_USAGE;
         }
         _ => {
@@ -202,17 +218,17 @@ fn answer(error: clap::Error, command: &clap::Command, line: &Line<'_>, out: &mu
             return Error::EXIT_USAGE;
         }
     };
-    let outcome = out.bytes(asked.as_bytes()).and_then(|()| out.flush());
+    let outcome = out.bytes(requested.as_bytes()).and_then(|()| out.flush());
     exit_code(outcome, out)
 }
 
 impl App {
     /// Returns the daemon that the command talks to.
-    fn host(&self, surroundings: &dyn Surroundings) -> Result<Host, Error> {
+    fn host(&self, environment: &dyn CommandEnvironment) -> Result<Host, Error> {
         let given = self.host.clone();
         match self.command {
             // The images are for the user's daemon.
-            Command::Demo(ref args) if !args.images.is_empty() => Host::choose(given, surroundings),
+            Command::Demo(ref args) if !args.images.is_empty() => Host::choose(given, environment),
             Command::Daemon(_) if given.is_some() => Err(Error::Usage(
                 "`muster daemon` takes no --host; choose its socket with --socket".to_owned(),
             )),
@@ -241,11 +257,15 @@ impl App {
             | Command::Node(_)
             | Command::Network(_)
             | Command::Volume(_)
+            | Command::BackupStore(_)
+            | Command::Route(_)
+            | Command::Cert(_)
             | Command::Image(_)
             | Command::Secret(_)
             | Command::Config(_)
             | Command::Registry(_)
             | Command::Cluster(_)
+            | Command::Status(_)
             | Command::Exec(_)
             | Command::Stats(_)
             | Command::Events(_)
@@ -262,7 +282,7 @@ impl App {
             | Command::Recover(_)
             | Command::Info(_)
             | Command::Doctor(_)
-            | Command::Version(_) => Host::choose(given, surroundings),
+            | Command::Version(_) => Host::choose(given, environment),
         }
     }
 }
@@ -271,40 +291,44 @@ fn execute(
     command: Command,
     host: Host,
     out: &mut Out,
-    surroundings: &dyn Surroundings,
-    programs: &dyn Programs,
+    environment: &dyn CommandEnvironment,
+    standalone: &dyn StandaloneCommands,
 ) -> Result<(), Error> {
     let mut context = Context {
         host,
         out,
-        surroundings,
+        environment,
     };
     // The runtime is generic over its future. A boxed one keeps the binary free of a copy for each
     // command.
     let work = match command {
-        Command::Daemon(args) => return programs.daemon(args),
+        Command::Daemon(args) => return standalone.daemon(args),
         Command::PrepareShutdown(args) => {
-            let count = programs.prepare_shutdown(args)?;
+            let count = standalone.prepare_shutdown(args)?;
             let tasks = if count == 1 { "task" } else { "tasks" };
             return context.out.line(format!("stopped {count} {tasks}"));
         }
-        Command::Guard(args) => return programs.guard(args),
-        Command::NetworkProcess(args) => return programs.network_process(args),
+        Command::Guard(args) => return standalone.guard(args),
+        Command::NetworkProcess(args) => return standalone.network_process(args),
         Command::Demo(args) => {
             args.check()?;
-            return programs.demo(args, context.host);
+            return standalone.demo(args, context.host);
         }
         Command::Completion(args) => return completion(args.shell, context.out),
         Command::Service(command) => service::run(command, &mut context).boxed_local(),
         Command::Stack(command) => stack::run(command, &mut context).boxed_local(),
         Command::Node(command) => node::run(command, &mut context).boxed_local(),
         Command::Network(command) => network::run(command, &mut context).boxed_local(),
+        Command::BackupStore(command) => backup::store::run(command, &mut context).boxed_local(),
         Command::Volume(command) => volume::run(command, &mut context).boxed_local(),
+        Command::Route(command) => route::run(command, &mut context).boxed_local(),
+        Command::Cert(command) => cert::run(command, &mut context).boxed_local(),
         Command::Image(command) => image::run(command, &mut context).boxed_local(),
         Command::Secret(command) => file::run_secret(command, &mut context).boxed_local(),
         Command::Config(command) => file::run_config(command, &mut context).boxed_local(),
         Command::Registry(command) => registry::run(command, &mut context).boxed_local(),
         Command::Cluster(command) => cluster::run(command, &mut context).boxed_local(),
+        Command::Status(args) => status::run(args, &mut context).boxed_local(),
         Command::Exec(args) => exec::run(args, &mut context).boxed_local(),
         Command::Stats(args) => stats::run(args, &mut context).boxed_local(),
         Command::Events(args) => events::run(args, &mut context).boxed_local(),
@@ -319,10 +343,10 @@ fn execute(
         Command::Backup(args) => backup::create::run(args, &mut context).boxed_local(),
         Command::Restore(args) => backup::restore::run(args, &mut context).boxed_local(),
         Command::Recover(args) => local::recover::run(args, &mut context).boxed_local(),
-        Command::Doctor(args) => local::doctor::run(args, programs, &mut context).boxed_local(),
+        Command::Doctor(args) => local::doctor::run(args, standalone, &mut context).boxed_local(),
         Command::Info(args) => local::info::run(args, &mut context).boxed_local(),
         Command::Version(args) => {
-            local::version::run(args, programs.commit(), &mut context).boxed_local()
+            local::version::run(args, standalone.commit(), &mut context).boxed_local()
         }
     };
     runtime()?.block_on(work)
@@ -336,7 +360,7 @@ fn runtime() -> Result<tokio::runtime::Runtime, Error> {
         .build()
         .map_err(|error| {
             Error::Failed(format!(
-                "cannot start: {error}; look at this user's limits with `ulimit -a`"
+                "cannot start: {error}; check this user's limits with `ulimit -a`"
             ))
         })
 }

@@ -60,10 +60,10 @@ pub struct RotateArgs {
     pub detach: bool,
 }
 
-/// Pause between two requests for the progress.
-const PAUSE: Duration = Duration::from_millis(500);
-/// Maximum time without an answer. A leader election or a daemon restart takes much less.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Delay between two requests for the progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum time without a response. A leader election or a daemon restart takes much less.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
@@ -71,17 +71,19 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         Some(Command::Rotate(rotate)) => return self::rotate(&rotate, &daemon, context).await,
         None => {}
     }
-    let told = ask(&daemon, Intent::Look).await?;
+    let status = query(&daemon, RotationRequest::Inspect).await?;
     match &args.format {
-        Format::Json => context.out.line(object::compact(view(&told))),
-        Format::Template(template) => context.out.line(object::rendered(template, &view(&told))?),
+        Format::Json => context.out.line(object::compact(view(&status))),
+        Format::Template(template) => context
+            .out
+            .line(object::rendered(template, &view(&status))?),
         Format::Table => {
-            context.out.bytes(told.roots_pem.concat().as_bytes())?;
+            context.out.bytes(status.roots_pem.concat().as_bytes())?;
             context
                 .out
-                .note(format_args!("digest {}", told.root_digest));
-            if told.rotating {
-                context.out.note(progress(&told));
+                .note(format_args!("digest {}", status.root_digest));
+            if status.rotating {
+                context.out.note(progress(&status));
             }
             Ok(())
         }
@@ -90,36 +92,36 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Intent {
-    Look,
+enum RotationRequest {
+    Inspect,
     Begin,
 }
 
-async fn ask(daemon: &Daemon, intent: Intent) -> Result<v1::RotateCaResponse, Error> {
+async fn query(daemon: &Daemon, intent: RotationRequest) -> Result<v1::RotateCaResponse, Error> {
     let request = v1::RotateCaRequest {
-        begin: intent == Intent::Begin,
+        begin: intent == RotationRequest::Begin,
     };
     Ok(daemon.control().rotate_ca(request).await?.into_inner())
 }
 
-fn view(told: &v1::RotateCaResponse) -> Value {
+fn view(status: &v1::RotateCaResponse) -> Value {
     json!({
-        "Digest": told.root_digest,
-        "PreviousDigest": told.previous_digest,
-        "Rotating": told.rotating,
-        "WaitingFor": told.waiting_for,
-        "Nodes": told.nodes,
-        "Roots": told.roots_pem,
+        "Digest": status.root_digest,
+        "PreviousDigest": status.previous_digest,
+        "Rotating": status.rotating,
+        "WaitingFor": status.waiting_for,
+        "Nodes": status.nodes,
+        "Roots": status.roots_pem,
     })
 }
 
-fn progress(told: &v1::RotateCaResponse) -> String {
-    match told.waiting_for.len() {
+fn progress(status: &v1::RotateCaResponse) -> String {
+    match status.waiting_for.len() {
         0 => "rotating: every node has a certificate from the new root".to_owned(),
         waiting => format!(
             "rotating: {waiting} of {} without a certificate from the new root: {}",
-            counted(told.nodes as usize, "node"),
-            told.waiting_for.join(", ")
+            counted(status.nodes as usize, "node"),
+            status.waiting_for.join(", ")
         ),
     }
 }
@@ -129,14 +131,14 @@ async fn rotate(
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
-    let before = ask(daemon, Intent::Look).await?;
+    let before = query(daemon, RotationRequest::Inspect).await?;
     let begun = if before.rotating {
         context
             .out
             .note("a rotation is in progress already; no new one was started");
         before
     } else {
-        ask(daemon, Intent::Begin).await?
+        query(daemon, RotationRequest::Begin).await?
     };
     context.out.line(&begun.root_digest)?;
     context.out.flush()?;
@@ -147,7 +149,7 @@ async fn rotate(
         return Ok(());
     }
     tokio::select! {
-        ended = follow(begun, daemon, context.out) => ended,
+        outcome = follow(begun, daemon, context.out) => outcome,
         _ = tokio::signal::ctrl_c() => {
             context.out.note("the rotation continues in the background; `muster ca` shows its progress");
             Ok(())
@@ -156,25 +158,25 @@ async fn rotate(
 }
 
 async fn follow(
-    mut told: v1::RotateCaResponse,
+    mut status: v1::RotateCaResponse,
     daemon: &Daemon,
     out: &mut Out,
 ) -> Result<(), Error> {
     let mut shown = String::new();
-    let mut heard = Instant::now();
-    while told.rotating {
-        let progress = progress(&told);
+    let mut last_response = Instant::now();
+    while status.rotating {
+        let progress = progress(&status);
         if progress != shown {
             out.note(&progress);
             shown = progress;
         }
-        tokio::time::sleep(PAUSE).await;
-        match ask(daemon, Intent::Look).await {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match query(daemon, RotationRequest::Inspect).await {
             Ok(next) => {
-                told = next;
-                heard = Instant::now();
+                status = next;
+                last_response = Instant::now();
             }
-            Err(error) if error.is_passing() && heard.elapsed() < PATIENCE => {}
+            Err(error) if error.is_passing() && last_response.elapsed() < RETRY_TIMEOUT => {}
             Err(error) => return Err(error),
         }
     }

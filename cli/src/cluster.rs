@@ -1,6 +1,7 @@
 //! `muster cluster …`: shows and changes cluster-wide settings.
 
 pub mod inspect;
+pub mod routing;
 pub mod update;
 
 use clap::Subcommand;
@@ -13,27 +14,27 @@ use crate::{
     object::{self, Cluster},
 };
 
-/// The help texts of the commands are on their arguments.
+/// Each command's help is on its arguments.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
     Inspect(inspect::Args),
-    Update(update::Args),
+    Update(Box<update::Args>),
 }
 
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
     match command {
         Command::Inspect(args) => inspect::run(args, context).await,
-        Command::Update(args) => update::run(args, context).await,
+        Command::Update(args) => update::run(*args, context).await,
     }
 }
 
 impl Daemon {
     pub async fn cluster(&self) -> Result<Cluster, Error> {
-        let answer = self
+        let response = self
             .control()
             .get_cluster(v1::GetClusterRequest {})
             .await?
             .into_inner();
-        object::Cluster::try_from(answer)
+        object::Cluster::try_from(response)
     }
 }

@@ -2,9 +2,12 @@
 //! reach a daemon, and how to report that there is none.
 
 mod dial;
-mod patient;
+mod retrying;
 
-use muster_proto::v1::{volume_data_client::VolumeDataClient, volumes_client::VolumesClient};
+use muster_proto::v1::{
+    self, routes_client::RoutesClient, stacks_client::StacksClient,
+    volume_data_client::VolumeDataClient, volumes_client::VolumesClient,
+};
 use std::{error::Error as StdError, fmt, io, path::PathBuf, str::FromStr, time::Duration};
 
 use muster_proto::v1::{
@@ -18,27 +21,27 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::{error::Error, surroundings::Surroundings};
-use dial::{DialError, PATIENCE};
+use crate::{environment::CommandEnvironment, error::Error};
+use dial::{DIAL_TIMEOUTS, DialError};
 
-pub use patient::Patient;
+pub use retrying::RetryingChannel;
 
 /// Client for requests about a cluster.
-pub type Control = ControlClient<Patient>;
+pub type Control = ControlClient<RetryingChannel>;
 
 const USUAL_SOCKET: &str = "/run/muster/muster.sock";
 const VARIABLE: &str = "MUSTER_HOST";
 
-/// Maximum time until an answer begins. Creating a service waits for a registry to resolve the
+/// Maximum time until a response begins. Creating a service waits for a registry to resolve the
 /// image, which may take a while.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
-/// Interval of pings during a request. A healthy daemon answers them at any time, so they detect a
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Interval of pings during a request. A healthy daemon replies to them at any time, so they detect a
 /// daemon that hangs without limiting long requests.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum time for the answer to a ping. A daemon on an overloaded host needs far less.
+/// Maximum time for the reply to a ping. A daemon on an overloaded host needs far less.
 const PING_MAX: Duration = Duration::from_secs(15);
-/// Maximum size of an answer. Lists of tens of thousands of tasks exceed tonic's default of 4 MiB.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+/// Maximum size of a response. Lists of tens of thousands of tasks exceed tonic's default of 4 MiB.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// Address of the daemon's socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,8 +96,11 @@ impl fmt::Display for Host {
 
 impl Host {
     /// Uses the flag, else the environment variable, else the default socket.
-    pub fn choose(given: Option<Self>, surroundings: &dyn Surroundings) -> Result<Self, Error> {
-        let named = surroundings
+    pub fn choose(
+        given: Option<Self>,
+        environment: &dyn CommandEnvironment,
+    ) -> Result<Self, Error> {
+        let named = environment
             .variable(VARIABLE)
             .filter(|named| !named.is_empty());
         match (given, named) {
@@ -119,16 +125,16 @@ pub struct Daemon {
 
 impl Daemon {
     /// Time after which a daemon that is silent on a new connection counts as starting or hanging.
-    pub const SILENT_AFTER: Duration = PATIENCE.silent_after;
+    pub const SILENT_AFTER: Duration = DIAL_TIMEOUTS.silent_after;
 
     pub async fn connect(host: &Host) -> Result<Self, Error> {
         let path = host.0.clone();
         let connector = tower::service_fn(move |_: Uri| {
             let path = path.clone();
-            async move { dial::dial(&path, PATIENCE).await }
+            async move { dial::dial(&path, DIAL_TIMEOUTS).await }
         });
         let endpoint = Endpoint::from_static("http://muster")
-            .timeout(ANSWER_TIMEOUT)
+            .timeout(RESPONSE_TIMEOUT)
             .http2_keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_MAX);
         let channel = endpoint
@@ -141,21 +147,53 @@ impl Daemon {
     /// Returns a client for requests about the cluster.
     #[must_use]
     pub fn control(&self) -> Control {
-        ControlClient::new(Patient(self.channel.clone()))
-            .max_decoding_message_size(ANSWER_BYTES_MAX)
+        ControlClient::new(RetryingChannel(self.channel.clone()))
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns a client for commands in containers. Its calls are not repeated.
     #[must_use]
     pub fn containers(&self) -> ContainersClient<Channel> {
-        ContainersClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+        ContainersClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
+    #[must_use]
+    pub fn routes(&self) -> RoutesClient<RetryingChannel> {
+        RoutesClient::new(RetryingChannel(self.channel.clone()))
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
+    /// Returns `None` if the daemon or the leader does not know routes.
+    pub async fn routing_settings(&self) -> Result<Option<v1::RoutingSettings>, Error> {
+        match self
+            .routes()
+            .get_routing_settings(v1::GetRoutingSettingsRequest {})
+            .await
+        {
+            // A manager denies every call that its table lacks.
+            Err(status)
+                if matches!(
+                    status.code(),
+                    tonic::Code::Unimplemented | tonic::Code::PermissionDenied
+                ) =>
+            {
+                Ok(None)
+            }
+            response => Ok(Some(response?.into_inner())),
+        }
     }
 
     /// Returns a client for the volumes of the cluster.
     #[must_use]
-    pub fn volumes(&self) -> VolumesClient<Patient> {
-        VolumesClient::new(Patient(self.channel.clone()))
-            .max_decoding_message_size(ANSWER_BYTES_MAX)
+    pub fn volumes(&self) -> VolumesClient<RetryingChannel> {
+        VolumesClient::new(RetryingChannel(self.channel.clone()))
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
+    #[must_use]
+    pub fn stacks(&self) -> StacksClient<RetryingChannel> {
+        StacksClient::new(RetryingChannel(self.channel.clone()))
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns a client for the data of volumes. Its calls are not repeated.
@@ -166,14 +204,15 @@ impl Daemon {
 
     /// Returns a client for the events of the cluster.
     #[must_use]
-    pub fn events(&self) -> EventsClient<Patient> {
-        EventsClient::new(Patient(self.channel.clone())).max_decoding_message_size(ANSWER_BYTES_MAX)
+    pub fn events(&self) -> EventsClient<RetryingChannel> {
+        EventsClient::new(RetryingChannel(self.channel.clone()))
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns a client for the images of this host's engine.
     #[must_use]
     pub fn images(&self) -> ImagesClient<Channel> {
-        ImagesClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+        ImagesClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns a client for the checks of this host.
@@ -196,11 +235,11 @@ fn unreachable(host: &Host, error: &tonic::transport::Error) -> Error {
              group"
         ),
         Some(DialError::Stopped(pid)) => format!(
-            "the muster daemon at {host} does not answer: its process {pid} is stopped; resume it with `kill -CONT \
+            "the muster daemon at {host} does not respond: its process {pid} is stopped; resume it with `kill -CONT \
              {pid}`"
         ),
         Some(DialError::Silent) => format!(
-            "the muster daemon at {host} accepts connections but does not answer; look at its log, and restart it if \
+            "the muster daemon at {host} accepts connections but does not respond; check its log, and restart it if \
              it hangs"
         ),
         Some(DialError::Io(_)) | None => format!(
@@ -225,7 +264,7 @@ fn cause(error: &tonic::transport::Error) -> Option<&DialError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Fixed;
+    use crate::testing::FakeEnvironment;
 
     #[test]
     fn a_host_is_a_socket_in_any_of_its_spellings() {
@@ -249,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_lines_and_remote_addresses_are_refused() {
+    fn hosts_lines_and_remote_addresses_are_rejected() {
         for hosts_line in ["a:1.2.3.4", "a:fd00::1", "a:host-gateway"] {
             assert!(
                 hosts_line
@@ -274,17 +313,17 @@ mod tests {
     #[test]
     fn the_flag_comes_before_the_environment() {
         let chosen = |given: Option<&str>, variable: &str| {
-            let surroundings = Fixed::default().variable(VARIABLE, variable);
-            Host::choose(given.map(|given| given.parse().unwrap()), &surroundings)
+            let environment = FakeEnvironment::default().variable(VARIABLE, variable);
+            Host::choose(given.map(|given| given.parse().unwrap()), &environment)
                 .map(|host| host.to_string())
         };
         assert_eq!(chosen(Some("/a"), "/b").unwrap(), "unix:///a");
         assert_eq!(chosen(None, "unix:///b").unwrap(), "unix:///b");
         assert_eq!(chosen(None, "").unwrap(), "unix:///run/muster/muster.sock");
-        let refused = chosen(None, "tcp://a:1").unwrap_err().to_string();
+        let rejected = chosen(None, "tcp://a:1").unwrap_err().to_string();
         assert!(
-            refused.starts_with("MUSTER_HOST is \"tcp://a:1\": tcp:// is not supported"),
-            "{refused}"
+            rejected.starts_with("MUSTER_HOST is \"tcp://a:1\": tcp:// is not supported"),
+            "{rejected}"
         );
     }
 }

@@ -7,10 +7,10 @@ use tokio::time::timeout;
 
 use crate::{
     connect::{Daemon, Host},
+    environment::CommandEnvironment,
     error::Error,
     object::{self, Node, Service, Task},
     out::Out,
-    surroundings::Surroundings,
 };
 
 /// Extra delay before the note. The error about a stopped daemon comes earlier and needs no note.
@@ -20,7 +20,7 @@ const NOTE_AFTER: Duration = Duration::from_millis(500);
 pub struct Context<'a> {
     pub host: Host,
     pub out: &'a mut Out,
-    pub surroundings: &'a dyn Surroundings,
+    pub environment: &'a dyn CommandEnvironment,
 }
 
 impl Context<'_> {
@@ -30,7 +30,7 @@ impl Context<'_> {
             Ok(connected) => connected,
             Err(_elapsed) => {
                 self.out
-                    .note("the muster daemon does not answer yet; waiting, as it may be starting");
+                    .note("the muster daemon does not respond yet; waiting, as it may be starting");
                 connecting.await
             }
         }
@@ -43,17 +43,17 @@ impl Daemon {
         let request = v1::GetServiceRequest {
             service: service.to_owned(),
         };
-        let answer = self.control().get_service(request).await?.into_inner();
-        let service: Service = answer
+        let response = self.control().get_service(request).await?.into_inner();
+        let service: Service = response
             .service
             .ok_or_else(|| object::missing("the service"))?
             .try_into()?;
-        let limits = answer.limits.map(|limits| {
+        let limits = response.limits.map(|limits| {
             limits
                 .try_into()
                 .map_err(|why| object::unreadable("limits", why))
         });
-        let closed_ports = object::service::closed_ports(answer.closed_ports)?;
+        let closed_ports = object::service::closed_ports(response.closed_ports)?;
         Ok(Service {
             limits: limits.transpose()?,
             closed_ports,
@@ -66,24 +66,24 @@ impl Daemon {
     }
 
     pub async fn nodes(&self) -> Result<Vec<Node>, Error> {
-        let answer = self
+        let response = self
             .control()
             .list_nodes(v1::ListNodesRequest {})
             .await?
             .into_inner();
-        object::node::all(answer.nodes)
+        object::node::all(response.nodes)
     }
 }
 
 /// Collects the outcomes of a command that works on several objects. An error is printed, and the
 /// remaining objects still get their turn.
 #[derive(Debug, Default)]
-pub struct Each {
+pub struct BatchOutcome {
     failed: bool,
 }
 
-impl Each {
-    /// Prints the error of one object. Only a broken pipe ends the command.
+impl BatchOutcome {
+    /// Prints the error of one object. Only a broken pipe aborts the command.
     pub fn note(&mut self, outcome: Result<(), Error>, out: &mut Out) -> Result<(), Error> {
         match outcome {
             Ok(()) => Ok(()),
@@ -100,7 +100,7 @@ impl Each {
 
     pub fn outcome(self) -> Result<(), Error> {
         if self.failed {
-            Err(Error::Told)
+            Err(Error::AlreadyReported)
         } else {
             Ok(())
         }

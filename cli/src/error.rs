@@ -7,20 +7,20 @@ use tonic::{Code, Status};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The command line contradicts itself or asks for something impossible.
+    /// The command line contradicts itself or requests something impossible.
     #[error("{0}")]
     Usage(String),
     /// The command was valid but could not be carried out.
     #[error("{0}")]
     Failed(String),
-    /// The daemon refused the request.
+    /// The daemon rejected the request.
     #[error("{}", sentence(.0))]
-    Refused(#[source] Box<Status>),
+    Rejected(#[source] Box<Status>),
     /// The error was already printed. Only the exit code remains.
     #[error("the reason is printed above")]
-    Told,
-    /// A command in a container has ended with this exit code.
-    #[error("the command has ended with exit code {0}")]
+    AlreadyReported,
+    /// A command in a container has exited with this exit code.
+    #[error("the command exited with code {0}")]
     Exit(u8),
     /// The reader of the output has closed it, such as `head`.
     #[error("the reader of the output has closed it")]
@@ -35,20 +35,20 @@ impl Error {
     pub fn exit_code(&self) -> u8 {
         match self {
             Error::Usage(_) => Self::EXIT_USAGE,
-            Error::Failed(_) | Error::Refused(_) | Error::Told => Self::EXIT_FAILED,
+            Error::Failed(_) | Error::Rejected(_) | Error::AlreadyReported => Self::EXIT_FAILED,
             Error::Exit(code) => *code,
             Error::BrokenPipe => 0,
         }
     }
 
-    /// Returns the text to print, if any.
+    /// Returns the message to print, if any.
     #[must_use]
     pub fn shown(&self) -> Option<String> {
         match self {
-            Error::Usage(_) | Error::Failed(_) | Error::Refused(_) => {
+            Error::Usage(_) | Error::Failed(_) | Error::Rejected(_) => {
                 Some(format!("muster: {self}"))
             }
-            Error::Told | Error::Exit(_) | Error::BrokenPipe => None,
+            Error::AlreadyReported | Error::Exit(_) | Error::BrokenPipe => None,
         }
     }
 
@@ -57,23 +57,23 @@ impl Error {
     #[must_use]
     pub fn is_passing(&self) -> bool {
         match self {
-            Error::Refused(status) => status.code() == Code::Unavailable || is_transport(status),
+            Error::Rejected(status) => status.code() == Code::Unavailable || is_transport(status),
             Error::Failed(_)
             | Error::Usage(_)
-            | Error::Told
+            | Error::AlreadyReported
             | Error::Exit(_)
             | Error::BrokenPipe => false,
         }
     }
 
-    /// Returns the gRPC code if the daemon answered.
+    /// Returns the gRPC code if the daemon responded.
     #[must_use]
     pub fn code(&self) -> Option<Code> {
         match self {
-            Error::Refused(status) => Some(status.code()),
+            Error::Rejected(status) => Some(status.code()),
             Error::Usage(_)
             | Error::Failed(_)
-            | Error::Told
+            | Error::AlreadyReported
             | Error::Exit(_)
             | Error::BrokenPipe => None,
         }
@@ -91,20 +91,20 @@ fn sentence(status: &Status) -> String {
                 .to_owned()
         }
         Code::Cancelled | Code::DeadlineExceeded if text.contains("Timeout expired") || text.is_empty() => {
-            "the daemon did not answer in time; look at its log, and check with `muster info` that there is a leader"
+            "the daemon did not respond in time; check its log, and verify with `muster info` that there is a leader"
                 .to_owned()
         }
         _ if is_transport(status) => {
             "lost the connection to the muster daemon; check that it still runs, then try again".to_owned()
         }
         _ if text.is_empty() => {
-            format!("the daemon refused without a reason ({}); look at its log", status.code())
+            format!("the daemon rejected the request without a reason ({}); check its log", status.code())
         }
         _ => text.to_owned(),
     }
 }
 
-/// Returns true if the connection broke, and false if the daemon answered.
+/// Returns true if the connection broke, and false if the daemon responded.
 #[must_use]
 fn is_transport(status: &Status) -> bool {
     let text = status.message();
@@ -116,7 +116,7 @@ fn is_transport(status: &Status) -> bool {
 
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
-        Error::Refused(Box::new(status))
+        Error::Rejected(Box::new(status))
     }
 }
 
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn errors_of_tonic_are_explained() {
         let shown = |status: Status| Error::from(status).to_string();
-        assert!(shown(Status::cancelled("Timeout expired")).contains("did not answer in time"));
+        assert!(shown(Status::cancelled("Timeout expired")).contains("did not respond in time"));
         assert!(shown(Status::unknown("transport error")).contains("lost the connection"));
         assert!(
             shown(Status::aborted("h2 protocol error: http2 error"))

@@ -5,7 +5,7 @@ mod line;
 use std::time::Duration;
 
 use muster_proto::v1;
-use muster_types::event::{Action, Subject};
+use muster_types::event::{Action, EventSubject};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::Streaming;
@@ -19,13 +19,13 @@ use crate::{
         flag::{self, Format},
         object,
     },
-    service::logs::Since,
+    service::logs::LogTime,
 };
 
 /// Maximum time to reopen a stream. The start of a daemon takes much less.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Pause between two attempts to reopen a stream.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Delay between two attempts to reopen a stream.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 const FILTERS: &[&str] = &[
     "type", "event", "service", "node", "task", "network", "secret", "config", "volume", "label",
@@ -50,11 +50,11 @@ pub struct Args {
     ///
     /// A time without a zone is in this host's time zone. Other accepted forms are 2026-01-02T15:04:05+01:00,
     /// 2026-01-02 and the Unix time 1767366245.
-    #[arg(long, value_name = "TIME", value_parser = Since::parse)]
-    pub since: Option<Since>,
-    /// End after the events up to this time, which has the same forms
-    #[arg(long, value_name = "TIME", value_parser = Since::parse)]
-    pub until: Option<Since>,
+    #[arg(long, value_name = "TIME", value_parser = LogTime::parse)]
+    pub since: Option<LogTime>,
+    /// Exit after the events up to this time, which has the same forms
+    #[arg(long, value_name = "TIME", value_parser = LogTime::parse)]
+    pub until: Option<LogTime>,
     /// Show only events that match, like type=service or event=create
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub filter: Vec<Filter>,
@@ -65,28 +65,28 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let filters = Filters::new(&args.filter, FILTERS)?;
-    let is_type = |value: &str| Subject::TYPES.contains(&value);
-    filters.check("type", is_type, &Subject::TYPES.join(", "))?;
+    let is_type = |value: &str| EventSubject::TYPES.contains(&value);
+    filters.check("type", is_type, &EventSubject::TYPES.join(", "))?;
     let is_action = |value: &str| Action::NAMES.contains(&value);
     filters.check("event", is_action, &Action::NAMES.join(", "))?;
     if let Some(Format::Table | Format::TableOf(_)) = args.format {
         return Err(flag::no_table("muster events"));
     }
     let daemon = context.connect().await?;
-    let now = context.surroundings.now();
+    let now = context.environment.now();
     let request = v1::WatchEventsRequest {
         after: None,
         since: args.since.map(|since| since.at(now).millis()),
         until: args.until.map(|until| until.at(now).millis()),
     };
-    let ended = tokio::select! {
-        ended = follow(request, &daemon, &filters, args.format.as_ref(), context) => ended,
+    let outcome = tokio::select! {
+        outcome = follow(request, &daemon, &filters, args.format.as_ref(), context) => outcome,
         _ = tokio::signal::ctrl_c() => Ok(()),
     };
-    ended.and_then(|()| context.out.flush())
+    outcome.and_then(|()| context.out.flush())
 }
 
-/// Prints events until the last one that was asked for. A stream that breaks is opened again behind the last
+/// Prints events until the last one requested. A stream that breaks is opened again behind the last
 /// event that arrived, which can be on another manager.
 async fn follow(
     mut request: v1::WatchEventsRequest,
@@ -99,14 +99,14 @@ async fn follow(
     loop {
         match stream.message().await.map_err(Error::from) {
             Ok(None) => return Ok(()),
-            Ok(Some(answer)) => {
-                for event in &answer.events {
+            Ok(Some(response)) => {
+                for event in &response.events {
                     if passes(filters, event) {
                         print(event, format, context)?;
                     }
                 }
                 context.out.flush()?;
-                request.after = answer.position.or(request.after);
+                request.after = response.position.or(request.after);
             }
             Err(error) if error.is_passing() => {
                 context
@@ -125,7 +125,7 @@ async fn reopen(
 ) -> Result<Streaming<v1::WatchEventsResponse>, Error> {
     let give_up = Instant::now() + SILENCE_MAX;
     loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         match daemon.events().watch(request).await.map_err(Error::from) {
             Ok(stream) => return Ok(stream.into_inner()),
             Err(error) if error.is_passing() && Instant::now() < give_up => {}
@@ -163,7 +163,9 @@ fn passes(filters: &Filters, event: &v1::Event) -> bool {
         && of("secret", own(&["secret"]))
         && of("config", own(&["config"]))
         && of("volume", own(&["volume"]))
-        && filters.all("label", |asked| filter::label(&event.labels, asked))
+        && filters.all("label", |filter_value| {
+            filter::label(&event.labels, filter_value)
+        })
 }
 
 fn print(

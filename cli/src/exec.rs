@@ -24,7 +24,7 @@ use crate::{
     object::Task,
     spec::env,
     task_name,
-    terminal::{self, Raw},
+    terminal::{self, RawModeGuard},
 };
 
 /// Messages that may wait for the daemon. The input then waits, too.
@@ -32,7 +32,7 @@ const MESSAGES_MAX: usize = 8;
 
 /// Run a command in a running container
 ///
-/// The container can run on any node. The command gets SIGHUP if this command ends first, for example
+/// The container can run on any node. The command gets SIGHUP if this command exits first, for example
 /// because its connection breaks. The exit code is that of the command.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
@@ -59,7 +59,7 @@ pub struct Args {
     /// Name or id of the command's user [default: the container's]
     #[arg(short, long, value_name = "USER[:GROUP]")]
     pub user: Option<String>,
-    /// Folder in which the command starts [default: the container's]
+    /// Directory in which the command starts [default: the container's]
     #[arg(short, long, value_name = "PATH")]
     pub workdir: Option<String>,
     /// Give the command all capabilities
@@ -88,7 +88,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             "--tty needs a terminal as the standard input; leave it out here".to_owned(),
         ));
     }
-    let (env, warnings) = env::collect(&args.env_file, &args.env, context.surroundings)?;
+    let (env, warnings) = env::collect(&args.env_file, &args.env, context.environment)?;
     context.out.warn(&warnings);
     let daemon = context.connect().await?;
     let tasks = task_name::running(&daemon, &args.of).await?;
@@ -107,24 +107,26 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     // The channel has room for its first message.
     drop(messages.try_send(message(exec_input::Message::Begin(begin))));
     let mut containers = daemon.containers();
-    let answers = containers.exec(ReceiverStream::new(receiver)).await;
-    let code = match answers {
-        Ok(answers) => {
+    let responses = containers.exec(ReceiverStream::new(receiver)).await;
+    let code = match responses {
+        Ok(responses) => {
             // The terminal gets its settings back before anything else is printed.
-            let raw = (args.tty && args.interactive).then(Raw::set).transpose()?;
+            let raw = (args.tty && args.interactive)
+                .then(RawModeGuard::set)
+                .transpose()?;
             if args.interactive {
                 keyboard::follow(messages.clone());
             }
-            let code = follow(answers.into_inner(), &messages, &args, context).await;
+            let code = follow(responses.into_inner(), &messages, &args, context).await;
             drop(raw);
             code
         }
-        Err(refusal) => Err(refusal.into()),
+        Err(rejection) => Err(rejection.into()),
     };
     match code? {
         None if args.detach => Ok(()),
         None => Err(Error::Failed(
-            "the command was left before its end; it got SIGHUP".to_owned(),
+            "disconnected before the command exited; it got SIGHUP".to_owned(),
         )),
         Some(0) => Ok(()),
         Some(code) => Err(Error::Exit(u8::try_from(code & 0xff).unwrap_or(u8::MAX))),
@@ -151,9 +153,9 @@ fn message(message: exec_input::Message) -> v1::ExecInput {
     }
 }
 
-/// Prints the output until the command has ended, and returns its exit code.
+/// Prints the output until the command has exited, and returns its exit code.
 async fn follow(
-    mut answers: Streaming<v1::ExecOutput>,
+    mut responses: Streaming<v1::ExecOutput>,
     messages: &mpsc::Sender<v1::ExecInput>,
     args: &Args,
     context: &mut Context<'_>,
@@ -162,7 +164,7 @@ async fn follow(
     let mut interrupted = signal(SignalKind::interrupt())?;
     loop {
         tokio::select! {
-            answer = answers.next() => match answer.transpose()?.map(|answer| answer.message) {
+            response = responses.next() => match response.transpose()?.map(|response| response.message) {
                 Some(Some(exec_output::Message::Stdout(bytes))) => {
                     context.out.bytes(&bytes)?;
                     context.out.flush()?;

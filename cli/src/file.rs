@@ -140,16 +140,16 @@ impl Daemon {
         &self,
         kind: FileKind,
         file: &str,
-    ) -> Result<(File, inspect::Details), Error> {
+    ) -> Result<(File, inspect::FileDetails), Error> {
         let request = v1::GetFileRequest {
             kind: v1::FileKind::from(kind).into(),
             file: file.to_owned(),
         };
-        let answer = self.control().get_file(request).await?.into_inner();
-        let file = answer.file.ok_or_else(|| object::missing("the file"))?;
-        let details = inspect::Details {
-            content: answer.content.map(|content| content.bytes),
-            uses: answer.uses,
+        let response = self.control().get_file(request).await?.into_inner();
+        let file = response.file.ok_or_else(|| object::missing("the file"))?;
+        let details = inspect::FileDetails {
+            content: response.content.map(|content| content.bytes),
+            uses: response.uses,
         };
         Ok((file.try_into()?, details))
     }
@@ -158,7 +158,7 @@ impl Daemon {
         let request = v1::ListFilesRequest {
             kind: v1::FileKind::from(kind).into(),
         };
-        let answer = self.control().list_files(request).await?.into_inner();
-        answer.files.into_iter().map(File::try_from).collect()
+        let response = self.control().list_files(request).await?.into_inner();
+        response.files.into_iter().map(File::try_from).collect()
     }
 }

@@ -43,7 +43,7 @@ impl FromStr for Filter {
 pub struct Filters(BTreeMap<String, Vec<String>>);
 
 impl Filters {
-    /// Refuses keys that the command does not know.
+    /// Rejects keys that the command does not know.
     pub fn new(filters: &[Filter], known: &[&str]) -> Result<Self, Error> {
         let mut by_key: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for Filter { key, value } in filters {
@@ -58,13 +58,13 @@ impl Filters {
         Ok(Self(by_key))
     }
 
-    /// Returns true if there is no filter, so that everything passes.
+    /// Returns true if there is no filter, so everything passes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Refuses values of a key that can never match.
+    /// Rejects values of a key that can never match.
     pub fn check(
         &self,
         key: &str,
@@ -103,10 +103,10 @@ impl Filters {
 
 /// Matches `key` or `key=value` against the labels.
 #[must_use]
-pub fn label(labels: &BTreeMap<String, String>, asked: &str) -> bool {
-    match asked.split_once('=') {
+pub fn label(labels: &BTreeMap<String, String>, filter_value: &str) -> bool {
+    match filter_value.split_once('=') {
         Some((key, value)) => labels.get(key).is_some_and(|known| known == value),
-        None => labels.contains_key(asked),
+        None => labels.contains_key(filter_value),
     }
 }
 
@@ -128,13 +128,13 @@ mod tests {
             ("a".to_owned(), String::new()),
             ("b".to_owned(), "1".to_owned()),
         ]);
-        assert!(both.all("label", |asked| label(&labels, asked)));
-        assert!(!both.all("label", |asked| asked == "a"));
+        assert!(both.all("label", |filter_value| label(&labels, filter_value)));
+        assert!(!both.all("label", |filter_value| filter_value == "a"));
         assert!(filters(&[]).unwrap().any("name", |_| false));
     }
 
     #[test]
-    fn unknown_keys_are_refused() {
+    fn unknown_keys_are_rejected() {
         let error = filters(&["size=3"]).unwrap_err();
         assert_eq!(
             error.to_string(),

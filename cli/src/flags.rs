@@ -3,7 +3,7 @@
 //! - Switches accept a truth value, like Docker's.
 //! - Choices are case-insensitive.
 //! - Numbers that begin with a minus reach the parser, which explains the mistake.
-//! - URLs are refused as paths.
+//! - URLs are rejected as paths.
 
 use std::{any::TypeId, fmt::Display, ops::RangeInclusive, path::PathBuf};
 
@@ -44,7 +44,7 @@ where
     move |text: &str| parse::whole(text, bounds.clone())
 }
 
-/// Returns the reason why a value was refused, for a sentence that already names the value.
+/// Returns the reason why a value was rejected, for a sentence that already names the value.
 #[must_use]
 pub fn reason(
     ParseError {
@@ -54,7 +54,7 @@ pub fn reason(
     format!("{wrong}; {accepted}")
 }
 
-/// Refuses a flag together with others that contradict it. Clap would treat `--switch=false` as
+/// Rejects a flag together with others that contradict it. Clap would treat `--switch=false` as
 /// given, so switches have such relations here and not in their definitions.
 pub fn apart(flag: (&str, bool), others: &[(&str, bool)]) -> Result<(), Error> {
     let (name, is_given) = flag;
@@ -212,13 +212,13 @@ mod tests {
         }
     }
 
-    fn refusal(path: &[String], rest: &[&str]) -> Option<clap::Error> {
+    fn rejection(path: &[String], rest: &[&str]) -> Option<clap::Error> {
         let words = path.iter().map(String::as_str).chain(rest.iter().copied());
         alike(app::plain()).try_get_matches_from(words).err()
     }
 
     #[test]
-    fn a_number_that_cannot_be_is_refused_by_its_flag() {
+    fn a_number_that_cannot_be_is_rejected_by_its_flag() {
         each(is_number, NUMBERS_KNOWN, |path, flag| {
             for value in [
                 "-1",
@@ -232,8 +232,8 @@ mod tests {
                     vec![format!("{flag}={value}")],
                 ] {
                     let given: Vec<&str> = given.iter().map(String::as_str).collect();
-                    let error =
-                        refusal(path, &given).unwrap_or_else(|| panic!("{path:?} takes {given:?}"));
+                    let error = rejection(path, &given)
+                        .unwrap_or_else(|| panic!("{path:?} takes {given:?}"));
                     let said = error.to_string();
                     assert_eq!(
                         error.kind(),
@@ -264,8 +264,8 @@ mod tests {
         };
         each(is_plain, NUMBERS_KNOWN, |path, flag| {
             for value in ["-1", "-5s"] {
-                let said = refusal(path, &[flag, value])
-                    .expect("it is refused")
+                let said = rejection(path, &[flag, value])
+                    .expect("it is rejected")
                     .to_string();
                 assert!(
                     said.contains("it is negative"),
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_is_refused_as_a_path() {
+    fn a_url_is_rejected_as_a_path() {
         each(
             is_path,
             &[
@@ -286,17 +286,17 @@ mod tests {
             ],
             |path, flag| {
                 let is_socket = flag.ends_with("socket");
-                let refused =
-                    refusal(path, &[&format!("{flag}=unix:///run/x")]).map(|error| error.kind());
+                let rejected =
+                    rejection(path, &[&format!("{flag}=unix:///run/x")]).map(|error| error.kind());
                 assert_eq!(
-                    refused == Some(ErrorKind::ValueValidation),
+                    rejected == Some(ErrorKind::ValueValidation),
                     !is_socket,
-                    "{path:?} {flag}: {refused:?}"
+                    "{path:?} {flag}: {rejected:?}"
                 );
-                let refused =
-                    refusal(path, &[&format!("{flag}=tcp://10.0.0.1:1")]).expect("no path");
+                let rejected =
+                    rejection(path, &[&format!("{flag}=tcp://10.0.0.1:1")]).expect("no path");
                 assert_eq!(
-                    refused.kind(),
+                    rejected.kind(),
                     ErrorKind::ValueValidation,
                     "{path:?} {flag}"
                 );
@@ -343,7 +343,7 @@ mod tests {
             matches!(arg.get_action(), ArgAction::Set | ArgAction::Append) && has_type(arg)
         };
         each(is_counted, NUMBERS_KNOWN, |path, flag| {
-            let error = refusal(path, &[flag, "-1"]).expect("no number is below zero");
+            let error = rejection(path, &[flag, "-1"]).expect("no number is below zero");
             assert_eq!(
                 error.kind(),
                 ErrorKind::ValueValidation,
@@ -368,7 +368,7 @@ mod tests {
                         Some(long) => format!("--{long}={value}"),
                         None => value,
                     };
-                    let kind = refusal(&path, &[&given]).map(|error| error.kind());
+                    let kind = rejection(&path, &[&given]).map(|error| error.kind());
                     assert_ne!(kind, Some(ErrorKind::InvalidValue), "{path:?} {given}");
                     checked += 1;
                 }
@@ -386,7 +386,7 @@ mod tests {
                 format!("{flag}=false"),
                 format!("{flag}=0"),
             ] {
-                match refusal(path, &[&given]).map(|error| error.kind()) {
+                match rejection(path, &[&given]).map(|error| error.kind()) {
                     // Another argument of the command is missing.
                     None
                     | Some(
@@ -396,7 +396,7 @@ mod tests {
                     Some(other) => panic!("{path:?} {given}: {other}"),
                 }
             }
-            let said = refusal(path, &[&format!("{flag}=maybe")])
+            let said = rejection(path, &[&format!("{flag}=maybe")])
                 .expect("neither")
                 .to_string();
             assert!(
@@ -424,10 +424,10 @@ mod tests {
         let command = lax(alike(app::plain()));
         let said = |path: &[String], given: &[&str]| {
             let words = path.iter().map(String::as_str).chain(given.iter().copied());
-            let refused = command.clone().try_get_matches_from(words).err()?;
+            let rejected = command.clone().try_get_matches_from(words).err()?;
             Some((
-                refused.kind(),
-                refused
+                rejected.kind(),
+                rejected
                     .get(ContextKind::InvalidArg)
                     .map(ToString::to_string),
             ))

@@ -1,5 +1,5 @@
 //! Lays out results: `--format` and the tables. Commands produce rows or objects, and only this
-//! folder formats them.
+//! directory formats them.
 
 pub mod closed_ports;
 pub mod evidence;
@@ -8,7 +8,7 @@ pub mod inspect;
 pub mod lines;
 pub mod list;
 pub mod object;
+pub mod problem;
 pub mod table;
 pub mod template;
 pub mod text;
-pub mod trouble;

@@ -1,7 +1,10 @@
 //! The pages that `--help` shows.
 //!
 //! Switches are shown without their optional truth value. Clap wraps paragraphs at the width of the
-//! terminal. Examples and commands are never broken, so that they can be copied.
+//! terminal. Examples and commands are never broken so that they can be copied.
+
+#[cfg(test)]
+mod reference;
 
 use std::any::TypeId;
 
@@ -10,7 +13,7 @@ use clap::{Arg, ArgAction, Command, builder::StyledStr};
 use crate::{
     app,
     out::Screen,
-    usage::line::{Kind, Line},
+    usage::line::{CommandLine, WordKind},
 };
 
 /// Maximum width in characters. Longer lines are hard to read.
@@ -19,30 +22,30 @@ const WIDTH_MAX: usize = 100;
 const FIXED_SPACE: char = '\u{a0}';
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Length {
+pub(crate) enum HelpLength {
     /// `-h`
     Short,
     /// `--help`
     Long,
 }
 
-impl Length {
-    /// Returns the length that the first help flag asks for.
-    pub(crate) fn asked(line: &Line<'_>) -> Self {
-        let is_first_long = line.of(Kind::Flag).find_map(|word| match word {
+impl HelpLength {
+    /// Returns the length that the first help flag requests.
+    pub(crate) fn requested(line: &CommandLine<'_>) -> Self {
+        let is_first_long = line.of(WordKind::Flag).find_map(|word| match word {
             "--help" => Some(true),
             word => (!word.starts_with("--") && word.contains('h')).then_some(false),
         });
         if line.is_help_command || is_first_long == Some(true) {
-            Length::Long
+            HelpLength::Long
         } else {
-            Length::Short
+            HelpLength::Short
         }
     }
 }
 
 /// Returns the help page of the command at this path.
-pub(crate) fn page(path: &[String], length: Length, screen: Screen) -> String {
+pub(crate) fn page(path: &[String], length: HelpLength, screen: Screen) -> String {
     let root = laid_out(app::plain());
     // Without a terminal the width has to be constant.
     let mut root = match screen {
@@ -52,8 +55,8 @@ pub(crate) fn page(path: &[String], length: Length, screen: Screen) -> String {
     root.build();
     let command = at(&mut root, path);
     let text = match length {
-        Length::Short => command.render_help(),
-        Length::Long => command.render_long_help(),
+        HelpLength::Short => command.render_help(),
+        HelpLength::Long => command.render_long_help(),
     };
     shown(&text, screen).replace(FIXED_SPACE, " ")
 }
@@ -111,7 +114,7 @@ fn flag(mut arg: Arg) -> Arg {
     arg
 }
 
-/// Joins the lines of each paragraph, so that only clap wraps them. Keeps clap from breaking
+/// Joins the lines of each paragraph so that only clap wraps them. Keeps clap from breaking
 /// indented lines and text in backticks or braces.
 fn fixed(text: &StyledStr) -> String {
     let (mut fixed, mut follows_text) = (String::new(), false);
@@ -149,7 +152,7 @@ mod tests {
 
     fn pages(check: impl Fn(&str, &Command, &str)) {
         fn walk(command: &Command, path: &[String], check: &impl Fn(&str, &Command, &str)) {
-            for length in [Length::Short, Length::Long] {
+            for length in [HelpLength::Short, HelpLength::Long] {
                 let page = page(path, length, Screen::Lines);
                 check(
                     &format!("muster {} {length:?}", path.join(" ")),
@@ -185,7 +188,7 @@ mod tests {
     }
 
     /// Wraps a paragraph so that no line has room for another word.
-    fn filled(paragraph: &str) -> String {
+    pub(super) fn filled(paragraph: &str) -> String {
         let mut lines = vec![String::new()];
         for word in paragraph.split(' ') {
             let line = lines.last_mut().expect("one at least");

@@ -12,7 +12,7 @@ use muster_proto::v1;
 
 use crate::{connect::Daemon, context::Context, error::Error};
 
-/// The help texts of the commands are on their arguments.
+/// Each command's help is on its arguments.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
     Load(load::Args),
@@ -36,7 +36,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
 
 impl Daemon {
     async fn listed_images(&self) -> Result<Vec<v1::Image>, Error> {
-        let answer = self.images().list(v1::ListImagesRequest {}).await?;
-        Ok(answer.into_inner().images)
+        let response = self.images().list(v1::ListImagesRequest {}).await?;
+        Ok(response.into_inner().images)
     }
 }

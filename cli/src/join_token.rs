@@ -19,7 +19,7 @@ use crate::{
 ///
 /// Each role has one permanent token. --rotate replaces it and invalidates all earlier tokens of
 /// the role, but does not affect nodes that have already joined. --ttl and --uses create an
-/// additional token that ends by itself.
+/// additional token that expires.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster join-token worker
@@ -69,9 +69,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             .map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
         uses: args.uses,
     };
-    let answer = daemon.control().get_join_token(request).await?.into_inner();
+    let response = daemon.control().get_join_token(request).await?.into_inner();
     if args.quiet {
-        return context.out.line(&answer.token);
+        return context.out.line(&response.token);
     }
     if args.rotate {
         let role = args.role;
@@ -79,12 +79,16 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             "all earlier {role} tokens are void; nodes that have joined stay in the cluster"
         ));
     }
-    context.out.bytes(how_to(args.role, &answer).as_bytes())
+    context.out.bytes(how_to(args.role, &response).as_bytes())
 }
 
 /// Prints the join instructions after a cluster was created, restored or recovered. A failure here
 /// does not fail the command, because the cluster already exists.
-pub async fn tell(daemon: &Daemon, role: Role, context: &mut Context<'_>) -> Result<(), Error> {
+pub async fn print_instructions(
+    daemon: &Daemon,
+    role: Role,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     let request = v1::GetJoinTokenRequest {
         role: v1::Role::from(role).into(),
         rotate: false,
@@ -92,24 +96,24 @@ pub async fn tell(daemon: &Daemon, role: Role, context: &mut Context<'_>) -> Res
         uses: None,
     };
     match daemon.control().get_join_token(request).await {
-        Ok(answer) => context
+        Ok(response) => context
             .out
-            .bytes(format!("\n{}", how_to(role, &answer.into_inner())).as_bytes()),
+            .bytes(format!("\n{}", how_to(role, &response.into_inner())).as_bytes()),
         Err(_) => context.out.line(format_args!(
             "\n`muster join-token {role}` shows how a host joins as a {role}"
         )),
     }
 }
 
-fn how_to(role: Role, answer: &v1::GetJoinTokenResponse) -> String {
-    let (first, others) = match answer.managers.split_first() {
+fn how_to(role: Role, response: &v1::GetJoinTokenResponse) -> String {
+    let (first, others) = match response.managers.split_first() {
         Some((first, others)) => (first.as_str(), others),
-        // A cluster that answers always has managers.
+        // A cluster that responds always has managers.
         None => ("HOST:PORT", [].as_slice()),
     };
     let mut text = format!(
         "to add a {role} to this cluster, run on its host:\n\n    muster join --token {} {first}\n\n",
-        answer.token
+        response.token
     );
     if !others.is_empty() {
         text.push_str(&format!(
@@ -117,13 +121,13 @@ fn how_to(role: Role, answer: &v1::GetJoinTokenResponse) -> String {
             others.join(" or ")
         ));
     }
-    if let Some(end) = answer.expires_at {
+    if let Some(end) = response.expires_at {
         text.push_str(&format!(
             "the token is valid until {}\n",
             Timestamp::from_millis(end)
         ));
     }
-    match answer.uses_left {
+    match response.uses_left {
         Some(1) => text.push_str("the token lets one host join\n"),
         Some(uses) => text.push_str(&format!("the token lets {uses} hosts join\n")),
         None => {}

@@ -1,20 +1,22 @@
 //! The commands of `muster` for users.
 //!
 //! A command turns flags into a request ([`spec`]), sends it to the daemon of this host
-//! ([`connect`]), reads the answer ([`object`]) and lays it out ([`format`], [`view`]). [`wait`]
+//! ([`connect`]), reads the response ([`object`]) and lays it out ([`format`], [`view`]). [`wait`]
 //! follows a service until it has reached the requested state. All output goes through [`out`], and
 //! all failures go through [`error`]. `usage` and `help` explain the command line itself.
 //!
 //! This crate deliberately does not know how a cluster makes decisions: it depends on the messages
 //! and the domain types alone. Commands take everything they report about a service from the
-//! daemon's answers. [`programs`] holds the flags of the commands that do not talk to a daemon.
+//! daemon's responses. [`standalone`] holds the flags of the commands that do not talk to a daemon.
 
 pub mod app;
 pub mod backup;
 pub mod ca;
+pub mod cert;
 pub mod cluster;
 pub mod connect;
 pub mod context;
+pub mod environment;
 pub mod error;
 pub mod events;
 pub mod exec;
@@ -31,16 +33,18 @@ pub mod network;
 pub mod node;
 pub mod object;
 pub mod out;
-pub mod programs;
+pub mod preview;
 pub mod rebalance;
 pub mod registry;
 mod retry;
+pub mod route;
 mod sending;
 pub mod service;
 pub mod spec;
 pub mod stack;
+pub mod standalone;
 pub mod stats;
-pub mod surroundings;
+pub mod status;
 mod task_name;
 pub mod terminal;
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! Lines at the bottom of a terminal that change while a command waits. They are always drawn
-//! together, so that all of them show the same moment.
+//! together, so all of them show the same moment.
 //!
 //! The cursor stays at the beginning of the line below them. Text that the terminal itself echoes
 //! there, such as `^C`, moves no line and is erased by the next drawing.
@@ -11,26 +11,26 @@ pub const BAR_WIDTH: usize = 30;
 
 /// The lines on the screen.
 #[derive(Debug, Default)]
-pub struct Live(Vec<String>);
+pub struct LiveDisplay(Vec<String>);
 
 /// The size of a terminal in characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Size {
+pub struct TerminalSize {
     pub rows: usize,
     pub columns: usize,
 }
 
-impl Live {
+impl LiveDisplay {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Returns the text that replaces the present lines with `lines`. Each line is cut to the width
+    /// Returns the string that replaces the present lines with `lines`. Each line is cut to the width
     /// of the terminal. Lines beyond its height are left out, because lines that have scrolled away
     /// cannot be erased.
     #[must_use]
-    pub fn replace(&mut self, lines: &[String], size: Size) -> String {
+    pub fn replace(&mut self, lines: &[String], size: TerminalSize) -> String {
         // Keep the last column free. Terminals differ in whether a full line wraps.
         let columns = size.columns.saturating_sub(1);
         let shown = lines.iter().take(size.rows.saturating_sub(1));
@@ -41,7 +41,7 @@ impl Live {
         erased + &self.draw()
     }
 
-    /// Returns the text that erases the lines. They can be drawn again.
+    /// Returns the string that erases the lines. They can be drawn again.
     #[must_use]
     pub fn erase(&self) -> String {
         match self.0.len() {
@@ -77,7 +77,7 @@ pub fn bar(done: usize, of: usize, width: usize) -> String {
 mod tests {
     use super::*;
 
-    const SIZE: Size = Size {
+    const SIZE: TerminalSize = TerminalSize {
         rows: 4,
         columns: 10,
     };
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn lines_are_replaced_as_a_whole() {
-        let mut live = Live::default();
+        let mut live = LiveDisplay::default();
         assert_eq!(live.replace(&lines(&["one", "two"]), SIZE), "one\ntwo\n");
         assert_eq!(
             live.replace(&lines(&["three"]), SIZE),
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn lines_that_do_not_fit_the_terminal_are_cut() {
-        let drawn = Live::default().replace(&lines(&["0123456789", "a", "b", "c"]), SIZE);
+        let drawn = LiveDisplay::default().replace(&lines(&["0123456789", "a", "b", "c"]), SIZE);
         assert_eq!(drawn, "01234567…\na\nb\n");
     }
 

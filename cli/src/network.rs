@@ -18,7 +18,7 @@ use crate::{
     object::{self, Network, network::Member},
 };
 
-/// The help texts of the commands are on their arguments.
+/// Each command's help is on its arguments.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
     Connect(connect::Args),
@@ -50,18 +50,18 @@ impl Daemon {
         let request = v1::GetNetworkRequest {
             network: network.to_owned(),
         };
-        let answer = self.control().get_network(request).await?.into_inner();
-        let network = answer
+        let response = self.control().get_network(request).await?.into_inner();
+        let network = response
             .network
             .ok_or_else(|| object::missing("the network"))?
             .try_into()?;
-        let members = answer.services.into_iter().map(Member::try_from);
+        let members = response.services.into_iter().map(Member::try_from);
         Ok((network, members.collect::<Result<_, _>>()?))
     }
 
     pub async fn networks(&self) -> Result<Vec<Network>, Error> {
         let request = v1::ListNetworksRequest {};
-        let answer = self.control().list_networks(request).await?.into_inner();
-        object::network::all(answer.networks)
+        let response = self.control().list_networks(request).await?.into_inner();
+        object::network::all(response.networks)
     }
 }

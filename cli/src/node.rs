@@ -21,10 +21,10 @@ use crate::{
     object::{self, Node},
 };
 
-/// Stands for the node whose daemon answers, in place of its id.
+/// Stands for the node whose daemon handles the request, in place of its id.
 const SELF: &str = "self";
 
-/// The help texts of the commands are on their arguments.
+/// Each command's help is on its arguments.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
     Demote(role::DemoteArgs),
@@ -50,7 +50,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
     }
 }
 
-/// Describes when a leader last heard from the node. Managers of earlier versions forget this time
+/// Describes when the node was last seen by a leader. Managers of earlier versions forget this time
 /// for nodes that are down when the leader changes.
 fn last_seen(node: &Node, now: Timestamp) -> String {
     match (node.last_seen, node.state) {
@@ -63,22 +63,22 @@ fn last_seen(node: &Node, now: Timestamp) -> String {
 impl Daemon {
     /// Finds a node by its hostname, address, id, a prefix of its id, or `self`.
     pub async fn node(&self, node: &str) -> Result<Node, Error> {
-        let asked = if node == SELF {
+        let requested = if node == SELF {
             self.own_node_id().await?
         } else {
             Some(node.to_owned())
         };
-        let asked = asked.ok_or_else(|| {
+        let requested = requested.ok_or_else(|| {
             Error::Failed(
                 "this host is in no cluster; start one with `muster init`, or join one with `muster join`".to_owned(),
             )
         })?;
-        let answer = self
+        let response = self
             .control()
-            .get_node(v1::GetNodeRequest { node: asked })
+            .get_node(v1::GetNodeRequest { node: requested })
             .await?
             .into_inner();
-        answer
+        response
             .node
             .ok_or_else(|| object::missing("the node"))?
             .try_into()
@@ -86,11 +86,11 @@ impl Daemon {
 
     /// Returns `None` if this host is in no cluster.
     pub async fn own_node_id(&self) -> Result<Option<String>, Error> {
-        let answer = self
+        let response = self
             .local()
             .info(v1::InfoRequest::default())
             .await?
             .into_inner();
-        Ok(answer.membership.map(|membership| membership.node_id))
+        Ok(response.membership.map(|membership| membership.node_id))
     }
 }

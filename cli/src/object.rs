@@ -1,5 +1,5 @@
-//! The daemon's answers in the form that commands use. Wire types end here: states become closed
-//! enums, and times become timestamps. An answer that cannot be converted is refused as a whole.
+//! The daemon's responses in the form that commands use. Wire types stop here: states become closed
+//! enums, and times become timestamps. A response that cannot be converted is rejected as a whole.
 //!
 //! These types are separate from the manager's own, because the wire carries less information. For
 //! example, the details of why a task waits arrive only as text.
@@ -20,10 +20,10 @@ pub use task::Task;
 
 use crate::error::Error;
 
-/// Returns the error for an answer that another version of the protocol may explain.
+/// Returns the error for a response that another version of the protocol may explain.
 pub(crate) fn unreadable(what: &str, why: impl std::fmt::Display) -> Error {
     Error::Failed(format!(
-        "cannot read the daemon's answer: {what}: {why}; it may have another version, compare with `muster version`"
+        "cannot read the daemon's response: {what}: {why}; it may have another version, compare with `muster version`"
     ))
 }
 

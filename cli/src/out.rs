@@ -1,5 +1,5 @@
 //! The only place that commands write to. Results go to stdout. Progress, warnings and errors go to
-//! stderr, so that `id=$(muster service create …)` gets only the id.
+//! stderr, so `id=$(muster service create …)` gets only the id.
 
 use std::{
     fmt,
@@ -8,10 +8,11 @@ use std::{
 };
 
 use console::Term;
+use muster_types::lock::MutexExt;
 
 use crate::{
     error::Error,
-    live::{Live, Size},
+    live::{LiveDisplay, TerminalSize},
 };
 
 /// Kind of stderr, which decides how progress is shown.
@@ -28,8 +29,8 @@ pub struct Out {
     stderr: Box<dyn Write + Send>,
     pub screen: Screen,
     /// Returns the size of the terminal behind stderr, which may change.
-    size: fn() -> Size,
-    live: Live,
+    size: fn() -> TerminalSize,
+    live: LiveDisplay,
 }
 
 impl fmt::Debug for Out {
@@ -57,16 +58,16 @@ impl Out {
             stderr,
             screen,
             size: terminal_size,
-            live: Live::default(),
+            live: LiveDisplay::default(),
         }
     }
 
     /// Writes to memory, for tests. Also returns what stdout and stderr receive.
     #[must_use]
-    pub fn captured() -> (Self, Captured, Captured) {
-        let (stdout, stderr) = (Captured::default(), Captured::default());
+    pub fn captured() -> (Self, CapturedOutput, CapturedOutput) {
+        let (stdout, stderr) = (CapturedOutput::default(), CapturedOutput::default());
         let (to_stdout, to_stderr) = (Box::new(stdout.clone()), Box::new(stderr.clone()));
-        let (screen, size) = (Screen::Lines, || Size {
+        let (screen, size) = (Screen::Lines, || TerminalSize {
             rows: 24,
             columns: 80,
         });
@@ -76,7 +77,7 @@ impl Out {
                 stderr: to_stderr,
                 screen,
                 size,
-                live: Live::default(),
+                live: LiveDisplay::default(),
             },
             stdout,
             stderr,
@@ -144,9 +145,9 @@ impl Out {
     }
 }
 
-fn terminal_size() -> Size {
+fn terminal_size() -> TerminalSize {
     let (rows, columns) = Term::stderr().size();
-    Size {
+    TerminalSize {
         rows: rows.into(),
         columns: columns.into(),
     }
@@ -154,25 +155,19 @@ fn terminal_size() -> Size {
 
 /// Output that an [`Out`] in memory received.
 #[derive(Clone, Debug, Default)]
-pub struct Captured(Arc<Mutex<Vec<u8>>>);
+pub struct CapturedOutput(Arc<Mutex<Vec<u8>>>);
 
-impl Captured {
+impl CapturedOutput {
     #[must_use]
     pub fn text(&self) -> String {
-        let bytes = self
-            .0
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let bytes = self.0.locked();
         String::from_utf8_lossy(&bytes).into_owned()
     }
 }
 
-impl Write for Captured {
+impl Write for CapturedOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .extend_from_slice(bytes);
+        self.0.locked().extend_from_slice(bytes);
         Ok(bytes.len())
     }
 

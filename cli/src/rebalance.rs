@@ -23,8 +23,8 @@ use crate::{
     object::{self, Node},
     out::Out,
     wait::{
-        follow::{Follow, Heard},
-        tally::{Tallied, Tally, word},
+        follow::{ResumingStream, StreamEvent},
+        tally::{Tally, TallySnapshot, word},
     },
 };
 
@@ -97,12 +97,12 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         max_moves: args.max_moves,
         dry_run: args.dry_run,
     };
-    let told = daemon.control().rebalance(request).await?.into_inner();
-    if let Some(held) = told.held {
+    let response = daemon.control().rebalance(request).await?.into_inner();
+    if let Some(held) = response.held {
         return Err(Error::Failed(held));
     }
     let nodes = daemon.nodes().await?;
-    let moves = told
+    let moves = response
         .moves
         .into_iter()
         .map(|one| relocation(one, &nodes))
@@ -110,20 +110,21 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     if !moves.is_empty() {
         table(&moves).print(&args.format, context.out)?;
     }
-    for staying in &told.staying {
+    for staying in &response.staying {
         context.out.note(format_args!(
             "service {} stays as it is: {}",
             staying.service_name, staying.reason
         ));
     }
     if moves.is_empty() {
-        context.out.note(match told.staying.is_empty() {
-            true => "no task would be better placed elsewhere; nothing moves",
-            false => "no other task would be better placed elsewhere; nothing moves",
+        context.out.note(if response.staying.is_empty() {
+            "no task would be better placed elsewhere; nothing moves"
+        } else {
+            "no other task would be better placed elsewhere; nothing moves"
         });
         return Ok(());
     }
-    if told.more {
+    if response.more {
         context.out.note(format_args!(
             "more than {} would be better placed elsewhere; repeat the command to move the others",
             counted(args.max_moves as usize, "task")
@@ -181,25 +182,25 @@ async fn follow(
             None => std::future::pending().await,
         }
     };
-    let ended = tokio::select! {
+    let outcome = tokio::select! {
         biased;
-        ended = until_over(&moves, daemon, &mut tally, &mut latest, out) => ended,
+        outcome = until_over(&moves, daemon, &mut tally, &mut latest, out) => outcome,
         timeout = late => Err(Error::Failed(unfinished(&moves, &latest, timeout))),
-        _ = tokio::signal::ctrl_c() => Ok(Ended::Interrupted(
+        _ = tokio::signal::ctrl_c() => Ok(WaitOutcome::Interrupted(
             "the moves continue in the background; watch them with `muster rebalance --dry-run` and `muster node ps`",
         )),
     };
     tally.end(out);
-    match ended? {
-        Ended::Over => told(&moves, &latest, out),
-        Ended::Interrupted(text) => {
+    match outcome? {
+        WaitOutcome::Over => report_moves(&moves, &latest, out),
+        WaitOutcome::Interrupted(text) => {
             out.note(text);
             Ok(())
         }
     }
 }
 
-enum Ended {
+enum WaitOutcome {
     /// Every move is over.
     Over,
     /// The moves continue without this command.
@@ -213,34 +214,34 @@ async fn until_over(
     tally: &mut Tally,
     latest: &mut Vec<v1::TaskProgress>,
     out: &mut Out,
-) -> Result<Ended, Error> {
-    let mut answers = Follow::new(async |_| {
+) -> Result<WaitOutcome, Error> {
+    let mut responses = ResumingStream::new(async |_| {
         let request = v1::WatchMovesRequest {
             moves: moves.iter().map(|one| one.wire.clone()).collect(),
         };
         Ok(daemon.control().watch_moves(request).await?.into_inner())
     });
     loop {
-        let answer = match answers.next(out).await? {
-            Heard::Answer(answer) => answer,
-            Heard::Gone | Heard::Unsupported => {
+        let response = match responses.next(out).await? {
+            StreamEvent::Response(response) => response,
+            StreamEvent::Gone | StreamEvent::Unsupported => {
                 return Err(Error::Failed(
-                    "the moves have begun, but the leading manager is older and does not tell their progress; watch \
+                    "the moves have begun, but the leading manager is older and does not report their progress; watch \
                      them with `muster node ps`"
                         .to_owned(),
                 ));
             }
         };
-        let state = answer.state();
-        *latest = answer.tasks;
+        let state = response.state();
+        *latest = response.tasks;
         tally.show(&tallied(moves, latest), out);
         if state == ProgressState::Converged {
-            return Ok(Ended::Over);
+            return Ok(WaitOutcome::Over);
         }
     }
 }
 
-fn tallied(moves: &[Relocation], progress: &[v1::TaskProgress]) -> Tallied {
+fn tallied(moves: &[Relocation], progress: &[v1::TaskProgress]) -> TallySnapshot {
     let count = |state| progress.iter().filter(|one| one.state() == state).count();
     let (moved, stayed) = (count(ProgressState::Converged), count(ProgressState::Stuck));
     let rest = if stayed > 0 {
@@ -250,7 +251,7 @@ fn tallied(moves: &[Relocation], progress: &[v1::TaskProgress]) -> Tallied {
     };
     let overall = format!("{moved} of {} moved{rest}", counted(moves.len(), "task"));
     let open = progress.iter().filter(|one| !is_over(one));
-    Tallied {
+    TallySnapshot {
         done: moved + stayed,
         of: moves.len(),
         overall,
@@ -273,7 +274,11 @@ fn unfinished(moves: &[Relocation], progress: &[v1::TaskProgress], timeout: Dura
 }
 
 /// Prints the outcome of each move. Fails if a task stayed in place.
-fn told(moves: &[Relocation], progress: &[v1::TaskProgress], out: &mut Out) -> Result<(), Error> {
+fn report_moves(
+    moves: &[Relocation],
+    progress: &[v1::TaskProgress],
+    out: &mut Out,
+) -> Result<(), Error> {
     let mut all_moved = true;
     for (one, end) in moves.iter().zip(progress) {
         let (name, from, to) = (one_line(&end.name), &one.from, &one.to);
@@ -287,5 +292,9 @@ fn told(moves: &[Relocation], progress: &[v1::TaskProgress], out: &mut Out) -> R
             ));
         }
     }
-    if all_moved { Ok(()) } else { Err(Error::Told) }
+    if all_moved {
+        Ok(())
+    } else {
+        Err(Error::AlreadyReported)
+    }
 }

@@ -1,4 +1,4 @@
-//! `muster registry …`: logins at registries, which the cluster keeps for its nodes.
+//! `muster registry …`: registry credentials, which the cluster keeps for its nodes.
 
 pub mod auth_flag;
 mod docker_config;

@@ -1,8 +1,8 @@
-//! Repeats changes that are refused for a moment.
+//! Repeats changes that are rejected for a moment.
 
 use std::time::Duration;
 
-use muster_proto::refusal::Reason;
+use muster_proto::rejection::RejectionReason;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
@@ -13,8 +13,8 @@ use crate::{error::Error, out::Out};
 const ATTEMPTS_MAX: u32 = 10;
 /// Maximum time to wait for tasks that are stopping. It is twice the usual stop grace period.
 const STOPPED_WITHIN: Duration = Duration::from_secs(20);
-/// Pause between two attempts to remove an object.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Delay between two attempts to remove an object.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Makes a change that names the version it read. `attempt` reads the object again each time, so it
 /// changes the present one.
@@ -24,7 +24,7 @@ pub(crate) async fn when_overtaken<T>(
     for _ in 1..ATTEMPTS_MAX {
         match attempt().await {
             Err(error) if error.code() == Some(Code::Aborted) => {}
-            ended => return ended,
+            outcome => return outcome,
         }
     }
     attempt().await
@@ -37,21 +37,23 @@ pub(crate) async fn when_tasks_have_stopped<T>(
     mut remove: impl AsyncFnMut() -> Result<T, Status>,
 ) -> Result<T, Error> {
     let end = Instant::now() + STOPPED_WITHIN;
-    let mut is_told = false;
+    let mut is_reported = false;
     loop {
         let status = match remove().await {
             Ok(response) => return Ok(response),
             Err(status) => status,
         };
-        if Reason::of(&status) != Some(Reason::TasksStopping) || Instant::now() >= end {
+        if RejectionReason::of(&status) != Some(RejectionReason::TasksStopping)
+            || Instant::now() >= end
+        {
             return Err(status.into());
         }
-        if !is_told {
+        if !is_reported {
             out.note(format_args!(
                 "waiting until the last tasks with {object} have stopped"
             ));
-            is_told = true;
+            is_reported = true;
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }

@@ -18,7 +18,7 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::{image::progress::Progress, out::Out, surroundings::Source};
+use crate::{environment::InputFile, image::progress::Progress, out::Out};
 
 /// Size of the parts in which the file is sent, and number of parts that wait for the daemon.
 const PART_BYTES: usize = 256 << 10;
@@ -26,25 +26,25 @@ const PARTS_MAX: usize = 8;
 const SHOWN_EVERY: Duration = Duration::from_millis(200);
 
 /// Returns the times at which to show progress. Small files are sent before anybody could read a message about them.
-pub(crate) fn looks() -> Interval {
-    let mut looks = interval_at(Instant::now() + SHOWN_EVERY, SHOWN_EVERY);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    looks
+pub(crate) fn progress_ticks() -> Interval {
+    let mut progress_ticks = interval_at(Instant::now() + SHOWN_EVERY, SHOWN_EVERY);
+    progress_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    progress_ticks
 }
 
 /// A file on its way to the daemon.
-pub(crate) struct Sending<M> {
+pub(crate) struct FileUpload<M> {
     sent: Arc<AtomicU64>,
     length: Option<u64>,
-    /// Receives the error if the file cannot be read. The queue comes with it, because its end would
+    /// Receives the error if the file cannot be read. The queue comes with it, because closing it would
     /// signal to the daemon that the archive is complete.
     pub(crate) failed: oneshot::Receiver<(io::Error, mpsc::Sender<M>)>,
 }
 
-impl<M: Send + 'static> Sending<M> {
+impl<M: Send + 'static> FileUpload<M> {
     /// Sends the file from a thread of its own. Nobody waits for it, because a read from a pipe can
     /// take for ever.
-    pub(crate) fn begin(source: Source, message: fn(Vec<u8>) -> M) -> (Self, ReceiverStream<M>) {
+    pub(crate) fn begin(source: InputFile, message: fn(Vec<u8>) -> M) -> (Self, ReceiverStream<M>) {
         let (queue, messages) = mpsc::channel(PARTS_MAX);
         let (fail, failed) = oneshot::channel();
         let sent = Arc::new(AtomicU64::new(0));

@@ -1,6 +1,7 @@
 //! `muster service …`: one file for each command.
 
 pub mod create;
+mod dry_run;
 pub mod failures;
 pub mod inspect;
 pub mod logs;
@@ -22,7 +23,7 @@ use clap::Subcommand;
 
 use crate::{context::Context, error::Error};
 
-/// The help texts of the commands are on their arguments.
+/// Each command's help is on its arguments.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
     Create(Box<create::Args>),

@@ -4,6 +4,7 @@
 
 pub mod build;
 pub mod change;
+pub mod difference;
 pub mod engine;
 pub mod env;
 pub mod files;

@@ -3,38 +3,40 @@
 pub mod check;
 pub mod config;
 pub mod deploy;
+pub mod deployment;
 pub mod files;
+pub mod history;
+pub mod logs;
 pub mod ls;
-pub mod plan;
+mod objects;
 pub mod ps;
 pub mod rm;
+pub mod rollback;
 pub mod services;
+mod volume_notes;
 
 use clap::Subcommand;
-use muster_proto::v1;
-use muster_types::file::FileKind;
-use tonic::Code;
+use tonic::{Code, Status};
 
-use crate::{
-    connect::Daemon,
-    context::Context,
-    error::Error,
-    object::{self, File, Service},
-};
-use plan::Cluster;
+use muster_types::stack::owner;
 
-/// The help texts of the commands are on their arguments.
+use crate::{connect::Daemon, context::Context, error::Error, object::Service};
+
+/// Each command's help is on its arguments.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
     Check(check::Args),
     Config(config::Args),
     #[command(visible_alias = "up")]
     Deploy(deploy::Args),
+    History(history::Args),
+    Logs(logs::Args),
     #[command(visible_alias = "list")]
     Ls(ls::Args),
     Ps(ps::Args),
     #[command(visible_aliases = ["remove", "down"])]
     Rm(rm::Args),
+    Rollback(rollback::Args),
     Services(services::Args),
 }
 
@@ -43,6 +45,9 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Check(args) => check::run(&args, context),
         Command::Config(args) => config::run(&args, context),
         Command::Deploy(args) => deploy::run(args, context).await,
+        Command::History(args) => history::run(args, context).await,
+        Command::Rollback(args) => rollback::run(args, context).await,
+        Command::Logs(args) => logs::run(args, context).await,
         Command::Ls(args) => ls::run(args, context).await,
         Command::Ps(args) => ps::run(args, context).await,
         Command::Rm(args) => rm::run(args, context).await,
@@ -50,42 +55,23 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
     }
 }
 
-/// Reads the objects that stacks consist of.
-async fn cluster(daemon: &Daemon) -> Result<Cluster, Error> {
-    let answer = daemon
-        .control()
-        .list_services(v1::ListServicesRequest {})
-        .await?
-        .into_inner();
-    let services = answer.services.into_iter().map(|summary| {
-        let service = summary
-            .service
-            .ok_or_else(|| object::missing("the service of a summary"))?;
-        Service::try_from(service)
-    });
-    Ok(Cluster {
-        services: services.collect::<Result<_, _>>()?,
-        networks: daemon.networks().await?,
-        files: files(daemon).await?,
-        required: daemon.cluster().await?.spec.required,
-    })
-}
-
-/// Returns the secrets and configs. Managers of older versions have none.
-async fn files(daemon: &Daemon) -> Result<Vec<File>, Error> {
-    let mut files = Vec::new();
-    for kind in [FileKind::Secret, FileKind::Config] {
-        match daemon.files(kind).await {
-            Ok(found) => files.extend(found),
-            Err(error) if error.code() == Some(Code::Unimplemented) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(files)
+/// Returns whether the leader or this host's daemon is older than the service for stacks.
+fn is_unsupported(status: &Status) -> bool {
+    status.code() == Code::Unimplemented
 }
 
 fn missing(stack: &str) -> Error {
     Error::Failed(format!(
         "there is no stack {stack}; `muster stack ls` lists them"
     ))
+}
+
+/// Returns the services of a stack. Fails if it has none.
+async fn services_of(daemon: &Daemon, stack: &str) -> Result<Vec<Service>, Error> {
+    let mut services = objects::services(daemon).await?;
+    services.retain(|service| owner(&service.spec.labels) == Some(stack));
+    if services.is_empty() {
+        return Err(missing(stack));
+    }
+    Ok(services)
 }

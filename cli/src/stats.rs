@@ -21,7 +21,7 @@ use crate::{
     task_name,
 };
 
-/// Time between two readings, from which the processor time is calculated.
+/// Time between two readings, from which the CPU time is calculated.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 const COLUMNS: &[Column] = &[
@@ -39,14 +39,14 @@ const COLUMNS: &[Column] = &[
 /// Show the resources that running tasks use
 ///
 /// Tasks of all nodes are shown, as `docker stats` shows the containers of one host. 100 % of CPU is
-/// one core. Ctrl-C ends the command.
+/// one core. Ctrl-C stops the command.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster stats                             all running tasks
   muster stats web db.1                    those of a service, and one task
   muster stats --no-stream --format '{{.Name}} {{.MemPerc}}'")]
 pub struct Args {
-    /// Show the first result and end
+    /// Show the first result and exit
     #[arg(long)]
     pub no_stream: bool,
     /// Output format: table, json or a template; see --help
@@ -66,7 +66,7 @@ type Reading = BTreeMap<String, v1::TaskUsage>;
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     tokio::select! {
-        ended = show(&args, &daemon, context) => ended,
+        outcome = show(&args, &daemon, context) => outcome,
         interrupted = tokio::signal::ctrl_c() => Ok(interrupted?),
     }
 }
@@ -75,11 +75,11 @@ async fn show(args: &Args, daemon: &Daemon, context: &mut Context<'_>) -> Result
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut before: Option<Reading> = None;
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     loop {
         ticks.tick().await;
         let tasks = match tasks(daemon, &args.of).await {
-            // A task may be between its end and its replacement.
+            // A task may be between its exit and its replacement.
             Err(Error::Failed(_)) if before.is_some() => Vec::new(),
             tasks => tasks?,
         };
@@ -90,26 +90,26 @@ async fn show(args: &Args, daemon: &Daemon, context: &mut Context<'_>) -> Result
             .collect();
         let task_ids = tasks.iter().map(|task| task.id.clone()).collect();
         let request = v1::StatsRequest { task_ids };
-        let answer = if tasks.is_empty() {
+        let response = if tasks.is_empty() {
             v1::StatsResponse::default()
         } else {
             daemon.containers().stats(request).await?.into_inner()
         };
-        let problems = answer.problems.iter().map(|problem| {
+        let problems = response.problems.iter().map(|problem| {
             let node = hostnames.get(problem.node_id.as_str());
             let node = node.copied().unwrap_or(&problem.node_id);
             format!("no values from node {node}: {}", one_line(&problem.text))
         });
         let problems: Vec<String> = problems.collect();
-        if problems != told {
+        if problems != reported {
             context.out.warn(&problems);
-            told = problems;
+            reported = problems;
         }
-        let now = answer.tasks.into_iter();
+        let now = response.tasks.into_iter();
         let now: Reading = now.map(|usage| (usage.task_id.clone(), usage)).collect();
         if let Some(before) = before.replace(now.clone()) {
             let truncate = Truncate::unless(args.no_trunc);
-            let row = |task: &Task| row(task, &hostnames, truncate, (&before, &now));
+            let row = |task: &Task| row(task, &hostnames, truncate, &before, &now);
             let rows: Vec<Vec<String>> = tasks.iter().filter_map(row).collect();
             print(args, rows, context)?;
             if args.no_stream {
@@ -134,7 +134,7 @@ fn print(args: &Args, rows: Vec<Vec<String>>, context: &mut Context<'_>) -> Resu
     context.out.flush()
 }
 
-/// Returns the running tasks that were asked for, by name.
+/// Returns the requested running tasks, by name.
 async fn tasks(daemon: &Daemon, of: &[String]) -> Result<Vec<Task>, Error> {
     let mut tasks = Vec::new();
     if of.is_empty() {
@@ -158,7 +158,8 @@ fn row(
     task: &Task,
     hostnames: &BTreeMap<&str, &str>,
     truncate: Truncate,
-    (before, now): (&Reading, &Reading),
+    before: &Reading,
+    now: &Reading,
 ) -> Option<Vec<String>> {
     let (before, now) = (before.get(&task.id)?, now.get(&task.id)?);
     let node = task.node_id.as_deref().unwrap_or_default();

@@ -1,9 +1,9 @@
-//! Asks the user at the terminal, even if the command's input and output are redirected.
+//! Prompts the user at the terminal, even if the command's input and output are redirected.
 //!
 //! Secrets are typed without echo. The terminal gets its previous settings back however the input
-//! ends, because Ctrl-C is read like any other key.
+//! stops, because Ctrl-C is read like any other key.
 
-use crate::surroundings::Surroundings;
+use crate::environment::CommandEnvironment;
 use std::{
     fs::{File, OpenOptions},
     io::{self, Read, Write},
@@ -18,11 +18,11 @@ use crate::error::Error;
 
 /// The terminal of this process, regardless of its stdin and stdout.
 const TERMINAL: &str = "/dev/tty";
-/// Maximum length of an answer, which is more than anybody types.
-const ANSWER_BYTES_MAX: usize = 4 << 10;
+/// Maximum length of a reply, which is more than anybody types.
+const REPLY_BYTES_MAX: usize = 4 << 10;
 
 const INTERRUPT: u8 = 0x03;
-const END: u8 = 0x04;
+const END_OF_INPUT: u8 = 0x04;
 const BACKSPACE: u8 = 0x08;
 const ERASE_LINE: u8 = 0x15;
 const DELETE: u8 = 0x7f;
@@ -34,27 +34,27 @@ pub enum Echo {
     Hidden,
 }
 
-/// Asks the question and returns the typed line, or `None` if there is no terminal.
-pub fn ask(question: &str, echo: Echo) -> io::Result<Option<String>> {
+/// Prints the prompt and returns the typed line, or `None` if there is no terminal.
+pub fn prompt(question: &str, echo: Echo) -> io::Result<Option<String>> {
     let Ok(mut terminal) = OpenOptions::new().read(true).write(true).open(TERMINAL) else {
         return Ok(None);
     };
     write!(terminal, "{question}")?;
     terminal.flush()?;
-    let quiet = Quiet::set(&terminal, echo)?;
-    let answer = read_line(&mut &terminal);
+    let quiet = NoEchoGuard::set(&terminal, echo)?;
+    let reply = read_line(&mut &terminal);
     drop(quiet);
     writeln!(terminal)?;
-    answer.map(Some)
+    reply.map(Some)
 }
 
 /// Makes the terminal deliver each key immediately and without echo, until this value is dropped.
-struct Quiet<'a> {
+struct NoEchoGuard<'a> {
     terminal: &'a File,
     before: Termios,
 }
 
-impl<'a> Quiet<'a> {
+impl<'a> NoEchoGuard<'a> {
     fn set(terminal: &'a File, echo: Echo) -> io::Result<Option<Self>> {
         match echo {
             Echo::Shown => return Ok(None),
@@ -70,7 +70,7 @@ impl<'a> Quiet<'a> {
     }
 }
 
-impl Drop for Quiet<'_> {
+impl Drop for NoEchoGuard<'_> {
     fn drop(&mut self) {
         if let Err(error) = tcsetattr(self.terminal.as_fd(), SetArg::TCSAFLUSH, &self.before) {
             tracing::debug!("the terminal's echo stays off: {error}");
@@ -81,22 +81,22 @@ impl Drop for Quiet<'_> {
 /// Passes each key of the standard input on as it is, until this value is dropped. The terminal then
 /// gets its settings back.
 #[derive(Debug)]
-pub struct Raw {
+pub struct RawModeGuard {
     before: Termios,
 }
 
-impl Raw {
+impl RawModeGuard {
     pub fn set() -> Result<Self, Error> {
-        let refused = |error: nix::Error| {
+        let rejected = |error: nix::Error| {
             Error::Failed(format!(
                 "cannot change the settings of the terminal: {}; leave --tty out",
                 error.desc()
             ))
         };
-        let before = tcgetattr(io::stdin()).map_err(refused)?;
+        let before = tcgetattr(io::stdin()).map_err(rejected)?;
         let mut raw = before.clone();
         cfmakeraw(&mut raw);
-        tcsetattr(io::stdin(), SetArg::TCSANOW, &raw).map_err(refused)?;
+        tcsetattr(io::stdin(), SetArg::TCSANOW, &raw).map_err(rejected)?;
         Ok(Self { before })
     }
 }
@@ -111,7 +111,7 @@ pub fn size() -> v1::TerminalSize {
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawModeGuard {
     fn drop(&mut self) {
         if let Err(error) = tcsetattr(io::stdin(), SetArg::TCSADRAIN, &self.before) {
             tracing::debug!("the terminal keeps its settings: {error}");
@@ -122,12 +122,12 @@ impl Drop for Raw {
 fn read_line(keys: &mut impl Read) -> io::Result<String> {
     let mut line = Vec::new();
     let mut key = [0];
-    while line.len() < ANSWER_BYTES_MAX {
+    while line.len() < REPLY_BYTES_MAX {
         if keys.read(&mut key)? == 0 {
             break;
         }
         match key[0] {
-            b'\n' | b'\r' | END => break,
+            b'\n' | b'\r' | END_OF_INPUT => break,
             INTERRUPT => return Err(io::ErrorKind::Interrupted.into()),
             ERASE_LINE => line.clear(),
             BACKSPACE | DELETE => erase_last(&mut line),
@@ -146,14 +146,14 @@ fn erase_last(line: &mut Vec<u8>) {
     {}
 }
 
-/// Asks before a prune. `objects` names what `--force` would remove.
+/// Prompts for confirmation before a prune. `objects` names what `--force` would remove.
 pub(crate) fn confirm(
     question: &str,
     objects: &str,
-    surroundings: &dyn Surroundings,
+    environment: &dyn CommandEnvironment,
 ) -> Result<(), Error> {
-    match surroundings.ask(question, Echo::Shown) {
-        Ok(Some(answer)) if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) => Ok(()),
+    match environment.prompt(question, Echo::Shown) {
+        Ok(Some(reply)) if ["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) => Ok(()),
         Ok(Some(_)) => Err(Error::Failed(
             "not confirmed, nothing was removed".to_owned(),
         )),
@@ -161,7 +161,7 @@ pub(crate) fn confirm(
             "there is no terminal to confirm on; repeat with --force to remove {objects}"
         ))),
         Err(error) => Err(Error::Failed(format!(
-            "cannot read the answer: {error}; use --force instead"
+            "cannot read the reply: {error}; use --force instead"
         ))),
     }
 }

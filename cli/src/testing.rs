@@ -1,6 +1,7 @@
-//! Shared parts of this crate's tests: fixed surroundings, objects as the daemon reports them, and
+//! Shared parts of this crate's tests: a fake environment, objects as the daemon reports them, and
 //! a fake daemon.
 
+mod documents;
 pub(crate) mod fake;
 pub(crate) mod judged;
 pub(crate) mod objects;
@@ -19,9 +20,9 @@ use muster_types::time::Timestamp;
 
 use crate::{
     connect::Host,
+    environment::{CommandEnvironment, InputFile, ProcessOutput},
     error::Error,
-    programs::{self, Programs},
-    surroundings::{Output, Source, Surroundings},
+    standalone::{self, StandaloneCommands},
     terminal::Echo,
 };
 
@@ -29,16 +30,16 @@ use crate::{
 pub(crate) const NOW: Timestamp = Timestamp::from_millis(1_795_305_600_000);
 
 #[derive(Debug, Default)]
-pub(crate) struct Fixed {
+pub(crate) struct FakeEnvironment {
     variables: BTreeMap<String, String>,
     files: BTreeMap<PathBuf, Vec<u8>>,
-    /// Typed answers in the order of the questions. `None` means that there is no terminal.
-    answers: Option<Mutex<VecDeque<String>>>,
-    /// Outputs of other programs, by their name and input.
-    programs: BTreeMap<(String, String), (bool, String)>,
+    /// Typed replies in the order of the prompts. `None` means that there is no terminal.
+    replies: Option<Mutex<VecDeque<String>>>,
+    /// Outputs of subprocesses, by their name and input.
+    subprocesses: BTreeMap<(String, String), (bool, String)>,
 }
 
-impl Fixed {
+impl FakeEnvironment {
     pub(crate) fn variable(mut self, name: &str, value: &str) -> Self {
         self.variables.insert(name.to_owned(), value.to_owned());
         self
@@ -53,22 +54,23 @@ impl Fixed {
         self
     }
 
-    pub(crate) fn program(mut self, name: &str, input: &str, output: (bool, &str)) -> Self {
+    pub(crate) fn subprocess(mut self, name: &str, input: &str, output: (bool, &str)) -> Self {
         let (is_success, stdout) = output;
-        let asked = (name.to_owned(), input.to_owned());
-        self.programs.insert(asked, (is_success, stdout.to_owned()));
+        let key = (name.to_owned(), input.to_owned());
+        self.subprocesses
+            .insert(key, (is_success, stdout.to_owned()));
         self
     }
 
-    pub(crate) fn answers(mut self, answers: &[&str]) -> Self {
-        self.answers = Some(Mutex::new(
-            answers.iter().map(|answer| (*answer).to_owned()).collect(),
+    pub(crate) fn replies(mut self, replies: &[&str]) -> Self {
+        self.replies = Some(Mutex::new(
+            replies.iter().map(|reply| (*reply).to_owned()).collect(),
         ));
         self
     }
 }
 
-impl Surroundings for Fixed {
+impl CommandEnvironment for FakeEnvironment {
     fn now(&self) -> Timestamp {
         NOW
     }
@@ -94,64 +96,64 @@ impl Surroundings for Fixed {
         Ok(read)
     }
 
-    fn open(&self, path: &Path) -> io::Result<Source> {
+    fn open(&self, path: &Path) -> io::Result<InputFile> {
         let bytes = self.read_bytes(path)?;
-        Ok(Source {
+        Ok(InputFile {
             length: Some(bytes.len() as u64),
             reader: Box::new(io::Cursor::new(bytes)),
             is_terminal: false,
         })
     }
 
-    fn folder(&self) -> io::Result<PathBuf> {
+    fn dir(&self) -> io::Result<PathBuf> {
         Ok("/home/me/shop".into())
     }
 
-    fn ask(&self, question: &str, _: Echo) -> io::Result<Option<String>> {
-        let Some(answers) = &self.answers else {
+    fn prompt(&self, question: &str, _: Echo) -> io::Result<Option<String>> {
+        let Some(replies) = &self.replies else {
             return Ok(None);
         };
-        let answer = answers.lock().expect("no test panics with it").pop_front();
-        Ok(Some(answer.unwrap_or_else(|| {
+        let reply = replies.lock().expect("no test panics with it").pop_front();
+        Ok(Some(reply.unwrap_or_else(|| {
             panic!("nothing was said about {question:?}")
         })))
     }
 
-    fn run(&self, program: &str, _: &[&str], input: &str) -> io::Result<Output> {
-        let asked = (program.to_owned(), input.to_owned());
-        let (is_success, stdout) = self.programs.get(&asked).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Output {
+    fn run(&self, subprocess: &str, _: &[&str], input: &str) -> io::Result<ProcessOutput> {
+        let key = (subprocess.to_owned(), input.to_owned());
+        let (is_success, stdout) = self.subprocesses.get(&key).ok_or(io::ErrorKind::NotFound)?;
+        Ok(ProcessOutput {
             is_success: *is_success,
             stdout: stdout.clone(),
         })
     }
 }
 
-/// Refuses to run any program. The tests only look at the command line.
-pub(crate) struct NoPrograms;
+/// Runs none of the standalone commands. The tests only check the command line.
+pub(crate) struct NoStandaloneCommands;
 
-impl Programs for NoPrograms {
+impl StandaloneCommands for NoStandaloneCommands {
     fn commit(&self) -> Option<&'static str> {
         Some("9c71e8340d5f")
     }
 
-    fn daemon(&self, _: programs::daemon::Args) -> Result<(), Error> {
+    fn daemon(&self, _: standalone::daemon::Args) -> Result<(), Error> {
         Err(Error::Failed("a test runs no daemon".to_owned()))
     }
 
-    fn network_process(&self, _: programs::network_process::Args) -> Result<(), Error> {
+    fn network_process(&self, _: standalone::network_process::Args) -> Result<(), Error> {
         Err(Error::Failed("a test has no networks".to_owned()))
     }
 
-    fn prepare_shutdown(&self, _: programs::daemon::Args) -> Result<u32, Error> {
+    fn prepare_shutdown(&self, _: standalone::daemon::Args) -> Result<u32, Error> {
         Err(Error::Failed("a test has no tasks".to_owned()))
     }
 
-    fn guard(&self, _: programs::guard::Args) -> Result<(), Error> {
+    fn guard(&self, _: standalone::guard::Args) -> Result<(), Error> {
         Err(Error::Failed("a test runs no guard".to_owned()))
     }
 
-    fn demo(&self, _: programs::demo::Args, _: Host) -> Result<(), Error> {
+    fn demo(&self, _: standalone::demo::Args, _: Host) -> Result<(), Error> {
         Err(Error::Failed("a test runs no demo".to_owned()))
     }
 }

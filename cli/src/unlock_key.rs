@@ -6,7 +6,7 @@ use crate::{connect::Daemon, context::Context, error::Error, out::Out};
 
 /// Show the key that unlocks managers after a start of their daemon
 ///
-/// Managers ask for it if the cluster was created with `muster init --autolock`, or since `muster
+/// Managers require it if the cluster was created with `muster init --autolock`, or since `muster
 /// cluster update --autolock true`.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
@@ -25,9 +25,10 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let change = match args.rotate {
-        true => LockChange::Rotate,
-        false => LockChange::Unspecified,
+    let change = if args.rotate {
+        LockChange::Rotate
+    } else {
+        LockChange::Unspecified
     };
     let daemon = context.connect().await?;
     let Some(key) = daemon.change_lock(change, context.out).await? else {
@@ -39,11 +40,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     if args.quiet {
         return context.out.line(&key);
     }
-    tell(&key, context)
+    print_instructions(&key, context)
 }
 
 /// Prints the key, and when it is needed.
-pub fn tell(key: &str, context: &mut Context<'_>) -> Result<(), Error> {
+pub fn print_instructions(key: &str, context: &mut Context<'_>) -> Result<(), Error> {
     context.out.line(format_args!(
         "after each start of its daemon, a manager is locked until somebody runs `muster unlock` there and types this \
          key:\n\n    {key}\n\nkeep the key in a password manager: if all managers stop, the cluster cannot start without it"
@@ -60,12 +61,12 @@ impl Daemon {
         let request = v1::GetUnlockKeyRequest {
             change: change.into(),
         };
-        let answer = self.control().get_unlock_key(request).await?.into_inner();
-        if let Some(former) = answer.former_key {
+        let response = self.control().get_unlock_key(request).await?.into_inner();
+        if let Some(former) = response.former_key {
             out.note(format_args!(
                 "managers that are stopped or locked at present still need the former key: {former}"
             ));
         }
-        Ok(answer.key)
+        Ok(response.key)
     }
 }

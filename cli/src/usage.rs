@@ -2,7 +2,7 @@
 //!
 //! Clap finds most mistakes, and [`explain`] writes the message. It names a value once, shows the
 //! usage line of the help, and adds a tip only if the tip leads to the intended command. [`check`]
-//! finds the lines that clap would accept, or refuse for the wrong reason.
+//! finds the lines that clap would accept, or reject for the wrong reason.
 //! the wrong reason.
 
 mod docker;
@@ -17,8 +17,8 @@ use clap::{
     builder::StyledStr,
     error::{ContextKind, ContextValue, ErrorKind},
 };
-use docker::Here;
-use line::{Kind, Line, is_called};
+use docker::Equivalent;
+use line::{CommandLine, WordKind, is_called};
 use muster_types::parse::{ParseError, is_long_dash};
 use similar::similar;
 
@@ -31,14 +31,14 @@ const FLAGS_NAMED_MAX: usize = 3;
 /// Clap's suffix for a switch that may have a truth value. The help does not show it either.
 const TRUTH_VALUE: &str = "[=<BOOL>]";
 
-/// Refuses flags with wrong dashes, and returns warnings. `root` is the top-level command.
-pub(crate) fn check(root: &Command, line: &Line<'_>) -> Result<Vec<String>, Error> {
+/// Rejects flags with wrong dashes, and returns warnings. `root` is the top-level command.
+pub(crate) fn check(root: &Command, line: &CommandLine<'_>) -> Result<Vec<String>, Error> {
     let command = at(root, &line.path);
     let flags = || command.get_arguments().chain(root.get_arguments());
     for (kind, word) in &line.words {
         match kind {
-            Kind::Flag | Kind::Argument => {}
-            Kind::Value | Kind::Literal | Kind::Program => continue,
+            WordKind::Flag | WordKind::Argument => {}
+            WordKind::Value | WordKind::Literal | WordKind::Program => continue,
         }
         if let Some(name) = after_long_dash(word) {
             let dashes = if name.chars().count() == 1 { "-" } else { "--" };
@@ -63,10 +63,10 @@ pub(crate) fn check(root: &Command, line: &Line<'_>) -> Result<Vec<String>, Erro
 }
 
 /// Warns about flags of the command that come after the image. This is no error, because many
-/// programs have flags of the same name.
-fn misplaced(command: &Command, line: &Line<'_>) -> Option<String> {
+/// applications have flags of the same name.
+fn misplaced(command: &Command, line: &CommandLine<'_>) -> Option<String> {
     let mut named: Vec<String> = Vec::new();
-    for word in line.of(Kind::Program) {
+    for word in line.of(WordKind::Program) {
         let name = after_long_dash(word)
             .or_else(|| word.strip_prefix('-'))
             .unwrap_or_default();
@@ -86,7 +86,7 @@ fn misplaced(command: &Command, line: &Line<'_>) -> Option<String> {
         others => (format!("{} and {last}", others.join(", ")), "come", "them"),
     };
     Some(format!(
-        "{flags} {verb} after the image, so the program in the container gets {them}; write {them} before the image if \
+        "{flags} {verb} after the image, so the command in the container gets {them}; write {them} before the image if \
          muster is meant, or `--` before the image if not"
     ))
 }
@@ -112,8 +112,8 @@ fn at<'a>(root: &'a Command, path: &[String]) -> &'a Command {
     })
 }
 
-/// Returns the message for a line that clap refuses.
-pub(crate) fn explain(mut error: clap::Error, root: &Command, line: &Line<'_>) -> StyledStr {
+/// Returns the message for a line that clap rejects.
+pub(crate) fn explain(mut error: clap::Error, root: &Command, line: &CommandLine<'_>) -> StyledStr {
     for kind in [
         ContextKind::InvalidArg,
         ContextKind::InvalidValue,
@@ -133,7 +133,7 @@ pub(crate) fn explain(mut error: clap::Error, root: &Command, line: &Line<'_>) -
         }
     }
     if error.kind() == ErrorKind::ValueValidation {
-        return refused_value(&error, root);
+        return rejected_value(&error, root);
     }
     // Clap's own usage line shows every flag that was typed as if it were required.
     if error.remove(ContextKind::Usage).is_some() {
@@ -175,7 +175,7 @@ fn said(error: &clap::Error, kind: ContextKind) -> String {
 
 /// Returns the message for an invalid value. A [`ParseError`] also names the value, so only its
 /// reason is used.
-fn refused_value(error: &clap::Error, root: &Command) -> StyledStr {
+fn rejected_value(error: &clap::Error, root: &Command) -> StyledStr {
     let why = match error.source() {
         Some(source) => source
             .downcast_ref::<ParseError>()
@@ -204,7 +204,7 @@ fn refused_value(error: &clap::Error, root: &Command) -> StyledStr {
 }
 
 /// Returns a tip for `typed`, which is an unknown flag with its dashes.
-fn flag_tip(root: &Command, line: &Line<'_>, typed: &str) -> Option<String> {
+fn flag_tip(root: &Command, line: &CommandLine<'_>, typed: &str) -> Option<String> {
     let command = at(root, &line.path);
     let name = bare(typed.trim_start_matches('-'));
     let has = |name: &str| command.get_arguments().any(|flag| is_called(flag, name));
@@ -243,7 +243,7 @@ fn flag_tip(root: &Command, line: &Line<'_>, typed: &str) -> Option<String> {
     }
     // After a single dash clap reports the first letter only.
     let whole = line
-        .of(Kind::Flag)
+        .of(WordKind::Flag)
         .find(|word| !typed.starts_with("--") && word.starts_with(typed));
     let wanted = whole.map_or(name, |word| bare(word.trim_start_matches('-')));
     let removes = wanted.ends_with("rm");
@@ -268,19 +268,19 @@ fn is_letter(flag: &Arg, name: &str) -> bool {
         .is_some_and(|letter| name.chars().eq([letter]))
 }
 
-fn instead(here: Here, meant: impl Fn(&str) -> Option<String>) -> Option<String> {
+fn instead(here: Equivalent, meant: impl Fn(&str) -> Option<String>) -> Option<String> {
     match here {
-        Here::Command(command) => Some(format!("use `muster {command}`")),
-        Here::Flag(flag) => meant(flag).map(|flag| format!("use `--{flag}`")),
-        Here::Missing(text) => Some(text.to_owned()),
+        Equivalent::Command(command) => Some(format!("use `muster {command}`")),
+        Equivalent::Flag(flag) => meant(flag).map(|flag| format!("use `--{flag}`")),
+        Equivalent::Missing(text) => Some(text.to_owned()),
     }
 }
 
 /// Returns a tip for `typed`, which is an unknown command. The words after it distinguish between
 /// `swarm init` and `swarm join`.
-fn command_tip(root: &Command, line: &Line<'_>, typed: &str) -> Option<String> {
+fn command_tip(root: &Command, line: &CommandLine<'_>, typed: &str) -> Option<String> {
     let behind = line
-        .of(Kind::Argument)
+        .of(WordKind::Argument)
         .skip_while(|word| *word != typed)
         .skip(1);
     let words: Vec<&str> = std::iter::once(typed).chain(behind).collect();

@@ -9,9 +9,3 @@ pub mod network;
 pub mod node;
 pub mod service;
 pub mod spec;
-
-use std::time::Duration;
-
-fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
-}

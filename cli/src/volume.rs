@@ -1,10 +1,13 @@
 //! `muster volume …`.
 
+pub mod backups;
 pub mod create;
 pub mod export;
 pub mod import;
 pub mod inspect;
 pub mod ls;
+pub mod operation;
+pub(crate) mod progress;
 pub mod prune;
 pub mod replace;
 pub mod rm;
@@ -18,18 +21,23 @@ use muster_types::{
 
 use crate::{connect::Daemon, context::Context, error::Error};
 
-/// The help texts of the commands are on their arguments.
+/// Each command's help is on its arguments.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
     Adopt(replace::AdoptArgs),
+    Backup(operation::BackupArgs),
+    Backups(backups::Args),
+    Cancel(operation::CancelArgs),
     Create(create::Args),
     Export(export::Args),
     Import(import::Args),
     Inspect(inspect::Args),
     #[command(visible_alias = "list")]
     Ls(ls::Args),
+    Move(operation::MoveArgs),
     Prune(prune::Args),
     Reset(replace::ResetArgs),
+    Restore(operation::RestoreArgs),
     #[command(visible_alias = "remove")]
     Rm(rm::Args),
 }
@@ -37,6 +45,11 @@ pub enum Command {
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
     match command {
         Command::Adopt(args) => replace::adopt(args, context).await,
+        Command::Backup(args) => operation::back_up(args, context).await,
+        Command::Backups(args) => backups::run(args, context).await,
+        Command::Cancel(args) => operation::cancel(args, context).await,
+        Command::Move(args) => operation::relocate(args, context).await,
+        Command::Restore(args) => operation::restore(args, context).await,
         Command::Create(args) => create::run(args, context).await,
         Command::Export(args) => export::run(args, context).await,
         Command::Import(args) => import::run(args, context).await,

@@ -1,6 +1,6 @@
 //! Follows changes until the managers say that they have converged or are stuck.
 //!
-//! [`follow`] reads the managers' judgement from a stream, [`snapshot`] holds one answer,
+//! [`follow`] reads the managers' judgement from a stream, [`snapshot`] holds one response,
 //! [`progress`] shows it, [`report`] words the outcome, and [`watch`] is the loop around them.
 //! [`tally`] shows the progress of several tasks of any service.
 

@@ -4,48 +4,53 @@ use std::process::ExitCode;
 
 use muster_cli::{
     connect::Host,
+    environment::ProcessEnvironment,
     error::Error,
     out::Out,
-    programs::{self, Programs},
-    surroundings::Process,
+    standalone::{self, StandaloneCommands},
 };
 
 fn main() -> ExitCode {
-    let code = muster_cli::run(std::env::args_os(), &mut Out::process(), &Process, &Client);
+    let code = muster_cli::run(
+        std::env::args_os(),
+        &mut Out::process(),
+        &ProcessEnvironment,
+        &Client,
+    );
     ExitCode::from(code)
 }
 
-/// Refuses the commands that need the daemon's code.
+/// Rejects the commands that need the daemon's code.
 struct Client;
 
-fn refuse<T>(command: &str) -> Result<T, Error> {
+fn reject<T>(command: &str) -> Result<T, Error> {
     Err(Error::Failed(format!(
-        "this program is the command line only; run `muster {command}` on a Linux host with the package muster"
+        "this binary is the command line only; run `muster {command}` on a Linux host with the package muster"
     )))
 }
 
-impl Programs for Client {
+impl StandaloneCommands for Client {
     fn commit(&self) -> Option<&'static str> {
         option_env!("MUSTER_COMMIT")
     }
 
-    fn daemon(&self, _: programs::daemon::Args) -> Result<(), Error> {
-        refuse("daemon")
+    fn daemon(&self, _: standalone::daemon::Args) -> Result<(), Error> {
+        reject("daemon")
     }
 
-    fn guard(&self, _: programs::guard::Args) -> Result<(), Error> {
-        refuse("guard")
+    fn guard(&self, _: standalone::guard::Args) -> Result<(), Error> {
+        reject("guard")
     }
 
-    fn prepare_shutdown(&self, _: programs::daemon::Args) -> Result<u32, Error> {
-        refuse("prepare-shutdown")
+    fn prepare_shutdown(&self, _: standalone::daemon::Args) -> Result<u32, Error> {
+        reject("prepare-shutdown")
     }
 
-    fn network_process(&self, _: programs::network_process::Args) -> Result<(), Error> {
-        refuse("network-process")
+    fn network_process(&self, _: standalone::network_process::Args) -> Result<(), Error> {
+        reject("network-process")
     }
 
-    fn demo(&self, _: programs::demo::Args, _: Host) -> Result<(), Error> {
-        refuse("demo")
+    fn demo(&self, _: standalone::demo::Args, _: Host) -> Result<(), Error> {
+        reject("demo")
     }
 }

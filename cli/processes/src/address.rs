@@ -31,7 +31,7 @@ impl From<SocketAddr> for DaemonAddress {
 pub struct Loopback([u8; 2]);
 
 impl Loopback {
-    /// Draws a network at random, so that two clusters are unlikely to collide. The nodes' port is
+    /// Draws a network at random so that two clusters are unlikely to collide. The nodes' port is
     /// free there, unless this machine has no such network.
     #[must_use]
     pub fn random() -> Self {

@@ -1,4 +1,4 @@
-//! Daemons as child processes, each with its own folder, socket and address, so that one machine
+//! Daemons as child processes, each with its own directory, socket and address so that one machine
 //! can run a whole cluster. The demo and the tests use them.
 //!
 //! No function waits for a daemon that is starting or stopping. Some callers wait in threads and
@@ -28,7 +28,7 @@ pub use address::{DaemonAddress, Loopback, PORT};
 #[derive(Debug)]
 pub struct Daemon {
     pub program: PathBuf,
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     pub place: DaemonAddress,
     /// Further flags of `muster daemon`.
     pub flags: Vec<OsString>,
@@ -41,10 +41,10 @@ pub struct Daemon {
 impl Daemon {
     /// Describes a daemon that does not run yet.
     #[must_use]
-    pub fn new(program: &Path, folder: &Path, place: DaemonAddress) -> Self {
+    pub fn new(program: &Path, dir: &Path, place: DaemonAddress) -> Self {
         Self {
             program: program.to_owned(),
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             place,
             flags: Vec::new(),
             own_group: false,
@@ -60,12 +60,12 @@ impl Daemon {
 
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
-        self.folder.join("data")
+        self.dir.join("data")
     }
 
     #[must_use]
     pub fn socket(&self) -> PathBuf {
-        self.folder.join("muster.sock")
+        self.dir.join("muster.sock")
     }
 
     /// Returns the value of `MUSTER_HOST` for this daemon.
@@ -77,7 +77,7 @@ impl Daemon {
     /// Returns the log of all starts so far.
     #[must_use]
     pub fn log(&self) -> String {
-        let log = fs::read(self.folder.join("daemon.log")).unwrap_or_default();
+        let log = fs::read(self.dir.join("daemon.log")).unwrap_or_default();
         String::from_utf8_lossy(&log).into_owned()
     }
 
@@ -87,16 +87,16 @@ impl Daemon {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Starts the daemon, whose previous process must have ended. It is ready some time later.
+    /// Starts the daemon, whose previous process must have exited. It is ready some time later.
     pub fn start(&mut self) -> io::Result<()> {
         let cannot = |what: &'static str| {
             move |error: io::Error| io::Error::new(error.kind(), format!("cannot {what}: {error}"))
         };
-        fs::create_dir_all(&self.folder).map_err(cannot("make a node's folder"))?;
+        fs::create_dir_all(&self.dir).map_err(cannot("make a node's directory"))?;
         let log = File::options()
             .create(true)
             .append(true)
-            .open(self.folder.join("daemon.log"))
+            .open(self.dir.join("daemon.log"))
             .map_err(cannot("write the daemon's log"))?;
         let program = [self.program.as_os_str(), OsStr::new("daemon")];
         let mut words = self.place.prefix.iter().map(OsStr::new).chain(program);
@@ -117,8 +117,8 @@ impl Daemon {
         Ok(())
     }
 
-    /// Returns the exit status once the daemon has ended.
-    pub fn ended(&mut self) -> io::Result<Option<ExitStatus>> {
+    /// Returns the exit status once the daemon has exited.
+    pub fn exited(&mut self) -> io::Result<Option<ExitStatus>> {
         let status = match &mut self.child {
             Some(child) => child.try_wait()?,
             None => None,
@@ -134,7 +134,7 @@ impl Daemon {
         Ok(kill(Pid::from_raw(id.cast_signed()), signal)?)
     }
 
-    /// Kills the daemon with SIGKILL and waits for the end of its process.
+    /// Kills the daemon with SIGKILL and waits for its process to exit.
     pub fn kill(&mut self) -> io::Result<()> {
         let mut child = self.child.take().ok_or(Errno::ESRCH)?;
         child.kill()?;
@@ -161,7 +161,7 @@ impl Daemon {
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        // The daemon may have ended already.
+        // The daemon may have exited already.
         drop(self.kill());
     }
 }

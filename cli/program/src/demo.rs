@@ -1,7 +1,7 @@
 //! `muster demo`: shows the main job on this machine, from nothing and back to nothing.
 //!
 //! The demo runs the muster binary as a new user would, in child processes. It starts three daemons
-//! at loopback addresses of this machine, in a temporary folder, and then runs the commands. At the
+//! at loopback addresses of this machine, in a temporary directory, and then runs the commands. At the
 //! end, and also after an error or Ctrl-C, the demo removes everything it created, by the ids that
 //! it noted.
 
@@ -20,11 +20,12 @@ pub mod image;
 mod leader;
 pub mod load;
 mod node;
+pub mod route;
 mod script;
 mod steps;
 mod writer;
 
-use muster_cli::{connect::Host, programs::demo::Args};
+use muster_cli::{connect::Host, standalone::demo::Args};
 use tokio::signal::unix::{SignalKind, signal};
 
 use cluster::Cluster;
@@ -44,7 +45,7 @@ pub async fn run(args: Args, host: &Host) -> anyhow::Result<()> {
     let outcome = tokio::select! {
         outcome = script::run(&mut cluster) => outcome,
         _ = interrupt.recv() => Err(anyhow::anyhow!("interrupted")),
-        _ = terminate.recv() => Err(anyhow::anyhow!("told to stop")),
+        _ = terminate.recv() => Err(anyhow::anyhow!("stopped by SIGTERM")),
         _ = hang_up.recv() => Err(anyhow::anyhow!("the terminal was closed")),
     };
     if args.keep && outcome.is_ok() {
@@ -53,7 +54,7 @@ pub async fn run(args: Args, host: &Host) -> anyhow::Result<()> {
     }
     say!(
         "\ncleaning up: containers, daemons, images, {}",
-        cluster.folder().display()
+        cluster.dir().display()
     );
     let cleaned = cluster.remove().await;
     outcome.and(cleaned)

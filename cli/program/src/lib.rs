@@ -1,4 +1,4 @@
-//! The program `muster`: the command line of [`muster_cli`], the daemon of [`muster_daemon`], and
+//! The `muster` binary: the command line of [`muster_cli`], the daemon of [`muster_daemon`], and
 //! the demo.
 
 pub mod demo;
@@ -9,11 +9,11 @@ use std::process::ExitCode;
 use futures_util::{FutureExt, future::BoxFuture};
 use muster_cli::{
     connect::Host,
+    environment::ProcessEnvironment,
     error::Error,
     local::doctor::DaemonOptions,
     out::Out,
-    programs::{self, Programs, daemon::EngineChoice},
-    surroundings::Process,
+    standalone::{self, StandaloneCommands, daemon::EngineChoice},
 };
 use muster_daemon::{
     doctor, guard, network,
@@ -32,29 +32,35 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
     match args.next().as_deref().and_then(|word| word.to_str()) {
         Some(muster_engine::PROCESS) => return muster_engine::main(args),
         Some(muster_images::PROCESS) => return muster_images::main(args),
+        Some(muster_volumes::PROCESS) => return muster_volumes::main(),
         Some(muster_daemon::ingress::PROCESS) => return muster_daemon::ingress::main(args),
         Some(_) | None => {}
     }
-    let built = Built { commit };
-    let code = muster_cli::run(std::env::args_os(), &mut Out::process(), &Process, &built);
+    let built = BuiltinProcesses { commit };
+    let code = muster_cli::run(
+        std::env::args_os(),
+        &mut Out::process(),
+        &ProcessEnvironment,
+        &built,
+    );
     ExitCode::from(code)
 }
 
-/// The programs that are built into this binary.
-struct Built {
+/// The processes that are built into this binary.
+struct BuiltinProcesses {
     commit: Option<&'static str>,
 }
 
-impl Programs for Built {
+impl StandaloneCommands for BuiltinProcesses {
     fn commit(&self) -> Option<&'static str> {
         self.commit
     }
 
-    fn daemon(&self, args: programs::daemon::Args) -> Result<(), Error> {
+    fn daemon(&self, args: standalone::daemon::Args) -> Result<(), Error> {
         muster_daemon::run(settings(args, self.commit)).map_err(failed)
     }
 
-    fn prepare_shutdown(&self, args: programs::daemon::Args) -> Result<u32, Error> {
+    fn prepare_shutdown(&self, args: standalone::daemon::Args) -> Result<u32, Error> {
         muster_daemon::shutdown::run(&settings(args, self.commit)).map_err(failed)
     }
 
@@ -63,7 +69,7 @@ impl Programs for Built {
         given: DaemonOptions,
         request: v1::ExamineRequest,
     ) -> Option<BoxFuture<'static, Vec<v1::Finding>>> {
-        use programs::daemon::{DATA_DIR, DOCKER_SOCKET};
+        use standalone::daemon::{DATA_DIR, DOCKER_SOCKET};
         let everywhere = ([0; 4], PORT_DEFAULT).into();
         let options = doctor::Options {
             data_dir: given.data_dir.unwrap_or_else(|| DATA_DIR.into()),
@@ -74,7 +80,7 @@ impl Programs for Built {
         Some(doctor::examine_without_daemon(options, request).boxed())
     }
 
-    fn guard(&self, args: programs::guard::Args) -> Result<(), Error> {
+    fn guard(&self, args: standalone::guard::Args) -> Result<(), Error> {
         guard::run(&guard::Settings {
             agent_dir: args.agent_dir,
             docker_socket: args.docker_socket,
@@ -85,14 +91,14 @@ impl Programs for Built {
         .map_err(failed)
     }
 
-    fn network_process(&self, args: programs::network_process::Args) -> Result<(), Error> {
+    fn network_process(&self, args: standalone::network_process::Args) -> Result<(), Error> {
         let settings = network::Settings {
             data_dir: args.data_dir,
         };
         network::run(&settings).map_err(failed)
     }
 
-    fn demo(&self, args: programs::demo::Args, host: Host) -> Result<(), Error> {
+    fn demo(&self, args: standalone::demo::Args, host: Host) -> Result<(), Error> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -104,8 +110,8 @@ impl Programs for Built {
     }
 }
 
-fn settings(args: programs::daemon::Args, commit: Option<&'static str>) -> Settings {
-    use programs::daemon::LogFormat as Format;
+fn settings(args: standalone::daemon::Args, commit: Option<&'static str>) -> Settings {
+    use standalone::daemon::LogFormat as Format;
     Settings {
         data_dir: args.data_dir,
         listen_addr: args.listen_addr,

@@ -5,12 +5,12 @@ use std::{
     time::Duration,
 };
 
-use muster_proto::{backup::Whole, v1};
+use muster_proto::{backup::BackupVerifier, v1};
 use muster_types::show;
 use tokio::time::Instant;
 
 use super::{
-    file::{Existing, NewFile},
+    file::{IfExists, NewFile},
     seal::{Sealer, Secret},
     secret::SecretFlags,
 };
@@ -26,7 +26,7 @@ use crate::{connect::Daemon, context::Context, error::Error, spec::words};
 /// backup is useless without it.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
-  muster backup cluster.backup                            asks for a passphrase
+  muster backup cluster.backup                            prompts for a passphrase
   muster backup --passphrase-file /root/passphrase /backup/muster-$(date +%F)
   head -c 32 /dev/urandom > /root/backup.key && muster backup --key-file /root/backup.key cluster.backup")]
 pub struct Args {
@@ -40,44 +40,44 @@ pub struct Args {
     pub file: PathBuf,
 }
 
-/// Pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(500);
-/// Maximum time without an answer. A daemon restart or a leader election takes much less.
-const PATIENCE: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 30 });
+/// Delay between two attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Maximum time without a response. A daemon restart or a leader election takes much less.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 30 });
 /// Maximum number of attempts that break off in the middle. Each attempt may take as long as it
 /// needs, so only leaders that change all the time reach this limit.
 const BROKEN_MAX: u32 = 5;
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let existing = if args.force {
-        Existing::Replace
+        IfExists::Replace
     } else {
-        Existing::Keep
+        IfExists::Keep
     };
     let mut file = NewFile::create(&args.file, existing)?;
     let daemon = context.connect().await?;
-    // Check that the cluster answers before the user types a passphrase. The stream is opened after
+    // Check that the cluster responds before the user types a passphrase. The stream is opened after
     // that, so it does not have to wait for the user.
     daemon
         .control()
         .get_cluster(v1::GetClusterRequest {})
         .await?;
-    let secret = args.secret.choose(context.surroundings)?;
+    let secret = args.secret.choose(context.environment)?;
     let (mut broken, mut silent_since) = (0, None);
     let length = loop {
         let is_first = broken == 0 && silent_since.is_none();
         match take(&daemon, &secret, file).await {
             Ok(length) => break length,
-            Err(Stopped::Ended(error)) => return Err(error),
-            Err(Stopped::Broken) => {
+            Err(AttemptError::Fatal(error)) => return Err(error),
+            Err(AttemptError::Broken) => {
                 broken += 1;
                 if broken >= BROKEN_MAX {
                     return Err(Error::Failed(BROKEN.to_owned()));
                 }
                 silent_since = Some(Instant::now());
             }
-            Err(Stopped::Unheard(error)) => {
-                if silent_since.is_some_and(|since| since.elapsed() >= PATIENCE) {
+            Err(AttemptError::Unavailable(error)) => {
+                if silent_since.is_some_and(|since| since.elapsed() >= RETRY_TIMEOUT) {
                     return Err(error);
                 }
                 silent_since.get_or_insert_with(Instant::now);
@@ -88,7 +88,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 .out
                 .note("lost the connection to the daemon or the leader; starting the backup again");
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         file = NewFile::create(&args.file, existing)?;
     };
     context.out.line(format_args!(
@@ -115,17 +115,17 @@ impl Args {
 }
 
 /// Reason why an attempt failed. A failed attempt leaves no file behind.
-enum Stopped {
+enum AttemptError {
     /// The daemon or the leader went away before any data arrived. The error is shown if this was
     /// the last attempt.
-    Unheard(Error),
+    Unavailable(Error),
     /// The daemon or the leader went away in the middle. Another attempt may succeed.
     Broken,
-    Ended(Error),
+    Fatal(Error),
 }
 
 /// Makes one attempt. Returns the file's length.
-async fn take(daemon: &Daemon, secret: &Secret, mut file: NewFile) -> Result<u64, Stopped> {
+async fn take(daemon: &Daemon, secret: &Secret, mut file: NewFile) -> Result<u64, AttemptError> {
     let mut stream = match daemon
         .control()
         .backup(v1::BackupRequest {})
@@ -133,35 +133,37 @@ async fn take(daemon: &Daemon, secret: &Secret, mut file: NewFile) -> Result<u64
         .map_err(Error::from)
     {
         Ok(stream) => stream.into_inner(),
-        Err(error) if error.is_passing() => return Err(Stopped::Unheard(error)),
-        Err(error) => return Err(Stopped::Ended(error)),
+        Err(error) if error.is_passing() => return Err(AttemptError::Unavailable(error)),
+        Err(error) => return Err(AttemptError::Fatal(error)),
     };
     let mut chunks: u64 = 0;
     let sealed = async {
-        let mut sealer = Sealer::new(secret, file.writer()).map_err(Cut::Write)?;
-        let mut whole = Whole::default();
+        let mut sealer = Sealer::new(secret, file.writer()).map_err(StreamError::Write)?;
+        let mut whole = BackupVerifier::default();
         while let Some(chunk) = stream
             .message()
             .await
-            .map_err(|status| Cut::Read(status.into()))?
+            .map_err(|status| StreamError::Read(status.into()))?
         {
             chunks += 1;
             whole.add(&chunk.bytes);
-            sealer.write(&chunk.bytes).map_err(Cut::Write)?;
+            sealer.write(&chunk.bytes).map_err(StreamError::Write)?;
         }
         if !whole.is_whole() {
-            return Err(Cut::Short);
+            return Err(StreamError::Short);
         }
-        sealer.finish().map(drop).map_err(Cut::Write)
+        sealer.finish().map(drop).map_err(StreamError::Write)
     };
     match sealed.await {
-        Ok(()) => file.finish().map_err(Stopped::Ended),
-        Err(Cut::Read(error)) if error.is_passing() && chunks == 0 => Err(Stopped::Unheard(error)),
-        Err(Cut::Read(error)) if error.is_passing() => Err(Stopped::Broken),
-        Err(Cut::Read(error)) => Err(Stopped::Ended(error)),
-        Err(Cut::Write(error)) => Err(Stopped::Ended(file.unwritable(&error))),
-        Err(Cut::Short) => Err(Stopped::Ended(Error::Failed(
-            "the backup ended too early, and no file was written; run the command again".to_owned(),
+        Ok(()) => file.finish().map_err(AttemptError::Fatal),
+        Err(StreamError::Read(error)) if error.is_passing() && chunks == 0 => {
+            Err(AttemptError::Unavailable(error))
+        }
+        Err(StreamError::Read(error)) if error.is_passing() => Err(AttemptError::Broken),
+        Err(StreamError::Read(error)) => Err(AttemptError::Fatal(error)),
+        Err(StreamError::Write(error)) => Err(AttemptError::Fatal(file.unwritable(&error))),
+        Err(StreamError::Short) => Err(AttemptError::Fatal(Error::Failed(
+            "the backup is incomplete, and no file was written; run the command again".to_owned(),
         ))),
     }
 }
@@ -169,10 +171,10 @@ async fn take(daemon: &Daemon, secret: &Secret, mut file: NewFile) -> Result<u64
 const BROKEN: &str = "every attempt lost the connection to the daemon or the leader, and no file was written; check \
                       with `muster info` that there is a leader, then run the command again";
 
-/// Reason why an open stream ended early.
-enum Cut {
+/// Reason why an open stream closed early.
+enum StreamError {
     Read(Error),
     Write(std::io::Error),
-    /// The stream ended without an error, but the backup is incomplete.
+    /// The stream closed without an error, but the backup is incomplete.
     Short,
 }

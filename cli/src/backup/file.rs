@@ -12,7 +12,7 @@ use crate::error::Error;
 
 /// Action for an existing file of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Existing {
+pub(super) enum IfExists {
     Keep,
     Replace,
 }
@@ -21,27 +21,27 @@ pub(super) enum Existing {
 #[derive(Debug)]
 pub(super) struct NewFile {
     path: PathBuf,
-    existing: Existing,
+    existing: IfExists,
     to: BufWriter<NamedTempFile>,
 }
 
 impl NewFile {
     /// Creates a file that only the user may read.
-    pub(super) fn create(path: &Path, existing: Existing) -> Result<Self, Error> {
+    pub(super) fn create(path: &Path, existing: IfExists) -> Result<Self, Error> {
         match path.metadata() {
             Ok(found) if found.is_dir() => {
                 return Err(Error::Failed(format!(
-                    "{} is a folder; name a file in it",
+                    "{} is a directory; name a file in it",
                     path.display()
                 )));
             }
-            Ok(_) if existing == Existing::Keep => return Err(is_there(path)),
+            Ok(_) if existing == IfExists::Keep => return Err(is_there(path)),
             Ok(_) | Err(_) => {}
         }
         let to = tempfile::Builder::new()
             .prefix(".muster-backup-")
             .suffix(".partial")
-            .tempfile_in(folder(path))
+            .tempfile_in(dir(path))
             .map_err(|error| unwritable(path, &error))?;
         Ok(Self {
             path: path.to_owned(),
@@ -58,7 +58,7 @@ impl NewFile {
         unwritable(&self.path, error)
     }
 
-    /// Syncs the file to the disk, gives it its final name and syncs the folder. Returns the file's
+    /// Syncs the file to the disk, gives it its final name and syncs the directory. Returns the file's
     /// length.
     pub(super) fn finish(self) -> Result<u64, Error> {
         let Self { path, existing, to } = self;
@@ -69,8 +69,8 @@ impl NewFile {
         whole.as_file().sync_all().map_err(failed)?;
         let length = whole.as_file().metadata().map_err(failed)?.len();
         match existing {
-            Existing::Replace => whole.persist(&path).map_err(|error| failed(error.error))?,
-            Existing::Keep => {
+            IfExists::Replace => whole.persist(&path).map_err(|error| failed(error.error))?,
+            IfExists::Keep => {
                 whole
                     .persist_noclobber(&path)
                     .map_err(|error| match error.error.kind() {
@@ -79,14 +79,14 @@ impl NewFile {
                     })?
             }
         };
-        File::open(folder(&path))
-            .and_then(|folder| folder.sync_all())
+        File::open(dir(&path))
+            .and_then(|dir| dir.sync_all())
             .map_err(failed)?;
         Ok(length)
     }
 }
 
-fn folder(path: &Path) -> &Path {
+fn dir(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         Some(_) | None => Path::new("."),
@@ -101,18 +101,20 @@ fn is_there(path: &Path) -> Error {
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Error {
-    let folder = folder(path).display();
+    let dir = dir(path).display();
     let next = match error.kind() {
-        io::ErrorKind::NotFound => format!("make the folder {folder} first, or name another"),
-        io::ErrorKind::NotADirectory => format!("{folder} is not a folder, name another"),
+        io::ErrorKind::NotFound => format!("make the directory {dir} first, or name another"),
+        io::ErrorKind::NotADirectory => format!("{dir} is not a directory, name another"),
         io::ErrorKind::PermissionDenied => {
-            format!("run the command as a user who may write to {folder}, or name another")
+            format!("run the command as a user who may write to {dir}, or name another")
         }
-        io::ErrorKind::ReadOnlyFilesystem => "name a folder on a writable file system".to_owned(),
+        io::ErrorKind::ReadOnlyFilesystem => {
+            "name a directory on a writable file system".to_owned()
+        }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => {
-            "no partial file was left, name a folder with enough space".to_owned()
+            "no partial file was left, name a directory with enough space".to_owned()
         }
-        _ => "no partial file was left, check the disk or name another folder".to_owned(),
+        _ => "no partial file was left, check the disk or name another directory".to_owned(),
     };
     Error::Failed(format!("cannot write {}: {error}; {next}", path.display()))
 }
@@ -123,7 +125,7 @@ mod tests {
 
     use super::*;
 
-    fn write(path: &Path, existing: Existing, text: &str) -> Result<u64, Error> {
+    fn write(path: &Path, existing: IfExists, text: &str) -> Result<u64, Error> {
         let mut file = NewFile::create(path, existing)?;
         file.writer().write_all(text.as_bytes()).unwrap();
         file.finish()
@@ -131,23 +133,23 @@ mod tests {
 
     #[test]
     fn a_file_is_complete_and_private_or_absent() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.backup");
-        assert_eq!(write(&path, Existing::Keep, "one").unwrap(), 3);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.backup");
+        assert_eq!(write(&path, IfExists::Keep, "one").unwrap(), 3);
         assert_eq!(
             fs::metadata(&path).unwrap().permissions().mode() & 0o777,
             0o600
         );
-        let refused = write(&path, Existing::Keep, "two").unwrap_err().to_string();
+        let rejected = write(&path, IfExists::Keep, "two").unwrap_err().to_string();
         assert!(
-            refused.contains("exists already") && refused.contains("--force"),
-            "{refused}"
+            rejected.contains("exists already") && rejected.contains("--force"),
+            "{rejected}"
         );
-        write(&path, Existing::Replace, "three").unwrap();
+        write(&path, IfExists::Replace, "three").unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "three");
-        drop(NewFile::create(&path, Existing::Replace).unwrap());
+        drop(NewFile::create(&path, IfExists::Replace).unwrap());
         assert_eq!(
-            fs::read_dir(folder.path()).unwrap().count(),
+            fs::read_dir(dir.path()).unwrap().count(),
             1,
             "what was given up leaves nothing"
         );
@@ -155,9 +157,9 @@ mod tests {
 
     #[test]
     fn a_file_that_appears_meanwhile_is_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.backup");
-        let file = NewFile::create(&path, Existing::Keep).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.backup");
+        let file = NewFile::create(&path, IfExists::Keep).unwrap();
         fs::write(&path, "another's").unwrap();
         assert!(
             file.finish()
@@ -170,21 +172,21 @@ mod tests {
 
     #[test]
     fn an_unwritable_path_is_explained() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let said = |path: &Path| {
-            NewFile::create(path, Existing::Keep)
+            NewFile::create(path, IfExists::Keep)
                 .unwrap_err()
                 .to_string()
         };
-        assert!(said(folder.path()).contains("is a folder"));
-        let none = said(&folder.path().join("none/a.backup"));
+        assert!(said(dir.path()).contains("is a directory"));
+        let none = said(&dir.path().join("none/a.backup"));
         assert!(
-            none.starts_with("cannot write ") && none.contains("make the folder"),
+            none.starts_with("cannot write ") && none.contains("make the directory"),
             "{none}"
         );
-        fs::write(folder.path().join("file"), "no folder").unwrap();
-        let file = said(&folder.path().join("file/a.backup"));
-        assert!(file.contains("is not a folder, name another"), "{file}");
+        fs::write(dir.path().join("file"), "no directory").unwrap();
+        let file = said(&dir.path().join("file/a.backup"));
+        assert!(file.contains("is not a directory, name another"), "{file}");
         for (kind, next) in [
             (
                 io::ErrorKind::PermissionDenied,
@@ -192,7 +194,7 @@ mod tests {
             ),
             (
                 io::ErrorKind::StorageFull,
-                "; no partial file was left, name a folder with enough space",
+                "; no partial file was left, name a directory with enough space",
             ),
         ] {
             let said = unwritable(Path::new("/backup/a"), &kind.into()).to_string();

@@ -1,5 +1,7 @@
 //! `muster restore`.
 
+mod from_store;
+
 use std::{
     fs::File,
     io::{BufReader, Read},
@@ -16,7 +18,9 @@ use super::{
     seal::{Header, OpenError, Opener, Secret},
     secret::SecretFlags,
 };
-use crate::{context::Context, error::Error, join_token, local::engine, unlock_key};
+use crate::{
+    connect::Daemon, context::Context, error::Error, join_token, local::engine, unlock_key,
+};
 
 /// Maximum number of messages that wait for the daemon. Each holds up to 64 KiB.
 const QUEUE_MAX: usize = 8;
@@ -29,14 +33,15 @@ const QUEUE_MAX: usize = 8;
 /// Tasks on other nodes keep running. The new manager contacts the nodes at their addresses from
 /// the backup, and they continue as part of the cluster. Former managers continue as workers.
 ///
-/// The restore is refused while managers from the backup still run. It cannot detect managers that
+/// The restore is rejected while managers from the backup still run. It cannot detect managers that
 /// joined after the backup: stop their daemons first.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster restore cluster.backup
   muster restore --passphrase-file /root/passphrase --advertise-addr 10.0.0.9 cluster.backup
+  muster restore --store s3://s3.example.com/bucket/prod --credentials-file s3.env
 
-The command asks for the passphrase if neither a flag nor MUSTER_PASSPHRASE gives it.")]
+The command prompts for the passphrase if neither a flag nor MUSTER_PASSPHRASE gives it.")]
 pub struct Args {
     #[command(flatten)]
     pub secret: SecretFlags,
@@ -58,67 +63,85 @@ pub struct Args {
     #[arg(long)]
     pub force: bool,
     /// A file made by `muster backup`
-    #[arg(value_name = "FILE")]
-    pub file: PathBuf,
+    #[arg(value_name = "FILE", required_unless_present = "store")]
+    pub file: Option<PathBuf>,
+    #[command(flatten)]
+    pub from_store: from_store::FromStoreFlags,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let refused = |error: OpenError| {
-        Error::Failed(format!("cannot restore {}: {error}", args.file.display()))
-    };
-    let (header, _) = open(&args.file).map_err(refused)?;
-    // Run the checks that need no key first. Key derivation from a passphrase is slow on purpose.
-    let daemon = context.connect().await?;
-    let check = v1::RestoreRequest {
-        check_only: true,
-        ..settings(&args)
-    };
-    daemon.local().restore(tokio_stream::once(check)).await?;
-    let secret = args.secret.recall(header.kind, context.surroundings)?;
-    // Verify the whole file before the daemon receives any of it.
-    let mut opener = opener(&args.file, &secret).map_err(refused)?;
-    while opener.next().map_err(refused)?.is_some() {}
-
-    let (queue, messages) = mpsc::channel(QUEUE_MAX);
-    let sending = async {
-        match send(&args, &secret, &queue).await {
-            // The closed queue tells the daemon that the file is complete, so the daemon starts the
-            // restore.
-            Ok(()) => {
-                drop(queue);
-                Ok(())
-            }
-            Err(error) => Err((refused(error), Some(queue))),
+    let (daemon, response) = match &args.file {
+        Some(file) => from_file(&args, file, context).await?,
+        None => {
+            let daemon = context.connect().await?;
+            let response =
+                from_store::restore(&args.from_store, settings(&args), &daemon, context).await?;
+            (daemon, response)
         }
     };
-    let mut local = daemon.local();
-    let asking = async {
-        let answer = local.restore(ReceiverStream::new(messages)).await;
-        answer
-            .map(Response::into_inner)
-            .map_err(|status| (Error::from(status), None))
-    };
-    let ((), answer) = tokio::try_join!(sending, asking).map_err(|(error, _)| error)?;
-    tell(&answer, context)?;
+    print_result(&response, context)?;
     // The cluster is restored, whatever happens now.
     let lock = daemon
         .change_lock(LockChange::Unspecified, context.out)
         .await;
     if let Ok(Some(key)) = lock {
-        unlock_key::tell(&key, context)?;
+        unlock_key::print_instructions(&key, context)?;
     }
     engine::warn(&daemon, context).await;
-    join_token::tell(&daemon, Role::Manager, context).await
+    join_token::print_instructions(&daemon, Role::Manager, context).await
 }
 
-fn tell(answer: &v1::RestoreResponse, context: &mut Context<'_>) -> Result<(), Error> {
+async fn from_file(
+    args: &Args,
+    file: &Path,
+    context: &mut Context<'_>,
+) -> Result<(Daemon, v1::RestoreResponse), Error> {
+    let rejected =
+        |error: OpenError| Error::Failed(format!("cannot restore {}: {error}", file.display()));
+    let (header, _) = open(file).map_err(rejected)?;
+    // Run the checks that need no key first. Key derivation from a passphrase is slow on purpose.
+    let daemon = context.connect().await?;
+    let check = v1::RestoreRequest {
+        check_only: true,
+        ..settings(args)
+    };
+    daemon.local().restore(tokio_stream::once(check)).await?;
+    let secret = args.secret.recall(header.kind, context.environment)?;
+    // Verify the whole file before the daemon receives any of it.
+    let mut opener = opener(file, &secret).map_err(rejected)?;
+    while opener.next().map_err(rejected)?.is_some() {}
+
+    let (queue, messages) = mpsc::channel(QUEUE_MAX);
+    let sending = async {
+        match send(args, file, &secret, &queue).await {
+            // The closed queue signals to the daemon that the file is complete, so the daemon
+            // starts the restore.
+            Ok(()) => {
+                drop(queue);
+                Ok(())
+            }
+            Err(error) => Err((rejected(error), Some(queue))),
+        }
+    };
+    let mut local = daemon.local();
+    let restoring = async {
+        let response = local.restore(ReceiverStream::new(messages)).await;
+        response
+            .map(Response::into_inner)
+            .map_err(|status| (Error::from(status), None))
+    };
+    let ((), response) = tokio::try_join!(sending, restoring).map_err(|(error, _)| error)?;
+    Ok((daemon, response))
+}
+
+fn print_result(response: &v1::RestoreResponse, context: &mut Context<'_>) -> Result<(), Error> {
     context.out.line(format_args!(
         "cluster {} is restored from the backup, with {} and {}: this node ({}) is its only manager, at {}",
-        answer.cluster_id,
-        counted(answer.services as usize, "service"),
-        counted(answer.nodes as usize, "node"),
-        answer.node_id,
-        answer.advertise_addr,
+        response.cluster_id,
+        counted(response.services as usize, "service"),
+        counted(response.nodes as usize, "node"),
+        response.node_id,
+        response.advertise_addr,
     ))
 }
 
@@ -144,13 +167,14 @@ fn settings(args: &Args) -> v1::RestoreRequest {
 /// Sends the settings, then the content.
 async fn send(
     args: &Args,
+    file: &Path,
     secret: &Secret,
     queue: &mpsc::Sender<v1::RestoreRequest>,
 ) -> Result<(), OpenError> {
     if queue.send(settings(args)).await.is_err() {
         return Ok(());
     }
-    let mut opener = opener(&args.file, secret)?;
+    let mut opener = opener(file, secret)?;
     while let Some(bytes) = opener.next()? {
         if queue
             .send(v1::RestoreRequest {

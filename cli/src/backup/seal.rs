@@ -1,4 +1,4 @@
-//! The sealed file: encrypts a backup, and decrypts or refuses it.
+//! The sealed file: encrypts a backup, and decrypts or rejects it.
 //!
 //! A header describes the key derivation. The chunks that follow are encrypted and authenticated
 //! one by one, so a backup of any size needs little memory (the STREAM construction: Hoang,
@@ -23,10 +23,10 @@ mod tests;
 use std::io;
 
 pub(super) use chunk::{Opener, Sealer};
-pub(super) use header::{Header, Kind};
+pub(super) use header::{Header, SecretKind};
 pub(super) use key::Secret;
 
-/// Reason why a file was refused. Each variant is as specific as the file allows.
+/// Reason why a file was rejected. Each variant is as specific as the file allows.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum OpenError {
     #[error("it is not a backup made by `muster backup`; name another file")]
@@ -47,7 +47,7 @@ pub(super) enum OpenError {
     #[error("the key file is not the one it was encrypted with; name the right one")]
     WrongKeyFile,
     #[error(
-        "it ends too early: only the first {0} bytes are there; copy it again, or use another backup"
+        "it is truncated: only the first {0} bytes are there; copy it again, or use another backup"
     )]
     Truncated(u64),
     #[error("it is damaged near byte {0}; copy it again, or use another backup")]
@@ -61,8 +61,8 @@ fn next_step(error: &io::Error) -> &'static str {
         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => {
             "name the file that `muster backup` wrote"
         }
-        io::ErrorKind::IsADirectory => "name a file in that folder",
+        io::ErrorKind::IsADirectory => "name a file in that directory",
         io::ErrorKind::PermissionDenied => "run the command as a user who may read it",
-        _ => "look at the disk it is on",
+        _ => "check the disk it is on",
     }
 }

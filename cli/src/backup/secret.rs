@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::seal::{Kind, Secret};
-use crate::{error::Error, surroundings::Surroundings, terminal::Echo};
+use super::seal::{Secret, SecretKind};
+use crate::{environment::CommandEnvironment, error::Error, terminal::Echo};
 
 /// Environment variable with the passphrase, for scripts.
 pub(super) const VARIABLE: &str = "MUSTER_PASSPHRASE";
@@ -29,16 +29,16 @@ pub struct SecretFlags {
 impl SecretFlags {
     /// Returns the secret for a new backup. A passphrase has to have a minimum length, and is typed
     /// twice.
-    pub(super) fn choose(&self, surroundings: &dyn Surroundings) -> Result<Secret, Error> {
+    pub(super) fn choose(&self, environment: &dyn CommandEnvironment) -> Result<Secret, Error> {
         if let Some(path) = &self.key_file {
-            return key_file(path, Use::Seal, surroundings);
+            return key_file(path, KeyFileUse::Seal, environment);
         }
-        let passphrase = match self.given(surroundings)? {
+        let passphrase = match self.given(environment)? {
             Some(given) => given,
             None => {
-                let first = asked("passphrase for the backup: ", surroundings)?;
+                let first = prompt_for("passphrase for the backup: ", environment)?;
                 long_enough(&first)?;
-                if asked("repeat the passphrase: ", surroundings)? != first {
+                if prompt_for("repeat the passphrase: ", environment)? != first {
                     return Err(Error::Failed(
                         "the passphrases differ, and no backup was made; try again".to_owned(),
                     ));
@@ -50,33 +50,35 @@ impl SecretFlags {
         Ok(Secret::Passphrase(passphrase))
     }
 
-    /// Returns the secret for an existing backup. Its header tells the kind of secret.
+    /// Returns the secret for an existing backup. Its header records the kind of secret.
     pub(super) fn recall(
         &self,
-        kind: Kind,
-        surroundings: &dyn Surroundings,
+        kind: SecretKind,
+        environment: &dyn CommandEnvironment,
     ) -> Result<Secret, Error> {
         if let Some(path) = &self.key_file {
-            return key_file(path, Use::Open, surroundings);
+            return key_file(path, KeyFileUse::Open, environment);
         }
-        match (self.given(surroundings)?, kind) {
+        match (self.given(environment)?, kind) {
             // The file decides whether the kind fits.
-            (Some(given), Kind::Passphrase | Kind::KeyFile) => Ok(Secret::Passphrase(given)),
-            (None, Kind::Passphrase) => {
-                asked("passphrase of the backup: ", surroundings).map(Secret::Passphrase)
+            (Some(given), SecretKind::Passphrase | SecretKind::KeyFile) => {
+                Ok(Secret::Passphrase(given))
             }
-            (None, Kind::KeyFile) => Err(Error::Failed(
+            (None, SecretKind::Passphrase) => {
+                prompt_for("passphrase of the backup: ", environment).map(Secret::Passphrase)
+            }
+            (None, SecretKind::KeyFile) => Err(Error::Failed(
                 "this backup is encrypted with a key file; give that file with --key-file"
                     .to_owned(),
             )),
         }
     }
 
-    fn given(&self, surroundings: &dyn Surroundings) -> Result<Option<String>, Error> {
+    fn given(&self, environment: &dyn CommandEnvironment) -> Result<Option<String>, Error> {
         let Some(path) = &self.passphrase_file else {
-            return Ok(surroundings.variable(VARIABLE));
+            return Ok(environment.variable(VARIABLE));
         };
-        let text = surroundings
+        let text = environment
             .read_file(path)
             .map_err(|error| unreadable(path, &error))?;
         match text.lines().next() {
@@ -98,14 +100,16 @@ fn long_enough(passphrase: &str) -> Result<(), Error> {
     Ok(())
 }
 
-fn asked(question: &str, surroundings: &dyn Surroundings) -> Result<String, Error> {
-    match surroundings.ask(question, Echo::Hidden) {
+fn prompt_for(question: &str, environment: &dyn CommandEnvironment) -> Result<String, Error> {
+    match environment.prompt(question, Echo::Hidden) {
         Ok(Some(typed)) => Ok(typed),
         Ok(None) => Err(Error::Failed(format!(
-            "there is no terminal to ask for the passphrase; give it with --passphrase-file or {VARIABLE}, or use \
+            "there is no terminal to prompt for the passphrase; give it with --passphrase-file or {VARIABLE}, or use \
              --key-file"
         ))),
-        Err(error) if error.kind() == std::io::ErrorKind::Interrupted => Err(Error::Told),
+        Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {
+            Err(Error::AlreadyReported)
+        }
         Err(error) => Err(Error::Failed(format!(
             "cannot read the passphrase from the terminal: {error}; give it with --passphrase-file"
         ))),
@@ -114,25 +118,29 @@ fn asked(question: &str, surroundings: &dyn Surroundings) -> Result<String, Erro
 
 /// Purpose of a key file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Use {
+enum KeyFileUse {
     Seal,
     /// The key file exists already, so the error does not suggest making a new one.
     Open,
 }
 
-fn key_file(path: &Path, to: Use, surroundings: &dyn Surroundings) -> Result<Secret, Error> {
-    let key = surroundings
+fn key_file(
+    path: &Path,
+    to: KeyFileUse,
+    environment: &dyn CommandEnvironment,
+) -> Result<Secret, Error> {
+    let key = environment
         .read_bytes(path)
         .map_err(|error| unreadable(path, &error))?;
     let shown = path.display();
     match key.len() {
         KEY_FILE_BYTES_MIN..=KEY_FILE_BYTES_MAX => Ok(Secret::KeyFile(key)),
         0..KEY_FILE_BYTES_MIN => Err(Error::Failed(match to {
-            Use::Seal => format!(
+            KeyFileUse::Seal => format!(
                 "the key file {shown} has fewer than {KEY_FILE_BYTES_MIN} bytes; make one with `head -c 32 /dev/urandom \
                  > {shown}`"
             ),
-            Use::Open => format!(
+            KeyFileUse::Open => format!(
                 "the key file {shown} has fewer than {KEY_FILE_BYTES_MIN} bytes, so it cannot be the complete key of \
                  this backup; name the right file or an intact copy"
             ),

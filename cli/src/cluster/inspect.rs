@@ -21,15 +21,16 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let cluster = context.connect().await?.cluster().await?;
-    args.shape.print(
-        vec![view::cluster::cluster(&cluster)],
-        &[pretty(&cluster)],
-        context.out,
-    )
+    let daemon = context.connect().await?;
+    let cluster = daemon.cluster().await?;
+    let (mut shown, mut lines) = (view::cluster::cluster(&cluster), pretty(&cluster));
+    if let Some(settings) = daemon.routing_settings().await? {
+        super::routing::show(&settings, &mut shown["Spec"]["Routing"], &mut lines);
+    }
+    args.shape.print(vec![shown], &[lines.text()], context.out)
 }
 
-fn pretty(cluster: &Cluster) -> String {
+fn pretty(cluster: &Cluster) -> Lines {
     let limit = |amount: u64, shown: fn(u64) -> String| {
         if amount == 0 {
             "none".into()
@@ -94,5 +95,5 @@ fn pretty(cluster: &Cluster) -> String {
             names => names.join(", "),
         },
     );
-    lines.text()
+    lines
 }

@@ -10,7 +10,7 @@ use muster_types::{
     parse,
     practice::Practice,
     resources::PIDS_MAX,
-    task::Settings,
+    task::SettingsLevel,
     validate,
 };
 
@@ -31,6 +31,7 @@ use crate::{context::Context, error::Error, flags::whole, retry, spec::managers,
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster cluster update --lease 10s
+  muster cluster update --acme-email ops@example.com
   muster cluster update --default-memory-limit 512m --default-pids-limit 1024
   muster cluster update --task-history-limit 2 --cert-expiry 720h
   muster cluster update --auto-rebalance true
@@ -38,7 +39,7 @@ use crate::{context::Context, error::Error, flags::whole, retry, spec::managers,
   muster cluster update --require pinned-images,memory-limits
   muster cluster update --address-pool 172.20.0.0/14 --address-pool-mask-length 24")]
 pub struct Args {
-    /// Number of ended tasks to keep for each slot
+    /// Number of finished tasks to keep for each slot
     #[arg(long, value_name = "N", value_parser = whole(0..=ClusterSpec::TASK_HISTORY_MAX))]
     pub task_history_limit: Option<u32>,
     /// Maximum time between heartbeats (Swarm: --dispatcher-heartbeat)
@@ -53,7 +54,8 @@ pub struct Args {
     /// Process limit for tasks of services without one; 0 means no limit
     #[arg(long, value_name = "N", value_parser = whole(0..=PIDS_MAX))]
     pub default_pids_limit: Option<u64>,
-    /// Keep sudo and setuid programs from gaining privileges in services without --security-opt: true or false
+    /// Keep sudo and setuid binaries from gaining privileges in services without --security-opt:
+    /// true or false
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     pub default_no_new_privileges: Option<bool>,
     /// Validity of node certificates, which are renewed well before they expire
@@ -77,7 +79,7 @@ pub struct Args {
     /// Prefix length of the subnets from the address pool (default 20: 4094 addresses)
     #[arg(long, value_name = "N", value_parser = whole(0..=32_u8))]
     pub address_pool_mask_length: Option<u8>,
-    /// Refuse new and changed services that break one of these practices; none turns it off
+    /// Reject new and changed services that break one of these practices; none turns it off
     ///
     /// Separate the names with commas. The list replaces the earlier one. Services that exist keep
     /// running and can be scaled. `muster stack check` gives advice about the same points.
@@ -87,23 +89,26 @@ pub struct Args {
     /// - memory-limits: the service has a memory limit
     /// - non-root: the service names a user, who is not root
     /// - no-plain-passwords: no variable seems to hold a password
-    #[arg(long, value_name = "PRACTICES", value_parser = Practices::parse)]
-    pub require: Option<Practices>,
+    #[arg(long, value_name = "PRACTICES", value_parser = PracticeList::parse)]
+    pub require: Option<PracticeList>,
+    #[command(flatten)]
+    pub routing: super::routing::RoutingFlags,
 }
 
 /// The practices of one flag. They have their own type, because clap expects a repeated flag for a
 /// set.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Practices(BTreeSet<Practice>);
+pub struct PracticeList(BTreeSet<Practice>);
 
-impl Practices {
+impl PracticeList {
     fn parse(text: &str) -> Result<Self, parse::ParseError> {
         parse::practices(text).map(Self)
     }
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    if !args.names_anything() {
+    let routing = args.routing.change(context.environment)?;
+    if !args.names_anything() && routing.is_none() {
         return Err(Error::Usage(
             "there is nothing to change; `muster cluster update --help` lists the settings"
                 .to_owned(),
@@ -113,11 +118,18 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let id = retry::when_overtaken(async || {
         let before = daemon.cluster().await?;
         let spec = args.changed(before.spec)?;
+        if let Some(change) = &routing {
+            managers::check_routes(&daemon).await?;
+            daemon
+                .routes()
+                .update_routing_settings(change.clone())
+                .await?;
+        }
         if args.default_no_new_privileges == Some(false) {
-            managers::check_settings(&daemon, Settings::Compatibility).await?;
+            managers::check_settings(&daemon, SettingsLevel::Compatibility).await?;
         }
         if !spec.required.is_empty() {
-            managers::check_settings(&daemon, Settings::Applications).await?;
+            managers::check_settings(&daemon, SettingsLevel::Applications).await?;
         }
         let request = v1::UpdateClusterRequest {
             version: before.version,
@@ -134,7 +146,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         Some(false) => LockChange::Off,
     };
     match daemon.change_lock(change, context.out).await? {
-        Some(key) => unlock_key::tell(&key, context),
+        Some(key) => unlock_key::print_instructions(&key, context),
         None => Ok(()),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The kernel accepts connections for a process that is stopped or hangs, and tonic applies no
 //! timeout to Unix sockets. An HTTP/2 server sends its settings as soon as it has a connection, so
-//! a healthy daemon is heard immediately.
+//! a healthy daemon sends data immediately.
 
 use std::{fs, io, path::Path, time::Duration};
 
@@ -14,16 +14,16 @@ use tokio::{
 
 /// Limits for the silence of a daemon on a new connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Patience {
+pub(super) struct DialTimeouts {
     /// Time after which the state of the daemon's process is checked. A running daemon sends data
     /// within milliseconds.
     pub(super) silent_after: Duration,
-    /// Maximum time for a daemon to start. It opens its socket first and answers once it has read
+    /// Maximum time for a daemon to start. It opens its socket first and responds once it has read
     /// its state.
     pub(super) start_max: Duration,
 }
 
-pub(super) const PATIENCE: Patience = Patience {
+pub(super) const DIAL_TIMEOUTS: DialTimeouts = DialTimeouts {
     silent_after: Duration::from_secs(5),
     start_max: Duration::from_secs(30),
 };
@@ -35,17 +35,17 @@ pub(super) enum DialError {
     /// The process was stopped by SIGSTOP or a debugger.
     #[error("process {0} is stopped")]
     Stopped(i32),
-    #[error("no answer")]
+    #[error("no response")]
     Silent,
 }
 
 pub(super) async fn dial(
     path: &Path,
-    patience: Patience,
+    timeouts: DialTimeouts,
 ) -> Result<TokioIo<UnixStream>, DialError> {
     let stream = UnixStream::connect(path).await?;
     let connected = Instant::now();
-    while timeout(patience.silent_after, stream.readable())
+    while timeout(timeouts.silent_after, stream.readable())
         .await
         .is_err()
     {
@@ -53,7 +53,7 @@ pub(super) async fn dial(
         if let Some(pid) = listener.filter(|pid| is_stopped(*pid)) {
             return Err(DialError::Stopped(pid));
         }
-        if connected.elapsed() >= patience.start_max {
+        if connected.elapsed() >= timeouts.start_max {
             return Err(DialError::Silent);
         }
     }
@@ -83,10 +83,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_socket_on_which_nobody_speaks_is_given_up() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("socket");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("socket");
         let listener = UnixListener::bind(&path).unwrap();
-        let none = Patience {
+        let none = DialTimeouts {
             silent_after: Duration::from_millis(1),
             start_max: Duration::ZERO,
         };
@@ -98,27 +98,27 @@ mod tests {
             stream.write_all(b"settings").await.unwrap();
             stream
         };
-        let (dialed, _stream) = tokio::join!(dial(&path, PATIENCE), speak);
+        let (dialed, _stream) = tokio::join!(dial(&path, DIAL_TIMEOUTS), speak);
         assert!(dialed.is_ok(), "{dialed:?}");
     }
 
-    struct Asleep(Child);
+    struct SleepingProcess(Child);
 
-    impl Drop for Asleep {
+    impl Drop for SleepingProcess {
         fn drop(&mut self) {
             self.0.kill().expect("it is ours");
-            self.0.wait().expect("it ends");
+            self.0.wait().expect("it exits");
         }
     }
 
     #[test]
-    fn a_process_that_was_told_to_stop_is_recognised() {
+    fn a_stopped_process_is_recognised() {
         let child = Command::new("sleep")
             .arg("1000")
             .stdin(Stdio::null())
             .spawn()
             .unwrap();
-        let asleep = Asleep(child);
+        let asleep = SleepingProcess(child);
         let pid = i32::try_from(asleep.0.id()).unwrap();
         assert!(!is_stopped(pid));
         kill(Pid::from_raw(pid), Signal::SIGSTOP).unwrap();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_proto::v1;
 use muster_types::{
-    event::{Action, Reason},
+    event::{Action, TaskEventReason},
     time::Timestamp,
 };
 
@@ -16,7 +16,7 @@ pub(super) fn time(event: &v1::Event) -> String {
 
 /// Returns why the task had to stop, or why another one had to take its place.
 pub(super) fn reason(event: &v1::Event) -> Option<String> {
-    Reason::try_from(event.reason())
+    TaskEventReason::try_from(event.reason())
         .ok()
         .map(|reason| reason.to_string())
 }

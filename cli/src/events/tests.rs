@@ -3,7 +3,7 @@
 use expect_test::expect;
 use muster_proto::v1;
 
-use crate::testing::fake::{Ran, World, run};
+use crate::testing::fake::{CommandResult, DaemonState, run};
 
 fn event(command: u64, kind: &str, action: &str, name: &str) -> v1::Event {
     v1::Event {
@@ -53,17 +53,17 @@ fn events() -> Vec<v1::WatchEventsResponse> {
         from_snapshot: true,
         ..event(5, "network", "remove", "backend")
     };
-    let answers = [updated, created, failed, gap, late].map(|event| v1::WatchEventsResponse {
+    let responses = [updated, created, failed, gap, late].map(|event| v1::WatchEventsResponse {
         position: event.position,
         events: vec![event],
     });
-    answers.into()
+    responses.into()
 }
 
-fn ran(line: &str) -> Ran {
-    let world = World {
+fn ran(line: &str) -> CommandResult {
+    let world = DaemonState {
         events: events(),
-        ..World::default()
+        ..DaemonState::default()
     };
     run(world, line)
 }
@@ -110,34 +110,34 @@ fn filters_find_an_object_and_what_belongs_to_it() {
 
 #[test]
 fn json_has_the_fields_that_are_set() {
-    let told = ran("events --since 1h --format json --filter event=create").stdout;
+    let printed = ran("events --since 1h --format json --filter event=create").stdout;
     expect![[r#"
         {"Time":"2026-11-22T00:00:00.002Z","Type":"task","Action":"create","ID":"2xxxxxxxxxxxxxxxxxxxxxxxx","Name":"web.1","Service":"web","ServiceID":"1xxxxxxxxxxxxxxxxxxxxxxxx","Node":"host1","NodeID":"n1","Attributes":{"image":"app:2","replaces":"1234567890123"},"Reason":"the service has a new version"}
         {"Time":"2026-11-22T00:00:00.004Z","Type":"cluster","Action":"gap"}
     "#]]
-    .assert_eq(&told);
+    .assert_eq(&printed);
 }
 
 #[test]
 fn a_broken_stream_continues_behind_the_last_event() {
-    let world = World {
+    let world = DaemonState {
         events: events(),
         breaks_left: 1,
-        ..World::default()
+        ..DaemonState::default()
     };
     let ran = run(world, "events --since 10m --until 0s");
     assert_eq!(ran.stdout.lines().count(), 5, "{}", ran.stdout);
     assert!(ran.stderr.contains("trying again"), "{}", ran.stderr);
-    let asked: Vec<_> = ran
+    let positions: Vec<_> = ran
         .world
-        .events_asked
+        .event_requests
         .iter()
-        .map(|asked| asked.after)
+        .map(|request| request.after)
         .collect();
     let first = v1::EventPosition {
         command: 1,
         number: 0,
     };
-    assert_eq!(asked, [None, Some(first)]);
-    assert_eq!(ran.world.events_asked[0].until, Some(1_795_305_600_000));
+    assert_eq!(positions, [None, Some(first)]);
+    assert_eq!(ran.world.event_requests[0].until, Some(1_795_305_600_000));
 }

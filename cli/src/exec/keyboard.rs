@@ -9,7 +9,7 @@ use super::message;
 
 const PIECE_BYTES: usize = 16 << 10;
 
-/// Reads in a thread of its own. Nobody waits for it, because a read from a terminal ends only with
+/// Reads in a thread of its own. Nobody waits for it, because a read from a terminal returns only with
 /// the next key.
 pub(super) fn follow(messages: mpsc::Sender<v1::ExecInput>) {
     thread::spawn(move || {

@@ -4,17 +4,17 @@ use std::path::Path;
 
 use muster_types::{file::FileKind, validate};
 
-use crate::{error::Error, surroundings::Surroundings};
+use crate::{environment::CommandEnvironment, error::Error};
 
-/// Reads the content, and refuses it if it is empty or too large. `path` can be `-` for standard
+/// Reads the content, and rejects it if it is empty or too large. `path` can be `-` for standard
 /// input.
 pub(super) fn read(
     kind: FileKind,
     name: &str,
     path: &Path,
-    surroundings: &dyn Surroundings,
+    environment: &dyn CommandEnvironment,
 ) -> Result<Vec<u8>, Error> {
-    let content = surroundings
+    let content = environment
         .read_at_most(path, kind.bytes_max() + 1)
         .map_err(|error| {
             let shown = match path.to_str() {

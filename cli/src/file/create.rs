@@ -7,7 +7,7 @@ use muster_proto::v1;
 use muster_types::{
     file::{FileKind, FileSpec},
     parse, placeholder,
-    task::Settings,
+    task::SettingsLevel,
     validate,
 };
 
@@ -27,7 +27,7 @@ pub struct Args {
     ///
     /// The content can have {{.Service.Name}}, {{.Node.Hostname}}, {{.Task.Slot}} and the other
     /// placeholders of `service create`, and {{env "NAME"}}, {{secret "TARGET"}} and {{config
-    /// "TARGET"}}. Other expressions of Go templates are refused.
+    /// "TARGET"}}. Other expressions of Go templates are rejected.
     #[arg(long, value_name = "DRIVER", value_parser = PossibleValuesParser::new(["golang"]), hide_possible_values = true)]
     pub template_driver: Option<String>,
     /// Name by which services refer to it
@@ -47,13 +47,13 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
         has_placeholders: args.template_driver.is_some(),
     };
     validate::file_spec(&spec).map_err(|invalid| Error::Usage(invalid.to_string()))?;
-    let bytes = content::read(kind, &spec.name, &args.file, context.surroundings)?;
+    let bytes = content::read(kind, &spec.name, &args.file, context.environment)?;
     if spec.has_placeholders {
         placeholder::content::check(&bytes).map_err(|error| Error::Usage(error.to_string()))?;
     }
     let daemon = context.connect().await?;
     if spec.has_placeholders {
-        managers::check_settings(&daemon, Settings::Applications).await?;
+        managers::check_settings(&daemon, SettingsLevel::Applications).await?;
     }
     let request = v1::CreateFileRequest {
         spec: Some((&spec).into()),

@@ -4,7 +4,7 @@ use muster_proto::v1;
 use muster_types::{file::FileKind, time::Timestamp};
 
 use crate::{
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
     format::{
         inspect::InspectFlags,
@@ -26,7 +26,7 @@ pub struct Args {
 
 /// The part of a secret or config that lists do not show.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Details {
+pub struct FileDetails {
     /// `None` for secrets.
     pub content: Option<Vec<u8>>,
     pub uses: Vec<v1::FileUse>,
@@ -34,22 +34,22 @@ pub struct Details {
 
 pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let mut each = Each::default();
-    let (mut objects, mut people) = (Vec::new(), Vec::new());
+    let mut each = BatchOutcome::default();
+    let (mut objects, mut rendered) = (Vec::new(), Vec::new());
     for name in &args.names {
         match daemon.file(kind, name).await {
             Ok((file, details)) => {
                 objects.push(view::file::file(&file, &details));
-                people.push(pretty(&file, &details, context.surroundings.now()));
+                rendered.push(pretty(&file, &details, context.environment.now()));
             }
             Err(error) => each.note(Err(error), context.out)?,
         }
     }
-    args.shape.print(objects, &people, context.out)?;
+    args.shape.print(objects, &rendered, context.out)?;
     each.outcome()
 }
 
-fn pretty(file: &File, details: &Details, now: Timestamp) -> String {
+fn pretty(file: &File, details: &FileDetails, now: Timestamp) -> String {
     let mut lines = Lines::new();
     lines
         .top("ID", &file.id)
@@ -60,9 +60,10 @@ fn pretty(file: &File, details: &Details, now: Timestamp) -> String {
         .top("Revision", file.revision);
     lines.top(
         "Placeholders",
-        match file.spec.has_placeholders {
-            true => "filled in for each task",
-            false => "",
+        if file.spec.has_placeholders {
+            "filled in for each task"
+        } else {
+            ""
         },
     );
     lines.heading("Services");

@@ -40,7 +40,7 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
     let mut files = daemon.files(kind).await?;
     files.retain(|file| passes(file, &filters));
     files.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
-    let now = context.surroundings.now();
+    let now = context.environment.now();
     let rows = files.iter().map(|file| row(file, now));
     let list = List::new(COLUMNS, rows.collect());
     args.shape.print(&list, context.out)
@@ -49,7 +49,9 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
 fn passes(file: &File, filters: &Filters) -> bool {
     filters.any("name", |name| file.spec.name.starts_with(name))
         && filters.any("id", |id| file.id.starts_with(id))
-        && filters.all("label", |asked| filter::label(&file.spec.labels, asked))
+        && filters.all("label", |filter_value| {
+            filter::label(&file.spec.labels, filter_value)
+        })
 }
 
 fn row(file: &File, now: Timestamp) -> Vec<String> {

@@ -5,7 +5,7 @@ use muster_types::file::FileKind;
 
 use crate::{
     connect::Daemon,
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
     out::Out,
     retry,
@@ -20,7 +20,7 @@ pub struct Args {
 
 pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let mut each = Each::default();
+    let mut each = BatchOutcome::default();
     for name in &args.names {
         let outcome = match remove(&daemon, kind, name, context.out).await {
             Ok(()) => context.out.line(name),

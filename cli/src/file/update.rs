@@ -8,11 +8,11 @@ use muster_types::{file::FileKind, parse};
 use super::content;
 use crate::{
     connect::Daemon,
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
     object::Service,
     retry,
-    service::wait_flags::{Accepted, Change, WaitFlags},
+    service::wait_flags::{AcceptedChange, Change, WaitFlags},
     spec::keyed,
 };
 
@@ -41,12 +41,12 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
             args.name
         )));
     }
-    let read = |path| content::read(kind, &args.name, path, context.surroundings);
+    let read = |path| content::read(kind, &args.name, path, context.environment);
     let bytes = args.file.as_deref().map(read).transpose()?;
     let daemon = context.connect().await?;
     let before = services(&daemon).await?;
     let mut warnings = Vec::new();
-    let (id, answer) = retry::when_overtaken(async || {
+    let (id, response) = retry::when_overtaken(async || {
         let (file, _) = daemon.file(kind, &args.name).await?;
         let mut labels = file.spec.labels;
         warnings.clear();
@@ -59,8 +59,8 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
             labels,
             content: bytes.clone().map(|bytes| v1::FileContent { bytes }),
         };
-        let answer = daemon.control().update_file(request).await?;
-        Ok((file.id, answer.into_inner()))
+        let response = daemon.control().update_file(request).await?;
+        Ok((file.id, response.into_inner()))
     })
     .await?;
     context.out.warn(&warnings);
@@ -68,19 +68,19 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
     if bytes.is_none() {
         return Ok(());
     }
-    let mut each = Each::default();
+    let mut each = BatchOutcome::default();
     // A removed service never converges.
     for service in before
         .iter()
-        .filter(|one| answer.services.contains(&one.id))
+        .filter(|one| response.services.contains(&one.id))
     {
         let version = match service.rollout.as_ref().map(|rollout| rollout.state) {
-            _ if is_behind(service, &id, answer.revision) => answer.version,
+            _ if is_behind(service, &id, response.revision) => response.version,
             // An interrupted command may have begun it.
             Some(state) if state.is_moving() => service.version,
             None | Some(_) => continue,
         };
-        let accepted = Accepted::of(service, Change::Spec, version);
+        let accepted = AcceptedChange::of(service, Change::Spec, version);
         let outcome = args.wait.wait(accepted, context).await;
         each.note(outcome, context.out)?;
     }
@@ -94,10 +94,10 @@ fn is_behind(service: &Service, file_id: &str, revision: u64) -> bool {
     pins.any(|pin| pin.revision.0 < revision && pin.file_id.to_string() == file_id)
 }
 
-/// Returns the services as they are before the change, to tell its progress from earlier ones.
+/// Returns the services as they are before the change, to distinguish its progress from earlier ones.
 async fn services(daemon: &Daemon) -> Result<Vec<Service>, Error> {
     let request = v1::ListServicesRequest {};
-    let answer = daemon.control().list_services(request).await?.into_inner();
-    let services = answer.services.into_iter().filter_map(|one| one.service);
+    let response = daemon.control().list_services(request).await?.into_inner();
+    let services = response.services.into_iter().filter_map(|one| one.service);
     services.map(Service::try_from).collect()
 }

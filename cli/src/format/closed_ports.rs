@@ -36,7 +36,7 @@ pub fn warnings(closed: &[ClosedOn]) -> Vec<String> {
         let hosts = listed(&hosts, HOSTS_SHOWN_MAX);
         match error {
             None => format!(
-                "port {port} is closed on {hosts}: another program uses it there and gets the requests; stop that program, \
+                "port {port} is closed on {hosts}: another process uses it there and gets the requests; stop that process, \
                  or publish another port"
             ),
             Some(error) => {
@@ -65,7 +65,7 @@ pub fn short(closed: &[ClosedOn]) -> String {
     }
 }
 
-/// Returns text such as `host5:8123/tcp, host6:8123/tcp` for programs.
+/// Returns text such as `host5:8123/tcp, host6:8123/tcp` for scripts.
 #[must_use]
 pub fn all(closed: &[ClosedOn]) -> String {
     let each = closed
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn each_port_is_told_once_with_its_hosts() {
+    fn each_port_is_reported_once_with_its_hosts() {
         let taken = |hostname| on(hostname, 80, ClosedReason::InUse);
         let denied = on(
             "host2",
@@ -105,8 +105,8 @@ mod tests {
         assert_eq!(
             warnings(&[taken("host1"), denied.clone(), taken("host2")]),
             [
-                "port 80 is closed on host1 and host2: another program uses it there and gets the requests; stop that \
-                 program, or publish another port",
+                "port 80 is closed on host1 and host2: another process uses it there and gets the requests; stop that \
+                 process, or publish another port",
                 "port 81 is closed on host2: permission [2J denied; fix the cause there, or publish another port",
             ]
         );

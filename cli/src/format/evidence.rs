@@ -5,7 +5,7 @@ use muster_types::task::{Evidence, TaskStatus};
 
 use super::text::one_line;
 
-/// An exit code that the text of a failure does not name.
+/// An exit code that a failure's message does not name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnnamedCode(i32);
 
@@ -80,7 +80,7 @@ fn exit(UnnamedCode(code): UnnamedCode) -> String {
 mod tests {
     use super::*;
 
-    fn told(text: &str, code: i32, health: Option<&str>, oom_killed: bool) -> String {
+    fn message(text: &str, code: i32, health: Option<&str>, oom_killed: bool) -> String {
         let evidence = Evidence {
             log_tail: Vec::new(),
             health: health.map(str::to_owned),
@@ -93,23 +93,23 @@ mod tests {
     }
 
     #[test]
-    fn an_exit_code_is_told_once_whatever_the_words_of_the_error() {
-        assert_eq!(told("exit code 3", 3, None, false), "exit code 3");
-        assert_eq!(told("status 3", 3, None, false), "status 3");
+    fn an_exit_code_is_printed_once_for_any_error_message() {
+        assert_eq!(message("exit code 3", 3, None, false), "exit code 3");
+        assert_eq!(message("status 3", 3, None, false), "status 3");
         assert_eq!(
-            told("killed: out of memory", 1, None, true),
+            message("killed: out of memory", 1, None, true),
             "killed: out of memory (exit code 1)"
         );
         assert_eq!(
-            told("out of memory", 137, None, true),
+            message("out of memory", 137, None, true),
             "out of memory (exit code 137)"
         );
         assert_eq!(
-            told("unhealthy: exit code 1", 1, Some("exit code 1"), false),
+            message("unhealthy: exit code 1", 1, Some("exit code 1"), false),
             "unhealthy: exit code 1 (exit code 1)"
         );
         let of_child = "exit code 1; one of its processes ran out of memory";
-        assert_eq!(told(of_child, 1, None, true), of_child);
+        assert_eq!(message(of_child, 1, None, true), of_child);
         assert_eq!(error("", Some(UnnamedCode(1))), "exit code 1");
         assert_eq!(UnnamedCode::of_error("", None, None), None);
     }

@@ -20,12 +20,12 @@ pub struct InspectFlags {
 }
 
 impl InspectFlags {
-    /// Prints the objects in the requested format. `people` holds the text of each object for
+    /// Prints the objects in the requested format. `rendered` holds each rendered object for
     /// `--pretty`.
     pub fn print(
         &self,
         objects: Vec<Value>,
-        people: &[String],
+        rendered: &[String],
         out: &mut Out,
     ) -> Result<(), Error> {
         flags::apart(
@@ -33,7 +33,7 @@ impl InspectFlags {
             &[("--format", self.format.is_some())],
         )?;
         if self.pretty {
-            return out.bytes(people.join("\n").as_bytes());
+            return out.bytes(rendered.join("\n").as_bytes());
         }
         match self.format.as_ref().unwrap_or(&Format::Json) {
             Format::Json => out.line(object::pretty(Value::Array(objects))),

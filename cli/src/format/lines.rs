@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::text::one_line;
 
-/// Width of the longest name in use, so that all values are aligned.
+/// Width of the longest name in use. All values are aligned to it.
 const NAME_WIDTH: usize = 20;
 const INDENT: &str = " ";
 
@@ -48,7 +48,7 @@ impl Lines {
         self
     }
 
-    /// Adds a text without a name under a heading.
+    /// Adds a value without a name under a heading.
     pub fn row(&mut self, value: impl fmt::Display) -> &mut Self {
         self.text.extend(self.heading.take());
         self.text

@@ -24,7 +24,7 @@ impl ListFlags {
     /// Returns true for the command's own table. Only there can a command print more than the rows
     /// contain.
     #[must_use]
-    pub fn is_for_people(&self) -> bool {
+    pub fn is_default_table(&self) -> bool {
         match self.format {
             Format::Table => !self.quiet,
             Format::TableOf(_) | Format::Json | Format::Template(_) => false,
@@ -45,11 +45,11 @@ impl ListFlags {
 pub struct Column {
     pub field: &'static str,
     pub title: &'static str,
-    pub shown: Shown,
+    pub shown: ColumnVisibility,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum ColumnVisibility {
     InTable,
     /// Available only in templates and JSON.
     OnRequest,
@@ -61,7 +61,7 @@ impl Column {
         Self {
             field,
             title,
-            shown: Shown::InTable,
+            shown: ColumnVisibility::InTable,
         }
     }
 
@@ -70,7 +70,7 @@ impl Column {
         Self {
             field,
             title,
-            shown: Shown::OnRequest,
+            shown: ColumnVisibility::OnRequest,
         }
     }
 }
@@ -89,7 +89,7 @@ pub fn in_table(columns: &[Column], row: Vec<String>) -> Vec<String> {
     let cells = columns
         .iter()
         .zip(row)
-        .filter(|(column, _)| column.shown == Shown::InTable);
+        .filter(|(column, _)| column.shown == ColumnVisibility::InTable);
     cells.map(|(_, cell)| cell).collect()
 }
 
@@ -97,7 +97,7 @@ pub fn in_table(columns: &[Column], row: Vec<String>) -> Vec<String> {
 pub struct List {
     columns: &'static [Column],
     rows: Vec<Vec<String>>,
-    people: Option<Vec<Vec<String>>>,
+    custom_table: Option<Vec<Vec<String>>>,
 }
 
 impl List {
@@ -107,16 +107,16 @@ impl List {
         Self {
             columns,
             rows,
-            people: None,
+            custom_table: None,
         }
     }
 
-    /// Sets a separate table for people, titles first, for lists whose fields are too many or too
-    /// few for them.
+    /// Sets a separate table for the default format, titles first, for lists whose fields are too
+    /// many or too few for it.
     #[must_use]
-    pub fn for_people(self, table: Vec<Vec<String>>) -> Self {
+    pub fn with_table(self, table: Vec<Vec<String>>) -> Self {
         Self {
-            people: Some(table),
+            custom_table: Some(table),
             ..self
         }
     }
@@ -156,7 +156,7 @@ impl List {
     }
 
     fn table(&self) -> String {
-        if let Some(table) = &self.people {
+        if let Some(table) = &self.custom_table {
             return lay_out(table);
         }
         let rows = [titles(self.columns)]

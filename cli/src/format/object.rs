@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::template::Template;
 use crate::error::Error;
 
-/// Converts a struct to JSON. Fields keep their order. Unset fields are null, so that templates
+/// Converts a struct to JSON. Fields keep their order. Unset fields are null so that templates
 /// know them.
 #[must_use]
 pub fn value(object: &impl Serialize) -> Value {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+pub use muster_types::show::listed;
 use muster_types::{show, time::Timestamp};
 
 /// Number of characters of an id in tables, as in docker.
@@ -60,7 +61,7 @@ pub fn one_line(text: &str) -> String {
         .collect()
 }
 
-/// Cuts the text to at most `max` characters. An ellipsis marks the cut.
+/// Cuts the string to at most `max` characters. An ellipsis marks the cut.
 #[must_use]
 pub fn cut(text: &str, max: usize) -> String {
     if text.chars().count() <= max {
@@ -70,7 +71,7 @@ pub fn cut(text: &str, max: usize) -> String {
     format!("{}…", kept.trim_end())
 }
 
-/// Wraps the text into lines of at most `width` characters, at spaces if possible. The last of
+/// Wraps the string into lines of at most `width` characters, at spaces if possible. The last of
 /// `lines_max` lines is cut.
 #[must_use]
 pub fn wrapped(text: &str, width: usize, lines_max: usize) -> Vec<String> {
@@ -80,27 +81,16 @@ pub fn wrapped(text: &str, width: usize, lines_max: usize) -> Vec<String> {
             .char_indices()
             .nth(width)
             .map_or(rest.len(), |(at, _)| at);
-        let end = match rest[full..].starts_with(' ') {
-            true => full,
-            false => rest[..full].rfind(' ').unwrap_or(full),
+        let end = if rest[full..].starts_with(' ') {
+            full
+        } else {
+            rest[..full].rfind(' ').unwrap_or(full)
         };
         lines.push(rest[..end].trim_end().to_owned());
         rest = rest[end..].trim_start();
     }
     lines.push(cut(rest, width));
     lines
-}
-
-/// Returns text such as `web.1, web.2 and web.3`, or the first `max` names and the number of the
-/// others.
-#[must_use]
-pub fn listed(names: &[String], max: usize) -> String {
-    match names {
-        [] => String::new(),
-        [only] => only.clone(),
-        [first @ .., last] if names.len() <= max => format!("{} and {last}", first.join(", ")),
-        _ => format!("{} and {} more", names[..max].join(", "), names.len() - max),
-    }
 }
 
 /// Returns text such as `5 seconds ago`, with docker's wording.

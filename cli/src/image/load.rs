@@ -11,17 +11,17 @@ use super::{progress::Progress, pull::broken_off};
 use crate::{
     connect::Daemon,
     context::Context,
+    environment::InputFile,
     error::Error,
     format::text::one_line,
     out::Out,
-    sending::{self, Sending},
-    surroundings::Source,
+    sending::{self, FileUpload},
 };
 
 /// Load images from an archive into this host's engine
 ///
 /// The archive is a file of `docker save` or an OCI archive. It may be compressed with gzip or zstd,
-/// and for Docker Engine also with bzip2 or xz. It waits in the daemon's data folder until it is
+/// and for Docker Engine also with bzip2 or xz. It waits in the daemon's data directory until it is
 /// loaded, so the disk needs room for it.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
@@ -40,7 +40,7 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let file = args.input.or(args.file).unwrap_or_else(|| "-".into());
     let source = context
-        .surroundings
+        .environment
         .open(&file)
         .map_err(|error| unreadable(&file, &error))?;
     if source.is_terminal {
@@ -62,21 +62,21 @@ impl Daemon {
     pub async fn load_images(
         &self,
         file: &Path,
-        source: Source,
+        source: InputFile,
         out: &mut Out,
     ) -> Result<Vec<String>, Error> {
         let (mut sending, messages) =
-            Sending::begin(source, |bytes| v1::LoadImagesRequest { bytes });
-        let mut answers = self.images().load(messages).await?.into_inner();
+            FileUpload::begin(source, |bytes| v1::LoadImagesRequest { bytes });
+        let mut responses = self.images().load(messages).await?.into_inner();
         let mut progress = Progress::default();
-        let mut looks = sending::looks();
+        let mut progress_ticks = sending::progress_ticks();
         let outcome = loop {
             tokio::select! {
                 Ok((error, _queue)) = &mut sending.failed, if !sending.failed.is_terminated() => {
                     break Err(unreadable(file, &error));
                 }
-                answer = answers.message() => match answer {
-                    Ok(Some(answer)) => match answer.message {
+                response = responses.message() => match response {
+                    Ok(Some(response)) => match response.message {
                         Some(Message::Progress(text)) => progress.show(&text, out),
                         Some(Message::Loaded(loaded)) => break Ok(loaded.names),
                         None => {}
@@ -84,7 +84,7 @@ impl Daemon {
                     Ok(None) => break Err(broken_off()),
                     Err(status) => break Err(status.into()),
                 },
-                _ = looks.tick(), if !sending.is_complete() => sending.show(file, &mut progress, out),
+                _ = progress_ticks.tick(), if !sending.is_complete() => sending.show(file, &mut progress, out),
             }
         };
         progress.end(out);

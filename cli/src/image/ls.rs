@@ -48,7 +48,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let mut images = daemon.listed_images().await?;
     images.sort_by(|a, b| (b.created_at, &a.id).cmp(&(a.created_at, &b.id)));
-    let now = context.surroundings.now();
+    let now = context.environment.now();
     let rows = images.iter().flat_map(|image| {
         let names = names(image);
         names
@@ -65,13 +65,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Repository, tag and digest of one line.
-struct Name<'a> {
+struct ImageName<'a> {
     repository: &'a str,
     tag: &'a str,
     digest: &'a str,
 }
 
-fn names(image: &v1::Image) -> Vec<Name<'_>> {
+fn names(image: &v1::Image) -> Vec<ImageName<'_>> {
     let digests: Vec<(&str, &str)> = image
         .digests
         .iter()
@@ -83,28 +83,29 @@ fn names(image: &v1::Image) -> Vec<Name<'_>> {
     };
     let tagged = image.tags.iter().map(|name| {
         let (repository, tag) = name.rsplit_once(':').unwrap_or((name, NONE));
-        Name {
+        ImageName {
             repository,
             tag,
             digest: digest_of(repository),
         }
     });
-    let tagged: Vec<Name<'_>> = tagged.collect();
+    let tagged: Vec<ImageName<'_>> = tagged.collect();
     if !tagged.is_empty() {
         return tagged;
     }
     let (repository, digest) = digests.first().copied().unwrap_or((NONE, NONE));
-    vec![Name {
+    vec![ImageName {
         repository,
         tag: NONE,
         digest,
     }]
 }
 
-fn row(image: &v1::Image, name: Name<'_>, is_full: bool, now: Timestamp) -> Vec<String> {
-    let id = match is_full {
-        true => image.id.clone(),
-        false => short(&image.id),
+fn row(image: &v1::Image, name: ImageName<'_>, is_full: bool, now: Timestamp) -> Vec<String> {
+    let id = if is_full {
+        image.id.clone()
+    } else {
+        short(&image.id)
     };
     let created = image.created_at.map(Timestamp::from_millis);
     vec![

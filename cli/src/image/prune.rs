@@ -8,9 +8,9 @@ use muster_types::show::{self, counted};
 use super::ls::short;
 use crate::{
     context::Context,
+    environment::CommandEnvironment,
     error::Error,
     format::text::{listed, one_line},
-    surroundings::Surroundings,
     terminal::Echo,
 };
 
@@ -37,7 +37,7 @@ pub struct Args {
     /// Clean up all nodes: old containers, and images that no present or previous spec needs
     #[arg(long)]
     pub cluster: bool,
-    /// Do not ask for confirmation
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub force: bool,
 }
@@ -54,11 +54,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     if !args.force {
-        confirm(&described(&unused), context.surroundings)?;
+        confirm(&described(&unused), context.environment)?;
     }
     let request = v1::PruneImagesRequest { all: args.all };
-    let mut answers = daemon.images().prune(request).await?.into_inner();
-    let pruned = answers.message().await?.unwrap_or_default();
+    let mut responses = daemon.images().prune(request).await?.into_inner();
+    let pruned = responses.message().await?.unwrap_or_default();
     for name in &pruned.images {
         context.out.line(one_line(name))?;
     }
@@ -83,10 +83,10 @@ fn described(unused: &[v1::Image]) -> String {
     )
 }
 
-fn confirm(removed: &str, surroundings: &dyn Surroundings) -> Result<(), Error> {
+fn confirm(removed: &str, environment: &dyn CommandEnvironment) -> Result<(), Error> {
     let question = format!("This removes {removed}. Continue? [y/N] ");
-    match surroundings.ask(&question, Echo::Shown) {
-        Ok(Some(answer)) if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) => Ok(()),
+    match environment.prompt(&question, Echo::Shown) {
+        Ok(Some(reply)) if ["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) => Ok(()),
         Ok(Some(_)) => Err(Error::Failed(
             "not confirmed, nothing was removed".to_owned(),
         )),
@@ -95,7 +95,7 @@ fn confirm(removed: &str, surroundings: &dyn Surroundings) -> Result<(), Error> 
                 .to_owned(),
         )),
         Err(error) => Err(Error::Failed(format!(
-            "cannot read the answer: {error}; use --force instead"
+            "cannot read the reply: {error}; use --force instead"
         ))),
     }
 }

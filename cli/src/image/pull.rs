@@ -8,13 +8,13 @@ use muster_types::{
 
 use super::progress::Progress;
 use crate::{
-    context::Context, error::Error, format::text::one_line, registry::auth_flag::docker_login,
+    context::Context, error::Error, format::text::one_line, registry::auth_flag::docker_credentials,
 };
 
 /// Pull an image to this host
 ///
 /// Nodes pull the images of their tasks themselves, so this is only needed to have one early. On a
-/// manager, the pull uses the cluster's login for the registry.
+/// manager, the pull uses the cluster's credentials for the registry.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster image pull nginx:1.29
@@ -22,8 +22,8 @@ use crate::{
 pub struct Args {
     /// Pull with your docker login for the image's registry
     ///
-    /// The login comes from the configuration of the docker command on this host. Only this pull uses
-    /// it.
+    /// The credentials come from the configuration of the docker command on this host. Only this
+    /// pull uses them.
     #[arg(long)]
     pub with_registry_auth: bool,
     /// Name of the image
@@ -36,20 +36,24 @@ fn image(text: &str) -> Result<String, ParseError> {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let login = match args.with_registry_auth {
-        true => Some(docker_login(&Registry::of_image(&args.image), context)?),
-        false => None,
+    let login = if args.with_registry_auth {
+        Some(docker_credentials(
+            &Registry::of_image(&args.image),
+            context,
+        )?)
+    } else {
+        None
     };
     let daemon = context.connect().await?;
     let request = v1::PullImageRequest {
         image: args.image,
         login: login.as_ref().map(Into::into),
     };
-    let mut answers = daemon.images().pull(request).await?.into_inner();
+    let mut responses = daemon.images().pull(request).await?.into_inner();
     let mut progress = Progress::default();
     let outcome = loop {
-        match answers.message().await {
-            Ok(Some(answer)) => match answer.message {
+        match responses.message().await {
+            Ok(Some(response)) => match response.message {
                 Some(Message::Progress(text)) => progress.show(&text, context.out),
                 Some(Message::Id(id)) => break Ok(id),
                 None => {}
@@ -62,9 +66,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     context.out.line(one_line(&outcome?))
 }
 
-/// Returns the error for a stream that ended before its last answer.
+/// Returns the error for a stream that closed before its last response.
 pub(super) fn broken_off() -> Error {
     Error::Failed(
-        "the daemon stopped before the end; repeat the command once it runs again".to_owned(),
+        "the daemon stopped before it finished; repeat the command once it runs again".to_owned(),
     )
 }

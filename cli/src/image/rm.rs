@@ -3,7 +3,7 @@
 use muster_proto::v1;
 
 use crate::{
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
     format::text::one_line,
 };
@@ -23,15 +23,15 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let mut each = Each::default();
+    let mut each = BatchOutcome::default();
     for image in args.images {
-        let answer = daemon
+        let response = daemon
             .images()
             .remove(v1::RemoveImageRequest { image })
             .await;
-        let outcome = match answer {
-            Ok(answer) => {
-                let mut removed = answer.into_inner().removed.into_iter();
+        let outcome = match response {
+            Ok(response) => {
+                let mut removed = response.into_inner().removed.into_iter();
                 removed.try_for_each(|name| context.out.line(one_line(&name)))
             }
             Err(status) => Err(status.into()),

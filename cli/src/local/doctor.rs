@@ -15,8 +15,8 @@ use crate::{
         flag::{self, Format},
         list::{Column, List, titles},
     },
-    programs::{
-        Programs,
+    standalone::{
+        StandaloneCommands,
         daemon::{EngineChoice, listen_addr},
     },
 };
@@ -71,7 +71,7 @@ const COLUMNS: &[Column] = &[
 
 pub async fn run(
     args: Args,
-    programs: &dyn Programs,
+    standalone: &dyn StandaloneCommands,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
     let request = v1::ExamineRequest {
@@ -98,9 +98,9 @@ pub async fn run(
         }
         Err(error) => {
             let mut options = args.daemon;
-            let variable = context.surroundings.variable("MUSTER_DATA_DIR");
+            let variable = context.environment.variable("MUSTER_DATA_DIR");
             options.data_dir = options.data_dir.or(variable.map(PathBuf::from));
-            let Some(examined) = programs.examine(options, request) else {
+            let Some(examined) = standalone.examine(options, request) else {
                 return Err(error);
             };
             (
@@ -168,7 +168,7 @@ fn list(findings: &[Finding]) -> List {
         }
     }
     let rows = findings.iter().map(|it| row(it, &it.message));
-    List::new(COLUMNS, rows.collect()).for_people(table)
+    List::new(COLUMNS, rows.collect()).with_table(table)
 }
 
 fn name(check: HostCheck) -> &'static str {

@@ -6,7 +6,7 @@ use muster_proto::v1;
 use crate::{connect::Daemon, context::Context};
 
 pub(crate) async fn warn(daemon: &Daemon, context: &mut Context<'_>) {
-    // The command has already succeeded, so a missing answer is no failure. `muster info` shows the
+    // The command has already succeeded, so a missing response is no failure. `muster info` shows the
     // same warnings.
     let Ok(host) = daemon.local().info(v1::InfoRequest::default()).await else {
         return;
@@ -29,8 +29,8 @@ pub(crate) fn reason(host: &v1::InfoResponse) -> Option<&'static str> {
     match host.engine_reason() {
         v1::EngineReason::Unspecified => None,
         v1::EngineReason::Requested => Some("by --engine"),
-        v1::EngineReason::DockerAnswered => Some("Docker Engine answered when the node joined"),
-        v1::EngineReason::NoDocker => Some("no Docker Engine answered when the node joined"),
+        v1::EngineReason::DockerAnswered => Some("Docker Engine responded when the node joined"),
+        v1::EngineReason::NoDocker => Some("no Docker Engine responded when the node joined"),
         v1::EngineReason::NoOther => {
             Some("this host cannot run containers itself, so it waits for Docker Engine")
         }

@@ -50,75 +50,75 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             leaderless: true,
             trouble: Some(why),
             ..
-        }) => Cluster::Silent(why.clone()),
-        Some(membership) if membership.manager => Cluster::ask(&daemon).await,
-        Some(_) | None => Cluster::NotAsked,
+        }) => ClusterInfo::Silent(why.clone()),
+        Some(membership) if membership.manager => ClusterInfo::query(&daemon).await,
+        Some(_) | None => ClusterInfo::NotQueried,
     };
     match &args.format {
         Format::Json => context.out.line(object::compact(view(&host, &cluster))),
         Format::Template(template) => context
             .out
             .line(object::rendered(template, &view(&host, &cluster))?),
-        Format::Table => context.out.bytes(people(&host, &cluster).as_bytes()),
+        Format::Table => context.out.bytes(render_text(&host, &cluster).as_bytes()),
         Format::TableOf(_) => Err(flag::no_table("info")),
     }
 }
 
-/// Information from the managers, as far as they answer. `muster info` also works on a host whose
+/// Information from the managers, if they respond. `muster info` also works on a host whose
 /// cluster has no leader.
-enum Cluster {
+enum ClusterInfo {
     /// Workers get little information from managers, and hosts outside a cluster get none.
-    NotAsked,
-    /// The managers did not answer, for this reason.
+    NotQueried,
+    /// The managers did not respond, for this reason.
     Silent(String),
-    Told {
+    Reported {
         cluster: Box<v1::GetClusterResponse>,
         nodes: Vec<Node>,
     },
 }
 
-impl Cluster {
-    async fn ask(daemon: &Daemon) -> Self {
-        let asked = async {
+impl ClusterInfo {
+    async fn query(daemon: &Daemon) -> Self {
+        let query_result = async {
             let cluster = daemon
                 .control()
                 .get_cluster(v1::GetClusterRequest {})
                 .await?
                 .into_inner();
-            Ok::<_, Error>(Cluster::Told {
+            Ok::<_, Error>(ClusterInfo::Reported {
                 cluster: Box::new(cluster),
                 nodes: daemon.nodes().await?,
             })
         };
-        asked
+        query_result
             .await
-            .unwrap_or_else(|error| Cluster::Silent(error.to_string()))
+            .unwrap_or_else(|error| ClusterInfo::Silent(error.to_string()))
     }
 
     fn nodes(&self) -> &[Node] {
         match self {
-            Cluster::NotAsked | Cluster::Silent(_) => &[],
-            Cluster::Told { nodes, .. } => nodes,
+            ClusterInfo::NotQueried | ClusterInfo::Silent(_) => &[],
+            ClusterInfo::Reported { nodes, .. } => nodes,
         }
     }
 
-    fn told(&self) -> Option<&v1::GetClusterResponse> {
+    fn response(&self) -> Option<&v1::GetClusterResponse> {
         match self {
-            Cluster::NotAsked | Cluster::Silent(_) => None,
-            Cluster::Told { cluster, .. } => Some(cluster),
+            ClusterInfo::NotQueried | ClusterInfo::Silent(_) => None,
+            ClusterInfo::Reported { cluster, .. } => Some(cluster),
         }
     }
 
     fn trouble(&self) -> Option<&str> {
         match self {
-            Cluster::NotAsked | Cluster::Told { .. } => None,
-            Cluster::Silent(why) => Some(why),
+            ClusterInfo::NotQueried | ClusterInfo::Reported { .. } => None,
+            ClusterInfo::Silent(why) => Some(why),
         }
     }
 }
 
-/// Returns the trouble that the managers report, else the trouble that this node's agent sees.
-fn trouble<'a>(host: &'a v1::InfoResponse, cluster: &'a Cluster) -> Option<&'a str> {
+/// Returns the problem that the managers report, else the one that this node's agent sees.
+fn trouble<'a>(host: &'a v1::InfoResponse, cluster: &'a ClusterInfo) -> Option<&'a str> {
     cluster
         .trouble()
         .or_else(|| host.membership.as_ref()?.trouble.as_deref())
@@ -130,7 +130,7 @@ fn managers(nodes: &[Node]) -> impl Iterator<Item = &Node> {
         .filter(|node| node.manager_status() != ManagerStatus::None)
 }
 
-fn view(host: &v1::InfoResponse, cluster: &Cluster) -> Value {
+fn view(host: &v1::InfoResponse, cluster: &ClusterInfo) -> Value {
     json!({
         "Version": host.version,
         "Hostname": host.hostname,
@@ -158,7 +158,7 @@ fn view(host: &v1::InfoResponse, cluster: &Cluster) -> Value {
             "AppliedIndex": state.applied_index,
             "Digest": state.digest,
         })),
-        "Cluster": cluster.told().map(|told| cluster_view(told, cluster.nodes())),
+        "Cluster": cluster.response().map(|response| cluster_view(response, cluster.nodes())),
         "ClusterTrouble": trouble(host, cluster),
     })
 }
@@ -210,14 +210,14 @@ fn expiry(membership: &v1::Member) -> Option<Timestamp> {
 }
 
 #[expect(clippy::too_many_lines, reason = "a list of lines")]
-fn people(host: &v1::InfoResponse, cluster: &Cluster) -> String {
+fn render_text(host: &v1::InfoResponse, cluster: &ClusterInfo) -> String {
     let mut lines = Lines::new();
     lines
         .heading("Daemon")
         .under("Version", &host.version)
         .under("Hostname", &host.hostname);
     lines
-        .under("Data folder", &host.data_dir)
+        .under("Data directory", &host.data_dir)
         .under("Listens on", &host.listen_addr)
         .under("PID", host.pid);
     let engine = format!("{} {}", host.engine, host.engine_version);
@@ -269,10 +269,10 @@ fn people(host: &v1::InfoResponse, cluster: &Cluster) -> String {
     for warning in closed_ports::warnings(&closed) {
         lines.under("Problem", warning);
     }
-    if cluster.told().is_none() {
+    if cluster.response().is_none() {
         lines.under("Managers", membership.managers.join(", "));
     }
-    if let Some(cluster) = cluster.told() {
+    if let Some(cluster) = cluster.response() {
         let limit = |amount: u64, shown: fn(u64) -> String| {
             if amount == 0 {
                 "none".into()

@@ -26,7 +26,7 @@ pub struct Args {
     pub advertise_addr: String,
     /// Lock each manager after a start of its daemon, until `muster unlock` gets the key
     ///
-    /// The key also encrypts the manager's own keys on its disk, so that a stolen disk opens neither the
+    /// The key also encrypts the manager's own keys on its disk, so a stolen disk opens neither the
     /// cluster nor its secrets. `muster unlock-key` shows it again.
     #[arg(long)]
     pub autolock: bool,
@@ -38,16 +38,16 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         advertise_addr: args.advertise_addr,
         lock_managers: args.autolock,
     };
-    let answer = daemon.local().init(request).await?.into_inner();
+    let response = daemon.local().init(request).await?.into_inner();
     context.out.line(format_args!(
         "cluster {} initialized: this node ({}) is its manager, at {}",
-        answer.cluster_id, answer.node_id, answer.advertise_addr
+        response.cluster_id, response.node_id, response.advertise_addr
     ))?;
-    if let Some(key) = &answer.unlock_key {
-        unlock_key::tell(key, context)?;
+    if let Some(key) = &response.unlock_key {
+        unlock_key::print_instructions(key, context)?;
     }
     doctor::warn(&daemon, &[], context).await;
-    join_token::tell(&daemon, Role::Worker, context).await?;
+    join_token::print_instructions(&daemon, Role::Worker, context).await?;
     context.out.line(
         "to add a manager, run `muster join-token manager` here and follow its instructions\n\nstart a service \
          with:\n\n    muster service create --name web --replicas 3 -p 8000:8000 IMAGE",

@@ -9,10 +9,10 @@ use crate::{context::Context, error::Error};
 ///
 /// The host's containers are removed, and the cluster replaces its tasks on other nodes.
 ///
-/// The command is refused if the other managers would have no quorum: start those that are down, or
-/// promote another node first. It is also refused on the last manager, because the whole cluster
-/// with its services would end: promote another node first to keep it. And it is refused on a node
-/// with pinned volumes, whose tasks would wait. --force leaves in all these cases.
+/// The command is rejected if the other managers would have no quorum: start those that are down, or
+/// promote another node first. It is also rejected on the last manager, because the whole cluster
+/// with its services would be deleted: promote another node first to keep it. And it is rejected on
+/// a node with pinned volumes, whose tasks would wait. --force leaves in all these cases.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster leave
@@ -25,15 +25,15 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let answer = daemon
+    let response = daemon
         .local()
         .leave(v1::LeaveRequest { force: args.force })
         .await?
         .into_inner();
-    let removed = counted(answer.containers_removed as usize, "container");
+    let removed = counted(response.containers_removed as usize, "container");
     context.out.line(format_args!(
         "this node has left the cluster; {removed} removed"
     ))?;
-    context.out.warn(&answer.warnings);
+    context.out.warn(&response.warnings);
     Ok(())
 }

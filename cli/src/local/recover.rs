@@ -4,7 +4,7 @@ use muster_proto::v1;
 use muster_types::{node::Role, show::counted};
 
 use crate::{
-    context::Context, error::Error, join_token, surroundings::Surroundings, terminal::Echo,
+    context::Context, environment::CommandEnvironment, error::Error, join_token, terminal::Echo,
 };
 
 /// Make this manager the only one after most managers were lost
@@ -21,10 +21,10 @@ use crate::{
   muster recover
   muster recover --yes --advertise-addr 10.0.0.9")]
 pub struct Args {
-    /// Recover even if most managers answer, and shut them out of the cluster
+    /// Recover even if most managers respond, and shut them out of the cluster
     #[arg(short, long)]
     pub force: bool,
-    /// Do not ask for confirmation
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,
     /// New advertised address, as HOST or HOST:PORT (default: unchanged)
@@ -40,7 +40,7 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     if !args.yes {
-        confirm(context.surroundings)?;
+        confirm(context.environment)?;
     }
     let request = v1::RecoverRequest {
         force: args.force,
@@ -60,17 +60,17 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             recovered.former_managers.join(", ")
         ))?;
     }
-    join_token::tell(&daemon, Role::Manager, context).await
+    join_token::print_instructions(&daemon, Role::Manager, context).await
 }
 
-fn confirm(surroundings: &dyn Surroundings) -> Result<(), Error> {
+fn confirm(environment: &dyn CommandEnvironment) -> Result<(), Error> {
     let question = "This node becomes the only manager. Changes that only the lost managers had are gone. Continue? [y/N] ";
-    match surroundings.ask(question, Echo::Shown) {
-        Ok(Some(answer)) if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) => Ok(()),
+    match environment.prompt(question, Echo::Shown) {
+        Ok(Some(reply)) if ["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) => Ok(()),
         Ok(Some(_)) => Err(Error::Failed("not confirmed, nothing was changed".to_owned())),
         Ok(None) => Err(Error::Usage(
             "there is no terminal to confirm on; repeat with --yes if this node may become the only manager".to_owned(),
         )),
-        Err(error) => Err(Error::Failed(format!("cannot read the answer: {error}; use --yes instead"))),
+        Err(error) => Err(Error::Failed(format!("cannot read the reply: {error}; use --yes instead"))),
     }
 }

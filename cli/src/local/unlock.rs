@@ -10,14 +10,14 @@ use muster_proto::{
     v1,
 };
 
-use crate::{context::Context, error::Error, surroundings::Surroundings, terminal::Echo};
+use crate::{context::Context, environment::CommandEnvironment, error::Error, terminal::Echo};
 
 /// Maximum size of standard input. A key is far shorter.
 const INPUT_BYTES_MAX: u64 = 4096;
 
 /// Start a manager whose keys are locked
 ///
-/// Asks for the key that `muster unlock-key` prints on another manager, or reads it from standard
+/// Prompts for the key that `muster unlock-key` prints on another manager, or reads it from standard
 /// input.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
@@ -33,7 +33,7 @@ pub async fn run(_args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             "this host has no locked manager; see its state with `muster info`".to_owned(),
         ));
     }
-    let key = read(context.surroundings)?;
+    let key = read(context.environment)?;
     let request = v1::UnlockRequest {
         key: key.to_string(),
     };
@@ -44,10 +44,12 @@ pub async fn run(_args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     ))
 }
 
-fn read(surroundings: &dyn Surroundings) -> Result<UnlockKey, Error> {
-    let typed = match typed(surroundings) {
+fn read(environment: &dyn CommandEnvironment) -> Result<UnlockKey, Error> {
+    let typed = match typed(environment) {
         Ok(typed) => typed,
-        Err(error) if error.kind() == io::ErrorKind::Interrupted => return Err(Error::Told),
+        Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+            return Err(Error::AlreadyReported);
+        }
         Err(error) => {
             return Err(Error::Failed(format!(
                 "cannot read the key: {error}; pass it like `muster unlock < FILE`"
@@ -59,10 +61,10 @@ fn read(surroundings: &dyn Surroundings) -> Result<UnlockKey, Error> {
         .map_err(|invalid: InvalidKey| Error::Failed(invalid.to_string()))
 }
 
-fn typed(surroundings: &dyn Surroundings) -> io::Result<String> {
-    let input = surroundings.open(Path::new("-"))?;
+fn typed(environment: &dyn CommandEnvironment) -> io::Result<String> {
+    let input = environment.open(Path::new("-"))?;
     if input.is_terminal
-        && let Some(typed) = surroundings.ask("unlock key: ", Echo::Hidden)?
+        && let Some(typed) = environment.prompt("unlock key: ", Echo::Hidden)?
     {
         return Ok(typed);
     }

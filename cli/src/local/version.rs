@@ -15,7 +15,7 @@ use crate::{
 
 pub const CLIENT: &str = env!("CARGO_PKG_VERSION");
 
-/// Show the versions of this program and of the daemon
+/// Show the versions of this client and of the daemon
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster version
@@ -26,22 +26,22 @@ pub struct Args {
     pub format: Format,
 }
 
-/// Prints the client's version even if the daemon does not answer, followed by the error.
+/// Prints the client's version even if the daemon does not respond, followed by the error.
 pub async fn run(args: Args, commit: Option<&str>, context: &mut Context<'_>) -> Result<(), Error> {
-    let server = ask(context).await;
+    let server = query(context).await;
     let view = view(commit, server.as_ref().ok());
     match &args.format {
         Format::Json => context.out.line(object::compact(view))?,
         Format::Template(template) => context.out.line(object::rendered(template, &view)?)?,
         Format::Table => context
             .out
-            .bytes(people(commit, server.as_ref().ok()).as_bytes())?,
+            .bytes(render_text(commit, server.as_ref().ok()).as_bytes())?,
         Format::TableOf(_) => return Err(flag::no_table("version")),
     }
     server.map(drop)
 }
 
-async fn ask(context: &mut Context<'_>) -> Result<v1::InfoResponse, Error> {
+async fn query(context: &mut Context<'_>) -> Result<v1::InfoResponse, Error> {
     Ok(context
         .connect()
         .await?
@@ -68,7 +68,7 @@ fn view(commit: Option<&str>, server: Option<&v1::InfoResponse>) -> Value {
     })
 }
 
-fn people(commit: Option<&str>, server: Option<&v1::InfoResponse>) -> String {
+fn render_text(commit: Option<&str>, server: Option<&v1::InfoResponse>) -> String {
     let mut lines = Lines::new();
     lines.heading("Client").under("Version", CLIENT);
     lines.under("Git commit", commit.unwrap_or("unknown"));

@@ -34,6 +34,6 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         container: args.container,
         aliases: args.alias,
     };
-    let answer = daemon.local().connect_container(request).await?;
-    context.out.line(answer.into_inner().address)
+    let response = daemon.local().connect_container(request).await?;
+    context.out.line(response.into_inner().address)
 }

@@ -2,6 +2,7 @@
 
 use std::{net::Ipv4Addr, str::FromStr};
 
+use muster_docker::network::MTU;
 use muster_proto::v1;
 use muster_types::{
     network::{NetworkSpec, Subnet},
@@ -9,7 +10,7 @@ use muster_types::{
     validate,
 };
 
-use crate::{context::Context, error::Error, spec::keyed, view::network::MTU_OPTION};
+use crate::{context::Context, error::Error, spec::keyed};
 
 /// Create a network
 ///
@@ -73,7 +74,7 @@ impl FromStr for Opt {
             Some((name, value)) => (name.trim(), Some(value.trim())),
             None => (text.trim(), None),
         };
-        let refuse = |wrong: String, accepted: &str| ParseError {
+        let reject = |wrong: String, accepted: &str| ParseError {
             what: "option",
             text: text.to_owned(),
             wrong,
@@ -83,17 +84,17 @@ impl FromStr for Opt {
             // Docker ignores the value.
             ("encrypted", None | Some("")) => Ok(Self::Encrypted(true)),
             ("encrypted", Some(value)) => parse::truth(value).map(Self::Encrypted),
-            ("mtu" | MTU_OPTION, None | Some("")) => Err(refuse(
+            ("mtu" | MTU, None | Some("")) => Err(reject(
                 format!("{name} has no value"),
                 "write it like mtu=1400",
             )),
-            ("mtu" | MTU_OPTION, Some(value)) => parse::whole(value, 0..=u16::MAX).map(Self::Mtu),
-            ("com.docker.network.driver.overlay.vxlanid_list", _) => Err(refuse(
+            ("mtu" | MTU, Some(value)) => parse::whole(value, 0..=u16::MAX).map(Self::Mtu),
+            ("com.docker.network.driver.overlay.vxlanid_list", _) => Err(reject(
                 "networks get their numbers by themselves".to_owned(),
                 "leave it out",
             )),
-            _ => Err(refuse(
-                format!("networks have no option {}", parse::Quoted(name)),
+            _ => Err(reject(
+                format!("networks have no option {}", parse::QuotedInput(name)),
                 "write encrypted=BOOL or mtu=N, or leave it out",
             )),
         }
@@ -110,7 +111,7 @@ fn driver(text: &str) -> Result<String, ParseError> {
         ),
         _ => ("there is no such driver", "write overlay, or leave it out"),
     };
-    Err(refused("driver", text, wrong, accepted))
+    Err(rejected("driver", text, wrong, accepted))
 }
 
 fn scope(text: &str) -> Result<String, ParseError> {
@@ -118,10 +119,10 @@ fn scope(text: &str) -> Result<String, ParseError> {
         return Ok(text.to_owned());
     }
     let wrong = "every network spans the whole cluster";
-    Err(refused("scope", text, wrong, "leave it out"))
+    Err(rejected("scope", text, wrong, "leave it out"))
 }
 
-fn refused(what: &'static str, text: &str, wrong: &str, accepted: &str) -> ParseError {
+fn rejected(what: &'static str, text: &str, wrong: &str, accepted: &str) -> ParseError {
     ParseError {
         what,
         text: text.to_owned(),

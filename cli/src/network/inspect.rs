@@ -3,7 +3,7 @@
 use muster_types::{network::MTU, time::Timestamp};
 
 use crate::{
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
     format::{
         inspect::InspectFlags,
@@ -33,19 +33,19 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let nodes = daemon.nodes().await?;
-    let mut each = Each::default();
-    let (mut objects, mut people) = (Vec::new(), Vec::new());
+    let mut each = BatchOutcome::default();
+    let (mut objects, mut rendered) = (Vec::new(), Vec::new());
     for network in &args.networks {
         match daemon.network(network).await {
             Ok((network, members)) => {
                 objects.push(view::network::network(&network, &members, &nodes));
-                let now = context.surroundings.now();
-                people.push(pretty(&network, &members, &nodes, now));
+                let now = context.environment.now();
+                rendered.push(pretty(&network, &members, &nodes, now));
             }
             Err(error) => each.note(Err(error), context.out)?,
         }
     }
-    args.shape.print(objects, &people, context.out)?;
+    args.shape.print(objects, &rendered, context.out)?;
     each.outcome()
 }
 

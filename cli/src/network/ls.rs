@@ -70,7 +70,9 @@ fn passes(network: &Network, filters: &Filters) -> bool {
         && filters.any("id", |id| network.id.starts_with(id))
         && filters.any("driver", |driver| driver == DRIVER)
         && filters.any("scope", |scope| scope == SCOPE)
-        && filters.all("label", |asked| filter::label(&spec.labels, asked))
+        && filters.all("label", |filter_value| {
+            filter::label(&spec.labels, filter_value)
+        })
 }
 
 fn row(network: &Network, truncate: Truncate) -> Vec<String> {

@@ -8,11 +8,11 @@ use muster_types::{rollout::RolloutState, show::counted};
 use super::rm::remove;
 use crate::{
     connect::Daemon,
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
+    environment::CommandEnvironment,
     error::Error,
     filter::{self, Filter, Filters},
     object::{Network, Service},
-    surroundings::Surroundings,
     terminal,
 };
 
@@ -22,7 +22,7 @@ use crate::{
   muster network prune
   muster network prune --force --filter label=team=shop")]
 pub struct Args {
-    /// Do not ask for confirmation
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub force: bool,
     /// Remove only networks with this label: label=KEY[=VALUE]
@@ -34,17 +34,20 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let filters = Filters::new(&args.filter, &["label"])?;
     let daemon = context.connect().await?;
     let mut unused = unused(&daemon).await?;
-    unused
-        .retain(|network| filters.all("label", |asked| filter::label(&network.spec.labels, asked)));
+    unused.retain(|network| {
+        filters.all("label", |filter_value| {
+            filter::label(&network.spec.labels, filter_value)
+        })
+    });
     let names: Vec<&str> = unused.iter().map(|one| one.spec.name.as_str()).collect();
     if names.is_empty() {
         context.out.note("there is no unused network to remove");
         return Ok(());
     }
     if !args.force {
-        confirm(&names, context.surroundings)?;
+        confirm(&names, context.environment)?;
     }
-    let mut each = Each::default();
+    let mut each = BatchOutcome::default();
     for network in &unused {
         // Another network may have got the name in the meantime.
         let outcome = match remove(&daemon, &network.id, context.out).await {
@@ -60,9 +63,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 /// again when it is removed.
 async fn unused(daemon: &Daemon) -> Result<Vec<Network>, Error> {
     let request = v1::ListServicesRequest {};
-    let answer = daemon.control().list_services(request).await?.into_inner();
+    let response = daemon.control().list_services(request).await?.into_inner();
     let mut used = BTreeSet::new();
-    for service in answer.services.into_iter().filter_map(|one| one.service) {
+    for service in response.services.into_iter().filter_map(|one| one.service) {
         used.extend(needed(&service.try_into()?));
     }
     let mut networks = daemon.networks().await?;
@@ -93,11 +96,11 @@ fn needed(service: &Service) -> BTreeSet<String> {
         .collect()
 }
 
-fn confirm(names: &[&str], surroundings: &dyn Surroundings) -> Result<(), Error> {
+fn confirm(names: &[&str], environment: &dyn CommandEnvironment) -> Result<(), Error> {
     let question = format!(
         "This removes {} that no service uses: {}. Continue? [y/N] ",
         counted(names.len(), "network"),
         names.join(", ")
     );
-    terminal::confirm(&question, "the networks that no service uses", surroundings)
+    terminal::confirm(&question, "the networks that no service uses", environment)
 }

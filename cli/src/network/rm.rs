@@ -5,7 +5,7 @@ use tonic::Code;
 
 use crate::{
     connect::Daemon,
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
     out::Out,
     retry,
@@ -30,7 +30,7 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let mut each = Each::default();
+    let mut each = BatchOutcome::default();
     for network in &args.networks {
         let outcome = match remove(&daemon, network, context.out).await {
             Ok(()) => context.out.line(network),

@@ -12,31 +12,25 @@ use crate::{connect::Daemon, error::Error, format::text::one_line, object::Node,
 pub async fn make(
     daemon: &Daemon,
     node: &str,
+    keeps_volumes: Option<bool>,
     mut decide: impl FnMut(&Node) -> Result<NodeChange, Error>,
 ) -> Result<Vec<String>, Error> {
     retry::when_overtaken(async || {
         let before = daemon.node(node).await?;
         let change = decide(&before)?;
-        let request = v1::UpdateNodeRequest {
-            node: before.id.clone(),
-            version: before.version,
-            availability: v1::Availability::from(change.availability).into(),
-            labels: change.labels,
-            role: change
-                .role
-                .map_or(v1::Role::Unspecified, v1::Role::from)
-                .into(),
-            as_written: change.as_written.map(|written| written.0),
-        };
         let steps_back = change.role == Some(Role::Worker);
-        match daemon.control().update_node(request).await {
-            Ok(answer) => {
+        match daemon
+            .control()
+            .update_node(request(&before, change, keeps_volumes))
+            .await
+        {
+            Ok(response) => {
                 // A warning can quote a node's engine.
-                let warnings = answer.into_inner().warnings;
+                let warnings = response.into_inner().warnings;
                 Ok(warnings.iter().map(|text| one_line(text)).collect())
             }
             // A host that demotes itself may already count as a worker when its manager passes the
-            // answer on, which turns the answer into a refusal. The role is changed last, so the
+            // response on, which turns the response into a rejection. The role is changed last, so the
             // whole change has been made.
             Err(status)
                 if status.code() == Code::PermissionDenied
@@ -49,4 +43,23 @@ pub async fn make(
         }
     })
     .await
+}
+
+pub(super) fn request(
+    before: &Node,
+    change: NodeChange,
+    keeps_volumes: Option<bool>,
+) -> v1::UpdateNodeRequest {
+    v1::UpdateNodeRequest {
+        node: before.id.clone(),
+        version: before.version,
+        availability: v1::Availability::from(change.availability).into(),
+        labels: change.labels,
+        role: change
+            .role
+            .map_or(v1::Role::Unspecified, v1::Role::from)
+            .into(),
+        as_written: change.as_written.map(|written| written.0),
+        keeps_volumes,
+    }
 }

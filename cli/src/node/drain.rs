@@ -16,8 +16,8 @@ use crate::{
     object::Node,
     out::Out,
     wait::{
-        follow::{Follow, Heard},
-        tally::{Tallied, Tally, word},
+        follow::{ResumingStream, StreamEvent},
+        tally::{Tally, TallySnapshot, word},
     },
 };
 
@@ -26,7 +26,7 @@ const REASONS_SHOWN_MAX: usize = 10;
 
 /// The drain to wait for.
 #[derive(Debug)]
-pub(super) struct Wait<'a> {
+pub(super) struct DrainWait<'a> {
     /// Name of the node as the user typed it.
     pub(super) node: &'a str,
     /// Id of the node. It stays the same, unlike the meaning of `self`.
@@ -36,32 +36,32 @@ pub(super) struct Wait<'a> {
 
 /// The managers' last message about the drain.
 #[derive(Debug, Default)]
-struct Latest {
+struct DrainStatus {
     tasks: Vec<v1::TaskProgress>,
     /// Highest number of tasks that were on the node at the same time.
     most: usize,
 }
 
 pub(super) async fn until_empty(
-    wait: &Wait<'_>,
+    wait: &DrainWait<'_>,
     daemon: &Daemon,
     out: &mut Out,
 ) -> Result<(), Error> {
-    let (mut tally, mut latest) = (Tally::default(), Latest::default());
+    let (mut tally, mut latest) = (Tally::default(), DrainStatus::default());
     let timeout = async {
         match wait.timeout {
             Some(timeout) => sleep(timeout).await,
             None => std::future::pending().await,
         }
     };
-    let ended = tokio::select! {
+    let outcome = tokio::select! {
         biased;
-        ended = follow(wait, daemon, &mut tally, &mut latest, out) => ended.map(Some),
+        outcome = follow(wait, daemon, &mut tally, &mut latest, out) => outcome.map(Some),
         () = timeout => Err(Error::Failed(late(wait, &latest.tasks))),
         _ = tokio::signal::ctrl_c() => Ok(None),
     };
     tally.end(out);
-    match ended? {
+    match outcome? {
         Some(text) => out.note(text),
         None => out.note(format_args!(
             "node {node}: the drain continues in the background; watch it with `muster node ps {node}`",
@@ -72,13 +72,13 @@ pub(super) async fn until_empty(
 }
 
 async fn follow(
-    wait: &Wait<'_>,
+    wait: &DrainWait<'_>,
     daemon: &Daemon,
     tally: &mut Tally,
-    latest: &mut Latest,
+    latest: &mut DrainStatus,
     out: &mut Out,
 ) -> Result<String, Error> {
-    let mut answers = Follow::new(async |_| {
+    let mut responses = ResumingStream::new(async |_| {
         let request = v1::WatchNodeRequest {
             node: wait.id.to_owned(),
             goal: v1::NodeGoal::Drained.into(),
@@ -86,17 +86,17 @@ async fn follow(
         Ok(daemon.control().watch_node(request).await?.into_inner())
     });
     loop {
-        let answer = match answers.next(out).await? {
-            Heard::Answer(answer) => answer,
-            Heard::Gone => return Err(Error::Failed(removed(wait.node))),
-            Heard::Unsupported => return Err(Error::Failed(untold(wait.node))),
+        let response = match responses.next(out).await? {
+            StreamEvent::Response(response) => response,
+            StreamEvent::Gone => return Err(Error::Failed(removed(wait.node))),
+            StreamEvent::Unsupported => return Err(Error::Failed(unsupported(wait.node))),
         };
-        let state = answer.state();
-        let Some(node) = answer.node.map(Node::try_from).transpose()? else {
+        let state = response.state();
+        let Some(node) = response.node.map(Node::try_from).transpose()? else {
             return Err(Error::Failed(removed(wait.node)));
         };
-        latest.most = answer.tasks.len().max(latest.most);
-        latest.tasks = answer.tasks;
+        latest.most = response.tasks.len().max(latest.most);
+        latest.tasks = response.tasks;
         tally.show(&tallied(wait, latest), out);
         match state {
             ProgressState::Converged => return Ok(drained(wait, &node)),
@@ -109,7 +109,7 @@ async fn follow(
     }
 }
 
-fn tallied(wait: &Wait<'_>, latest: &Latest) -> Tallied {
+fn tallied(wait: &DrainWait<'_>, latest: &DrainStatus) -> TallySnapshot {
     let (count, most) = (latest.tasks.len(), latest.most);
     let of = if count < most {
         format!(" of {most}")
@@ -124,7 +124,7 @@ fn tallied(wait: &Wait<'_>, latest: &Latest) -> Tallied {
             if most == 1 { "task" } else { "tasks" }
         ),
     };
-    Tallied {
+    TallySnapshot {
         done: most - count,
         of: most,
         overall,
@@ -132,7 +132,7 @@ fn tallied(wait: &Wait<'_>, latest: &Latest) -> Tallied {
     }
 }
 
-fn drained(wait: &Wait<'_>, node: &Node) -> String {
+fn drained(wait: &DrainWait<'_>, node: &Node) -> String {
     match node.state {
         NodeState::Ready | NodeState::Unknown => format!("node {} is drained", wait.node),
         NodeState::Down => {
@@ -144,9 +144,9 @@ fn drained(wait: &Wait<'_>, node: &Node) -> String {
     }
 }
 
-fn cancelled(wait: &Wait<'_>, node: &Node) -> String {
+fn cancelled(wait: &DrainWait<'_>, node: &Node) -> String {
     format!(
-        "the drain of node {name} has ended, because the node's availability was changed to {now}; look at it with \
+        "the drain of node {name} has stopped, because the node's availability was changed to {now}; check it with \
          `muster node ps {name}`",
         name = wait.node,
         now = node.availability.to_string().to_lowercase()
@@ -157,9 +157,9 @@ fn removed(node: &str) -> String {
     format!("node {node} was removed from the cluster; its tasks are replaced on other nodes")
 }
 
-fn untold(node: &str) -> String {
+fn unsupported(node: &str) -> String {
     format!(
-        "the drain of node {node} has begun, but the leading manager is older and does not tell its progress; watch it \
+        "the drain of node {node} has begun, but the leading manager is older and does not report its progress; watch it \
          with `muster node ps {node}`"
     )
 }
@@ -175,23 +175,23 @@ fn reasons(tasks: &[v1::TaskProgress]) -> String {
     }
 }
 
-fn stuck(wait: &Wait<'_>, tasks: &[v1::TaskProgress]) -> String {
+fn stuck(wait: &DrainWait<'_>, tasks: &[v1::TaskProgress]) -> String {
     format!(
         "node {node} is not drained: {} on it{}\nrunning tasks stay until they are replaced; remove the cause, \
-         and the drain continues, or end it with `muster node update --availability active {node}`",
+         and the drain continues, or cancel it with `muster node update --availability active {node}`",
         counted_are(tasks.len()),
         reasons(tasks),
         node = wait.node,
     )
 }
 
-fn late(wait: &Wait<'_>, tasks: &[v1::TaskProgress]) -> String {
+fn late(wait: &DrainWait<'_>, tasks: &[v1::TaskProgress]) -> String {
     let timeout = wait.timeout.map_or_else(String::new, |timeout| {
         format!(" after {}", show::duration(timeout))
     });
     if tasks.is_empty() {
         return format!(
-            "node {node} is not drained{timeout}: the managers have not answered; the drain continues, watch it with \
+            "node {node} is not drained{timeout}: the managers have not responded; the drain continues, watch it with \
              `muster node ps {node}`",
             node = wait.node
         );

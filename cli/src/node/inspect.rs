@@ -4,7 +4,7 @@ use muster_types::{show, time::Timestamp};
 
 use super::{SELF, last_seen};
 use crate::{
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
     format::{
         inspect::InspectFlags,
@@ -31,18 +31,18 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let mut each = Each::default();
-    let (mut objects, mut people) = (Vec::new(), Vec::new());
+    let mut each = BatchOutcome::default();
+    let (mut objects, mut rendered) = (Vec::new(), Vec::new());
     for node in &args.nodes {
         match daemon.node(node).await {
             Ok(node) => {
                 objects.push(view::node::node(&node));
-                people.push(pretty(&node, context.surroundings.now()));
+                rendered.push(pretty(&node, context.environment.now()));
             }
             Err(error) => each.note(Err(error), context.out)?,
         }
     }
-    args.shape.print(objects, &people, context.out)?;
+    args.shape.print(objects, &rendered, context.out)?;
     each.outcome()
 }
 

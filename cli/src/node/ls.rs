@@ -88,7 +88,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         own.as_deref(),
         &filters,
         Truncate::unless(args.no_trunc),
-        context.surroundings.now(),
+        context.environment.now(),
     );
     args.shape.print(&list, context.out)
 }
@@ -110,7 +110,7 @@ fn list(
         Truncate::Full => list,
         Truncate::Short => {
             let titles = SHORT_TITLES.map(str::to_owned).to_vec();
-            list.for_people(
+            list.with_table(
                 [titles]
                     .into_iter()
                     .chain(nodes.iter().map(|node| short_row(node, own, now)))
@@ -149,31 +149,33 @@ fn status(node: &Node, now: Timestamp) -> String {
         described.is_some_and(|description| description.engine_unavailable.is_some());
     // `problems` includes one problem for each closed port.
     let problems = described.map_or(0, |description| description.problems.len());
-    let trouble = match (has_no_engine, node.closed_ports.as_slice(), problems) {
+    let problem = match (has_no_engine, node.closed_ports.as_slice(), problems) {
         (false, [], 0) => return node.state.to_string(),
         (true, _, 0) => "no engine".to_owned(),
         (false, [_], 0 | 1) => "port closed".to_owned(),
         (_, _, problems) => counted(problems + usize::from(has_no_engine), "problem"),
     };
-    format!("{}, {trouble}", node.state)
+    format!("{}, {problem}", node.state)
 }
 
 fn passes(node: &Node, filters: &Filters) -> bool {
     filters.any("name", |name| node.hostname().starts_with(name))
         && filters.any("id", |id| node.id.starts_with(id))
         && filters.any("role", |role| node.role.to_string() == role)
-        && filters.all("node.label", |asked| filter::label(&node.labels, asked))
-        && filters.all("label", |asked| {
-            filter::label(&node.labels, asked) || has_engine_label(node, asked)
+        && filters.all("node.label", |filter_value| {
+            filter::label(&node.labels, filter_value)
+        })
+        && filters.all("label", |filter_value| {
+            filter::label(&node.labels, filter_value) || has_engine_label(node, filter_value)
         })
 }
 
 /// Matches the labels of the engine. Docker's `label` filter means these, and its `node.label`
 /// filter means the labels of the node.
-fn has_engine_label(node: &Node, asked: &str) -> bool {
+fn has_engine_label(node: &Node, filter_value: &str) -> bool {
     node.description
         .as_ref()
-        .is_some_and(|description| filter::label(&description.engine_labels, asked))
+        .is_some_and(|description| filter::label(&description.engine_labels, filter_value))
 }
 
 fn row(node: &Node, own: Option<&str>, now: Timestamp) -> Vec<String> {

@@ -4,7 +4,7 @@ use muster_proto::v1;
 
 use super::SELF;
 use crate::{
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
     service::{failures, tasks::TaskFlags},
 };
@@ -23,9 +23,9 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let layout = args.shape.layout(context.surroundings.now())?;
+    let layout = args.shape.layout(context.environment.now())?;
     let daemon = context.connect().await?;
-    let mut each = Each::default();
+    let mut each = BatchOutcome::default();
     let (mut nodes, mut tasks) = (Vec::new(), Vec::new());
     for node in &args.nodes {
         match daemon.node(node).await {
@@ -46,7 +46,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     args.shape
         .list
         .print(&layout.list(&tasks, &nodes), context.out)?;
-    if args.shape.list.is_for_people() {
+    if args.shape.list.is_default_table() {
         let left = failures::text(&[], &layout.select(&tasks, &nodes), &layout);
         context.out.bytes(left.as_bytes())?;
     }

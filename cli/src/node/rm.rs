@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use muster_proto::{refusal::Reason, v1};
+use muster_proto::{rejection::RejectionReason, v1};
 use muster_types::id::NodeId;
 use tokio::time::Instant;
 
 use crate::{
     connect::Daemon,
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
 };
 
@@ -16,7 +16,7 @@ use crate::{
 ///
 /// Use it for nodes that are gone. For a node that is up, run `muster leave` on its host instead.
 /// The cluster replaces the tasks of a removed node on other nodes. The node's certificate becomes
-/// invalid, and its connections end at once.
+/// invalid, and its connections close immediately.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster node rm host3
@@ -32,13 +32,13 @@ pub struct Args {
 
 /// Maximum time for a host that removes its own node to learn the outcome. It usually takes much
 /// less.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Pause between two attempts to learn the outcome.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay between two attempts to learn the outcome.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let mut each = Each::default();
+    let mut each = BatchOutcome::default();
     for node in &args.nodes {
         let outcome = match remove(&daemon, node, args.force).await {
             Ok(warnings) => {
@@ -64,28 +64,33 @@ async fn remove(daemon: &Daemon, node: &str, force: bool) -> Result<Vec<String>,
         .parse::<NodeId>()
         .ok()
         .filter(|_| is_own)
-        .map(Reason::NodeRemoved);
-    let end = Instant::now() + PATIENCE;
+        .map(RejectionReason::NodeRemoved);
+    let end = Instant::now() + RETRY_TIMEOUT;
     let mut warnings = loop {
         match daemon.control().remove_node(request.clone()).await {
-            Ok(answer) => break answer.into_inner().warnings,
-            // The other managers refuse this host as removed. The removal has succeeded, and only
-            // its answer was lost.
-            Err(status) if gone.is_some() && Reason::of(&status) == gone => break Vec::new(),
+            Ok(response) => break response.into_inner().warnings,
+            // The other managers reject this host as removed. The removal has succeeded, and only
+            // its response was lost.
+            Err(status) if gone.is_some() && RejectionReason::of(&status) == gone => {
+                break Vec::new();
+            }
             // Somebody else may have demoted this node instead. Its daemon is about to learn which
             // of the two happened.
-            Err(status) if is_own && Reason::of(&status) == Some(Reason::ManagerRetired) => {
+            Err(status)
+                if is_own
+                    && RejectionReason::of(&status) == Some(RejectionReason::ManagerRetired) =>
+            {
                 if Instant::now() >= end {
                     return Err(Error::Failed(format!(
-                        "{}, and it is not known yet which of the two; look on another manager with `muster node ls`",
+                        "{}, and it is not known yet which of the two; check on another manager with `muster node ls`",
                         status.message()
                     )));
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(status) => match Error::from(status) {
                 error if is_own && error.is_passing() && Instant::now() < end => {
-                    tokio::time::sleep(PAUSE).await
+                    tokio::time::sleep(RETRY_DELAY).await
                 }
                 error => return Err(error),
             },

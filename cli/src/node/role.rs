@@ -10,11 +10,11 @@ use tonic::Code;
 use super::change;
 use crate::{
     connect::Daemon,
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
     object::{ManagerStatus, Node},
     out::Out,
-    wait::follow::{Follow, Heard},
+    wait::follow::{ResumingStream, StreamEvent},
 };
 
 /// Promote nodes to managers
@@ -28,24 +28,24 @@ use crate::{
   muster node promote --detach host2")]
 pub struct PromoteArgs {
     #[command(flatten)]
-    pub shared: Shared,
+    pub shared: RoleArgs,
 }
 
 /// Demote managers to workers
 ///
 /// Their tasks keep running. A leader hands over its leadership first. The command waits until the
-/// node no longer votes. It is refused if the remaining managers would have no quorum.
+/// node no longer votes. It is rejected if the remaining managers would have no quorum.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster node demote host3
   muster node demote self")]
 pub struct DemoteArgs {
     #[command(flatten)]
-    pub shared: Shared,
+    pub shared: RoleArgs,
 }
 
 #[derive(clap::Args, Clone, Debug)]
-pub struct Shared {
+pub struct RoleArgs {
     /// Return immediately instead of waiting for the role change
     #[arg(short, long)]
     pub detach: bool,
@@ -54,11 +54,11 @@ pub struct Shared {
     pub nodes: Vec<String>,
 }
 
-/// Pause before this host is asked again what it has become.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Delay before this host's role is queried again.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum time to wait for a node. A manager that needs longer has a large state or a slow
 /// connection, and continues to catch up without this command.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn promote(args: PromoteArgs, context: &mut Context<'_>) -> Result<(), Error> {
     each(&args.shared, Role::Manager, context).await
@@ -70,9 +70,9 @@ pub async fn demote(args: DemoteArgs, context: &mut Context<'_>) -> Result<(), E
 
 /// Changes the nodes one after another, because each membership change builds on the managers of
 /// the previous one.
-async fn each(args: &Shared, role: Role, context: &mut Context<'_>) -> Result<(), Error> {
+async fn each(args: &RoleArgs, role: Role, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let (mut each, mut warnings) = (Each::default(), Vec::new());
+    let (mut each, mut warnings) = (BatchOutcome::default(), Vec::new());
     for node in &args.nodes {
         let outcome = change_role(&daemon, node, role, args, &mut warnings, context.out).await;
         each.note(outcome, context.out)?;
@@ -87,7 +87,7 @@ async fn change_role(
     daemon: &Daemon,
     node: &str,
     role: Role,
-    args: &Shared,
+    args: &RoleArgs,
     warnings: &mut Vec<String>,
     out: &mut Out,
 ) -> Result<(), Error> {
@@ -97,7 +97,7 @@ async fn change_role(
     }
     let is_own = daemon.own_node_id().await?.as_ref() == Some(&before.id);
     // Use the node's id from here on, because `self` and hostnames can change their meaning.
-    *warnings = change::make(daemon, &before.id, |node| {
+    *warnings = change::make(daemon, &before.id, None, |node| {
         Ok(NodeChange {
             role: Some(role),
             availability: node.availability,
@@ -111,13 +111,13 @@ async fn change_role(
         return out.line(format_args!("node {node} becomes a {role}"));
     }
     let followed = timeout(
-        PATIENCE,
+        WAIT_TIMEOUT,
         follow(daemon, node, &before.id, role, is_own, out),
     )
     .await;
     followed.unwrap_or_else(|_elapsed| {
         Err(Error::Failed(format!(
-            "node {node} is not a {role} yet: {}; look at it with `muster node ls`",
+            "node {node} is not a {role} yet: {}; check it with `muster node ls`",
             reason(role)
         )))
     })
@@ -136,7 +136,7 @@ async fn follow(
         Role::Worker => v1::NodeGoal::Worker,
     };
     let demotes_own = is_own && role == Role::Worker;
-    let mut answers = Follow::new(async |_| {
+    let mut responses = ResumingStream::new(async |_| {
         let request = v1::WatchNodeRequest {
             node: id.to_owned(),
             goal: goal.into(),
@@ -144,24 +144,24 @@ async fn follow(
         Ok(daemon.control().watch_node(request).await?.into_inner())
     });
     loop {
-        let answer = match answers.next(out).await {
-            Ok(Heard::Answer(answer)) => answer,
-            Ok(Heard::Gone) => return Err(Error::Failed(removed(node))),
-            Ok(Heard::Unsupported) => return Err(Error::Failed(untold(node, role))),
+        let response = match responses.next(out).await {
+            Ok(StreamEvent::Response(response)) => response,
+            Ok(StreamEvent::Gone) => return Err(Error::Failed(removed(node))),
+            Ok(StreamEvent::Unsupported) => return Err(Error::Failed(unsupported(node, role))),
             // This host's own manager still forwards calls while it stops, but they already count
             // as a worker's calls.
             Err(error) if demotes_own && error.code() == Some(Code::PermissionDenied) => {
-                sleep(PAUSE).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
-            // This host's own daemon has become a worker and refuses calls for managers.
+            // This host's own daemon has become a worker and rejects calls for managers.
             Err(error) if demotes_own && error.code() == Some(Code::FailedPrecondition) => {
                 return out.line(format_args!("node {node} is a worker now"));
             }
             Err(error) => return Err(error),
         };
-        let state = answer.state();
-        let Some(now) = answer.node.map(Node::try_from).transpose()? else {
+        let state = response.state();
+        let Some(now) = response.node.map(Node::try_from).transpose()? else {
             return Err(Error::Failed(removed(node)));
         };
         match state {
@@ -186,15 +186,15 @@ async fn follow(
     }
 }
 
-fn untold(node: &str, role: Role) -> String {
+fn unsupported(node: &str, role: Role) -> String {
     format!(
-        "node {node} becomes a {role}, but the leading manager is older and does not tell its progress; look at \
+        "node {node} becomes a {role}, but the leading manager is older and does not report its progress; check \
          `muster node ls`"
     )
 }
 
 fn removed(node: &str) -> String {
-    format!("node {node} was removed from the cluster meanwhile; look at `muster node ls`")
+    format!("node {node} was removed from the cluster meanwhile; check `muster node ls`")
 }
 
 fn reason(role: Role) -> &'static str {

@@ -8,7 +8,10 @@ use muster_types::{
 };
 
 use super::{change, drain};
-use crate::{connect::Daemon, context::Context, error::Error, object::Node, spec::keyed};
+use crate::{
+    connect::Daemon, context::Context, error::Error, flags, object::Node, preview, retry,
+    spec::keyed,
+};
 
 /// Change a node's availability, labels and role
 ///
@@ -17,8 +20,10 @@ use crate::{connect::Daemon, context::Context, error::Error, object::Node, spec:
 /// Availability: an active node takes tasks. A paused node keeps its tasks and gets no new ones. A
 /// drained node gets no new tasks, and its tasks move to other nodes. A task runs until its
 /// replacement is ready, except where two cannot run at once because of a host port or a writable
-/// volume: such a task stops first. A task with a pinned volume stays. The update parallelism of the service limits how many of its
+/// volume: such a task stops first. The update parallelism of the service limits how many of its
 /// tasks move at once. `muster service ps` shows what a replacement waits for.
+///
+/// Pinned volumes move with their tasks, one at a time, as with `muster volume move`.
 ///
 /// Tasks that fit on no other node keep running until one can take them. The command lists them.
 ///
@@ -34,19 +39,27 @@ use crate::{connect::Daemon, context::Context, error::Error, object::Node, spec:
 #[command(after_help = "Examples:
   muster node update --label-add zone=a host2
   muster node update --label-rm zone host2
+  muster node update --availability drain --dry-run host2
   muster node update --availability drain --wait host2
   muster node update --availability drain --wait --timeout 10m host2
+  muster node update --availability drain --keep-volumes host2
   muster node update --availability active self")]
 pub struct Args {
     /// New availability: active, pause or drain
     #[arg(long, value_name = "AVAILABILITY", value_parser = parse::availability)]
     pub availability: Option<Availability>,
+    /// Leave volumes on the drained node; their tasks stop until it is active again
+    #[arg(long)]
+    pub keep_volumes: bool,
     /// Wait until no task is left on the drained node
     #[arg(short, long)]
     pub wait: bool,
     /// Maximum time to wait (default: no limit)
     #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     pub timeout: Option<Duration>,
+    /// Show what would happen to tasks, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
     /// New role: worker or manager
     #[arg(long, value_name = "ROLE", value_parser = parse::role)]
     pub role: Option<Role>,
@@ -69,9 +82,20 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 .to_owned(),
         ));
     }
+    let timeout = ("--timeout", args.timeout.is_some());
+    flags::apart(
+        ("--dry-run", args.dry_run),
+        &[("--wait", args.wait), timeout],
+    )?;
     if args.wait && args.availability != Some(Availability::Drain) {
         return Err(Error::Usage(
             "--wait works only with a drain; leave --wait out, or give --availability drain"
+                .to_owned(),
+        ));
+    }
+    if args.keep_volumes && keeps_volumes(&args).is_none() {
+        return Err(Error::Usage(
+            "--keep-volumes works only with a drain; leave it out, or give --availability drain"
                 .to_owned(),
         ));
     }
@@ -86,6 +110,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         ));
     }
     let daemon = context.connect().await?;
+    if args.dry_run {
+        return dry_run(&args, &daemon, context).await;
+    }
     if args.wait && args.role == Some(Role::Worker) && is_own(&daemon, &args.node).await? {
         return Err(Error::Usage(format!(
             "only a manager can show the progress of a drain; leave --role out, then run `muster node demote {}`",
@@ -94,7 +121,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     let mut own_warnings = Vec::new();
     let mut id = String::new();
-    let warnings = change::make(&daemon, &args.node, |before| {
+    let warnings = change::make(&daemon, &args.node, keeps_volumes(&args), |before| {
         id.clone_from(&before.id);
         let (change, warnings) = changed(&args, before)?;
         own_warnings = warnings;
@@ -108,12 +135,29 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     context.out.flush()?;
-    let wait = drain::Wait {
+    let wait = drain::DrainWait {
         node: &args.node,
         id: &id,
         timeout: args.timeout,
     };
     drain::until_empty(&wait, &daemon, context.out).await
+}
+
+fn keeps_volumes(args: &Args) -> Option<bool> {
+    (args.availability == Some(Availability::Drain)).then_some(args.keep_volumes)
+}
+
+async fn dry_run(args: &Args, daemon: &Daemon, context: &mut Context<'_>) -> Result<(), Error> {
+    let (response, warnings) = retry::when_overtaken(async || {
+        let before = daemon.node(&args.node).await?;
+        let (change, warnings) = changed(args, &before)?;
+        let request = change::request(&before, change, keeps_volumes(args));
+        let response = daemon.control().preview_node(request).await;
+        Ok((response.map_err(preview::error)?.into_inner(), warnings))
+    })
+    .await?;
+    context.out.warn(&warnings);
+    preview::print(&response, context.out)
 }
 
 async fn is_own(daemon: &Daemon, node: &str) -> Result<bool, Error> {

@@ -1,7 +1,7 @@
 //! The cluster as the daemon reports it.
 
 use muster_proto::v1;
-use muster_types::{cluster::ClusterSpec, task::Settings, time::Timestamp};
+use muster_types::{cluster::ClusterSpec, task::SettingsLevel, time::Timestamp};
 
 use super::{missing, unreadable};
 use crate::error::Error;
@@ -18,29 +18,31 @@ pub struct Cluster {
     pub services: u32,
     pub tasks_running: u32,
     /// Newest settings of tasks that the leader knows.
-    pub settings: Settings,
+    pub settings: SettingsLevel,
     pub locks_managers: bool,
 }
 
 impl TryFrom<v1::GetClusterResponse> for Cluster {
     type Error = Error;
 
-    fn try_from(told: v1::GetClusterResponse) -> Result<Self, Error> {
-        let spec = told.spec.ok_or_else(|| missing("the cluster's settings"))?;
+    fn try_from(response: v1::GetClusterResponse) -> Result<Self, Error> {
+        let spec = response
+            .spec
+            .ok_or_else(|| missing("the cluster's settings"))?;
         Ok(Self {
-            id: told.id,
-            version: told.version,
-            created_at: Timestamp::from_millis(told.created_at),
-            incarnation: told.incarnation,
+            id: response.id,
+            version: response.version,
+            created_at: Timestamp::from_millis(response.created_at),
+            incarnation: response.incarnation,
             spec: spec
                 .try_into()
                 .map_err(|why| unreadable("the cluster's settings", why))?,
-            managers: told.managers,
-            nodes: told.nodes,
-            services: told.services,
-            tasks_running: told.tasks_running,
-            settings: Settings::known(told.settings),
-            locks_managers: told.locks_managers,
+            managers: response.managers,
+            nodes: response.nodes,
+            services: response.services,
+            tasks_running: response.tasks_running,
+            settings: SettingsLevel::known(response.settings),
+            locks_managers: response.locks_managers,
         })
     }
 }

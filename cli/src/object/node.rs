@@ -29,7 +29,7 @@ pub struct Node {
     pub leader: bool,
     /// The node's part in Raft as the leader sees it. `None` for a node without a part in Raft.
     pub manager: Option<Manager>,
-    /// Time at which a leader last heard from the node.
+    /// Time at which the node was last seen by a leader.
     pub last_seen: Option<Timestamp>,
     pub certificate_expires_at: Option<Timestamp>,
     /// Published ports that the node could not open.
@@ -159,7 +159,7 @@ impl TryFrom<v1::Node> for Node {
             .map(ClosedPort::try_from)
             .collect();
         let state = match node.state() {
-            // A node that the leader has not heard from yet has no state, which means Unknown.
+            // A node that the leader has not seen yet has no state, which means Unknown.
             v1::NodeState::Unspecified | v1::NodeState::Unknown => NodeState::Unknown,
             v1::NodeState::Ready => NodeState::Ready,
             v1::NodeState::Down => NodeState::Down,

@@ -5,7 +5,7 @@ use muster_types::{
     endpoint::{ClosedPort, PortConfig},
     progress::EarlierRollout,
     resources::Limits,
-    rollout::{Hold, RolloutState},
+    rollout::{PauseReason, RolloutState},
     service::ServiceSpec,
     task::{Evidence, Slot},
     time::Timestamp,
@@ -34,7 +34,7 @@ pub struct Service {
     pub rollout: Option<Rollout>,
     /// Set for jobs only.
     pub run: Option<JobRun>,
-    /// Limits of the service's tasks, including the cluster's defaults. `None` if the answer does
+    /// Limits of the service's tasks, including the cluster's defaults. `None` if the response does
     /// not contain them.
     pub limits: Option<Limits>,
     pub closed_ports: Vec<ClosedOn>,
@@ -109,9 +109,9 @@ impl Rollout {
             self.message.clone(),
             |message, Failure { slot, error, .. }| {
                 // One error may be the beginning of another.
-                let is_end = |rest: &str| rest.is_empty() || rest.starts_with("; ");
+                let is_boundary = |rest: &str| rest.is_empty() || rest.starts_with("; ");
                 match message.split_once(&format!("; first {service}.{slot}: {error}")) {
-                    Some((reason, rest)) if is_end(rest) => format!("{reason}{rest}"),
+                    Some((reason, rest)) if is_boundary(rest) => format!("{reason}{rest}"),
                     Some(_) | None => message,
                 }
             },
@@ -170,7 +170,7 @@ impl TryFrom<v1::Service> for Service {
     }
 }
 
-fn read_spec(spec: v1::ServiceSpec) -> Result<ServiceSpec, Error> {
+pub(crate) fn read_spec(spec: v1::ServiceSpec) -> Result<ServiceSpec, Error> {
     spec.try_into()
         .map_err(|why| unreadable("a service's spec", why))
 }
@@ -200,7 +200,7 @@ impl TryFrom<v1::Rollout> for Rollout {
                 .map(Failure::try_from)
                 .collect::<Result<_, _>>()?,
             message: one_line(&rollout.message),
-            awaits_promotion: rollout.hold.as_deref() == Some(Hold::Canary.as_str()),
+            awaits_promotion: rollout.hold.as_deref() == Some(PauseReason::Canary.as_str()),
         })
     }
 }

@@ -60,7 +60,7 @@ impl Task {
         format!("{}.{}", self.service_name, self.slot)
     }
 
-    /// Returns true if the task has not ended and should run, either immediately or once released.
+    /// Returns true if the task has not finished and should run, either immediately or once released.
     #[must_use]
     pub fn is_active(&self) -> bool {
         match self.desired {
@@ -69,8 +69,8 @@ impl Task {
         }
     }
 
-    /// Returns true if the node is down and the task had not ended when the node was last heard
-    /// from.
+    /// Returns true if the node is down and the task had not finished when the node was last
+    /// seen.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.node_is_down && !self.status.state.is_final()
@@ -98,7 +98,7 @@ impl Task {
         self.failures.saturating_add(u32::from(self.is_followed()))
     }
 
-    /// Describes the end of a task that is over.
+    /// Describes how a task finished.
     #[must_use]
     pub fn how_it_went(&self) -> &'static str {
         if self.status.state.is_failure() {
@@ -116,7 +116,7 @@ impl Task {
 
     /// Returns the error or the pending reason, like docker's ERROR column.
     #[must_use]
-    pub fn trouble(&self) -> Option<&str> {
+    pub fn problem(&self) -> Option<&str> {
         let waiting = self.waiting.as_deref().filter(|_| self.is_active());
         if self.is_lost() {
             waiting.or(Some(LOST))
@@ -127,14 +127,14 @@ impl Task {
 
     /// Returns the same text for people who read it at `now`, with durations instead of times.
     #[must_use]
-    pub fn trouble_at(&self, now: Timestamp) -> Option<String> {
+    pub fn problem_at(&self, now: Timestamp) -> Option<String> {
         let waits = self.is_active() && (self.is_lost() || self.error().is_none());
         let timed = self
             .waiting_reason
             .zip(self.waiting_until)
             .filter(|_| waits);
-        let told = timed.and_then(|(reason, until)| reason.told_at(now, until));
-        told.or_else(|| self.trouble().map(str::to_owned))
+        let message = timed.and_then(|(reason, until)| reason.describe_at(now, until));
+        message.or_else(|| self.problem().map(str::to_owned))
     }
 
     /// Returns what the node has to say about a task that runs well.
@@ -189,7 +189,7 @@ impl TryFrom<v1::Task> for Task {
             addresses: network::addresses(task.addresses)?,
             node_id: task.node_id,
             desired,
-            // The texts may contain output of the container.
+            // The messages may contain output of the container.
             status: TaskStatus {
                 message: one_line(&status.message),
                 error: status.error.as_deref().map(one_line),

@@ -1,12 +1,12 @@
-//! `--with-registry-auth`: takes the logins for the images of services from docker's configuration,
-//! and sends them with the services.
+//! `--with-registry-auth`: takes the credentials for the images of services from docker's
+//! configuration, and sends them with the services.
 
 use std::collections::BTreeSet;
 
 use muster_proto::v1;
 use muster_types::{
-    registry::{Login, Registry},
-    task::Settings,
+    registry::{Registry, RegistryCredentials},
+    task::SettingsLevel,
     validate,
 };
 use tonic::Code;
@@ -14,16 +14,19 @@ use tonic::Code;
 use super::docker_config::DockerConfig;
 use crate::{connect::Daemon, context::Context, error::Error};
 
-/// Returns docker's login for a registry.
-pub(crate) fn docker_login(registry: &Registry, context: &mut Context<'_>) -> Result<Login, Error> {
-    let config = DockerConfig::read(context.surroundings)?;
+/// Returns docker's credentials for a registry.
+pub(crate) fn docker_credentials(
+    registry: &Registry,
+    context: &mut Context<'_>,
+) -> Result<RegistryCredentials, Error> {
+    let config = DockerConfig::read(context.environment)?;
     if let Some(warning) = config.warning() {
         context.out.warn(&[warning]);
     }
-    let login = config.login(registry, context.surroundings)?;
+    let login = config.login(registry, context.environment)?;
     let login = login.ok_or_else(|| {
         Error::Failed(format!(
-            "docker has no login for {registry} ({}); run `docker login {registry}` first, or leave --with-registry-auth \
+            "docker has no credentials for {registry} ({}); run `docker login {registry}` first, or leave --with-registry-auth \
              out",
             config.place()
         ))
@@ -32,13 +35,13 @@ pub(crate) fn docker_login(registry: &Registry, context: &mut Context<'_>) -> Re
     Ok(login)
 }
 
-fn check(login: &Login) -> Result<(), Error> {
-    validate::login(login).map_err(|invalid| unusable(&login.registry, &invalid.to_string()))
+fn check(login: &RegistryCredentials) -> Result<(), Error> {
+    validate::credentials(login).map_err(|invalid| unusable(&login.registry, &invalid.to_string()))
 }
 
 fn unusable(registry: &Registry, why: &str) -> Error {
     Error::Failed(format!(
-        "docker's login for {registry} cannot be used: {why}"
+        "docker's credentials for {registry} cannot be used: {why}"
     ))
 }
 
@@ -46,17 +49,18 @@ fn unusable(registry: &Registry, why: &str) -> Error {
 pub struct AuthFlag {
     /// Let the nodes pull with your docker login for the image's registry
     ///
-    /// The login comes from the configuration of the docker command on this host, also if a program
-    /// such as docker-credential-pass keeps it. The cluster stores it encrypted, for these services alone.
+    /// The credentials come from the configuration of the docker command on this host, also if a helper
+    /// such as docker-credential-pass keeps them. The cluster stores them encrypted, for these
+    /// services alone.
     #[arg(long)]
     pub with_registry_auth: bool,
 }
 
 /// The credentials of a deployment.
 #[derive(Debug, Default)]
-pub struct Credentials(Vec<Login>);
+pub struct DeployCredentials(Vec<RegistryCredentials>);
 
-impl Credentials {
+impl DeployCredentials {
     pub fn of_image(&self, image: &str) -> Option<v1::Login> {
         let registry = Registry::of_image(image);
         self.0
@@ -74,28 +78,39 @@ impl AuthFlag {
         images: impl IntoIterator<Item = &str>,
         daemon: &Daemon,
         context: &mut Context<'_>,
-    ) -> Result<Credentials, Error> {
-        let mut credentials = Credentials::default();
+    ) -> Result<DeployCredentials, Error> {
+        self.credentials_for(images, false, daemon, context).await
+    }
+
+    /// Like [`AuthFlag::credentials`]. A dry run stores none, also with an older leader.
+    pub async fn credentials_for(
+        self,
+        images: impl IntoIterator<Item = &str>,
+        is_dry_run: bool,
+        daemon: &Daemon,
+        context: &mut Context<'_>,
+    ) -> Result<DeployCredentials, Error> {
+        let mut credentials = DeployCredentials::default();
         if !self.with_registry_auth {
             return Ok(credentials);
         }
-        let is_leader_older = daemon.cluster().await?.settings < Settings::Compatibility;
-        let config = DockerConfig::read(context.surroundings)?;
+        let is_leader_older = daemon.cluster().await?.settings < SettingsLevel::Compatibility;
+        let config = DockerConfig::read(context.environment)?;
         if let Some(warning) = config.warning() {
             context.out.warn(&[warning]);
         }
         let registries: BTreeSet<Registry> = images.into_iter().map(Registry::of_image).collect();
         for registry in registries {
-            let Some(login) = config.login(&registry, context.surroundings)? else {
+            let Some(login) = config.login(&registry, context.environment)? else {
                 let place = config.place();
                 context.out.warn(&[format!(
-                    "docker has no login for {registry} ({place}); nodes pull with the login that `muster registry ls` \
-                     shows, or without one"
+                    "docker has no credentials for {registry} ({place}); nodes pull with the credentials that `muster registry ls` \
+                     shows, or without any"
                 )]);
                 continue;
             };
             check(&login)?;
-            if !is_leader_older {
+            if !is_leader_older || is_dry_run {
                 // A deployment must not fail half-way on them. The leader reports a registry that is unreachable.
                 let request = v1::CheckLoginRequest {
                     login: Some((&login).into()),
@@ -106,7 +121,7 @@ impl AuthFlag {
                     return Err(unusable(
                         &registry,
                         &format!(
-                            "the registry refuses it ({}); run `docker login {registry}`",
+                            "the registry rejects them ({}); run `docker login {registry}`",
                             status.message()
                         ),
                     ));

@@ -1,42 +1,42 @@
-//! Logins in the configuration of the docker command: in its `config.json`, or in the credential
-//! programs that the file names, such as `docker-credential-pass`.
+//! Credentials in the configuration of the docker command: in its `config.json`, or in the credential
+//! helpers that the file names, such as `docker-credential-pass`.
 //!
-//! Finds the same login as docker itself. The variable `DOCKER_AUTH_CONFIG` comes first, which CI systems
-//! set. A registry can have a program of its own. All others have the common program. Without one, their
-//! logins are in the file.
+//! Finds the same credentials as docker itself. The variable `DOCKER_AUTH_CONFIG` comes first,
+//! which CI systems set. A registry can have its own helper. All others use the default helper.
+//! Without one, their credentials are in the file.
 
 use std::{collections::BTreeMap, io, path::PathBuf};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_types::{
     parse,
-    registry::{Login, LoginSecret, Registry},
+    registry::{Registry, RegistryCredentials, RegistrySecret},
 };
 use serde::Deserialize;
 
-use crate::{error::Error, surroundings::Surroundings};
+use crate::{environment::CommandEnvironment, error::Error};
 
-/// Folder of the configuration, instead of `~/.docker`.
+/// Directory of the configuration, instead of `~/.docker`.
 const VARIABLE: &str = "DOCKER_CONFIG";
-/// Logins that come before all others (docker `cli/config/configfile/file.go`, `GetCredentialsStore`).
-const LOGINS_VARIABLE: &str = "DOCKER_AUTH_CONFIG";
-/// User name with which credential programs mark an identity token.
+/// Credentials that come before all others (docker `cli/config/configfile/file.go`, `GetCredentialsStore`).
+const CREDENTIALS_VARIABLE: &str = "DOCKER_AUTH_CONFIG";
+/// User name with which credential helpers mark an identity token.
 const TOKEN_USER: &str = "<token>";
-/// Error of credential programs that do not have the login.
+/// Error of credential helpers that do not have the credentials.
 const NOT_FOUND: &str = "credentials not found";
 
 pub(super) struct DockerConfig {
     path: PathBuf,
     /// `None` if there is no file.
     file: Option<File>,
-    /// Logins of [`LOGINS_VARIABLE`]. `None` if docker ignores them because of a mistake.
-    variable: Option<BTreeMap<String, Entry>>,
+    /// Credentials in [`CREDENTIALS_VARIABLE`]. `None` if docker ignores them because of a mistake.
+    variable: Option<BTreeMap<String, AuthEntry>>,
 }
 
-/// Content of [`LOGINS_VARIABLE`]. Docker accepts no other fields.
+/// Content of [`CREDENTIALS_VARIABLE`]. Docker accepts no other fields.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Variable {
+struct AuthVariable {
     auths: BTreeMap<String, VariableEntry>,
 }
 
@@ -49,17 +49,17 @@ struct VariableEntry {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct File {
-    auths: BTreeMap<String, Entry>,
-    /// Name of the common credential program, without `docker-credential-`.
+    auths: BTreeMap<String, AuthEntry>,
+    /// Name of the default credential helper, without `docker-credential-`.
     #[serde(rename = "credsStore")]
-    common_program: String,
+    default_helper: String,
     #[serde(rename = "credHelpers")]
-    programs: BTreeMap<String, String>,
+    helpers: BTreeMap<String, String>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Entry {
+struct AuthEntry {
     /// `user:password` in Base64.
     auth: String,
     username: String,
@@ -67,35 +67,35 @@ struct Entry {
     identitytoken: String,
 }
 
-/// Answer of a credential program.
+/// Response of a credential helper.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct ProgramCredentials {
+struct HelperCredentials {
     #[serde(default)]
     username: String,
     secret: String,
 }
 
 impl DockerConfig {
-    pub(super) fn read(surroundings: &dyn Surroundings) -> Result<Self, Error> {
-        let folder = match surroundings
+    pub(super) fn read(environment: &dyn CommandEnvironment) -> Result<Self, Error> {
+        let dir = match environment
             .variable(VARIABLE)
             .filter(|path| !path.is_empty())
         {
-            Some(folder) => PathBuf::from(folder),
+            Some(dir) => PathBuf::from(dir),
             None => {
-                let home = surroundings.variable("HOME").unwrap_or_default();
+                let home = environment.variable("HOME").unwrap_or_default();
                 PathBuf::from(home).join(".docker")
             }
         };
-        let path = folder.join("config.json");
+        let path = dir.join("config.json");
         let unreadable = |why: String| {
             Error::Failed(format!(
                 "cannot read docker's configuration {}: {why}; repair it, or log in with `muster registry login`",
                 path.display()
             ))
         };
-        let file = match surroundings.read_file(&path) {
+        let file = match environment.read_file(&path) {
             Ok(text) => {
                 let file = serde_json::from_str(&text);
                 Some(file.map_err(|error| unreadable(error.to_string()))?)
@@ -103,12 +103,12 @@ impl DockerConfig {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(unreadable(error.to_string())),
         };
-        let variable = surroundings.variable(LOGINS_VARIABLE);
+        let variable = environment.variable(CREDENTIALS_VARIABLE);
         let variable = variable.filter(|text| !text.is_empty());
         Ok(Self {
             path,
             file,
-            variable: variable.map_or_else(|| Some(BTreeMap::new()), |text| logins(&text)),
+            variable: variable.map_or_else(|| Some(BTreeMap::new()), |text| parse_variable(&text)),
         })
     }
 
@@ -116,12 +116,12 @@ impl DockerConfig {
     pub(super) fn warning(&self) -> Option<String> {
         self.variable.is_none().then(|| {
             format!(
-                r#"{LOGINS_VARIABLE} is ignored; write it like {{"auths": {{"ghcr.io": {{"auth": "BASE64 OF USER:PASSWORD"}}}}}}"#
+                r#"{CREDENTIALS_VARIABLE} is ignored; write it like {{"auths": {{"ghcr.io": {{"auth": "BASE64 OF USER:PASSWORD"}}}}}}"#
             )
         })
     }
 
-    /// Returns where logins were looked for.
+    /// Returns the locations that were searched for credentials.
     pub(super) fn place(&self) -> String {
         match self.file {
             Some(_) => format!("see {}", self.path.display()),
@@ -132,16 +132,16 @@ impl DockerConfig {
     pub(super) fn login(
         &self,
         registry: &Registry,
-        surroundings: &dyn Surroundings,
-    ) -> Result<Option<Login>, Error> {
+        environment: &dyn CommandEnvironment,
+    ) -> Result<Option<RegistryCredentials>, Error> {
         let variable = self.variable.as_ref();
-        let in_variable = variable.and_then(|logins| logins.get(registry.in_docker())?.login());
+        let in_variable = variable.and_then(|entries| entries.get(registry.in_docker())?.login());
         let found = match (in_variable, &self.file) {
             (Some(login), _) => Some(login),
-            (None, Some(file)) => file.login(registry, surroundings)?,
+            (None, Some(file)) => file.login(registry, environment)?,
             (None, None) => None,
         };
-        Ok(found.map(|(username, secret)| Login {
+        Ok(found.map(|(username, secret)| RegistryCredentials {
             registry: registry.clone(),
             username,
             secret,
@@ -153,23 +153,24 @@ impl File {
     fn login(
         &self,
         registry: &Registry,
-        surroundings: &dyn Surroundings,
-    ) -> Result<Option<(String, LoginSecret)>, Error> {
-        let program = of(&self.programs, registry).unwrap_or(&self.common_program);
-        match program.is_empty() {
-            true => Ok(of(&self.auths, registry).and_then(Entry::login)),
-            false => ask(program, registry, surroundings),
+        environment: &dyn CommandEnvironment,
+    ) -> Result<Option<(String, RegistrySecret)>, Error> {
+        let helper = of(&self.helpers, registry).unwrap_or(&self.default_helper);
+        if helper.is_empty() {
+            Ok(of(&self.auths, registry).and_then(AuthEntry::login))
+        } else {
+            query_helper(helper, registry, environment)
         }
     }
 }
 
-/// Reads the logins of [`LOGINS_VARIABLE`]. A single mistake makes docker ignore all of them.
-fn logins(text: &str) -> Option<BTreeMap<String, Entry>> {
-    let variable: Variable = serde_json::from_str(text).ok()?;
+/// Reads the credentials in [`CREDENTIALS_VARIABLE`]. A single mistake makes docker ignore all of them.
+fn parse_variable(text: &str) -> Option<BTreeMap<String, AuthEntry>> {
+    let variable: AuthVariable = serde_json::from_str(text).ok()?;
     let entries = variable.auths.into_iter().map(|(key, entry)| {
-        let entry = Entry {
+        let entry = AuthEntry {
             auth: entry.auth,
-            ..Entry::default()
+            ..AuthEntry::default()
         };
         entry.login().is_some().then_some((key, entry))
     });
@@ -177,7 +178,7 @@ fn logins(text: &str) -> Option<BTreeMap<String, Entry>> {
 }
 
 /// Returns the entry of a registry. Docker's own name for it comes first: there can be further
-/// entries below the same host, which are not logins.
+/// entries below the same host, which are not credentials.
 fn of<'a, T>(entries: &'a BTreeMap<String, T>, registry: &Registry) -> Option<&'a T> {
     let is_same = |key: &str| parse::registry(key).is_ok_and(|named| named == *registry);
     entries.get(registry.in_docker()).or_else(|| {
@@ -186,8 +187,8 @@ fn of<'a, T>(entries: &'a BTreeMap<String, T>, registry: &Registry) -> Option<&'
     })
 }
 
-impl Entry {
-    fn login(&self) -> Option<(String, LoginSecret)> {
+impl AuthEntry {
+    fn login(&self) -> Option<(String, RegistrySecret)> {
         let decoded = STANDARD.decode(&self.auth).ok();
         let decoded = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
         let (username, password) = match decoded.as_ref().and_then(|text| text.split_once(':')) {
@@ -196,67 +197,68 @@ impl Entry {
         };
         let secret = match (self.identitytoken.as_str(), password) {
             ("", "") => return None,
-            ("", password) => LoginSecret::Password(password.to_owned()),
-            (token, _) => LoginSecret::IdentityToken(token.to_owned()),
+            ("", password) => RegistrySecret::Password(password.to_owned()),
+            (token, _) => RegistrySecret::IdentityToken(token.to_owned()),
         };
         Some((username.to_owned(), secret))
     }
 }
 
-/// Asks a credential program for its login.
-fn ask(
+/// Queries a credential helper.
+fn query_helper(
     name: &str,
     registry: &Registry,
-    surroundings: &dyn Surroundings,
-) -> Result<Option<(String, LoginSecret)>, Error> {
-    let program = format!("docker-credential-{name}");
+    environment: &dyn CommandEnvironment,
+) -> Result<Option<(String, RegistrySecret)>, Error> {
+    let helper = format!("docker-credential-{name}");
     let failed = |why: &str| {
         Error::Failed(format!(
-            "docker's credential program {program} gave no login for {registry}: {why}; repair it, or log in with `muster \
+            "docker's credential helper {helper} returned no credentials for {registry}: {why}; repair it, or log in with `muster \
              registry login {registry}`"
         ))
     };
-    let output = surroundings
-        .run(&program, &["get"], registry.in_docker())
+    let output = environment
+        .run(&helper, &["get"], registry.in_docker())
         .map_err(|error| failed(&error.to_string()))?;
     if !output.is_success {
-        // These programs write their errors to standard output.
+        // Helpers write their errors to standard output.
         let said = output
             .stdout
             .split_whitespace()
             .collect::<Vec<_>>()
             .join(" ");
-        return match said.contains(NOT_FOUND) {
-            true => Ok(None),
-            false => Err(failed(&said)),
+        return if said.contains(NOT_FOUND) {
+            Ok(None)
+        } else {
+            Err(failed(&said))
         };
     }
-    let answer: ProgramCredentials =
-        serde_json::from_str(&output.stdout).map_err(|_| failed("its answer is not a login"))?;
-    Ok(match (answer.username.as_str(), answer.secret) {
+    let response: HelperCredentials = serde_json::from_str(&output.stdout)
+        .map_err(|_| failed("its output has the wrong format"))?;
+    Ok(match (response.username.as_str(), response.secret) {
         (_, secret) if secret.is_empty() => None,
-        (TOKEN_USER, token) => Some((String::new(), LoginSecret::IdentityToken(token))),
-        (_, password) => Some((answer.username, LoginSecret::Password(password))),
+        (TOKEN_USER, token) => Some((String::new(), RegistrySecret::IdentityToken(token))),
+        (_, password) => Some((response.username, RegistrySecret::Password(password))),
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Fixed;
+    use crate::testing::FakeEnvironment;
 
     #[test]
-    fn logins_of_the_variable_come_first() {
+    fn credentials_from_the_variable_come_first() {
         // anna:hunter2 and ci:token
         let file = r#"{"auths": {"ghcr.io": {"auth": "YW5uYTpodW50ZXIy"}, "quay.io": {"auth": "YW5uYTpodW50ZXIy"}}}"#;
         let user = |variable: &str, registry: &str| {
-            let surroundings = Fixed::default()
+            let environment = FakeEnvironment::default()
                 .variable("DOCKER_CONFIG", "/etc/docker-ci")
                 .variable("DOCKER_AUTH_CONFIG", variable)
                 .file("/etc/docker-ci/config.json", file);
-            let config = DockerConfig::read(&surroundings).expect("a configuration");
+            let config = DockerConfig::read(&environment).expect("a configuration");
             let registry = parse::registry(registry).expect("a registry");
-            let login = config.login(&registry, &surroundings).expect("an answer");
+            let login = config.login(&registry, &environment).expect("a result");
             let name = login.map(|login| login.username).unwrap_or_default();
             (name, config.warning().is_some())
         };

@@ -5,13 +5,13 @@ use std::{io, path::Path};
 use muster_proto::v1;
 use muster_types::{
     parse,
-    registry::{Login, LoginSecret, Registry},
+    registry::{Registry, RegistryCredentials, RegistrySecret},
     validate,
 };
 
 use crate::{
-    connect::Daemon, context::Context, error::Error, flags, out::Out, surroundings::Surroundings,
-    terminal::Echo,
+    connect::Daemon, context::Context, environment::CommandEnvironment, error::Error, flags,
+    out::Out, terminal::Echo,
 };
 
 /// Maximum size of standard input. It is more than the longest password that managers accept.
@@ -41,8 +41,8 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let login = read(args, context.surroundings, context.out)?;
-    validate::login(&login).map_err(|invalid| Error::Usage(invalid.to_string()))?;
+    let login = read(args, context.environment, context.out)?;
+    validate::credentials(&login).map_err(|invalid| Error::Usage(invalid.to_string()))?;
     let daemon = context.connect().await?;
     daemon.store_login(&login, context.out).await?;
     let (registry, user) = (&login.registry, login.user());
@@ -51,7 +51,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     ))
 }
 
-fn read(args: Args, surroundings: &dyn Surroundings, out: &mut Out) -> Result<Login, Error> {
+fn read(
+    args: Args,
+    environment: &dyn CommandEnvironment,
+    out: &mut Out,
+) -> Result<RegistryCredentials, Error> {
     let from_stdin = ("--password-stdin", args.password_stdin);
     flags::apart(from_stdin, &[("--password", args.password.is_some())])?;
     if args.password_stdin && args.username.is_none() {
@@ -69,32 +73,32 @@ fn read(args: Args, surroundings: &dyn Surroundings, out: &mut Out) -> Result<Lo
     let registry = args.server.unwrap_or_else(Registry::docker_hub);
     let username = match args.username {
         Some(username) => username,
-        None => asked(
+        None => prompt_for(
             &format!("user name for {registry}: "),
             Echo::Shown,
-            surroundings,
+            environment,
         )?,
     };
     let password = match args.password {
         Some(password) => password,
-        None if args.password_stdin => typed_in(surroundings)?,
-        None => asked("password: ", Echo::Hidden, surroundings)?,
+        None if args.password_stdin => typed_in(environment)?,
+        None => prompt_for("password: ", Echo::Hidden, environment)?,
     };
-    Ok(Login {
+    Ok(RegistryCredentials {
         registry,
         username: username.trim().to_owned(),
-        secret: LoginSecret::Password(password),
+        secret: RegistrySecret::Password(password),
     })
 }
 
-/// Reads the password from standard input, without the line break that most programs add.
-fn typed_in(surroundings: &dyn Surroundings) -> Result<String, Error> {
+/// Reads the password from standard input, without the line break that most commands add.
+fn typed_in(environment: &dyn CommandEnvironment) -> Result<String, Error> {
     let unreadable = |why: String| {
         Error::Failed(format!(
             "cannot read the password from standard input: {why}; pass it like `login … --password-stdin < FILE`"
         ))
     };
-    let input = surroundings
+    let input = environment
         .read_at_most(Path::new("-"), INPUT_BYTES_MAX)
         .map_err(|error| unreadable(error.to_string()))?;
     let text = String::from_utf8(input).map_err(|_| unreadable("it is not UTF-8".to_owned()))?;
@@ -102,14 +106,18 @@ fn typed_in(surroundings: &dyn Surroundings) -> Result<String, Error> {
     Ok(line.strip_suffix('\r').unwrap_or(line).to_owned())
 }
 
-fn asked(question: &str, echo: Echo, surroundings: &dyn Surroundings) -> Result<String, Error> {
-    match surroundings.ask(question, echo) {
+fn prompt_for(
+    question: &str,
+    echo: Echo,
+    environment: &dyn CommandEnvironment,
+) -> Result<String, Error> {
+    match environment.prompt(question, echo) {
         Ok(Some(typed)) => Ok(typed),
         Ok(None) => Err(Error::Failed(
-            "there is no terminal to ask for the login; use --username and --password-stdin"
+            "there is no terminal to prompt for credentials; use --username and --password-stdin"
                 .to_owned(),
         )),
-        Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(Error::Told),
+        Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(Error::AlreadyReported),
         Err(error) => Err(Error::Failed(format!(
             "cannot read from the terminal: {error}; use --username and --password-stdin"
         ))),
@@ -117,13 +125,17 @@ fn asked(question: &str, echo: Echo, surroundings: &dyn Surroundings) -> Result<
 }
 
 impl Daemon {
-    /// Stores the login in the cluster, after the registry was asked whether it accepts it.
-    pub(super) async fn store_login(&self, login: &Login, out: &mut Out) -> Result<(), Error> {
+    /// Stores the credentials in the cluster after checking them against the registry.
+    pub(super) async fn store_login(
+        &self,
+        login: &RegistryCredentials,
+        out: &mut Out,
+    ) -> Result<(), Error> {
         let request = v1::StoreLoginRequest {
             login: Some(login.into()),
         };
-        let answer = self.control().store_login(request).await?.into_inner();
-        out.warn(&answer.warnings);
+        let response = self.control().store_login(request).await?.into_inner();
+        out.warn(&response.warnings);
         Ok(())
     }
 }

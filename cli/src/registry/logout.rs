@@ -5,9 +5,9 @@ use muster_types::{parse, registry::Registry};
 
 use crate::{context::Context, error::Error};
 
-/// Remove the cluster's login for a registry
+/// Remove the cluster's credentials for a registry
 ///
-/// Running containers continue. Nodes then pull from the registry without a login.
+/// Running containers continue. Nodes then pull from the registry without credentials.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster registry logout ghcr.io")]

@@ -51,7 +51,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         filters.any("server", |server| login.registry.starts_with(server))
             && filters.any("user", |user| login.username.starts_with(user))
     });
-    let now = context.surroundings.now();
+    let now = context.environment.now();
     let rows = logins.into_iter().map(|login| {
         vec![
             login.registry,

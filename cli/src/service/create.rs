@@ -2,7 +2,10 @@
 
 use muster_proto::v1;
 
-use super::wait_flags::{Accepted, Change, WaitFlags};
+use super::{
+    dry_run,
+    wait_flags::{AcceptedChange, Change, WaitFlags},
+};
 use crate::{
     context::Context,
     error::Error,
@@ -34,6 +37,9 @@ cluster; in host mode it is bound on the task's own node. Durations are written 
 pub struct Args {
     #[command(flatten)]
     pub wait: WaitFlags,
+    /// Show what would happen to tasks, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
     #[command(flatten)]
     pub auth: AuthFlag,
     #[command(flatten)]
@@ -42,20 +48,26 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let made_up = name::from_bits(rand::random());
-    let (spec, warnings) = build::spec(&args.flags, &made_up, context.surroundings)?;
+    let (spec, warnings) = build::spec(&args.flags, &made_up, context.environment)?;
     context.out.warn(&warnings);
     let daemon = context.connect().await?;
-    managers::check(&daemon, &spec.task).await?;
+    managers::check(&daemon, &spec).await?;
     let image = spec.task.container.image.as_str();
-    let credentials = args.auth.credentials([image], &daemon, context).await?;
+    let credentials = args
+        .auth
+        .credentials_for([image], args.dry_run, &daemon, context)
+        .await?;
     let request = v1::CreateServiceRequest {
         spec: Some((&spec).into()),
         login: credentials.of_image(image),
     };
+    if args.dry_run {
+        return dry_run::create(&daemon, request, context.out).await;
+    }
     let created = daemon.control().create_service(request).await?.into_inner();
     context.out.warn(&created.warnings);
     context.out.line(&created.id)?;
-    let accepted = Accepted {
+    let accepted = AcceptedChange {
         service_id: &created.id,
         name: &spec.name,
         change: Change::Spec,

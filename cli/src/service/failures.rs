@@ -9,12 +9,12 @@ use std::{
 
 use muster_types::{show::counted, task::Slot, time::Timestamp};
 
-use super::tasks::Layout;
+use super::tasks::TableOptions;
 use crate::{
     format::{
         evidence::{self, UnnamedCode},
+        problem::{TaskProblem, merged},
         text::{ago, one_line},
-        trouble::{Trouble, merged},
     },
     object::{Service, Task, service::Failure},
 };
@@ -33,7 +33,7 @@ struct Note<'a> {
 
 /// Returns the notes for the table with the rows `shown`. Empty if there is nothing to add.
 #[must_use]
-pub fn text(services: &[Service], shown: &[&Task], layout: &Layout) -> String {
+pub fn text(services: &[Service], shown: &[&Task], layout: &TableOptions) -> String {
     let rows: BTreeSet<&str> = shown.iter().map(|task| task.id.as_str()).collect();
     let of_rollouts = services.iter().flat_map(|service| {
         let failures = service.rollout.iter().flat_map(|rollout| &rollout.failures);
@@ -54,9 +54,9 @@ pub fn text(services: &[Service], shown: &[&Task], layout: &Layout) -> String {
             .filter_map(|task| of_waiting(task, layout)),
     );
     all.sort_by_key(|note| (Reverse(note.at), note.task_id));
-    let mut told = BTreeSet::new();
-    all.retain(|note| told.insert(note.task_id));
-    let all = merged(all.into_iter().map(|note| trouble(note, layout)).collect());
+    let mut reported = BTreeSet::new();
+    all.retain(|note| reported.insert(note.task_id));
+    let all = merged(all.into_iter().map(|note| problem(note, layout)).collect());
     let each: String = all.iter().take(SHOWN_MAX).map(block).collect();
     match all.len().saturating_sub(SHOWN_MAX) {
         0 => each,
@@ -87,7 +87,7 @@ fn last_failures<'a>(shown: &[&'a Task]) -> Vec<&'a Task> {
 }
 
 /// Returns `None` if the row shows everything.
-fn of_failed<'a>(task: &'a Task, layout: &Layout) -> Option<Note<'a>> {
+fn of_failed<'a>(task: &'a Task, layout: &TableOptions) -> Option<Note<'a>> {
     let (error, evidence) = (task.failure(), task.status.evidence.as_deref());
     let left_something = evidence.is_some_and(|evidence| !evidence::left(evidence).is_empty());
     (left_something || layout.cut_error(task).is_some()).then(|| Note {
@@ -99,7 +99,7 @@ fn of_failed<'a>(task: &'a Task, layout: &Layout) -> Option<Note<'a>> {
     })
 }
 
-fn of_waiting<'a>(task: &'a Task, layout: &Layout) -> Option<Note<'a>> {
+fn of_waiting<'a>(task: &'a Task, layout: &TableOptions) -> Option<Note<'a>> {
     let text = layout
         .cut_error(task)
         .or_else(|| task.warning().map(str::to_owned))?;
@@ -131,13 +131,13 @@ fn of_rollout<'a>(service: &Service, failure: &'a Failure) -> Option<Note<'a>> {
     })
 }
 
-fn trouble(note: Note<'_>, layout: &Layout) -> Trouble {
+fn problem(note: Note<'_>, layout: &TableOptions) -> TaskProblem {
     let detail = format!(
         " (task {}, {})",
         layout.truncate.id(note.task_id),
         ago(note.at, layout.now)
     );
-    Trouble {
+    TaskProblem {
         name: note.name,
         detail,
         text: note.text,
@@ -146,12 +146,12 @@ fn trouble(note: Note<'_>, layout: &Layout) -> Trouble {
 }
 
 fn block(
-    Trouble {
+    TaskProblem {
         name,
         detail,
         text,
         left,
-    }: &Trouble,
+    }: &TaskProblem,
 ) -> String {
     let lines: String = left.iter().map(|line| format!("  {line}\n")).collect();
     format!("\n{name}{detail}: {text}\n{lines}")

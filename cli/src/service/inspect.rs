@@ -2,7 +2,7 @@
 
 use super::pretty;
 use crate::{
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
     format::inspect::InspectFlags,
     view,
@@ -29,8 +29,8 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let mut networks = Vec::new();
-    let mut each = Each::default();
-    let (mut objects, mut people) = (Vec::new(), Vec::new());
+    let mut each = BatchOutcome::default();
+    let (mut objects, mut rendered) = (Vec::new(), Vec::new());
     for service in &args.services {
         match daemon.service(service).await {
             Ok(service) => {
@@ -40,15 +40,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                     networks = daemon.networks().await?;
                 }
                 objects.push(view::service::service(&service));
-                people.push(pretty::text(
-                    &service,
-                    &networks,
-                    context.surroundings.now(),
-                ));
+                rendered.push(pretty::text(&service, &networks, context.environment.now()));
             }
             Err(error) => each.note(Err(error), context.out)?,
         }
     }
-    args.shape.print(objects, &people, context.out)?;
+    args.shape.print(objects, &rendered, context.out)?;
     each.outcome()
 }

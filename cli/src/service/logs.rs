@@ -1,4 +1,4 @@
-//! `muster service logs`.
+//! `muster service logs`, and the flags and the output that `muster stack logs` shares with it.
 
 mod since;
 
@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use muster_proto::{log_cursor::LogCursor, v1};
 use muster_types::parse;
-pub(crate) use since::Since;
+pub(crate) use since::LogTime;
 use tokio::time::Instant;
 use tonic::{Code, Streaming};
 
@@ -22,12 +22,12 @@ use crate::{
 
 /// Maximum time to reopen a stream. A daemon restart or a leader election takes much less.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Pause between two attempts to reopen a stream.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Delay between two attempts to reopen a stream.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Show the logs of a service or a task
 ///
-/// Lines that a container wrote to stderr go to stderr. Ctrl-C ends --follow.
+/// Lines that a container wrote to stderr go to stderr. Ctrl-C stops --follow.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster service logs web
@@ -36,6 +36,16 @@ const PAUSE: Duration = Duration::from_millis(500);
   muster service logs web.2                        the current task of a slot
   muster service logs 7mzo4ftgsb3q                 one task")]
 pub struct Args {
+    #[command(flatten)]
+    pub flags: LogFlags,
+    /// Name or id of a service or a task
+    #[arg(value_name = "SERVICE|TASK")]
+    pub of: String,
+}
+
+/// Flags of the commands that show logs.
+#[derive(clap::Args, Clone, Debug)]
+pub struct LogFlags {
     /// Follow the log output
     #[arg(short, long)]
     pub follow: bool,
@@ -46,8 +56,8 @@ pub struct Args {
     ///
     /// A time without a zone is in this host's time zone. Other accepted forms are
     /// 2026-01-02T15:04:05+01:00, 2026-01-02 and the Unix time 1767366245.
-    #[arg(long, value_name = "TIME", value_parser = Since::parse)]
-    pub since: Option<Since>,
+    #[arg(long, value_name = "TIME", value_parser = LogTime::parse)]
+    pub since: Option<LogTime>,
     /// Show the time before each line
     #[arg(short, long)]
     pub timestamps: bool,
@@ -60,9 +70,19 @@ pub struct Args {
     /// Show the lines without a prefix
     #[arg(long)]
     pub raw: bool,
-    /// Name or id of a service or a task
-    #[arg(value_name = "SERVICE|TASK")]
-    pub of: String,
+}
+
+impl LogFlags {
+    /// Rejects flags that contradict each other.
+    pub fn check(&self) -> Result<(), Error> {
+        flags::apart(
+            ("--raw", self.raw),
+            &[
+                ("--no-task-ids", self.no_task_ids),
+                ("--no-trunc", self.no_trunc),
+            ],
+        )
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,33 +105,27 @@ impl Tail {
     }
 }
 
-/// The service or task whose output is requested.
-#[derive(Debug, PartialEq, Eq)]
-struct Source {
-    service_id: String,
-    /// Empty for all tasks of the service.
-    task_id: String,
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    args.flags.check()?;
+    let daemon = context.connect().await?;
+    let scope = find(&daemon, &args.of).await?;
+    print(scope, &args.flags, &daemon, context).await
 }
 
-pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    flags::apart(
-        ("--raw", args.raw),
-        &[
-            ("--no-task-ids", args.no_task_ids),
-            ("--no-trunc", args.no_trunc),
-        ],
-    )?;
-    let daemon = context.connect().await?;
-    let source = find(&daemon, &args.of).await?;
+/// Prints the logs that `scope` selects. The flags set the other fields of the request.
+pub async fn print(
+    scope: v1::ServiceLogsRequest,
+    args: &LogFlags,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     let nodes = daemon.nodes().await?;
     let hostnames = nodes
         .iter()
         .map(|node| (node.id.clone(), node.hostname().to_owned()))
         .collect();
-    let prefix = Prefix::new(&args, hostnames);
+    let prefix = Prefix::new(args, hostnames);
     let request = v1::ServiceLogsRequest {
-        service_id: source.service_id,
-        task_id: source.task_id,
         follow: args.follow,
         tail: match args.tail {
             Tail::All => None,
@@ -119,15 +133,16 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         },
         since: args
             .since
-            .map(|since| since.at(context.surroundings.now()).millis()),
+            .map(|since| since.at(context.environment.now()).millis()),
         // Timestamps identify the lines that were already shown before a stream broke.
         timestamps: args.timestamps || args.follow,
+        ..scope
     };
-    let ended = tokio::select! {
-        ended = show(request, &daemon, &prefix, context) => ended,
+    let outcome = tokio::select! {
+        outcome = show(request, daemon, &prefix, context) => outcome,
         _ = tokio::signal::ctrl_c() => Ok(()),
     };
-    ended.and_then(|()| context.out.flush())
+    outcome.and_then(|()| context.out.flush())
 }
 
 /// Prints the output until the last line. With --follow there is no last line, and a stream that
@@ -156,7 +171,7 @@ async fn show(
                     .note("lost the connection to the daemon or the leader; trying again");
                 let since = seen
                     .resume()
-                    .unwrap_or_else(|| context.surroundings.now())
+                    .unwrap_or_else(|| context.environment.now())
                     .millis();
                 request.since = Some(request.since.unwrap_or(0).max(since));
                 request.tail = None;
@@ -173,7 +188,7 @@ async fn reopen(
 ) -> Result<Streaming<v1::LogLine>, Error> {
     let give_up = Instant::now() + SILENCE_MAX;
     loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         match daemon
             .control()
             .service_logs(request.clone())
@@ -188,12 +203,12 @@ async fn reopen(
 }
 
 /// Finds a service first, because that is the usual meaning, then a task by its name or id.
-async fn find(daemon: &Daemon, of: &str) -> Result<Source, Error> {
+async fn find(daemon: &Daemon, of: &str) -> Result<v1::ServiceLogsRequest, Error> {
     let no_service = match daemon.service(of).await {
         Ok(service) => {
-            return Ok(Source {
+            return Ok(v1::ServiceLogsRequest {
                 service_id: service.id,
-                task_id: String::new(),
+                ..v1::ServiceLogsRequest::default()
             });
         }
         Err(error) if error.code() == Some(Code::NotFound) => error,
@@ -206,16 +221,17 @@ async fn find(daemon: &Daemon, of: &str) -> Result<Source, Error> {
         })
         .await?;
     let task = task_name::named(&tasks, of)?.ok_or(no_service)?;
-    Ok(Source {
+    Ok(v1::ServiceLogsRequest {
         service_id: task.service_id.clone(),
         task_id: task.id.clone(),
+        ..v1::ServiceLogsRequest::default()
     })
 }
 
 /// Text before each line, such as `web.1.7mzo4ftgsb3q@host    | `.
 #[derive(Debug)]
 struct Prefix {
-    shape: Shape,
+    shape: PrefixFormat,
     /// Hidden if the timestamps were requested only to recognize lines.
     timestamps: Timestamps,
     hostnames: BTreeMap<String, String>,
@@ -228,18 +244,18 @@ enum Timestamps {
 }
 
 #[derive(Debug)]
-enum Shape {
+enum PrefixFormat {
     Raw,
     Name,
     NameAndId(Truncate),
 }
 
 impl Prefix {
-    fn new(args: &Args, hostnames: BTreeMap<String, String>) -> Self {
+    fn new(args: &LogFlags, hostnames: BTreeMap<String, String>) -> Self {
         let shape = match (args.raw, args.no_task_ids) {
-            (true, _) => Shape::Raw,
-            (false, true) => Shape::Name,
-            (false, false) => Shape::NameAndId(Truncate::unless(args.no_trunc)),
+            (true, _) => PrefixFormat::Raw,
+            (false, true) => PrefixFormat::Name,
+            (false, false) => PrefixFormat::NameAndId(Truncate::unless(args.no_trunc)),
         };
         let timestamps = if args.timestamps {
             Timestamps::Shown
@@ -259,30 +275,34 @@ impl Prefix {
             format!("{}{id}@{node}    | ", line.task_name)
         };
         let prefix = match &self.shape {
-            Shape::Raw => String::new(),
+            PrefixFormat::Raw => String::new(),
             // The line is about the service as a whole.
-            Shape::Name | Shape::NameAndId(_) if line.task_id.is_empty() => String::new(),
-            Shape::Name => name(""),
-            Shape::NameAndId(truncate) => name(&format!(".{}", truncate.id(&line.task_id))),
+            PrefixFormat::Name | PrefixFormat::NameAndId(_) if line.task_id.is_empty() => {
+                String::new()
+            }
+            PrefixFormat::Name => name(""),
+            PrefixFormat::NameAndId(truncate) => name(&format!(".{}", truncate.id(&line.task_id))),
         };
         let timestamp = match self.timestamps {
             Timestamps::Shown if !line.timestamp.is_empty() => format!("{} ", line.timestamp),
             Timestamps::Shown | Timestamps::Hidden => String::new(),
         };
         let mut bytes = format!("{timestamp}{prefix}").into_bytes();
-        match line.notice {
+        if line.notice {
             // A notice may contain an engine's error.
-            true => bytes.extend_from_slice(
+            bytes.extend_from_slice(
                 one_line(String::from_utf8_lossy(&line.text).trim_end()).as_bytes(),
-            ),
-            false => bytes.extend_from_slice(&line.text),
+            );
+        } else {
+            bytes.extend_from_slice(&line.text);
         }
         if !bytes.ends_with(b"\n") {
             bytes.push(b'\n');
         }
-        match line.stderr || line.notice {
-            true => out.note_bytes(&bytes),
-            false => out.bytes(&bytes),
+        if line.stderr || line.notice {
+            out.note_bytes(&bytes)
+        } else {
+            out.bytes(&bytes)
         }
     }
 }

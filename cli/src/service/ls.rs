@@ -67,12 +67,12 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let filters = Filters::new(&args.filter, &["name", "id", "label", "mode"])?;
     filters.check("mode", |name| MODES.contains(&name), &MODES.join(", "))?;
     let daemon = context.connect().await?;
-    let answer = daemon
+    let response = daemon
         .control()
         .list_services(v1::ListServicesRequest {})
         .await?
         .into_inner();
-    let summaries = answer
+    let summaries = response
         .services
         .into_iter()
         .map(read)
@@ -107,7 +107,7 @@ fn list(summaries: &[Summary], filters: &Filters, truncate: Truncate) -> List {
         .filter(|summary| passes(&summary.service, filters));
     let rows: Vec<Vec<String>> = passing.map(|summary| row(summary, truncate)).collect();
     let table = with_notes(&rows);
-    List::new(COLUMNS, rows).for_people(table)
+    List::new(COLUMNS, rows).with_table(table)
 }
 
 /// Returns a table with docker's columns. If any service has a note, the notes are the last column.
@@ -161,7 +161,9 @@ fn passes(service: &Service, filters: &Filters) -> bool {
         && filters.any("mode", |name| {
             name == mode(service.spec.mode).replace(' ', "-")
         })
-        && filters.all("label", |asked| filter::label(&service.spec.labels, asked))
+        && filters.all("label", |filter_value| {
+            filter::label(&service.spec.labels, filter_value)
+        })
 }
 
 #[must_use]

@@ -1,6 +1,6 @@
 //! `muster service pause`.
 
-use super::steer::{Steer, steer};
+use super::steer::{RolloutAction, steer};
 use crate::{context::Context, error::Error};
 
 /// Pause a service's update or rollback
@@ -17,5 +17,7 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    steer(&args.service, Steer::Pause, context).await.map(drop)
+    steer(&args.service, RolloutAction::Pause, context)
+        .await
+        .map(drop)
 }

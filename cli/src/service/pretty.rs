@@ -10,10 +10,12 @@ use muster_types::{
     health::{HealthPolicy, HealthTiming, Probe},
     mount::{Mount, MountSource},
     network::NetworkAttachment,
+    resources::{Limits, ResourceRequirements},
     restart::RestartPolicy,
     rollout::UpdateConfig,
     service::{Mode, ServiceSpec},
     show,
+    task::TaskSpec,
     time::Timestamp,
 };
 
@@ -23,36 +25,58 @@ use crate::{
         closed_ports,
         evidence::{self, UnnamedCode},
         lines::Lines,
-        text::{ago, labels},
+        text::{self, ago},
     },
     object::{
         Network, Service,
         service::{JobRun, Rollout},
     },
     spec::words,
-    view,
 };
 
 #[must_use]
 pub fn text(service: &Service, networks: &[Network], now: Timestamp) -> String {
     let mut lines = Lines::new();
     let spec = &service.spec;
+    let ServiceSpec {
+        name,
+        labels,
+        task,
+        mode,
+        // `rollouts` and `endpoint` show these.
+        update: _,
+        rollback: _,
+        endpoint: _,
+        // These are not settings of the user.
+        as_written: _,
+        credentials: _,
+    } = spec;
+    let TaskSpec {
+        container,
+        resources,
+        restart,
+        placement,
+        on_isolation,
+        // `endpoint` shows them.
+        networks: _,
+        // It only counts forced updates.
+        force_update: _,
+    } = task;
     lines
         .top("ID", &service.id)
-        .top("Name", &spec.name)
-        .top("Labels", labels(&spec.labels));
-    lines.top("Service Mode", ls::mode(spec.mode));
-    mode(&mut lines, spec.mode);
+        .top("Name", name)
+        .top("Labels", text::labels(labels));
+    lines.top("Service Mode", ls::mode(*mode));
+    show_mode(&mut lines, *mode);
     lines
         .top("Created", ago(service.created_at, now))
         .top("Updated", ago(service.updated_at, now));
     if let Some(rollout) = &service.rollout {
-        update_status(&mut lines, &spec.name, rollout, now);
+        update_status(&mut lines, name, rollout, now);
     }
     if let Some(run) = &service.run {
         job_status(&mut lines, run, now);
     }
-    let placement = &spec.task.placement;
     lines.heading("Placement");
     lines
         .under("Constraints", joined(&placement.constraints))
@@ -63,12 +87,19 @@ pub fn text(service: &Service, networks: &[Network], now: Timestamp) -> String {
             .max_replicas_per_node
             .map_or_else(String::new, |max| max.to_string()),
     );
-    lines.under("On isolation", spec.task.on_isolation);
+    lines.under("On isolation", on_isolation);
     rollouts(&mut lines, spec);
     lines.heading("Container");
-    container(&mut lines, &spec.task.container);
+    show_container(&mut lines, container);
     lines.heading("Resources");
-    let resources = &spec.task.resources;
+    show_resources(&mut lines, resources, service.limits.as_ref());
+    lines.heading("Restart");
+    show_restart(&mut lines, restart);
+    endpoint(&mut lines, service, networks);
+    lines.text()
+}
+
+fn show_resources(lines: &mut Lines, resources: &ResourceRequirements, in_force: Option<&Limits>) {
     let amount = |amount: u64, shown: fn(u64) -> String| {
         if amount == 0 {
             String::new()
@@ -77,12 +108,12 @@ pub fn text(service: &Service, networks: &[Network], now: Timestamp) -> String {
         }
     };
     // Older managers do not report the limits in force.
-    let limits = service.limits.as_ref().unwrap_or(&resources.limits);
-    let limit = |asked: u64, in_force: u64, shown: fn(u64) -> String| match amount(in_force, shown)
-    {
-        limit if asked == in_force || limit.is_empty() => limit,
-        limit => format!("{limit} (the cluster's default)"),
-    };
+    let limits = in_force.unwrap_or(&resources.limits);
+    let limit =
+        |requested: u64, in_force: u64, shown: fn(u64) -> String| match amount(in_force, shown) {
+            limit if requested == in_force || limit.is_empty() => limit,
+            limit => format!("{limit} (the cluster's default)"),
+        };
     lines.under("Limit cpu", amount(resources.limits.nano_cpus, show::cpus));
     lines.under(
         "Limit memory",
@@ -104,13 +135,9 @@ pub fn text(service: &Service, networks: &[Network], now: Timestamp) -> String {
         "Reserved memory",
         amount(resources.reservations.memory_bytes, show::bytes),
     );
-    lines.heading("Restart");
-    restart(&mut lines, &spec.task.restart);
-    endpoint(&mut lines, service, networks);
-    lines.text()
 }
 
-fn mode(lines: &mut Lines, mode: Mode) {
+fn show_mode(lines: &mut Lines, mode: Mode) {
     match mode {
         Mode::Replicated { replicas } => _ = lines.under("Replicas", replicas),
         Mode::Global | Mode::GlobalJob => {}
@@ -172,10 +199,13 @@ fn endpoint(lines: &mut Lines, service: &Service, networks: &[Network]) {
     if !attachments.is_empty() {
         lines.top(
             "Endpoint Mode",
-            view::spec::endpoint_mode(service.spec.endpoint.mode),
+            muster_docker::service::endpoint_mode(service.spec.endpoint.mode),
         );
     }
     lines.top("Ports", show::ports(&service.ports));
+    for route in &service.spec.endpoint.routes {
+        lines.top("Route", route);
+    }
     for warning in closed_ports::warnings(&service.closed_ports) {
         lines.top("Problem", warning);
     }
@@ -235,61 +265,83 @@ fn rollout_config(lines: &mut Lines, config: &UpdateConfig) {
             config.canary.to_string()
         },
     );
+    if let Some(analysis) = config.analysis {
+        lines.under("Canaries get", analysis);
+    }
 }
 
-fn container(lines: &mut Lines, container: &ContainerSpec) {
+fn show_container(lines: &mut Lines, container: &ContainerSpec) {
+    let ContainerSpec {
+        image,
+        pin,
+        labels,
+        entrypoint,
+        args,
+        env,
+        workdir,
+        user,
+        hostname,
+        mounts,
+        read_only,
+        init,
+        cap_add,
+        cap_drop,
+        ulimits,
+        stop_signal,
+        stop_grace_period,
+        hosts,
+        dns,
+        files,
+        options,
+        no_new_privileges,
+        // `health` shows these.
+        health: _,
+        health_timing: _,
+    } = container;
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
-    lines.under("Image", &container.image);
+    lines.under("Image", image);
     lines.under(
         "Pinned to",
-        container
-            .pin
-            .as_ref()
-            .map_or_else(String::new, ToString::to_string),
+        pin.as_ref().map_or_else(String::new, ToString::to_string),
     );
     lines
-        .under("Entrypoint", words::join(&container.entrypoint))
-        .under("Args", words::join(&container.args));
+        .under("Entrypoint", words::join(entrypoint))
+        .under("Args", words::join(args));
     lines
-        .under("Env", container.env.join(" "))
-        .under("Labels", labels(&container.labels));
+        .under("Env", env.join(" "))
+        .under("Labels", text::labels(labels));
+    lines.under("Dir", text(workdir)).under("User", text(user));
+    lines.under("Hostname", text(hostname));
     lines
-        .under("Dir", text(&container.workdir))
-        .under("User", text(&container.user));
-    lines.under("Hostname", text(&container.hostname));
-    let dns = &container.dns;
-    lines
-        .under("Hosts", container.hosts.join(", "))
+        .under("Hosts", hosts.join(", "))
         .under("DNS servers", joined(&dns.servers))
         .under("DNS search", dns.search.join(", "))
         .under("DNS options", dns.options.join(", "));
     lines.under(
         "Mounts",
-        joined(&container.mounts.iter().map(mount).collect::<Vec<_>>()),
+        joined(&mounts.iter().map(mount).collect::<Vec<_>>()),
     );
     for (kind, name) in [(FileKind::Secret, "Secrets"), (FileKind::Config, "Configs")] {
-        let files = container.files.iter().filter(|file| file.kind == kind);
+        let files = files.iter().filter(|file| file.kind == kind);
         lines.under(name, joined(&files.map(file).collect::<Vec<_>>()));
     }
-    lines.under("Read-only", if container.read_only { "true" } else { "" });
+    lines.under("Read-only", if *read_only { "true" } else { "" });
     lines.under(
         "No new privileges",
-        container
-            .no_new_privileges
+        no_new_privileges
             .map(|is_on| is_on.to_string())
             .unwrap_or_default(),
     );
-    lines.under("Init", if container.init { "true" } else { "" });
-    lines.under("Caps added", container.cap_add.join(", "));
-    lines.under("Caps dropped", container.cap_drop.join(", "));
-    let ulimits = container
-        .ulimits
+    lines.under("Init", if *init { "true" } else { "" });
+    lines.under("Caps added", cap_add.join(", "));
+    lines.under("Caps dropped", cap_drop.join(", "));
+    let ulimits = ulimits
         .iter()
         .map(|ulimit| format!("{}={}:{}", ulimit.name, ulimit.soft, ulimit.hard));
     lines.under("Ulimits", ulimits.collect::<Vec<_>>().join(", "));
-    engine_options::show(lines, &container.options);
-    lines.under("Stop signal", text(&container.stop_signal));
-    lines.under("Stop grace", show::duration(container.stop_grace_period));
+    engine_options::show(lines, options);
+    lines.under("Stop signal", text(stop_signal));
+    lines.under("Stop grace", show::duration(*stop_grace_period));
     lines.under("Health check", health(container));
 }
 
@@ -375,7 +427,7 @@ fn timing(timing: HealthTiming) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
-fn restart(lines: &mut Lines, restart: &RestartPolicy) {
+fn show_restart(lines: &mut Lines, restart: &RestartPolicy) {
     lines.under("Condition", restart.condition);
     lines.under(
         "Delay",

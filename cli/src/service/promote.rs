@@ -1,8 +1,8 @@
 //! `muster service promote`.
 
 use super::{
-    steer::{Steer, steer},
-    wait_flags::{Accepted, Change, WaitFlags},
+    steer::{RolloutAction, steer},
+    wait_flags::{AcceptedChange, Change, WaitFlags},
 };
 use crate::{context::Context, error::Error};
 
@@ -24,11 +24,11 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let (before, version) = steer(&args.service, Steer::Promote, context).await?;
+    let (before, version) = steer(&args.service, RolloutAction::Promote, context).await?;
     // The existing update continues, so it is the one to wait for.
-    let accepted = Accepted {
+    let accepted = AcceptedChange {
         rollout_before: None,
-        ..Accepted::of(&before, Change::Spec, version)
+        ..AcceptedChange::of(&before, Change::Spec, version)
     };
     args.wait.wait(accepted, context).await
 }

@@ -1,10 +1,14 @@
 //! `muster service ps`.
 
 use muster_proto::v1;
+use muster_types::show::counted;
 
-use super::{failures, tasks::TaskFlags};
+use super::{
+    failures,
+    tasks::{TaskFlags, TaskHistory},
+};
 use crate::{
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
 };
 
@@ -28,10 +32,20 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let layout = args.shape.layout(context.surroundings.now())?;
+    list(args, TaskHistory::Full, context).await
+}
+
+/// Lists the tasks of the services with this much of their history.
+pub async fn list(
+    args: Args,
+    history: TaskHistory,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let mut layout = args.shape.layout(context.environment.now())?;
+    layout.history = history;
     let daemon = context.connect().await?;
     let nodes = daemon.nodes().await?;
-    let mut each = Each::default();
+    let mut each = BatchOutcome::default();
     let (mut services, mut tasks) = (Vec::new(), Vec::new());
     for service in &args.services {
         match daemon.service(service).await {
@@ -52,9 +66,17 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     args.shape
         .list
         .print(&layout.list(&tasks, &nodes), context.out)?;
-    if args.shape.list.is_for_people() {
-        let left = failures::text(&services, &layout.select(&tasks, &nodes), &layout);
+    if args.shape.list.is_default_table() {
+        let shown = layout.select(&tasks, &nodes);
+        let left = failures::text(&services, &shown, &layout);
         context.out.bytes(left.as_bytes())?;
+        if history == TaskHistory::Short && shown.len() < tasks.len() {
+            let hidden = counted(tasks.len() - shown.len(), "earlier task");
+            context.out.flush()?;
+            context
+                .out
+                .note(format_args!("{hidden} not shown; --all shows every task"));
+        }
     }
     each.outcome()
 }

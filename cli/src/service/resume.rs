@@ -1,8 +1,8 @@
 //! `muster service resume`.
 
 use super::{
-    steer::{Steer, steer},
-    wait_flags::{Accepted, Change, WaitFlags},
+    steer::{RolloutAction, steer},
+    wait_flags::{AcceptedChange, Change, WaitFlags},
 };
 use crate::{context::Context, error::Error};
 
@@ -24,7 +24,7 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let (before, version) = steer(&args.service, Steer::Resume, context).await?;
+    let (before, version) = steer(&args.service, RolloutAction::Resume, context).await?;
     // The existing rollout continues, so it is the one to wait for.
     let goes_back = before
         .rollout
@@ -35,9 +35,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     } else {
         Change::Spec
     };
-    let accepted = Accepted {
+    let accepted = AcceptedChange {
         rollout_before: None,
-        ..Accepted::of(&before, change, version)
+        ..AcceptedChange::of(&before, change, version)
     };
     args.wait.wait(accepted, context).await
 }

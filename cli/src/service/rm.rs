@@ -4,7 +4,7 @@ use muster_proto::v1;
 
 use crate::{
     connect::Daemon,
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
 };
 
@@ -24,7 +24,7 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let mut each = Each::default();
+    let mut each = BatchOutcome::default();
     for service in &args.services {
         let outcome = match remove(&daemon, service).await {
             Ok(()) => context.out.line(service),

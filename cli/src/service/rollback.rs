@@ -2,7 +2,7 @@
 
 use muster_proto::v1;
 
-use super::wait_flags::{Accepted, Change, WaitFlags};
+use super::wait_flags::{AcceptedChange, Change, WaitFlags};
 use crate::{context::Context, error::Error, retry};
 
 /// Return a service to its previous spec
@@ -31,20 +31,20 @@ pub(super) async fn roll_back(
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let (before, answer) = retry::when_overtaken(async || {
+    let (before, response) = retry::when_overtaken(async || {
         let before = daemon.service(service).await?;
         let request = v1::RollbackServiceRequest {
             id: before.id.clone(),
             version: before.version,
         };
-        let answer = daemon.control().rollback_service(request).await?;
-        Ok((before, answer.into_inner()))
+        let response = daemon.control().rollback_service(request).await?;
+        Ok((before, response.into_inner()))
     })
     .await?;
-    context.out.warn(&answer.warnings);
+    context.out.warn(&response.warnings);
     context.out.line(service)?;
     wait.wait(
-        Accepted::of(&before, Change::Rollback, answer.version),
+        AcceptedChange::of(&before, Change::Rollback, response.version),
         context,
     )
     .await

@@ -8,7 +8,7 @@ use crate::{connect::Daemon, context::Context, error::Error, object::Service, re
 
 /// Request to a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Steer {
+pub(super) enum RolloutAction {
     Pause,
     Resume,
     Promote,
@@ -18,7 +18,7 @@ pub(super) enum Steer {
 /// version with every slot, so a request for an outdated version is repeated.
 pub(super) async fn steer(
     service: &str,
-    steer: Steer,
+    steer: RolloutAction,
     context: &mut Context<'_>,
 ) -> Result<(Service, u64), Error> {
     let daemon = context.connect().await?;
@@ -28,23 +28,23 @@ pub(super) async fn steer(
             id: before.id.clone(),
             version: before.version,
         };
-        let answer = ask(&daemon, steer, request).await?;
-        Ok((before, answer.into_inner().version))
+        let response = send_request(&daemon, steer, request).await?;
+        Ok((before, response.into_inner().version))
     })
     .await?;
     context.out.line(service)?;
     Ok(changed)
 }
 
-async fn ask(
+async fn send_request(
     daemon: &Daemon,
-    steer: Steer,
+    steer: RolloutAction,
     request: v1::SteerRolloutRequest,
 ) -> Result<Response<v1::UpdateServiceResponse>, Status> {
     let mut control = daemon.control();
     match steer {
-        Steer::Pause => control.pause_rollout(request).await,
-        Steer::Resume => control.resume_rollout(request).await,
-        Steer::Promote => control.promote_service(request).await,
+        RolloutAction::Pause => control.pause_rollout(request).await,
+        RolloutAction::Resume => control.resume_rollout(request).await,
+        RolloutAction::Promote => control.promote_service(request).await,
     }
 }

@@ -1,4 +1,4 @@
-//! Shows tasks as a table, for `service ps` and `node ps`.
+//! Shows tasks as a table, for `service ps`, `stack ps` and `node ps`.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -52,30 +52,41 @@ pub struct TaskFlags {
 }
 
 impl TaskFlags {
-    pub fn layout(&self, now: Timestamp) -> Result<Layout, Error> {
+    pub fn layout(&self, now: Timestamp) -> Result<TableOptions, Error> {
         let filters = Filters::new(&self.filter, &["name", "id", "node", "desired-state"])?;
         filters.check(
             "desired-state",
             |text| desired_named(text).is_some(),
             "ready, running, shutdown, remove",
         )?;
-        Ok(Layout {
+        Ok(TableOptions {
             filters,
             truncate: Truncate::unless(self.no_trunc),
             now,
+            history: TaskHistory::Full,
         })
     }
 }
 
 /// Options of the table.
 #[derive(Debug)]
-pub struct Layout {
+pub struct TableOptions {
     pub filters: Filters,
     pub truncate: Truncate,
     pub now: Timestamp,
+    pub history: TaskHistory,
 }
 
-impl Layout {
+/// Selects the past tasks that a table shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TaskHistory {
+    /// All of them, each below the present task of its slot.
+    Full,
+    /// The last one of each slot, below all present tasks.
+    Short,
+}
+
+impl TableOptions {
     /// Returns the matching tasks by service and slot. In each slot, tasks that should run come
     /// before past tasks, and newer tasks come before older ones. A task that was found through two
     /// names of its service is listed once.
@@ -97,10 +108,18 @@ impl Layout {
             )
         });
         tasks.dedup_by_key(|task| &task.id);
-        tasks
+        if self.history == TaskHistory::Full {
+            return tasks;
+        }
+        let (mut present, mut past): (Vec<&Task>, Vec<&Task>) =
+            tasks.into_iter().partition(|task| is_present(task));
+        past.dedup_by_key(|task| (&task.service_id, task.slot));
+        present.extend(past);
+        present
     }
 
-    /// Lists the tasks. All tasks of a slot except the first are marked with `\_`.
+    /// Lists the tasks. All tasks of a slot except the first are marked with `\_`, and so is
+    /// every past task of a short history.
     #[must_use]
     pub fn list(&self, tasks: &[Task], nodes: &[Node]) -> List {
         let hostnames = hostnames(nodes);
@@ -108,7 +127,8 @@ impl Layout {
         let (mut rows, mut table) = (Vec::new(), vec![in_table(COLUMNS, titles(COLUMNS))]);
         for task in self.select(tasks, nodes) {
             let place = (task.service_id.as_str(), task.slot);
-            let indent = if above.replace(place) == Some(place) {
+            let is_apart = self.history == TaskHistory::Short && !is_present(task);
+            let indent = if above.replace(place) == Some(place) || is_apart {
                 r" \_ "
             } else {
                 ""
@@ -120,14 +140,14 @@ impl Layout {
                     format!("\"{text}\"")
                 }
             };
-            let error = evidence::error(task.trouble().unwrap_or_default(), exit_code(task));
+            let error = evidence::error(task.problem().unwrap_or_default(), exit_code(task));
             rows.push(self.row(task, indent, &hostnames, quoted(error)));
             table.push(in_table(
                 COLUMNS,
                 self.row(task, indent, &hostnames, quoted(self.error(task))),
             ));
         }
-        List::new(COLUMNS, rows).for_people(table)
+        List::new(COLUMNS, rows).with_table(table)
     }
 
     fn passes(&self, task: &Task, hostnames: &BTreeMap<&str, &str>) -> bool {
@@ -137,8 +157,9 @@ impl Layout {
             .copied()
             .or(task.node_hostname.as_deref())
             .unwrap_or_default();
-        let is_node =
-            |asked: &str| !node.is_empty() && (hostname == asked || node.starts_with(asked));
+        let is_node = |filter_value: &str| {
+            !node.is_empty() && (hostname == filter_value || node.starts_with(filter_value))
+        };
         self.filters
             .any("name", |name| task.name().starts_with(name))
             && self.filters.any("id", |id| task.id.starts_with(id))
@@ -160,7 +181,7 @@ impl Layout {
     /// Returns the same text without a cut.
     fn whole_error(&self, task: &Task) -> String {
         evidence::error(
-            &task.trouble_at(self.now).unwrap_or_default(),
+            &task.problem_at(self.now).unwrap_or_default(),
             exit_code(task),
         )
     }
@@ -192,7 +213,7 @@ impl Layout {
                 .unwrap_or(node)
                 .to_owned(),
             match task.desired {
-                // The word of docker for tasks that are to end.
+                // Docker's term for tasks that should run to completion.
                 DesiredState::Running if task.is_of_job => "Complete".to_owned(),
                 desired => desired.to_string(),
             },
@@ -210,6 +231,11 @@ impl Layout {
             addresses(task),
         ]
     }
+}
+
+/// A task that is still stopping is present.
+fn is_present(task: &Task) -> bool {
+    task.desired <= DesiredState::Running || !task.status.state.is_final()
 }
 
 /// Returns text such as `app=10.64.0.7,shop=10.64.16.3`.

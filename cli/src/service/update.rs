@@ -1,24 +1,24 @@
 //! `muster service update`.
 
 use muster_proto::v1;
-use muster_types::task::Settings;
+use muster_types::{service::ServiceSpec, task::SettingsLevel};
 
 use super::{
-    rollback,
-    wait_flags::{Accepted, Change, WaitFlags},
+    dry_run, rollback,
+    wait_flags::{AcceptedChange, Change, WaitFlags},
 };
 use crate::{
     connect::Daemon,
     context::Context,
+    environment::CommandEnvironment,
     error::Error,
     object::Service,
-    registry::auth_flag::{AuthFlag, Credentials},
+    registry::auth_flag::{AuthFlag, DeployCredentials},
     retry,
     spec::{
         change::{self, ChangeFlags},
         managers,
     },
-    surroundings::Surroundings,
 };
 
 /// Change a service
@@ -34,6 +34,7 @@ use crate::{
     override_usage = "muster service update [OPTIONS] SERVICE",
     after_help = "Examples:
   muster service update --image myapp:2.0.0 web
+  muster service update --image myapp:2.0.0 --dry-run web
   muster service update --env-add LEVEL=debug --env-rm TRACE web
   muster service update --publish-rm 8000 --publish-add 9000:8000 web
   muster service update --force web                     replace every task without a change
@@ -45,6 +46,9 @@ An empty value resets --user, --workdir, --hostname, --stop-signal and --health-
 pub struct Args {
     #[command(flatten)]
     pub wait: WaitFlags,
+    /// Show what would happen to tasks, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
     /// Return to the previous spec, without other changes
     #[arg(long)]
     pub rollback: bool,
@@ -60,6 +64,10 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let changes_nothing = args.flags == ChangeFlags::default() && !args.auth.with_registry_auth;
     match (args.rollback, changes_nothing) {
+        (true, true) if args.dry_run => {
+            let daemon = context.connect().await?;
+            return dry_run::roll_back(&daemon, &args.service, context.out).await;
+        }
         (true, true) => return rollback::roll_back(&args.service, &args.wait, context).await,
         (true, false) => {
             return Err(Error::Usage(
@@ -70,7 +78,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         (false, _) => {}
     }
     let daemon = context.connect().await?;
-    let mut credentials = Credentials::default();
+    let mut credentials = DeployCredentials::default();
     if args.auth.with_registry_auth {
         let image = match &args.flags.image {
             Some(image) => image.clone(),
@@ -86,60 +94,97 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         };
         credentials = args
             .auth
-            .credentials([image.as_str()], &daemon, context)
+            .credentials_for([image.as_str()], args.dry_run, &daemon, context)
             .await?;
     }
-    let (before, answer) = change(
-        &daemon,
-        &args.service,
-        &args.flags,
-        &credentials,
-        context.surroundings,
-        context.out,
-    )
-    .await?;
-    context.out.warn(&answer.warnings);
+    let environment = context.environment;
+    let prepare = async || prepare(&daemon, &args, &credentials, environment).await;
+    if args.dry_run {
+        let prepare_all = async || Ok(vec![prepare().await?]);
+        return dry_run::update(&daemon, prepare_all, context.out).await;
+    }
+    let (update, response) =
+        retry::when_overtaken(async || prepare().await?.send(&daemon).await).await?;
+    context.out.warn(&update.warnings);
+    context.out.warn(&response.warnings);
     context.out.line(&args.service)?;
     args.wait
-        .wait(Accepted::of(&before, Change::Spec, answer.version), context)
+        .wait(
+            AcceptedChange::of(&update.before, Change::Spec, response.version),
+            context,
+        )
         .await
 }
 
-async fn change(
+async fn prepare(
     daemon: &Daemon,
-    service: &str,
-    flags: &ChangeFlags,
-    credentials: &Credentials,
-    surroundings: &dyn Surroundings,
-    out: &mut crate::out::Out,
-) -> Result<(Service, v1::UpdateServiceResponse), Error> {
-    retry::when_overtaken(async || {
-        let before = daemon.service(service).await?;
-        let mut spec = before.spec.clone();
-        let warnings = change::apply(flags, &mut spec, surroundings)?;
-        // Like `service scale`, do not resume a paused rollout if the number of replicas is
-        // unchanged.
-        let login = credentials.of_image(&spec.task.container.image);
-        if flags.only_scale() && login.is_none() && spec == before.spec {
-            let answer = v1::UpdateServiceResponse {
-                version: before.version,
-                warnings: Vec::new(),
-            };
-            return Ok((before, answer));
+    args: &Args,
+    credentials: &DeployCredentials,
+    environment: &dyn CommandEnvironment,
+) -> Result<PreparedUpdate, Error> {
+    let before = daemon.service(&args.service).await?;
+    let mut spec = before.spec.clone();
+    let warnings = change::apply(&args.flags, &mut spec, environment)?;
+    // Like `service scale`, do not resume a paused rollout if the number of replicas is
+    // unchanged.
+    let login = credentials.of_image(&spec.task.container.image);
+    if args.flags.only_scale() && login.is_none() && spec == before.spec {
+        return Ok(PreparedUpdate::unchanged(before));
+    }
+    managers::check(daemon, &spec).await?;
+    let request = v1::UpdateServiceRequest {
+        resolve_image: args.flags.image.is_some(),
+        login,
+        ..PreparedUpdate::request(&before, &spec)
+    };
+    Ok(PreparedUpdate {
+        before,
+        request: Some(request),
+        warnings,
+    })
+}
+
+/// An update of a service as it was just read.
+#[derive(Debug)]
+pub(super) struct PreparedUpdate {
+    pub(super) before: Service,
+    /// `None` if there is nothing to send.
+    pub(super) request: Option<v1::UpdateServiceRequest>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl PreparedUpdate {
+    pub(super) fn unchanged(before: Service) -> Self {
+        Self {
+            before,
+            request: None,
+            warnings: Vec::new(),
         }
-        managers::check(daemon, &spec.task).await?;
-        let request = v1::UpdateServiceRequest {
+    }
+
+    pub(super) fn request(before: &Service, spec: &ServiceSpec) -> v1::UpdateServiceRequest {
+        v1::UpdateServiceRequest {
             id: before.id.clone(),
             version: before.version,
-            spec: Some((&spec).into()),
-            resolve_image: flags.image.is_some(),
+            spec: Some(spec.into()),
+            resolve_image: false,
             names_files: true,
-            login,
-            settings: Settings::NEWEST.number(),
+            settings: SettingsLevel::NEWEST.number(),
+            login: None,
+        }
+    }
+
+    pub(super) async fn send(
+        mut self,
+        daemon: &Daemon,
+    ) -> Result<(Self, v1::UpdateServiceResponse), Error> {
+        let response = match self.request.take() {
+            Some(request) => daemon.control().update_service(request).await?.into_inner(),
+            None => v1::UpdateServiceResponse {
+                version: self.before.version,
+                warnings: Vec::new(),
+            },
         };
-        let answer = daemon.control().update_service(request).await?;
-        out.warn(&warnings);
-        Ok((before, answer.into_inner()))
-    })
-    .await
+        Ok((self, response))
+    }
 }

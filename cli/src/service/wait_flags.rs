@@ -10,7 +10,7 @@ use crate::{
     context::Context,
     error::Error,
     object::{Service, service::Rollout},
-    wait::watch::{self, Chatter, Wait},
+    wait::watch::{self, ServiceWait, Verbosity},
 };
 
 #[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub enum Change {
 
 /// A change that the daemon has accepted.
 #[derive(Debug)]
-pub struct Accepted<'a> {
+pub struct AcceptedChange<'a> {
     pub service_id: &'a str,
     pub name: &'a str,
     pub change: Change,
@@ -42,7 +42,7 @@ pub struct Accepted<'a> {
     pub ports_before: Vec<PortConfig>,
 }
 
-impl<'a> Accepted<'a> {
+impl<'a> AcceptedChange<'a> {
     /// Describes a change of an existing service, which has the new `version`.
     #[must_use]
     pub fn of(before: &'a Service, change: Change, version: u64) -> Self {
@@ -60,7 +60,7 @@ impl<'a> Accepted<'a> {
 impl WaitFlags {
     pub async fn wait(
         &self,
-        accepted: Accepted<'_>,
+        accepted: AcceptedChange<'_>,
         context: &mut Context<'_>,
     ) -> Result<(), Error> {
         if self.detach {
@@ -68,7 +68,7 @@ impl WaitFlags {
         }
         // Scripts can use the printed id while the wait continues.
         context.out.flush()?;
-        let Accepted {
+        let AcceptedChange {
             service_id,
             name,
             change,
@@ -76,7 +76,7 @@ impl WaitFlags {
             rollout_before,
             ports_before,
         } = accepted;
-        let wait = Wait {
+        let wait = ServiceWait {
             host: &context.host,
             service_id,
             name,
@@ -87,12 +87,12 @@ impl WaitFlags {
                 ports_before,
                 is_resumed: false,
             },
-            chatter: if self.quiet {
-                Chatter::Quiet
+            verbosity: if self.quiet {
+                Verbosity::Quiet
             } else {
-                Chatter::Progress
+                Verbosity::Progress
             },
         };
-        watch::until_as_asked(wait, context.out).await
+        watch::until_converged(wait, context.out).await
     }
 }

@@ -5,14 +5,18 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 use muster_proto::convert;
 use muster_types::{
-    container::{ContainerSpec, Ulimit},
+    as_written::AsWritten,
+    container::{ContainerSpec, DnsConfig, Ulimit},
     endpoint::EndpointSpec,
+    engine_options::EngineOptions,
+    health::{HealthPolicy, HealthTiming},
     isolation::OnIsolation,
     mount::Mount,
     network::EndpointMode,
     parse::{self, EnvEntry},
     placement::{Constraint, Placement, SpreadOver},
     resources::ResourceRequirements,
+    rollout::UpdateConfig,
     service::{Mode, REPLICAS_MAX, ServiceSpec},
     task::TaskSpec,
     validate,
@@ -25,10 +29,10 @@ use super::{
     flags::{CommonFlags, Published},
     job, keyed, mounts,
     networks::NetworkFlags,
-    order::{self, Kind},
+    order::{self, RolloutKind},
     rollout::rollback_default,
 };
-use crate::{error::Error, flags::whole, surroundings::Surroundings};
+use crate::{environment::CommandEnvironment, error::Error, flags::whole};
 
 /// Number of tasks of a replicated service without `--replicas`.
 const REPLICAS_DEFAULT: u32 = 1;
@@ -40,7 +44,7 @@ pub enum ModeFlag {
     Replicated,
     /// one task on every suitable node
     Global,
-    /// a job: tasks run until as many as --replicas says have ended with exit code 0
+    /// a job: tasks run until as many as --replicas says have exited with code 0
     ReplicatedJob,
     /// a job that runs once on every suitable node
     GlobalJob,
@@ -63,6 +67,12 @@ pub struct CreateFlags {
     /// Publish a port: 8000:80, 80 (any free port), or published=8000,target=80,mode=host
     #[arg(short, long, value_name = "PORT", value_parser = Published::parse)]
     pub publish: Vec<Published>,
+    /// Serve HTTPS for a host name on every node: shop.example.com:8000, or HOST/PATH:PORT
+    ///
+    /// The port is the container's. Options follow after commas: strip-path, sticky, protocol=h2c,
+    /// tls=auto|acme|local|off, basic-auth=SECRET, allow=SUBNET, and redirect=HOST in place of the port.
+    #[arg(long, value_name = "ROUTE", value_parser = parse::route)]
+    pub route: Vec<muster_types::route::Route>,
     /// Set an environment variable: KEY=value, or KEY to pass on your own value
     #[arg(short, long, value_name = "VARIABLE", value_parser = parse::env, help_heading = "Container")]
     pub env: Vec<EnvEntry>,
@@ -120,15 +130,15 @@ pub struct CreateFlags {
 pub fn spec(
     flags: &CreateFlags,
     made_up: &str,
-    surroundings: &dyn Surroundings,
+    environment: &dyn CommandEnvironment,
 ) -> Result<(ServiceSpec, Vec<String>), Error> {
     let (image, args) = flags
         .image_and_args
         .split_first()
-        .expect("clap asks for an image");
+        .expect("clap requires an image");
     parse::image(image).map_err(|error| Error::Usage(error.to_string()))?;
-    refuse_number_as_image(flags, surroundings)?;
-    let (variables, mut warnings) = env::collect(&flags.env_file, &flags.env, surroundings)?;
+    reject_number_as_image(flags, environment)?;
+    let (variables, mut warnings) = env::collect(&flags.env_file, &flags.env, environment)?;
     warnings.extend(
         variables
             .iter()
@@ -140,20 +150,7 @@ pub fn spec(
         "container-label",
         &flags.container_label,
     ));
-    let container = ContainerSpec {
-        args: args.to_vec(),
-        env: variables,
-        labels: flags.container_label.iter().cloned().collect(),
-        mounts: flags
-            .mount
-            .iter()
-            .map(|mount| mounts::absolute(mount, surroundings))
-            .collect::<Result<_, _>>()?,
-        cap_add: capabilities(&flags.cap_add),
-        cap_drop: capabilities(&flags.cap_drop),
-        ulimits: flags.ulimit.clone(),
-        ..ContainerSpec::new(image)
-    };
+    let container = container(flags, image, args, variables, environment)?;
     let placement = Placement {
         constraints: flags.constraint.clone(),
         preferences: flags.placement_pref.clone(),
@@ -175,7 +172,9 @@ pub fn spec(
         mode,
         rollback: rollback_default(mode),
         endpoint: endpoint(flags),
-        ..ServiceSpec::new(String::new(), image)
+        update: UpdateConfig::default(),
+        as_written: AsWritten::default(),
+        credentials: None,
     };
     flags.engine.apply(&mut spec.task.container.options);
     job::apply(flags.max_concurrent, &mut spec)?;
@@ -187,14 +186,54 @@ pub fn spec(
     }
     check(&spec)?;
     warnings.extend(mounts::nameless(&flags.mount));
-    warnings.extend(order::warnings(&spec, Kind::ALL));
+    warnings.extend(order::warnings(&spec, RolloutKind::ALL));
     Ok((spec, warnings))
 }
 
-/// Refuses `-p 80 80 IMAGE`. The second number was meant for the flag, but would be the image.
-fn refuse_number_as_image(
+fn container(
     flags: &CreateFlags,
-    surroundings: &dyn Surroundings,
+    image: &str,
+    args: &[String],
+    env: Vec<String>,
+    environment: &dyn CommandEnvironment,
+) -> Result<ContainerSpec, Error> {
+    Ok(ContainerSpec {
+        image: image.to_owned(),
+        pin: None,
+        args: args.to_vec(),
+        env,
+        labels: flags.container_label.iter().cloned().collect(),
+        mounts: flags
+            .mount
+            .iter()
+            .map(|mount| mounts::absolute(mount, environment))
+            .collect::<Result<_, _>>()?,
+        cap_add: capabilities(&flags.cap_add),
+        cap_drop: capabilities(&flags.cap_drop),
+        ulimits: flags.ulimit.clone(),
+        // The groups of flags set the other fields in their `apply`.
+        entrypoint: Vec::new(),
+        workdir: None,
+        user: None,
+        hostname: None,
+        read_only: false,
+        init: false,
+        stop_signal: None,
+        stop_grace_period: ContainerSpec::STOP_GRACE_PERIOD,
+        health: HealthPolicy::default(),
+        health_timing: HealthTiming::default(),
+        hosts: Vec::new(),
+        dns: DnsConfig::default(),
+        files: Vec::new(),
+        options: EngineOptions::default(),
+        no_new_privileges: None,
+    })
+}
+
+/// Rejects `-p 80 80 IMAGE`. The second number was meant for the flag, but would be the image.
+fn reject_number_as_image(
+    flags: &CreateFlags,
+    environment: &dyn CommandEnvironment,
 ) -> Result<(), Error> {
     let [image, next, ..] = flags.image_and_args.as_slice() else {
         return Ok(());
@@ -210,7 +249,7 @@ fn refuse_number_as_image(
             _ => None,
         });
     let variable = flags.env.last().and_then(|entry| match entry {
-        EnvEntry::FromCaller(key) if surroundings.variable(key).is_none() => {
+        EnvEntry::FromCaller(key) if environment.variable(key).is_none() => {
             Some(format!("-e {key}={image}"))
         }
         EnvEntry::FromCaller(_) | EnvEntry::Given(_) => None,
@@ -227,6 +266,7 @@ fn endpoint(flags: &CreateFlags) -> EndpointSpec {
     let ports = flags.publish.iter().flat_map(|ports| ports.0.clone());
     EndpointSpec {
         ports: ports.collect(),
+        routes: flags.route.clone(),
         mode: EndpointMode::default(),
     }
 }

@@ -14,12 +14,12 @@ use super::{
     engine::EngineChanges,
     env,
     files::FileChanges,
-    flags::{CommonFlags, Published, TargetPort, Words},
+    flags::{CommandWords, CommonFlags, Published, TargetPort},
     job, keyed, mounts,
     networks::NetworkChanges,
-    order::{self, Kind},
+    order::{self, RolloutKind},
 };
-use crate::{error::Error, flags::whole, surroundings::Surroundings};
+use crate::{environment::CommandEnvironment, error::Error, flags::whole};
 
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
 pub struct ChangeFlags {
@@ -29,8 +29,8 @@ pub struct ChangeFlags {
     #[arg(long, value_name = "IMAGE")]
     pub image: Option<String>,
     /// Arguments that replace the image's CMD, split into words like in a shell
-    #[arg(long, value_name = "ARGS", value_parser = Words::parse, allow_hyphen_values = true, help_heading = "Container")]
-    pub args: Option<Words>,
+    #[arg(long, value_name = "ARGS", value_parser = CommandWords::parse, allow_hyphen_values = true, help_heading = "Container")]
+    pub args: Option<CommandWords>,
     /// Number of tasks of a replicated service or job
     #[arg(long, value_name = "N", value_parser = parse::replicas)]
     pub replicas: Option<u32>,
@@ -49,6 +49,12 @@ pub struct ChangeFlags {
     /// removed before others are added.
     #[arg(long, value_name = "TARGET-PORT", value_parser = TargetPort::parse)]
     pub publish_rm: Vec<TargetPort>,
+    /// Add a route like --route of `service create`, or replace the one with its host and path
+    #[arg(long, value_name = "ROUTE", value_parser = parse::route)]
+    pub route_add: Vec<muster_types::route::Route>,
+    /// Remove the route with this host and path
+    #[arg(long, value_name = "ROUTE", value_parser = parse::route_name)]
+    pub route_rm: Vec<String>,
     /// Set an environment variable: KEY=value, or KEY to pass on your own value
     #[arg(long, value_name = "VARIABLE", value_parser = parse::env, help_heading = "Container")]
     pub env_add: Vec<EnvEntry>,
@@ -77,12 +83,12 @@ pub struct ChangeFlags {
     pub mount_rm: Vec<String>,
     /// Add a Linux capability; RESET clears the list
     ///
-    /// If the service drops the capability, this only ends the drop.
+    /// If the service drops the capability, this only undoes the drop.
     #[arg(long, value_name = "CAPABILITY", help_heading = "Container")]
     pub cap_add: Vec<String>,
     /// Drop a Linux capability; RESET clears the list
     ///
-    /// If the service adds the capability, this only ends the addition.
+    /// If the service adds the capability, this only undoes the addition.
     #[arg(long, value_name = "CAPABILITY", help_heading = "Container")]
     pub cap_drop: Vec<String>,
     /// Set a ulimit
@@ -130,7 +136,7 @@ impl ChangeFlags {
 pub fn apply(
     flags: &ChangeFlags,
     spec: &mut ServiceSpec,
-    surroundings: &dyn Surroundings,
+    environment: &dyn CommandEnvironment,
 ) -> Result<Vec<String>, Error> {
     let mut warnings = Vec::new();
     if let Some(replicas) = flags.replicas {
@@ -147,7 +153,7 @@ pub fn apply(
         &flags.label_rm,
         &mut warnings,
     )?;
-    container(flags, &mut spec.task.container, surroundings, &mut warnings)?;
+    container(flags, &mut spec.task.container, environment, &mut warnings)?;
     let options = &mut spec.task.container.options;
     flags.engine.apply(options, &mut warnings)?;
     warnings.extend(mounts::nameless(&flags.mount_add));
@@ -164,7 +170,7 @@ pub fn apply(
     }
     warnings.extend(flags.common.apply(spec)?);
     check(spec)?;
-    let kinds: Vec<Kind> = Kind::ALL
+    let kinds: Vec<RolloutKind> = RolloutKind::ALL
         .iter()
         .copied()
         .filter(|kind| names_order(flags, *kind))
@@ -175,13 +181,13 @@ pub fn apply(
 
 /// Returns true if the flags set the order, or something that makes the order matter. Users who
 /// change anything else already know about the order.
-fn names_order(flags: &ChangeFlags, kind: Kind) -> bool {
+fn names_order(flags: &ChangeFlags, kind: RolloutKind) -> bool {
     let CommonFlags {
         update, rollback, ..
     } = &flags.common;
     let order = match kind {
-        Kind::Update => update.order,
-        Kind::Rollback => rollback.order,
+        RolloutKind::Update => update.order,
+        RolloutKind::Rollback => rollback.order,
     };
     order.is_some() || !flags.publish_add.is_empty() || !flags.mount_add.is_empty()
 }
@@ -205,7 +211,7 @@ pub fn scaled(spec: &ServiceSpec, replicas: u32) -> Result<Mode, Error> {
 fn container(
     flags: &ChangeFlags,
     container: &mut ContainerSpec,
-    surroundings: &dyn Surroundings,
+    environment: &dyn CommandEnvironment,
     warnings: &mut Vec<String>,
 ) -> Result<(), Error> {
     if let Some(image) = &flags.image {
@@ -216,7 +222,7 @@ fn container(
     if let Some(args) = &flags.args {
         container.args.clone_from(&args.0);
     }
-    variables(flags, container, surroundings, warnings)?;
+    variables(flags, container, environment, warnings)?;
     let (add, remove) = (&flags.container_label_add, &flags.container_label_rm);
     keyed::labels(
         "container-label",
@@ -236,12 +242,12 @@ fn container(
     for mount in &flags.mount_add {
         keyed::put(
             &mut container.mounts,
-            mounts::absolute(mount, surroundings)?,
+            mounts::absolute(mount, environment)?,
             |a, b| a.is_at(&b.target),
         );
     }
     let added: Vec<&String> = flags.ulimit_add.iter().map(|ulimit| &ulimit.name).collect();
-    keyed::refuse_both(
+    keyed::reject_both(
         "ulimit",
         &added,
         &flags.ulimit_rm.iter().collect::<Vec<_>>(),
@@ -265,12 +271,12 @@ fn container(
 fn variables(
     flags: &ChangeFlags,
     container: &mut ContainerSpec,
-    surroundings: &dyn Surroundings,
+    environment: &dyn CommandEnvironment,
     warnings: &mut Vec<String>,
 ) -> Result<(), Error> {
-    let (added, told) = env::collect(&[], &flags.env_add, surroundings)?;
+    let (added, env_warnings) = env::collect(&[], &flags.env_add, environment)?;
     let keys: Vec<&str> = added.iter().map(|variable| env::key(variable)).collect();
-    keyed::refuse_both(
+    keyed::reject_both(
         "env",
         &keys,
         &flags.env_rm.iter().map(String::as_str).collect::<Vec<_>>(),
@@ -297,13 +303,26 @@ fn variables(
         }
         env::set(&mut container.env, variable);
     }
-    warnings.extend(told);
+    warnings.extend(env_warnings);
     Ok(())
 }
 
-/// Removals are applied first, so that one command can move a port of the container to another
+/// Removals are applied first, so one command can move a port of the container to another
 /// published port.
 fn endpoint(flags: &ChangeFlags, endpoint: &mut EndpointSpec, warnings: &mut Vec<String>) {
+    for name in &flags.route_rm {
+        warnings.extend(keyed::remove(
+            &mut endpoint.routes,
+            "route-rm",
+            name,
+            |route| route.name() == *name,
+        ));
+    }
+    for route in &flags.route_add {
+        keyed::put(&mut endpoint.routes, route.clone(), |a, b| {
+            (&a.host, &a.path) == (&b.host, &b.path)
+        });
+    }
     for target in &flags.publish_rm {
         let shown = target.to_string();
         warnings.extend(keyed::remove(
@@ -328,8 +347,8 @@ fn placement(
     placement: &mut Placement,
     warnings: &mut Vec<String>,
 ) -> Result<(), Error> {
-    keyed::refuse_both("constraint", &flags.constraint_add, &flags.constraint_rm)?;
-    keyed::refuse_both(
+    keyed::reject_both("constraint", &flags.constraint_add, &flags.constraint_rm)?;
+    keyed::reject_both(
         "placement-pref",
         &flags.placement_pref_add,
         &flags.placement_pref_rm,

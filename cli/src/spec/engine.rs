@@ -15,7 +15,7 @@ use crate::error::Error;
 #[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq)]
 #[command(next_help_heading = "Container")]
 pub struct EngineFlags {
-    /// Give the program a terminal
+    /// Give the process a terminal
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub tty: Option<bool>,
     /// Log driver of the containers (default: the one that each engine is configured with)
@@ -65,18 +65,30 @@ pub struct EngineChanges {
 
 impl EngineFlags {
     pub fn apply(&self, options: &mut EngineOptions) {
-        if let Some(tty) = self.tty {
-            options.tty = tty;
+        let EngineOptions {
+            log,
+            tty,
+            oom_score_adj,
+            // `EngineLists` and `EngineChanges` set these.
+            sysctls: _,
+            groups: _,
+            // `--network host` sets it.
+            host_network: _,
+            // It has no flag.
+            stdin_open: _,
+        } = options;
+        if let Some(is_on) = self.tty {
+            *tty = is_on;
         }
         if let Some(name) = &self.log_driver {
-            options.log = LogDriver {
+            *log = LogDriver {
                 name: name.clone(),
                 options: BTreeMap::new(),
             };
         }
-        options.log.options.extend(self.log_opt.iter().cloned());
+        log.options.extend(self.log_opt.iter().cloned());
         if let Some(score) = self.oom_score_adj {
-            options.oom_score_adj = score;
+            *oom_score_adj = score;
         }
     }
 }

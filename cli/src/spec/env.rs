@@ -6,32 +6,32 @@ use std::{
 };
 
 use muster_types::{
-    parse::{self, EnvEntry, EnvFile, Oddity, VariableLine},
+    parse::{self, EnvEntry, EnvFile, ValueWarning, VariableLine},
     validate,
 };
 
 use super::keyed;
-use crate::{error::Error, surroundings::Surroundings};
+use crate::{environment::CommandEnvironment, error::Error};
 
 /// Maximum number of variables that one warning names. More would hide the message.
 const NAMES_MAX: usize = 5;
 
 /// Returns the containers' variables and warnings. A later entry replaces an earlier one with the
-/// same key. Files come first, in order, so that `--env` overrides them. As in docker, `--env KEY`
+/// same key. Files come first, in order, so `--env` overrides them. As in docker, `--env KEY`
 /// stays as `KEY` if the caller does not have the variable, which removes the image's own variable.
 /// The same entry in a file has no effect.
 pub fn collect(
     files: &[PathBuf],
     flags: &[EnvEntry],
-    surroundings: &dyn Surroundings,
+    environment: &dyn CommandEnvironment,
 ) -> Result<(Vec<String>, Vec<String>), Error> {
     let (mut variables, mut warnings) = (Vec::new(), Vec::new());
     for path in files {
-        let file = read(path, surroundings)?;
-        warnings.extend(told(path, &file.oddities));
+        let file = read(path, environment)?;
+        warnings.extend(oddity_warnings(path, &file.oddities));
         let mut left_out = Vec::new();
         for (entry, line) in file.entries.into_iter().zip(file.lines) {
-            match complete(entry, surroundings) {
+            match complete(entry, environment) {
                 Ok(variable) => set(&mut variables, variable),
                 Err(_) => left_out.push(line),
             }
@@ -39,7 +39,7 @@ pub fn collect(
         warnings.extend(without_value(path, &left_out));
     }
     for entry in flags.iter().cloned() {
-        match complete(entry, surroundings) {
+        match complete(entry, environment) {
             Ok(variable) => {
                 if let Some((key, value)) = variable.split_once('=') {
                     warnings.extend(keyed::typographic(
@@ -60,12 +60,12 @@ pub fn collect(
 #[must_use]
 pub fn taken_away(key: &str) -> String {
     format!(
-        "{key} is not set in your environment, so that the containers run without it, even if the image sets it; write \
+        "{key} is not set in your environment, so the containers run without it, even if the image sets it; write \
          {key}=value to set it"
     )
 }
 
-/// Warns about lines without a value. The warning has the line numbers and not the text, because a
+/// Warns about lines without a value. The warning has the line numbers and not the content, because a
 /// line may be the rest of a value, such as a password.
 fn without_value(path: &Path, lines: &[usize]) -> Option<String> {
     let (last, others) = lines.split_last()?;
@@ -94,18 +94,18 @@ fn without_value(path: &Path, lines: &[usize]) -> Option<String> {
 }
 
 /// Returns `KEY=value`, or the key as an error if the caller does not have the variable.
-fn complete(entry: EnvEntry, surroundings: &dyn Surroundings) -> Result<String, String> {
+fn complete(entry: EnvEntry, environment: &dyn CommandEnvironment) -> Result<String, String> {
     match entry {
         EnvEntry::Given(variable) => Ok(variable),
-        EnvEntry::FromCaller(key) => match surroundings.variable(&key) {
+        EnvEntry::FromCaller(key) => match environment.variable(&key) {
             Some(value) => Ok(format!("{key}={value}")),
             None => Err(key),
         },
     }
 }
 
-fn read(path: &Path, surroundings: &dyn Surroundings) -> Result<EnvFile, Error> {
-    let bytes = surroundings.read_bytes(path).map_err(|error| {
+fn read(path: &Path, environment: &dyn CommandEnvironment) -> Result<EnvFile, Error> {
+    let bytes = environment.read_bytes(path).map_err(|error| {
         Error::Failed(format!(
             "cannot read the env file {}: {error}; name a file that exists",
             path.display()
@@ -122,32 +122,32 @@ fn read(path: &Path, surroundings: &dyn Surroundings) -> Result<EnvFile, Error> 
 
 /// Returns a warning for each kind of oddity, with the names of its variables. Values are not
 /// shown, because they may be passwords.
-fn told(path: &Path, oddities: &[(Oddity, VariableLine)]) -> Vec<String> {
-    let mut places: BTreeMap<Oddity, Vec<&VariableLine>> = BTreeMap::new();
+fn oddity_warnings(path: &Path, oddities: &[(ValueWarning, VariableLine)]) -> Vec<String> {
+    let mut places: BTreeMap<ValueWarning, Vec<&VariableLine>> = BTreeMap::new();
     for (oddity, place) in oddities {
         places.entry(*oddity).or_default().push(place);
     }
-    let warning = |(oddity, places): (Oddity, Vec<&VariableLine>)| {
+    let warning = |(oddity, places): (ValueWarning, Vec<&VariableLine>)| {
         let (what, to_do) = match oddity {
-            Oddity::Quotes => (
+            ValueWarning::Quotes => (
                 "quotes around a value",
-                "take them off unless the program expects them",
+                "take them off unless the application expects them",
             ),
-            Oddity::TypographicQuotes => (
+            ValueWarning::TypographicQuotes => (
                 "typographic quotes around a value",
-                "take them off unless the program expects them",
+                "take them off unless the application expects them",
             ),
-            Oddity::Comment => (
+            ValueWarning::Comment => (
                 "a # behind a value and the text after it",
                 "put comments on lines of their own",
             ),
-            Oddity::Spaces => (
+            ValueWarning::Spaces => (
                 "spaces before and behind a value",
-                "take them out unless the program expects them",
+                "take them out unless the application expects them",
             ),
-            Oddity::CarriageReturn => (
+            ValueWarning::CarriageReturn => (
                 "carriage returns in a value",
-                "save the file with one kind of line ends",
+                "save the file with one kind of line ending",
             ),
         };
         let named = places
@@ -159,7 +159,7 @@ fn told(path: &Path, oddities: &[(Oddity, VariableLine)]) -> Vec<String> {
             list.push_str(&format!(" and {} more", places.len() - NAMES_MAX));
         }
         format!(
-            "in the env file {}, {what} reach the program as part of it: {list}; {to_do}",
+            "in the env file {}, {what} reach the application as part of it: {list}; {to_do}",
             path.display()
         )
     };
@@ -187,14 +187,14 @@ mod tests {
     use expect_test::expect;
 
     use super::*;
-    use crate::testing::Fixed;
+    use crate::testing::FakeEnvironment;
 
     fn check(files: &[&str], flags: &[&str]) -> Result<(Vec<String>, Vec<String>), Error> {
         let utf16: Vec<u8> = "A=1\r\nB=2\r\n"
             .encode_utf16()
             .flat_map(u16::to_le_bytes)
             .collect();
-        let surroundings = Fixed::default()
+        let environment = FakeEnvironment::default()
             .variable("HOME", "/home/me")
             .file("a.env", "# made by hand\n\n A=1\nB=two words\nHOME\nGONE\n")
             .file("quoted.env", "A=\"1\"\nB='2' # two\nC=3 \n")
@@ -207,7 +207,7 @@ mod tests {
             .file("bad.env", "A=1\nB C=2\n");
         let files: Vec<PathBuf> = files.iter().map(PathBuf::from).collect();
         let flags: Vec<EnvEntry> = flags.iter().map(|flag| parse::env(flag).unwrap()).collect();
-        collect(&files, &flags, &surroundings)
+        collect(&files, &flags, &environment)
     }
 
     #[test]
@@ -235,14 +235,14 @@ mod tests {
         let (variables, warnings) = check(&["quoted.env"], &["D=“4”"]).unwrap();
         assert_eq!(variables, ["A=\"1\"", "B='2' # two", "C=3 ", "D=“4”"]);
         expect![[r#"
-            in the env file quoted.env, quotes around a value reach the program as part of it: A (line 1), B (line 2); take them off unless the program expects them
-            in the env file quoted.env, a # behind a value and the text after it reach the program as part of it: B (line 2); put comments on lines of their own
-            in the env file quoted.env, spaces before and behind a value reach the program as part of it: C (line 3); take them out unless the program expects them
+            in the env file quoted.env, quotes around a value reach the application as part of it: A (line 1), B (line 2); take them off unless the application expects them
+            in the env file quoted.env, a # behind a value and the text after it reach the application as part of it: B (line 2); put comments on lines of their own
+            in the env file quoted.env, spaces before and behind a value reach the application as part of it: C (line 3); take them out unless the application expects them
             --env D: the typographic quotes are part of the value; use ' or " for quotes that a shell takes off"#]].assert_eq(&warnings.join("\n"));
-        let many: Vec<(Oddity, VariableLine)> = (1..=9)
+        let many: Vec<(ValueWarning, VariableLine)> = (1..=9)
             .map(|line| {
                 (
-                    Oddity::Quotes,
+                    ValueWarning::Quotes,
                     VariableLine {
                         line,
                         name: format!("V{line}"),
@@ -250,7 +250,7 @@ mod tests {
                 )
             })
             .collect();
-        expect!["in the env file many.env, quotes around a value reach the program as part of it: V1 (line 1), V2 (line 2), V3 (line 3), V4 (line 4), V5 (line 5) and 4 more; take them off unless the program expects them"].assert_eq(&told(Path::new("many.env"), &many).join("\n"));
+        expect!["in the env file many.env, quotes around a value reach the application as part of it: V1 (line 1), V2 (line 2), V3 (line 3), V4 (line 4), V5 (line 5) and 4 more; take them off unless the application expects them"].assert_eq(&oddity_warnings(Path::new("many.env"), &many).join("\n"));
     }
 
     #[test]

@@ -20,7 +20,7 @@ use super::{
     health::HealthFlags,
     job,
     networks::endpoint_modes,
-    rollout::{RollbackFlags, UpdateFlags},
+    rollout::{AnalysisFlags, RollbackFlags, UpdateFlags},
     words,
 };
 use crate::{error::Error, flags::whole};
@@ -34,7 +34,7 @@ pub struct CommonFlags {
     /// Let the service's name lead to one virtual address or to each task (default vip)
     ///
     /// With vip, connections are spread over the ready tasks. With dnsrr, the name leads to the
-    /// addresses of the ready tasks in changing order, for programs that choose a task themselves.
+    /// addresses of the ready tasks in changing order, for clients that choose a task themselves.
     #[arg(long, value_name = "MODE", value_parser = endpoint_modes(), help_heading = "Network")]
     pub endpoint_mode: Option<EndpointMode>,
     #[command(flatten)]
@@ -49,13 +49,15 @@ pub struct CommonFlags {
     #[arg(long, value_name = "N", value_parser = whole(0..=REPLICAS_MAX), help_heading = "Update")]
     pub canary: Option<u32>,
     #[command(flatten)]
+    pub analysis: AnalysisFlags,
+    #[command(flatten)]
     pub rollback: RollbackFlags,
     /// Keep or stop the tasks on a node that loses contact with the managers (default keep)
     ///
-    /// With keep, the tasks continue next to their replacements on other nodes. With stop, they end
-    /// before their replacements start, so that there are never two. The replacements then start
+    /// With keep, the tasks continue next to their replacements on other nodes. With stop, they stop
+    /// before their replacements start, so there are never two. The replacements then start
     /// later by the stop grace period and 3s.
-    #[arg(long, value_name = "ANSWER", value_parser = answers(), help_heading = "Placement")]
+    #[arg(long, value_name = "ANSWER", value_parser = isolation_policies(), help_heading = "Placement")]
     pub on_isolation: Option<OnIsolation>,
     /// Maximum number of tasks on each node; 0 means no limit
     #[arg(long, value_name = "N", value_parser = whole(0..=REPLICAS_MAX), help_heading = "Placement")]
@@ -78,20 +80,20 @@ pub struct ContainerFlags {
     ///
     /// An empty value creates a service without an entrypoint. In an update it returns to the image's
     /// entrypoint, and '""' removes that.
-    #[arg(long, value_name = "COMMAND", value_parser = Words::parse)]
-    pub entrypoint: Option<Words>,
+    #[arg(long, value_name = "COMMAND", value_parser = CommandWords::parse)]
+    pub entrypoint: Option<CommandWords>,
     /// Mount the container's root filesystem read-only
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub read_only: Option<bool>,
     /// Run an init as PID 1 that forwards signals and reaps processes
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub init: Option<bool>,
-    /// Keep sudo and setuid programs from gaining privileges: no-new-privileges[=true|false|default]
+    /// Keep sudo and setuid binaries from gaining privileges: no-new-privileges[=true|false|default]
     ///
     /// `muster info` shows the cluster's default.
     #[arg(long, value_name = "OPTION", value_parser = SecurityOption::parse)]
     pub security_opt: Option<SecurityOption>,
-    /// Signal that asks the container to stop (default: the image's, else SIGTERM)
+    /// Signal to stop the container (default: the image's, else SIGTERM)
     #[arg(long, value_name = "SIGNAL", value_parser = SignalFlag::parse)]
     pub stop_signal: Option<SignalFlag>,
     /// Time from the stop signal to SIGKILL (default 10s)
@@ -104,9 +106,9 @@ pub struct ContainerFlags {
 /// A command line in one flag. It has its own type, because clap expects a repeated flag for a
 /// list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Words(pub Vec<String>);
+pub struct CommandWords(pub Vec<String>);
 
-impl Words {
+impl CommandWords {
     pub fn parse(text: &str) -> Result<Self, String> {
         words::split(text).map(Self)
     }
@@ -220,13 +222,13 @@ pub struct ResourceFlags {
 #[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq)]
 #[command(next_help_heading = "Restart")]
 pub struct RestartFlags {
-    /// Condition for replacing an ended task (default any; on-failure for jobs)
+    /// Condition for replacing a finished task (default any; on-failure for jobs)
     #[arg(long, value_name = "CONDITION", value_parser = conditions())]
     pub restart_condition: Option<RestartCondition>,
-    /// Delay before an ended task is replaced, or auto (default auto; Swarm: 5s)
+    /// Delay before a finished task is replaced, or auto (default auto; Swarm: 5s)
     ///
-    /// The delay of auto is 0.5s at first. It doubles with each end in a row, up to 60s. An end
-    /// without an error counts too. From the second end in a row on, starts are at least 1s apart,
+    /// The delay of auto is 0.5s at first. It doubles with each exit in a row, up to 60s. An exit
+    /// without an error counts too. From the second exit in a row on, starts are at least 1s apart,
     /// even with a shorter delay.
     #[arg(long, value_name = "DURATION", value_parser = RestartDelay::parse)]
     pub restart_delay: Option<RestartDelay>,
@@ -256,7 +258,7 @@ impl RestartDelay {
     }
 }
 
-fn answers() -> impl TypedValueParser<Value = OnIsolation> {
+fn isolation_policies() -> impl TypedValueParser<Value = OnIsolation> {
     PossibleValuesParser::new(["keep", "stop"]).try_map(|word| parse::on_isolation(&word))
 }
 
@@ -265,7 +267,7 @@ fn conditions() -> impl TypedValueParser<Value = RestartCondition> {
         .try_map(|word| parse::restart_condition(&word))
 }
 
-/// Sets the text. An empty text resets the setting.
+/// Sets the string. An empty string resets the setting.
 fn set_text(target: &mut Option<String>, flag: Option<&String>) {
     if let Some(text) = flag {
         *target = Some(text.clone()).filter(|text| !text.is_empty());
@@ -289,6 +291,7 @@ impl CommonFlags {
         let warnings = self.restart.apply(&mut spec.task.restart)?;
         self.update.apply(&mut spec.update);
         set(&mut spec.update.canary, self.canary.as_ref());
+        self.analysis.apply(&mut spec.update);
         self.rollback.apply(&mut spec.rollback);
         set(&mut spec.task.on_isolation, self.on_isolation.as_ref());
         set(&mut spec.endpoint.mode, self.endpoint_mode.as_ref());
@@ -307,27 +310,48 @@ impl ContainerFlags {
     }
 
     fn apply(&self, container: &mut ContainerSpec) {
-        set_text(&mut container.user, self.user.as_ref());
-        set_text(&mut container.workdir, self.workdir.as_ref());
-        set_text(&mut container.hostname, self.hostname.as_ref());
+        let ContainerSpec {
+            entrypoint,
+            workdir,
+            user,
+            hostname,
+            read_only,
+            init,
+            stop_signal,
+            stop_grace_period,
+            no_new_privileges,
+            // Other groups of flags set these, for `create` and for `update`.
+            image: _,
+            pin: _,
+            labels: _,
+            args: _,
+            env: _,
+            mounts: _,
+            cap_add: _,
+            cap_drop: _,
+            ulimits: _,
+            health: _,
+            health_timing: _,
+            hosts: _,
+            dns: _,
+            files: _,
+            options: _,
+        } = container;
+        set_text(user, self.user.as_ref());
+        set_text(workdir, self.workdir.as_ref());
+        set_text(hostname, self.hostname.as_ref());
+        set(entrypoint, self.entrypoint.as_ref().map(|words| &words.0));
+        set(read_only, self.read_only.as_ref());
+        set(init, self.init.as_ref());
         set(
-            &mut container.entrypoint,
-            self.entrypoint.as_ref().map(|words| &words.0),
-        );
-        set(&mut container.read_only, self.read_only.as_ref());
-        set(&mut container.init, self.init.as_ref());
-        set(
-            &mut container.no_new_privileges,
+            no_new_privileges,
             self.security_opt.as_ref().map(|option| &option.0),
         );
         set(
-            &mut container.stop_signal,
+            stop_signal,
             self.stop_signal.as_ref().map(|signal| &signal.0),
         );
-        set(
-            &mut container.stop_grace_period,
-            self.stop_grace_period.as_ref(),
-        );
+        set(stop_grace_period, self.stop_grace_period.as_ref());
     }
 }
 
@@ -369,7 +393,7 @@ impl RestartFlags {
     /// contradicts nothing. Settings from before restarts were turned off are kept for the time
     /// when restarts are turned on again.
     fn check(&self, policy: &RestartPolicy) -> Result<Vec<String>, Error> {
-        let asked = [
+        let requested = [
             (
                 "--restart-delay",
                 matches!(self.restart_delay, Some(RestartDelay::Fixed(_))),
@@ -389,10 +413,12 @@ impl RestartFlags {
         }
         match (
             policy.condition,
-            asked.into_iter().find(|(_, is_asked)| *is_asked),
+            requested
+                .into_iter()
+                .find(|(_, is_requested)| *is_requested),
         ) {
             (RestartCondition::None, Some((flag, _))) => Err(Error::Usage(format!(
-                "--restart-condition none never replaces an ended task, so {flag} has no effect; leave one of the two \
+                "--restart-condition none never replaces a finished task, so {flag} has no effect; leave one of the two \
                  out, or give another condition"
             ))),
             (RestartCondition::None, None) => Ok(Vec::new()),

@@ -37,7 +37,7 @@ pub(super) fn apply(flag: Option<u32>, spec: &mut ServiceSpec) -> Result<(), Err
     Ok(())
 }
 
-/// Refuses flags that have no meaning for jobs.
+/// Rejects flags that have no meaning for jobs.
 pub(super) fn check(flags: &CommonFlags, spec: &ServiceSpec) -> Result<(), Error> {
     if !spec.mode.is_job() {
         return Ok(());

@@ -6,8 +6,8 @@ use muster_types::parse;
 
 use crate::error::Error;
 
-/// Refuses to add and remove the same thing in one command, because the intention is unclear.
-pub fn refuse_both<K: PartialEq + Display>(
+/// Rejects adding and removing the same thing in one command, because the intention is unclear.
+pub fn reject_both<K: PartialEq + Display>(
     what: &str,
     add: &[K],
     remove: &[K],
@@ -53,7 +53,7 @@ pub fn items<T: Clone + PartialEq + Display>(
     take: &[T],
     warnings: &mut Vec<String>,
 ) -> Result<(), Error> {
-    refuse_both(what, add, take)?;
+    reject_both(what, add, take)?;
     for item in take {
         let flag = format!("{what}-rm");
         warnings.extend(remove(list, &flag, &item.to_string(), |known| {
@@ -75,7 +75,7 @@ pub fn labels(
     warnings: &mut Vec<String>,
 ) -> Result<(), Error> {
     let keys: Vec<&String> = add.iter().map(|(key, _)| key).collect();
-    refuse_both(what, &keys, &remove.iter().collect::<Vec<_>>())?;
+    reject_both(what, &keys, &remove.iter().collect::<Vec<_>>())?;
     for key in remove {
         if labels.remove(key).is_none() {
             warnings.push(nothing(&format!("{what}-rm"), key));

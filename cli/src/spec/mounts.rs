@@ -1,28 +1,28 @@
-//! Resolves host folders that are relative to the user's folder, as in `--mount
+//! Resolves host directories that are relative to the user's directory, as in `--mount
 //! type=bind,source=./data,target=/data`.
 
 use std::path::{Component, PathBuf};
 
 use muster_types::mount::{Mount, MountSource};
 
-use crate::{error::Error, surroundings::Surroundings};
+use crate::{environment::CommandEnvironment, error::Error};
 
 /// Returns the mount with a source that is valid on every node. As in docker, a source that begins
 /// with a dot is relative.
-pub fn absolute(mount: &Mount, surroundings: &dyn Surroundings) -> Result<Mount, Error> {
+pub fn absolute(mount: &Mount, environment: &dyn CommandEnvironment) -> Result<Mount, Error> {
     let MountSource::Bind { path, options } = &mount.source else {
         return Ok(mount.clone());
     };
     if !path.starts_with('.') {
         return Ok(mount.clone());
     }
-    let folder = surroundings
-        .folder()
+    let dir = environment
+        .dir()
         .ok()
-        .and_then(|folder| plain(folder.join(path)).into_os_string().into_string().ok());
-    let path = folder.ok_or_else(|| {
+        .and_then(|dir| plain(dir.join(path)).into_os_string().into_string().ok());
+    let path = dir.ok_or_else(|| {
         Error::Failed(format!(
-            "cannot find the current folder, which the mount's source {path} is relative to; write the source as an \
+            "cannot find the current directory, which the mount's source {path} is relative to; write the source as an \
              absolute path"
         ))
     })?;
@@ -46,8 +46,8 @@ pub fn nameless(mounts: &[Mount]) -> impl Iterator<Item = String> {
     })
 }
 
-/// Removes `.` and `..` from the text of the path. The file system is not consulted, because the
-/// folder may be on another host.
+/// Removes `.` and `..` from the path lexically. The file system is not consulted, because the
+/// directory may be on another host.
 fn plain(path: PathBuf) -> PathBuf {
     let mut plain = PathBuf::new();
     for part in path.components() {
@@ -67,7 +67,7 @@ mod tests {
     use muster_types::parse;
 
     use super::*;
-    use crate::testing::Fixed;
+    use crate::testing::FakeEnvironment;
 
     #[test]
     fn sources_that_begin_with_a_point_are_relative() {
@@ -80,7 +80,9 @@ mod tests {
             ("/srv/../x", "/srv/../x"),
         ] {
             let mount = parse::mount(&format!("type=bind,source={source},target=/data")).unwrap();
-            let source = absolute(&mount, &Fixed::default()).unwrap().source;
+            let source = absolute(&mount, &FakeEnvironment::default())
+                .unwrap()
+                .source;
             assert_eq!(source, MountSource::bind(expected));
         }
     }

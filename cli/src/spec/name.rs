@@ -14,7 +14,7 @@ const THINGS: [&str; 32] = [
 ];
 
 /// Returns a name such as `steady_quay_4f1c`. The number makes duplicates in a cluster unlikely,
-/// and the manager refuses the rest.
+/// and the manager rejects the rest.
 #[must_use]
 pub fn from_bits(bits: u32) -> String {
     let pick =

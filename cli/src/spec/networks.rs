@@ -29,7 +29,7 @@ pub struct NetworkFlags {
     /// Add a name with its address to /etc/hosts, like db:10.0.0.5 (Swarm: --host)
     #[arg(long, value_name = "NAME:ADDRESS", value_parser = parse::host_entry)]
     pub add_host: Vec<String>,
-    /// Name server for names outside of the cluster (default: those of the node)
+    /// DNS server for names outside of the cluster (default: those of the node)
     #[arg(long, value_name = "ADDRESS", value_parser = parse::ip)]
     pub dns: Vec<IpAddr>,
     /// Search domain for short names; . means none (default: those of the node)
@@ -58,10 +58,10 @@ pub struct NetworkChanges {
     /// Names are removed before others are added.
     #[arg(long, value_name = "NAME[:ADDRESS]")]
     pub host_rm: Vec<String>,
-    /// Add a name server for names outside of the cluster
+    /// Add a DNS server for names outside of the cluster
     #[arg(long, value_name = "ADDRESS", value_parser = parse::ip)]
     pub dns_add: Vec<IpAddr>,
-    /// Remove a name server
+    /// Remove a DNS server
     #[arg(long, value_name = "ADDRESS", value_parser = parse::ip)]
     pub dns_rm: Vec<IpAddr>,
     /// Add a search domain
@@ -114,7 +114,7 @@ impl NetworkChanges {
     ) -> Result<(), Error> {
         let added: Vec<&String> = self.network_add.iter().map(|one| &one.network).collect();
         let removed: Vec<&String> = self.network_rm.iter().collect();
-        keyed::refuse_both("network", &added, &removed)?;
+        keyed::reject_both("network", &added, &removed)?;
         for name in &self.network_rm {
             if name == HOST && spec.task.container.options.host_network {
                 spec.task.container.options.host_network = false;
@@ -136,7 +136,7 @@ impl NetworkChanges {
         Ok(())
     }
 
-    /// Removals are applied first, so that one command can give a name another address.
+    /// Removals are applied first, so one command can give a name another address.
     fn change_hosts(
         &self,
         hosts: &mut Vec<String>,
@@ -148,7 +148,7 @@ impl NetworkChanges {
             .iter()
             .map(|host| parse::host_entry(host).unwrap_or_else(|_| host.clone()))
             .collect();
-        keyed::refuse_both("host", &self.host_add, &removed)?;
+        keyed::reject_both("host", &self.host_add, &removed)?;
         for host in &removed {
             let is_named = |entry: &String| {
                 entry == host || entry.split_once(':').is_some_and(|(name, _)| name == host)

@@ -1,6 +1,6 @@
 //! Warns if the start-first order is requested explicitly for a slot that cannot run twice. The
-//! order is not refused, because it can work: a host port may be free on another node, and a
-//! program may share its volume.
+//! order is not rejected, because it can work: a host port may be free on another node, and a
+//! application may share its volume.
 
 use std::fmt;
 
@@ -11,35 +11,35 @@ use muster_types::{
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum RolloutKind {
     Update,
     Rollback,
 }
 
-impl Kind {
-    pub const ALL: &[Self] = &[Kind::Update, Kind::Rollback];
+impl RolloutKind {
+    pub const ALL: &[Self] = &[RolloutKind::Update, RolloutKind::Rollback];
 
     fn config(self, spec: &ServiceSpec) -> &UpdateConfig {
         match self {
-            Kind::Update => &spec.update,
-            Kind::Rollback => &spec.rollback,
+            RolloutKind::Update => &spec.update,
+            RolloutKind::Rollback => &spec.rollback,
         }
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for RolloutKind {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
-            Kind::Update => "update",
-            Kind::Rollback => "rollback",
+            RolloutKind::Update => "update",
+            RolloutKind::Rollback => "rollback",
         })
     }
 }
 
-/// Returns the warnings for the kinds in `asked`.
+/// Returns the warnings for the kinds in `requested`.
 #[must_use]
-pub fn warnings(spec: &ServiceSpec, asked: &[Kind]) -> Vec<String> {
-    let start_first = asked
+pub fn warnings(spec: &ServiceSpec, requested: &[RolloutKind]) -> Vec<String> {
+    let start_first = requested
         .iter()
         .filter(|kind| kind.config(spec).order == UpdateOrder::StartFirst);
     start_first
@@ -48,15 +48,16 @@ pub fn warnings(spec: &ServiceSpec, asked: &[Kind]) -> Vec<String> {
 }
 
 /// Warns about a fixed host port. Ports that the engine chooses differ from task to task.
-fn port(kind: Kind, spec: &ServiceSpec) -> Option<String> {
+fn port(kind: RolloutKind, spec: &ServiceSpec) -> Option<String> {
     let port = spec
         .endpoint
         .host_ports()
         .map(|port| port.published)
         .find(|port| *port != 0)?;
-    let wait = match kind.config(spec).progress_deadline.is_zero() {
-        true => "waits forever, because it has no progress deadline",
-        false => "waits until its progress deadline and fails",
+    let wait = if kind.config(spec).progress_deadline.is_zero() {
+        "waits forever, because it has no progress deadline"
+    } else {
+        "waits until its progress deadline and fails"
     };
     Some(match spec.mode {
         Mode::Replicated { .. } | Mode::ReplicatedJob { .. } => format!(
@@ -70,7 +71,7 @@ fn port(kind: Kind, spec: &ServiceSpec) -> Option<String> {
     })
 }
 
-fn volume(kind: Kind, spec: &ServiceSpec) -> Option<String> {
+fn volume(kind: RolloutKind, spec: &ServiceSpec) -> Option<String> {
     let volumes = spec
         .task
         .container
@@ -85,6 +86,6 @@ fn volume(kind: Kind, spec: &ServiceSpec) -> Option<String> {
         })?;
     Some(format!(
         "--{kind}-order start-first lets the old and the new task of a slot write to volume {volume} at once; use \
-         --{kind}-order auto, which stops the old one first, unless the program can share it"
+         --{kind}-order auto, which stops the old one first, unless the application can share it"
     ))
 }

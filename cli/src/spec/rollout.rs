@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use muster_types::{
+    canary::{CanaryAnalysis, Percent},
     parse,
     rollout::{FailureAction, UpdateConfig, UpdateOrder},
     service::{Mode, REPLICAS_MAX},
@@ -34,7 +35,7 @@ macro_rules! rollout_flags {
             #[arg(
                 id = concat!($prefix, "-delay"), long = concat!($prefix, "-delay"), value_name = "DURATION",
                 value_parser = parse::duration,
-                help = concat!("Pause after each slot that is ", $word, " (default 0s)"),
+                help = concat!("Delay after each slot that is ", $word, " (default 0s)"),
             )]
             pub delay: Option<Duration>,
             #[arg(
@@ -60,7 +61,7 @@ macro_rules! rollout_flags {
                 help = "Order in which tasks start and stop (default auto; Swarm: stop-first)",
                 long_help = "Order in which tasks start and stop (default auto; Swarm: stop-first)\n\n\
                              auto starts the new task first, unless a slot cannot run twice because of a host port, a \
-                             writable volume or --on-isolation stop.",
+                             writable volume, --network host or --on-isolation stop.",
             )]
             pub order: Option<UpdateOrder>,
             #[arg(
@@ -105,6 +106,41 @@ rollout_flags!(
     &["pause", "continue"],
     "Action after a failed rollback (default pause)"
 );
+
+#[derive(clap::Args, Clone, Debug, Default, PartialEq)]
+#[command(next_help_heading = "Update")]
+pub struct AnalysisFlags {
+    /// Share of the routes' requests for the canaries; 0 turns their analysis off (default 10%)
+    ///
+    /// With this or one of the next three flags, the requests decide between promotion and rollback.
+    #[arg(long, value_name = "PERCENT", value_parser = parse::percent)]
+    pub canary_weight: Option<Percent>,
+    /// Error rate above which the canaries fail, unless the old version has it too (default 1%)
+    #[arg(long, value_name = "PERCENT", value_parser = parse::percent)]
+    pub canary_max_errors: Option<Percent>,
+    /// Increase of the mean latency above which the canaries fail (default 100%)
+    #[arg(long, value_name = "PERCENT", value_parser = parse::percent)]
+    pub canary_max_slowdown: Option<Percent>,
+    /// Time after which good canaries are promoted (default 5m)
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    pub canary_duration: Option<Duration>,
+}
+
+impl AnalysisFlags {
+    pub fn apply(&self, config: &mut UpdateConfig) {
+        if *self == Self::default() {
+            config.analysis.take_if(|_| config.canary == 0);
+            return;
+        }
+        let before = config.analysis.unwrap_or_default();
+        config.analysis = (self.canary_weight != Some(Percent(0))).then(|| CanaryAnalysis {
+            weight: self.canary_weight.unwrap_or(before.weight),
+            max_errors: self.canary_max_errors.unwrap_or(before.max_errors),
+            max_slowdown: self.canary_max_slowdown.unwrap_or(before.max_slowdown),
+            duration: self.canary_duration.unwrap_or(before.duration),
+        });
+    }
+}
 
 /// Returns the default for rollbacks, which is to pause. A failed rollback has nothing to roll back
 /// to.

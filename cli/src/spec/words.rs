@@ -1,9 +1,11 @@
 //! Splits a command line into words like a shell, for `--entrypoint` and `--args`, and joins words
 //! for display. Only quotes and backslashes have a special meaning, and nothing is expanded.
+//!
+//! The shlex crate would drop a word that begins with `#`, and the rest of its line.
 
 use muster_types::parse;
 
-/// Splits the text into words. `word` is `None` between two words.
+/// Splits the string into words. `word` is `None` between two words.
 pub fn split(text: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -27,7 +29,7 @@ pub fn split(text: &str) -> Result<Vec<String>, String> {
             }
             other => {
                 if word.is_none() {
-                    refuse_long_dash(other, rest.clone().next())?;
+                    reject_long_dash(other, rest.clone().next())?;
                 }
                 word.get_or_insert_default().push(other);
             }
@@ -37,9 +39,9 @@ pub fn split(text: &str) -> Result<Vec<String>, String> {
     Ok(words)
 }
 
-/// Refuses a word that begins with a long dash. Chats and word processors turn the two dashes of a
+/// Rejects a word that begins with a long dash. Chats and word processors turn the two dashes of a
 /// flag into a long one.
-fn refuse_long_dash(first: char, second: Option<char>) -> Result<(), String> {
+fn reject_long_dash(first: char, second: Option<char>) -> Result<(), String> {
     let is_flag = parse::is_long_dash(first)
         && second.is_some_and(|c| c.is_alphanumeric() || parse::is_long_dash(c));
     if !is_flag {
@@ -80,12 +82,13 @@ fn double_quoted(rest: &mut std::str::Chars<'_>, word: &mut String) -> Option<()
 #[must_use]
 pub fn join(words: &[String]) -> String {
     let plain = |c: char| c.is_alphanumeric() || "-_./:=@%+,".contains(c);
-    let shown = words
-        .iter()
-        .map(|word| match !word.is_empty() && word.chars().all(plain) {
-            true => word.clone(),
-            false => format!("'{}'", word.replace('\'', r"'\''")),
-        });
+    let shown = words.iter().map(|word| {
+        if !word.is_empty() && word.chars().all(plain) {
+            word.clone()
+        } else {
+            format!("'{}'", word.replace('\'', r"'\''"))
+        }
+    });
     shown.collect::<Vec<_>>().join(" ")
 }
 
@@ -107,6 +110,7 @@ mod tests {
             split(r#"sh -c 'echo "x y"' "a 'b' \" \n" c\ d """#).unwrap(),
             ["sh", "-c", "echo \"x y\"", "a 'b' \" \\n", "c d", ""]
         );
+        assert_eq!(split("join #ops x").unwrap(), ["join", "#ops", "x"]);
         assert!(split("").unwrap().is_empty());
         assert!(split("'open").unwrap_err().contains("not closed"));
         assert!(split("\"open").unwrap_err().contains("not closed"));
@@ -114,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_with_long_dashes_are_refused() {
+    fn flags_with_long_dashes_are_rejected() {
         for text in ["sh –c x", "sh —port 80"] {
             assert!(
                 split(text)

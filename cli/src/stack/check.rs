@@ -1,15 +1,15 @@
 //! `muster stack check`.
 
 use clap::ValueEnum;
-use muster_compose::{Finding, Findings, Level, advice, finding, read, volumes};
+use muster_compose::{Finding, Findings, Severity, advice, finding, read, volumes};
 use muster_types::practice::Practice;
 use serde_json::json;
 
-use super::files::{self, Caller, FileFlags};
+use super::files::{self, ComposeEnvironment, FileFlags};
 use crate::{context::Context, error::Error};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Layout {
+pub enum CheckFormat {
     /// one line for each finding
     #[default]
     Text,
@@ -30,18 +30,18 @@ pub struct Args {
     pub files: FileFlags,
     /// Layout of the output
     #[arg(long, value_enum, default_value_t, value_name = "LAYOUT")]
-    pub format: Layout,
+    pub format: CheckFormat,
 }
 
 pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut findings = Findings::default();
-    let project = args.files.load(None, context.surroundings, &mut findings);
+    let project = args.files.load(None, context.environment, &mut findings);
     let mut stack = project.stack(project.name().unwrap_or(read::ANY_NAME), &mut findings);
-    stack.read_files(&Caller(context.surroundings), &mut findings);
+    stack.read_files(&ComposeEnvironment(context.environment), &mut findings);
     advice::add(&stack, &mut findings);
     let list = findings.list();
     match args.format {
-        Layout::Text => {
+        CheckFormat::Text => {
             finding::joined(list.clone())
                 .iter()
                 .try_for_each(|finding| context.out.line(finding))?;
@@ -52,21 +52,22 @@ pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
                 context.out.note(files::summary(&list));
             }
         }
-        Layout::Json => {
+        CheckFormat::Json => {
             let objects: Vec<_> = list.iter().map(object).collect();
             context.out.line(format_args!("{:#}", json!(objects)))?;
         }
     }
-    match findings.has_errors() {
-        true => Err(files::failed(&list)),
-        false => Ok(()),
+    if findings.has_errors() {
+        Err(files::failed(&list))
+    } else {
+        Ok(())
     }
 }
 
 fn object(finding: &Finding) -> serde_json::Value {
     let practice = match finding.level {
-        Level::Advice(practice) => practice.map(Practice::name),
-        Level::Error | Level::Warning => None,
+        Severity::Advice(practice) => practice.map(Practice::name),
+        Severity::Error | Severity::Warning => None,
     };
     json!({
         "Level": finding.level.name(),

@@ -16,7 +16,7 @@ pub enum Language {
 /// Print the merged Compose files, with their variables replaced
 ///
 /// All keys have their long form. The YAML is a Compose file again, in which $$ stands for a dollar
-/// sign. JSON has all texts as they are. The command needs no cluster. `muster stack check` tells
+/// sign. JSON has all strings as they are. The command needs no cluster. `muster stack check` shows
 /// whether the result can be deployed.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
@@ -33,7 +33,7 @@ pub struct Args {
 
 pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut findings = Findings::default();
-    let project = args.files.load(None, context.surroundings, &mut findings);
+    let project = args.files.load(None, context.environment, &mut findings);
     files::usable(&findings, context.out)?;
     // A file with a wrong value is no Compose file. One that only muster cannot deploy is printed.
     let mut of_values = Findings::like(&findings);

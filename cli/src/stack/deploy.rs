@@ -1,24 +1,46 @@
 //! `muster stack deploy`.
 
-mod carry_out;
-mod files;
-
-use muster_compose::{Findings, Stack};
-use muster_types::{parse::Quoted, task::Settings};
-
-pub(super) use carry_out::remove;
+use clap::ValueEnum;
+use muster_compose::{
+    Findings, Stack,
+    stack::{ContentSource, StackNetwork},
+};
+use muster_proto::v1::{self, deploy_stack_request::Target, stack_spec::ResolveImages};
+use muster_types::{
+    parse::QuotedInput,
+    show,
+    stack::{self, REQUEST_BYTES_MAX},
+};
+use prost::Message as _;
 
 use super::{
-    files::{Caller, FileFlags, usable},
-    plan::{self, ResolveImage, Wishes},
+    deployment::{Deployment, DeploymentFlags},
+    files::{ComposeEnvironment, FileFlags, usable},
+    volume_notes,
 };
-use crate::{context::Context, error::Error, registry::auth_flag::AuthFlag, spec::managers};
+use crate::{
+    context::Context,
+    error::Error,
+    registry::auth_flag::{AuthFlag, DeployCredentials},
+    spec::managers,
+};
+
+/// Images whose digest is looked up in their registry again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum ResolveImage {
+    /// all, so tags that have moved replace tasks
+    Always,
+    /// those whose name in the file has changed
+    #[default]
+    Changed,
+    /// none
+    Never,
+}
 
 /// Deploy a stack from Compose files, or change it
 ///
-/// The command first shows its plan. It creates secrets, configs and networks, then services in the
-/// order of depends_on.
-/// Unchanged services keep running. If a step fails, the same command continues from there.
+/// The managers make a plan and carry it out, also if this command is interrupted. Services change in the order of
+/// depends_on, and unchanged ones keep running. If a service fails, the whole stack is rolled back.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster stack deploy -c compose.yml shop
@@ -30,15 +52,8 @@ pub struct Args {
     /// Remove services, networks, secrets and configs of the stack that the files do not have
     #[arg(long)]
     pub prune: bool,
-    /// Show the plan, and change nothing
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Return once the last service is accepted, instead of waiting until all of them run
-    ///
-    /// A service that others depend on is waited for in any case. With --prune, so are all changed
-    /// services before anything is removed, because their old tasks may still use it.
-    #[arg(short, long)]
-    pub detach: bool,
+    #[command(flatten)]
+    pub flags: DeploymentFlags,
     /// Look up the digests of these images again (default changed; Swarm: always)
     #[arg(
         long,
@@ -50,9 +65,6 @@ pub struct Args {
     pub resolve_image: ResolveImage,
     #[command(flatten)]
     pub auth: AuthFlag,
-    /// Show only warnings and errors
-    #[arg(short, long)]
-    pub quiet: bool,
     /// Name of the stack
     #[arg(value_name = "STACK", help_heading = "Arguments")]
     pub stack: String,
@@ -61,44 +73,87 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let stack = read(&args, context)?;
     let daemon = context.connect().await?;
-    let cluster = super::cluster(&daemon).await?;
-    let services = stack.services.values();
-    let mut settings = services.map(|service| service.spec.task.settings()).max();
-    if stack.files.iter().any(|file| file.spec.has_placeholders) {
-        settings = settings.max(Some(Settings::Applications));
-    }
+    let specs = || stack.services.values().map(|service| &service.spec);
+    let settings = specs().map(|spec| spec.task.settings()).max();
     managers::check_settings(&daemon, settings.unwrap_or_default()).await?;
-    let wishes = Wishes {
-        prunes: args.prune,
-        resolves: args.resolve_image,
+    if specs().any(|spec| spec.uses_routing()) {
+        managers::check_routes(&daemon).await?;
+    }
+    let images = specs().map(|spec| spec.task.container.image.as_str());
+    // An older leader deploys no stack, so it must not store the credentials.
+    let credentials = args
+        .auth
+        .credentials_for(images, true, &daemon, context)
+        .await?;
+    let request = v1::DeployStackRequest {
+        stack: stack.name.clone(),
+        target: Some(Target::Spec(spec(&stack, &args, &credentials))),
     };
-    let mut plan = plan::plan(&stack, &cluster, wishes).map_err(refused)?;
-    plan.notes
-        .extend(plan::volumes::notes(&stack, &daemon).await?);
-    if args.dry_run {
-        return plan
-            .lines()
-            .iter()
-            .try_for_each(|line| context.out.line(line));
+    if request.encoded_len() > REQUEST_BYTES_MAX {
+        let [size, max] =
+            [request.encoded_len(), REQUEST_BYTES_MAX].map(|bytes| show::bytes(bytes as u64));
+        return Err(Error::Failed(format!(
+            "the stack has {size} with its secrets and configs, and {max} are allowed; create large ones separately, and \
+             mark them as external"
+        )));
     }
-    if !args.quiet {
-        plan.lines().iter().for_each(|line| context.out.note(line));
-    }
-    let specs = plan.services.iter().map(|step| &step.spec);
-    let images = specs.map(|spec| spec.task.container.image.as_str());
-    let credentials = args.auth.credentials(images, &daemon, context).await?;
-    carry_out::run(plan, &args, &credentials, &daemon, context).await
+    let deployment = Deployment {
+        request,
+        flags: args.flags,
+        notes: volume_notes::notes(&stack, &daemon).await?,
+    };
+    deployment.run(&daemon, context).await
 }
 
-/// Reads the files without a look at the cluster.
+fn spec(stack: &Stack, args: &Args, credentials: &DeployCredentials) -> v1::StackSpec {
+    let services = stack.services.values().map(|service| {
+        let dependencies = service.depends_on.iter();
+        let dependencies = dependencies.filter_map(|on| stack.services.get(&on.service));
+        v1::StackService {
+            spec: Some((&service.spec).into()),
+            depends_on: dependencies.map(|on| on.spec.name.clone()).collect(),
+            keep_scale: !service.has_replicas,
+            login: credentials.of_image(&service.spec.task.container.image),
+        }
+    });
+    let networks = stack.networks.values().filter_map(|network| match network {
+        StackNetwork::Own(spec) => Some((&**spec).into()),
+        StackNetwork::External(_) => None,
+    });
+    let files = stack.files.iter().map(|file| v1::StackFile {
+        spec: Some((&file.spec).into()),
+        content: match &file.content {
+            ContentSource::Bytes(bytes) => Some(v1::FileContent {
+                bytes: bytes.clone(),
+            }),
+            // `read` has replaced each path with its content.
+            ContentSource::External | ContentSource::Path(_) => None,
+        },
+    });
+    let resolve_images = match args.resolve_image {
+        ResolveImage::Always => ResolveImages::Always,
+        ResolveImage::Changed => ResolveImages::Changed,
+        ResolveImage::Never => ResolveImages::Never,
+    };
+    v1::StackSpec {
+        services: services.collect(),
+        networks: networks.collect(),
+        files: files.collect(),
+        prune: args.prune,
+        pause_on_failure: stack.pauses_on_failure,
+        resolve_images: resolve_images.into(),
+    }
+}
+
+/// Reads the files without querying the cluster.
 fn read(args: &Args, context: &mut Context<'_>) -> Result<Stack, Error> {
     check_name(&args.stack)?;
     let mut findings = Findings::default();
     let project = args
         .files
-        .load(Some(&args.stack), context.surroundings, &mut findings);
+        .load(Some(&args.stack), context.environment, &mut findings);
     let mut stack = project.stack(&args.stack, &mut findings);
-    stack.read_files(&Caller(context.surroundings), &mut findings);
+    stack.read_files(&ComposeEnvironment(context.environment), &mut findings);
     muster_compose::volumes::warn(&stack, &mut findings);
     usable(&findings, context.out)?;
     Ok(stack)
@@ -106,31 +161,11 @@ fn read(args: &Args, context: &mut Context<'_>) -> Result<Stack, Error> {
 
 /// Checks a name that becomes the beginning of other names.
 pub(super) fn check_name(name: &str) -> Result<(), Error> {
-    let is_inner = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
-    if name.bytes().all(is_inner) && name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+    if stack::is_valid_name(name) {
         return Ok(());
     }
     Err(Error::Usage(format!(
         "a stack cannot be called {}; use letters, digits, - and _, with a letter or digit at the start",
-        Quoted(name)
+        QuotedInput(name)
     )))
-}
-
-fn refused(refusals: Vec<String>) -> Error {
-    Error::Failed(match refusals.as_slice() {
-        [only] => format!("nothing was changed: {only}"),
-        _ => format!("nothing was changed:\n  {}", refusals.join("\n  ")),
-    })
-}
-
-/// Names everything that a failed deployment has done, and the way on.
-fn stopped(error: &Error, done: &[String], plan_is_for: &str) -> Error {
-    let done = match done {
-        [] => "nothing was changed before".to_owned(),
-        _ => format!("done before: {}", done.join(", ")),
-    };
-    Error::Failed(format!(
-        "{error}\nthe deployment of {plan_is_for} has stopped there ({done}); run the same command again to go on from \
-         there"
-    ))
 }

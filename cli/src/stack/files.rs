@@ -5,9 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use muster_compose::{Finding, Findings, Level, Outside, Project, Request, finding};
+use muster_compose::{Finding, Findings, LoadRequest, Project, ProjectInputs, Severity, finding};
 
-use crate::{error::Error, out::Out, surroundings::Surroundings};
+use crate::{environment::CommandEnvironment, error::Error, out::Out};
 
 #[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq)]
 pub struct FileFlags {
@@ -17,7 +17,7 @@ pub struct FileFlags {
     /// Read variables for the Compose files from this file instead of .env
     ///
     /// Your environment overrides the file, and a later file overrides an earlier one. Without this
-    /// flag, .env in the folder of the first Compose file is read.
+    /// flag, .env in the directory of the first Compose file is read.
     #[arg(long, value_name = "PATH")]
     pub env_file: Vec<PathBuf>,
     /// Include the services of this profile; '*' stands for all
@@ -29,24 +29,24 @@ impl FileFlags {
     pub fn load(
         &self,
         name: Option<&str>,
-        surroundings: &dyn Surroundings,
+        environment: &dyn CommandEnvironment,
         findings: &mut Findings,
     ) -> Project {
-        let request = Request {
+        let request = LoadRequest {
             files: self.compose_file.clone(),
             env_files: self.env_file.clone(),
             profiles: self.profile.clone(),
             name: name.map(str::to_owned),
         };
-        Project::load(&request, &Caller(surroundings), findings)
+        Project::load(&request, &ComposeEnvironment(environment), findings)
     }
 }
 
-/// The surroundings of the command, as far as Compose files can see them.
+/// The environment of the command, as far as Compose files can see them.
 #[derive(Debug)]
-pub struct Caller<'a>(pub &'a dyn Surroundings);
+pub struct ComposeEnvironment<'a>(pub &'a dyn CommandEnvironment);
 
-impl Outside for Caller<'_> {
+impl ProjectInputs for ComposeEnvironment<'_> {
     fn read(&self, path: &Path, max: u64) -> io::Result<Vec<u8>> {
         self.0
             .read_at_most(path, usize::try_from(max).unwrap_or(usize::MAX))
@@ -56,8 +56,8 @@ impl Outside for Caller<'_> {
         self.0.variable(name)
     }
 
-    fn folder(&self) -> io::Result<PathBuf> {
-        self.0.folder()
+    fn dir(&self) -> io::Result<PathBuf> {
+        self.0.dir()
     }
 }
 
@@ -76,7 +76,7 @@ pub fn usable(findings: &Findings, out: &mut Out) -> Result<(), Error> {
 pub fn failed(list: &[Finding]) -> Error {
     let errors = list
         .iter()
-        .filter(|finding| finding.level == Level::Error)
+        .filter(|finding| finding.level == Severity::Error)
         .count();
     let what = if errors == 1 {
         "the error"
@@ -89,7 +89,7 @@ pub fn failed(list: &[Finding]) -> Error {
 /// Counts the findings of each level.
 #[must_use]
 pub fn summary(list: &[Finding]) -> String {
-    let count = |is_counted: fn(Level) -> bool| {
+    let count = |is_counted: fn(Severity) -> bool| {
         list.iter()
             .filter(|finding| is_counted(finding.level))
             .count()
@@ -100,14 +100,14 @@ pub fn summary(list: &[Finding]) -> String {
         _ => Some(format!("{count} {many}")),
     };
     let parts = [
-        noun(count(|level| level == Level::Error), "error", "errors"),
+        noun(count(|level| level == Severity::Error), "error", "errors"),
         noun(
-            count(|level| level == Level::Warning),
+            count(|level| level == Severity::Warning),
             "warning",
             "warnings",
         ),
         noun(
-            count(|level| matches!(level, Level::Advice(_))),
+            count(|level| matches!(level, Severity::Advice(_))),
             "piece of advice",
             "pieces of advice",
         ),

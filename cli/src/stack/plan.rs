@@ -1,12 +1,12 @@
 //! The plan of a deployment: compares a stack with what the cluster has.
 //!
-//! A plan leaves nothing to decide when it is carried out. It is made before the first change, so
-//! that everything that can be refused is refused while the cluster is still as it was.
+//! A plan leaves nothing to decide when it is carried out. It is made before the first change so
+//! that everything that can be rejected is rejected while the cluster is still as it was.
 
 mod difference;
 mod files;
 mod ports;
-mod refusals;
+mod rejections;
 mod show;
 
 pub(super) mod volumes;
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::ValueEnum;
 use muster_compose::{
     Stack,
-    stack::{Content, Dependency, NAMESPACE_LABEL, StackNetwork, StackService},
+    stack::{ContentSource, Dependency, NAMESPACE_LABEL, StackNetwork, StackService},
 };
 use muster_proto::v1;
 use muster_types::{
@@ -64,7 +64,7 @@ pub struct Plan {
 #[derive(Clone, Debug)]
 pub struct FileStep {
     pub spec: FileSpec,
-    pub content: Content,
+    pub content: ContentSource,
     /// `None` if it has to be created. The managers compare the content of an existing one.
     pub existing: Option<File>,
 }
@@ -151,7 +151,7 @@ fn owner(labels: &BTreeMap<String, String>) -> String {
 /// Images whose digest is looked up in their registry again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum ResolveImage {
-    /// all, so that tags that have moved replace tasks
+    /// all, so tags that have moved replace tasks
     Always,
     /// those whose name in the file has changed
     #[default]
@@ -162,17 +162,17 @@ pub enum ResolveImage {
 
 /// Flags that decide about a plan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Wishes {
+pub struct PlanOptions {
     pub prunes: bool,
     pub resolves: ResolveImage,
 }
 
 /// Returns the plan, or everything that speaks against the deployment.
-pub fn plan(stack: &Stack, cluster: &Cluster, wishes: Wishes) -> Result<Plan, Vec<String>> {
-    let mut refusals = refusals::all(stack, cluster);
-    let order = ports::order(stack, cluster, wishes.prunes, &mut refusals);
-    if !refusals.is_empty() {
-        return Err(refusals);
+pub fn plan(stack: &Stack, cluster: &Cluster, wishes: PlanOptions) -> Result<Plan, Vec<String>> {
+    let mut rejections = rejections::all(stack, cluster);
+    let order = ports::order(stack, cluster, wishes.prunes, &mut rejections);
+    if !rejections.is_empty() {
+        return Err(rejections);
     }
     let mut notes = Vec::new();
     let networks = networks(stack, cluster, &mut notes);

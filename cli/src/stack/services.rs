@@ -27,10 +27,7 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let cluster = super::cluster(&daemon).await?;
-    if cluster.services_of(&args.stack).next().is_none() {
-        return Err(super::missing(&args.stack));
-    }
+    super::services_of(&daemon, &args.stack).await?;
     let of_stack = format!("label={NAMESPACE_LABEL}={}", args.stack);
     let mut filter = args.filter;
     filter.push(of_stack.parse().map_err(Error::Usage)?);

@@ -1,17 +1,20 @@
-//! A fake daemon on a real socket. It gives the answers that a test prescribes, and records the
+//! A fake daemon on a real socket. It returns the responses that a test prescribes, and records the
 //! requests.
 
+mod stacks;
+
+use muster_proto::v1::stacks_server::StacksServer;
 use std::{
     collections::VecDeque,
     path::PathBuf,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use muster_proto::{
     metadata::{NEXT_MANAGER_METADATA, UNTOUCHED_METADATA},
-    refusal::Reason,
+    rejection::RejectionReason,
     unlock_key::UnlockKey,
     v1::{
         self,
@@ -22,17 +25,17 @@ use muster_proto::{
         local_server::{Local, LocalServer},
     },
 };
-use muster_types::cluster::ClusterSpec;
+use muster_types::{cluster::ClusterSpec, lock::MutexExt};
 use tokio::net::UnixListener;
 use tokio_stream::{Stream, StreamExt, wrappers::UnixListenerStream};
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue, transport::Server};
 
-use super::{Fixed, judged::Judged};
+use super::{FakeEnvironment, judged::TestJudge};
 use crate::out::Out;
 
 /// State of the fake daemon.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct World {
+pub(crate) struct DaemonState {
     pub(crate) services: Vec<v1::Service>,
     pub(crate) tasks: Vec<v1::Task>,
     pub(crate) nodes: Vec<v1::Node>,
@@ -44,24 +47,24 @@ pub(crate) struct World {
     pub(crate) limits: Option<v1::Limits>,
     /// Snapshots that a watch returns, in order. The stream stays open after the last one.
     pub(crate) watched: Vec<v1::WatchServiceResponse>,
-    /// Number of updates that are still refused because the service or node has changed.
+    /// Number of updates that are still rejected because the service or node has changed.
     pub(crate) aborts_left: u32,
     pub(crate) created: Vec<v1::ServiceSpec>,
     pub(crate) updated: Vec<v1::UpdateServiceRequest>,
     pub(crate) nodes_updated: Vec<v1::UpdateNodeRequest>,
     pub(crate) removed: Vec<String>,
-    pub(crate) logs_asked: Option<v1::ServiceLogsRequest>,
+    pub(crate) logs_request: Option<v1::ServiceLogsRequest>,
     pub(crate) nodes_removed: Vec<v1::RemoveNodeRequest>,
-    /// Refusals of forced removals of nodes, in order. The next removal succeeds.
-    pub(crate) removals_refused: VecDeque<Status>,
+    /// Rejections of forced removals of nodes, in order. The next removal succeeds.
+    pub(crate) removals_rejected: VecDeque<Status>,
     pub(crate) warnings: Vec<String>,
-    pub(crate) tokens_asked: Vec<v1::GetJoinTokenRequest>,
+    pub(crate) token_requests: Vec<v1::GetJoinTokenRequest>,
     pub(crate) managers: Vec<String>,
     /// Nodes that a rotation of the CA still waits for. Each request removes one.
     pub(crate) ca_waiting_for: Vec<String>,
-    pub(crate) ca_asked: Vec<bool>,
+    pub(crate) ca_requests: Vec<bool>,
     pub(crate) backup: Vec<u8>,
-    pub(crate) backups_asked: u32,
+    pub(crate) backup_requests: u32,
     pub(crate) joined: Vec<v1::JoinClusterRequest>,
     pub(crate) restored: Vec<v1::RestoreRequest>,
     /// Reason why no cluster can start on this host.
@@ -72,9 +75,13 @@ pub(crate) struct World {
     pub(crate) recovered: Vec<v1::RecoverRequest>,
     pub(crate) connected: Vec<v1::ConnectContainerRequest>,
     pub(crate) disconnected: Vec<v1::DisconnectContainerRequest>,
-    /// Number of streams of a watch, of logs or of a backup that still end after their first
+    /// Number of streams of a watch, of logs or of a backup that still close after their first
     /// message, because there is no leader.
     pub(crate) breaks_left: u32,
+    /// Response to dry runs. `None` stands for a leader that has none.
+    pub(crate) preview: Option<v1::PreviewResponse>,
+    pub(crate) services_previewed: Vec<v1::PreviewServicesRequest>,
+    pub(crate) nodes_previewed: Vec<v1::UpdateNodeRequest>,
     pub(crate) rebalance: v1::RebalanceResponse,
     pub(crate) rebalances: Vec<v1::RebalanceRequest>,
     /// `None` stands for the settings of a new cluster.
@@ -86,9 +93,9 @@ pub(crate) struct World {
     pub(crate) usage: VecDeque<v1::StatsResponse>,
     /// Each node's response to a clean-up.
     pub(crate) cleanups: Vec<v1::NodeCleanup>,
-    /// Answers of a stream of events that come after the position in the request.
+    /// Responses of a stream of events that come after the position in the request.
     pub(crate) events: Vec<v1::WatchEventsResponse>,
-    pub(crate) events_asked: Vec<v1::WatchEventsRequest>,
+    pub(crate) event_requests: Vec<v1::WatchEventsRequest>,
     pub(crate) images: Vec<v1::Image>,
     pub(crate) images_removed: Vec<String>,
     /// Archives that were loaded.
@@ -99,7 +106,7 @@ pub(crate) struct World {
     pub(crate) network_services: Vec<v1::NetworkService>,
     pub(crate) networks_created: Vec<v1::NetworkSpec>,
     pub(crate) networks_removed: Vec<String>,
-    /// Number of removals of networks that are still refused because tasks have not stopped yet.
+    /// Number of removals of networks that are still rejected because tasks have not stopped yet.
     pub(crate) networks_busy: u32,
     /// Secrets and configs. Those that are created are not added.
     pub(crate) files: Vec<v1::File>,
@@ -109,40 +116,45 @@ pub(crate) struct World {
     pub(crate) files_updated: Vec<v1::UpdateFileRequest>,
     pub(crate) files_removed: Vec<String>,
     pub(crate) logins: Vec<v1::StoredLogin>,
-    pub(crate) logins_stored: Vec<v1::Login>,
-    pub(crate) logins_removed: Vec<String>,
-    /// Registries refuse every login.
-    pub(crate) refuses_logins: bool,
-    /// Progress of a drain and of moves, in order. The streams stay open after the last answer.
+    /// `None` stands for a leader that is too old to list problems.
+    pub(crate) problems: Option<v1::ListProblemsResponse>,
+    pub(crate) credentials_stored: Vec<v1::Login>,
+    /// Without it, the leader is older than the service for stacks.
+    pub(crate) knows_stacks: bool,
+    pub(crate) deployed: Vec<v1::DeployStackRequest>,
+    pub(crate) credentials_removed: Vec<String>,
+    /// Registries reject all credentials.
+    pub(crate) rejects_credentials: bool,
+    /// Progress of a drain and of moves, in order. The streams stay open after the last response.
     pub(crate) drained: Vec<v1::WatchNodeResponse>,
     pub(crate) moved: Vec<v1::WatchMovesResponse>,
-    /// This host's node was demoted or removed, so its updates are refused.
+    /// This host's node was demoted or removed, so its updates are rejected.
     pub(crate) denies_updates: bool,
     /// Somebody else demotes this host's node as soon as a node was updated.
     pub(crate) demotes_own: bool,
     /// Key that unlocks managers. Each change makes the next one.
     pub(crate) unlock_key: Option<UnlockKey>,
-    /// Number of calls about the cluster that are still refused because there is no leader.
+    /// Number of calls about the cluster that are still rejected because there is no leader.
     pub(crate) unavailable_left: u32,
     /// Number of calls about the cluster that still arrive while one manager of this host replaces
     /// another.
     pub(crate) replaced_left: u32,
 }
 
-/// Answer of managers that have no leader.
+/// Response of managers that have no leader.
 const NO_LEADER: &str = "the managers have no leader; try again in a moment";
 
-impl World {
+impl DaemonState {
     fn is_led(&mut self) -> Result<(), Status> {
         if let Some(left) = self.replaced_left.checked_sub(1) {
             self.replaced_left = left;
-            let mut refusal = Status::failed_precondition("this node's manager is stopping");
+            let mut rejection = Status::failed_precondition("this node's manager is stopping");
             for mark in [UNTOUCHED_METADATA, NEXT_MANAGER_METADATA] {
-                refusal
+                rejection
                     .metadata_mut()
                     .insert(mark, MetadataValue::from_static("1"));
             }
-            return Err(refusal);
+            return Err(rejection);
         }
         match self.unavailable_left.checked_sub(1) {
             Some(left) => {
@@ -153,15 +165,16 @@ impl World {
         }
     }
 
-    /// Refuses calls for managers if this host's node is a worker.
+    /// Rejects calls for managers if this host's node is a worker.
     fn serves_managers(&self) -> Result<(), Status> {
         let own = self.membership.as_ref().map(|own| &own.node_id);
         let is_worker = |node: &v1::Node| Some(&node.id) == own && node.role() == v1::Role::Worker;
-        match self.nodes.iter().any(is_worker) {
-            true => Err(Status::failed_precondition(
+        if self.nodes.iter().any(is_worker) {
+            Err(Status::failed_precondition(
                 "this node is a worker and this is for managers",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -211,7 +224,7 @@ impl World {
     }
 
     fn ca(&self) -> v1::RotateCaResponse {
-        let is_begun = self.ca_asked.contains(&true);
+        let is_begun = self.ca_requests.contains(&true);
         let (new, old) = ("2".repeat(64), "1".repeat(64));
         let rotating = is_begun && !self.ca_waiting_for.is_empty();
         v1::RotateCaResponse {
@@ -228,33 +241,37 @@ impl World {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Fake(Arc<Mutex<World>>);
+struct FakeDaemon(Arc<Mutex<DaemonState>>);
 
-impl Fake {
-    fn world(&self) -> MutexGuard<'_, World> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+impl FakeDaemon {
+    fn world(&self) -> MutexGuard<'_, DaemonState> {
+        self.0.locked()
     }
 }
 
 /// Output and exit code of a command, and the state of the daemon after it.
 #[derive(Debug)]
-pub(crate) struct Ran {
+pub(crate) struct CommandResult {
     pub(crate) code: u8,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
-    pub(crate) world: World,
+    pub(crate) world: DaemonState,
 }
 
 /// Runs one command line against a daemon with this state.
-pub(crate) fn run(world: World, line: &str) -> Ran {
-    run_within(&Fixed::default(), world, line)
+pub(crate) fn run(world: DaemonState, line: &str) -> CommandResult {
+    run_within(&FakeEnvironment::default(), world, line)
 }
 
-/// Runs one command line in the given surroundings.
-pub(crate) fn run_within(surroundings: &Fixed, world: World, line: &str) -> Ran {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let socket = folder.path().join("muster.sock");
-    let fake = Fake(Arc::new(Mutex::new(world)));
+/// Runs one command line in the given environment.
+pub(crate) fn run_within(
+    environment: &FakeEnvironment,
+    world: DaemonState,
+    line: &str,
+) -> CommandResult {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let socket = dir.path().join("muster.sock");
+    let fake = FakeDaemon(Arc::new(Mutex::new(world)));
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let (ready, is_ready) = std::sync::mpsc::channel();
     let server = std::thread::spawn({
@@ -273,14 +290,14 @@ pub(crate) fn run_within(surroundings: &Fixed, world: World, line: &str) -> Ran 
     let code = crate::run(
         args.into_iter().map(Into::into),
         &mut out,
-        surroundings,
-        &crate::testing::NoPrograms,
+        environment,
+        &crate::testing::NoStandaloneCommands,
     );
 
     drop(stop);
-    server.join().expect("the fake daemon ends");
+    server.join().expect("the fake daemon exits");
     let world = fake.world().clone();
-    Ran {
+    CommandResult {
         code,
         stdout: stdout.text(),
         stderr: stderr.text(),
@@ -289,7 +306,7 @@ pub(crate) fn run_within(surroundings: &Fixed, world: World, line: &str) -> Ran 
 }
 
 fn serve(
-    fake: Fake,
+    fake: FakeDaemon,
     socket: PathBuf,
     ready: &std::sync::mpsc::Sender<()>,
     stopped: tokio::sync::oneshot::Receiver<()>,
@@ -301,22 +318,24 @@ fn serve(
     runtime.block_on(async {
         let listener = UnixListener::bind(&socket).expect("a socket");
         ready.send(()).expect("the test waits");
+        let knows_stacks = fake.world().knows_stacks;
         let server = Server::builder()
             .add_service(ControlServer::new(fake.clone()))
             .add_service(ContainersServer::new(fake.clone()))
             .add_service(EventsServer::new(fake.clone()))
             .add_service(ImagesServer::new(fake.clone()))
+            .add_optional_service(knows_stacks.then(|| StacksServer::new(fake.clone())))
             .add_service(LocalServer::new(fake))
             .serve_with_incoming(UnixListenerStream::new(listener));
         tokio::select! {
-            ended = server => ended.expect("the fake daemon serves"),
-            // The sender is dropped when the command has ended.
+            outcome = server => outcome.expect("the fake daemon serves"),
+            // The sender is dropped when the command has finished.
             _ = stopped => {}
         }
     });
 }
 
-impl Fake {
+impl FakeDaemon {
     fn steer(&self, _: Request<v1::SteerRolloutRequest>) -> RpcResult<v1::UpdateServiceResponse> {
         let mut world = self.world();
         if world.aborts_left > 0 {
@@ -333,12 +352,12 @@ impl Fake {
 }
 
 type RpcResult<T> = Result<Response<T>, Status>;
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl Containers for Fake {
-    type ExecStream = Answers<v1::ExecOutput>;
-    type CleanUpStream = Answers<v1::NodeCleanup>;
+impl Containers for FakeDaemon {
+    type ExecStream = ResponseStream<v1::ExecOutput>;
+    type CleanUpStream = ResponseStream<v1::NodeCleanup>;
 
     async fn exec(
         &self,
@@ -373,24 +392,24 @@ impl Containers for Fake {
 }
 
 #[tonic::async_trait]
-impl Events for Fake {
-    type WatchStream = Answers<v1::WatchEventsResponse>;
+impl Events for FakeDaemon {
+    type WatchStream = ResponseStream<v1::WatchEventsResponse>;
 
     async fn watch(
         &self,
         request: Request<v1::WatchEventsRequest>,
     ) -> RpcResult<Self::WatchStream> {
         let (mut world, request) = (self.world(), request.into_inner());
-        world.events_asked.push(request);
+        world.event_requests.push(request);
         let after = request.after.map_or(0, |after| after.command);
-        let is_later = |answer: &v1::WatchEventsResponse| {
-            answer
+        let is_later = |response: &v1::WatchEventsResponse| {
+            response
                 .position
                 .is_some_and(|position| position.command > after)
         };
-        let answers = world.events.clone().into_iter().filter(is_later).collect();
-        let answers = world.streamed(answers);
-        Ok(Response::new(Box::pin(tokio_stream::iter(answers))))
+        let responses = world.events.clone().into_iter().filter(is_later).collect();
+        let responses = world.streamed(responses);
+        Ok(Response::new(Box::pin(tokio_stream::iter(responses))))
     }
 
     async fn note_exec(&self, _: Request<v1::NoteExecRequest>) -> RpcResult<v1::NoteExecResponse> {
@@ -399,10 +418,10 @@ impl Events for Fake {
 }
 
 #[tonic::async_trait]
-impl Images for Fake {
-    type LoadStream = Answers<v1::LoadImagesResponse>;
-    type PullStream = Answers<v1::PullImageResponse>;
-    type PruneStream = Answers<v1::PruneImagesResponse>;
+impl Images for FakeDaemon {
+    type LoadStream = ResponseStream<v1::LoadImagesResponse>;
+    type PullStream = ResponseStream<v1::PullImageResponse>;
+    type PruneStream = ResponseStream<v1::PruneImagesResponse>;
 
     async fn list(&self, _: Request<v1::ListImagesRequest>) -> RpcResult<v1::ListImagesResponse> {
         let images = self.world().images.clone();
@@ -423,32 +442,32 @@ impl Images for Fake {
         }
         self.world().images_loaded.push(archive);
         let names = vec!["web:1.0".to_owned()];
-        let answers = [
+        let responses = [
             Message::Progress("unpacking web:1.0".to_owned()),
             Message::Loaded(v1::LoadedImages { names }),
         ];
-        let answers = answers.map(|message| {
+        let responses = responses.map(|message| {
             Ok(v1::LoadImagesResponse {
                 message: Some(message),
             })
         });
-        Ok(Response::new(Box::pin(tokio_stream::iter(answers))))
+        Ok(Response::new(Box::pin(tokio_stream::iter(responses))))
     }
 
     async fn pull(&self, request: Request<v1::PullImageRequest>) -> RpcResult<Self::PullStream> {
         use v1::pull_image_response::Message;
         self.world().images_pulled.push(request.into_inner());
-        let answers = [
+        let responses = [
             Message::Progress("pulling (5 %)".to_owned()),
             Message::Progress("pulling (90 %)".to_owned()),
             Message::Id(format!("sha256:{}", "ab".repeat(32))),
         ];
-        let answers = answers.map(|message| {
+        let responses = responses.map(|message| {
             Ok(v1::PullImageResponse {
                 message: Some(message),
             })
         });
-        Ok(Response::new(Box::pin(tokio_stream::iter(answers))))
+        Ok(Response::new(Box::pin(tokio_stream::iter(responses))))
     }
 
     async fn remove(
@@ -474,35 +493,35 @@ impl Images for Fake {
         let gone = images
             .into_iter()
             .filter(|one| !one.used && (all || one.tags.is_empty()));
-        let answer = v1::PruneImagesResponse {
+        let response = v1::PruneImagesResponse {
             images: gone.map(|one| one.id).collect(),
             bytes: 5 << 20,
         };
-        Ok(Response::new(Box::pin(tokio_stream::once(Ok(answer)))))
+        Ok(Response::new(Box::pin(tokio_stream::once(Ok(response)))))
     }
 
     async fn describe(
         &self,
         _: Request<v1::DescribeImageRequest>,
     ) -> RpcResult<v1::DescribeImageResponse> {
-        Err(Status::unimplemented("no command asks for this"))
+        Err(Status::unimplemented("no command calls this"))
     }
 
     async fn check_login(
         &self,
         _: Request<v1::CheckLoginRequest>,
     ) -> RpcResult<v1::CheckLoginResponse> {
-        Err(Status::unimplemented("no command asks for this"))
+        Err(Status::unimplemented("no command calls this"))
     }
 }
 
 #[tonic::async_trait]
-impl Control for Fake {
-    type BackupStream = Answers<v1::BackupChunk>;
-    type WatchServiceStream = Answers<v1::WatchServiceResponse>;
-    type WatchNodeStream = Answers<v1::WatchNodeResponse>;
-    type WatchMovesStream = Answers<v1::WatchMovesResponse>;
-    type ServiceLogsStream = Answers<v1::LogLine>;
+impl Control for FakeDaemon {
+    type BackupStream = ResponseStream<v1::BackupChunk>;
+    type WatchServiceStream = ResponseStream<v1::WatchServiceResponse>;
+    type WatchNodeStream = ResponseStream<v1::WatchNodeResponse>;
+    type WatchMovesStream = ResponseStream<v1::WatchMovesResponse>;
+    type ServiceLogsStream = ResponseStream<v1::LogLine>;
 
     async fn create_service(
         &self,
@@ -622,10 +641,10 @@ impl Control for Fake {
             .into_inner()
             .change
             .expect("every wait names its change");
-        let mut judged = Judged::new(change.try_into().expect("a change"));
+        let mut judged = TestJudge::new(change.try_into().expect("a change"));
         let watched = world.watched.iter();
         let watched = watched
-            .map(|seen| judged.answer(seen, Duration::ZERO))
+            .map(|seen| judged.response(seen, Duration::ZERO))
             .collect();
         let watched = world.streamed(watched);
         let stream = tokio_stream::iter(watched).chain(tokio_stream::pending());
@@ -649,30 +668,31 @@ impl Control for Fake {
             v1::NodeGoal::Worker => Some(v1::Role::Worker),
             v1::NodeGoal::Drained | v1::NodeGoal::Unspecified => None,
         };
-        let answers = match wanted {
+        let responses = match wanted {
             None => {
                 let node = node.clone();
                 let drained = world.drained.iter().cloned();
-                let answer = |answer| v1::WatchNodeResponse {
+                let response = |response| v1::WatchNodeResponse {
                     node: Some(node.clone()),
-                    ..answer
+                    ..response
                 };
-                drained.map(answer).collect()
+                drained.map(response).collect()
             }
             Some(role) => {
-                let state = match node.role() == role {
-                    true => v1::ProgressState::Converged,
-                    false => v1::ProgressState::Stuck,
+                let state = if node.role() == role {
+                    v1::ProgressState::Converged
+                } else {
+                    v1::ProgressState::Stuck
                 };
-                let answer = |state: v1::ProgressState| v1::WatchNodeResponse {
+                let response = |state: v1::ProgressState| v1::WatchNodeResponse {
                     state: state.into(),
                     node: Some(node.clone()),
                     tasks: Vec::new(),
                 };
-                vec![answer(v1::ProgressState::Underway), answer(state)]
+                vec![response(v1::ProgressState::Underway), response(state)]
             }
         };
-        let stream = tokio_stream::iter(world.streamed(answers)).chain(tokio_stream::pending());
+        let stream = tokio_stream::iter(world.streamed(responses)).chain(tokio_stream::pending());
         Ok(Response::new(Box::pin(stream)))
     }
 
@@ -682,12 +702,12 @@ impl Control for Fake {
     ) -> RpcResult<Self::WatchMovesStream> {
         let mut world = self.world();
         let count = request.into_inner().moves.len();
-        let answers = world.moved.iter().cloned().map(|mut answer| {
-            answer.tasks.truncate(count);
-            answer
+        let responses = world.moved.iter().cloned().map(|mut response| {
+            response.tasks.truncate(count);
+            response
         });
-        let answers = answers.collect();
-        let stream = tokio_stream::iter(world.streamed(answers)).chain(tokio_stream::pending());
+        let responses = responses.collect();
+        let stream = tokio_stream::iter(world.streamed(responses)).chain(tokio_stream::pending());
         Ok(Response::new(Box::pin(stream)))
     }
 
@@ -700,12 +720,12 @@ impl Control for Fake {
             node_id,
         } = request.into_inner();
         let world = self.world();
-        let is_asked = |task: &&v1::Task| {
+        let is_requested = |task: &&v1::Task| {
             (service_id.is_empty() || task.service_id == service_id)
                 && (node_id.is_empty() || task.node_id.as_ref() == Some(&node_id))
         };
         Ok(Response::new(v1::ListTasksResponse {
-            tasks: world.tasks.iter().filter(is_asked).cloned().collect(),
+            tasks: world.tasks.iter().filter(is_requested).cloned().collect(),
         }))
     }
 
@@ -714,7 +734,7 @@ impl Control for Fake {
         request: Request<v1::ServiceLogsRequest>,
     ) -> RpcResult<Self::ServiceLogsStream> {
         let mut world = self.world();
-        world.logs_asked = Some(request.into_inner());
+        world.logs_request = Some(request.into_inner());
         world.is_led()?;
         let lines = world.logs.clone();
         let lines = world.streamed(lines);
@@ -744,9 +764,9 @@ impl Control for Fake {
         let id = world.network(&name)?.id;
         if let Some(left) = world.networks_busy.checked_sub(1) {
             world.networks_busy = left;
-            let mut refusal = Status::failed_precondition("2 tasks have not stopped yet");
-            Reason::TasksStopping.mark(&mut refusal);
-            return Err(refusal);
+            let mut rejection = Status::failed_precondition("2 tasks have not stopped yet");
+            RejectionReason::TasksStopping.mark(&mut rejection);
+            return Err(rejection);
         }
         world.networks.retain(|network| network.id != id);
         world.networks_removed.push(name);
@@ -791,13 +811,13 @@ impl Control for Fake {
         let (mut world, request) = (self.world(), request.into_inner());
         let file = world.file(request.kind, &request.file)?;
         let services = world.users(&file).map(|service| service.id.clone());
-        let answer = v1::UpdateFileResponse {
+        let response = v1::UpdateFileResponse {
             version: 20,
             revision: file.revision + 1,
             services: services.collect(),
         };
         world.files_updated.push(request);
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn remove_file(
@@ -853,13 +873,13 @@ impl Control for Fake {
     ) -> RpcResult<v1::StoreLoginResponse> {
         let (mut world, request) = (self.world(), request.into_inner());
         let login = request.login.expect("the client sends one");
-        if world.refuses_logins {
+        if world.rejects_credentials {
             return Err(Status::permission_denied(format!(
-                "{} refuses the login (401 Unauthorized); check the user name and the password",
+                "{} rejects the login (401 Unauthorized); check the user name and the password",
                 login.registry
             )));
         }
-        world.logins_stored.push(login);
+        world.credentials_stored.push(login);
         Ok(Response::new(v1::StoreLoginResponse::default()))
     }
 
@@ -868,7 +888,7 @@ impl Control for Fake {
         request: Request<v1::RemoveLoginRequest>,
     ) -> RpcResult<v1::RemoveLoginResponse> {
         let registry = request.into_inner().registry;
-        self.world().logins_removed.push(registry);
+        self.world().credentials_removed.push(registry);
         Ok(Response::new(v1::RemoveLoginResponse {}))
     }
 
@@ -878,6 +898,19 @@ impl Control for Fake {
     ) -> RpcResult<v1::ListLoginsResponse> {
         let logins = self.world().logins.clone();
         Ok(Response::new(v1::ListLoginsResponse { logins }))
+    }
+
+    async fn list_problems(
+        &self,
+        _: Request<v1::ListProblemsRequest>,
+    ) -> RpcResult<v1::ListProblemsResponse> {
+        let mut world = self.world();
+        world.is_led()?;
+        world.serves_managers()?;
+        let problems = world.problems.clone();
+        problems
+            .map(Response::new)
+            .ok_or_else(|| Status::unimplemented(""))
     }
 
     async fn get_node(
@@ -965,8 +998,8 @@ impl Control for Fake {
                 "node host2 is up; run `muster leave` on it, or repeat with --force",
             ));
         }
-        if let Some(refusal) = world.removals_refused.pop_front() {
-            return Err(refusal);
+        if let Some(rejection) = world.removals_rejected.pop_front() {
+            return Err(rejection);
         }
         world.is_led()?;
         world.nodes_removed.push(request);
@@ -988,6 +1021,26 @@ impl Control for Fake {
         }
         world.settings = request.into_inner().spec;
         Ok(Response::new(v1::UpdateClusterResponse { version: 2 }))
+    }
+
+    async fn preview_services(
+        &self,
+        request: Request<v1::PreviewServicesRequest>,
+    ) -> RpcResult<v1::PreviewResponse> {
+        let mut world = self.world();
+        world.services_previewed.push(request.into_inner());
+        let response = world.preview.clone().map(Response::new);
+        response.ok_or_else(|| Status::unimplemented(""))
+    }
+
+    async fn preview_node(
+        &self,
+        request: Request<v1::UpdateNodeRequest>,
+    ) -> RpcResult<v1::PreviewResponse> {
+        let mut world = self.world();
+        world.nodes_previewed.push(request.into_inner());
+        let response = world.preview.clone().map(Response::new);
+        response.ok_or_else(|| Status::unimplemented(""))
     }
 
     async fn rebalance(
@@ -1031,14 +1084,14 @@ impl Control for Fake {
         let mut world = self.world();
         world.is_led()?;
         let request = request.into_inner();
-        let answer = v1::GetJoinTokenResponse {
+        let response = v1::GetJoinTokenResponse {
             token: format!("MST-1-{}", request.role().as_str_name().to_lowercase()),
             expires_at: request.ttl_ms.map(|ttl| super::NOW.millis() + ttl),
             uses_left: request.uses,
             managers: world.managers.clone(),
         };
-        world.tokens_asked.push(request);
-        Ok(Response::new(answer))
+        world.token_requests.push(request);
+        Ok(Response::new(response))
     }
 
     async fn rotate_ca(
@@ -1047,17 +1100,17 @@ impl Control for Fake {
     ) -> RpcResult<v1::RotateCaResponse> {
         let mut world = self.world();
         let is_begin = request.into_inner().begin;
-        if !is_begin && world.ca_asked.contains(&true) {
+        if !is_begin && world.ca_requests.contains(&true) {
             world.is_led()?;
             world.ca_waiting_for.pop();
         }
-        world.ca_asked.push(is_begin);
+        world.ca_requests.push(is_begin);
         Ok(Response::new(world.ca()))
     }
 
     async fn backup(&self, _: Request<v1::BackupRequest>) -> RpcResult<Self::BackupStream> {
         let mut world = self.world();
-        world.backups_asked += 1;
+        world.backup_requests += 1;
         let chunks = world
             .backup
             .chunks(1_000)
@@ -1113,7 +1166,7 @@ impl Control for Fake {
 }
 
 #[tonic::async_trait]
-impl Local for Fake {
+impl Local for FakeDaemon {
     async fn init(&self, request: Request<v1::InitRequest>) -> RpcResult<v1::InitResponse> {
         Ok(Response::new(v1::InitResponse {
             cluster_id: super::objects::id("c1"),
@@ -1151,7 +1204,7 @@ impl Local for Fake {
         } else {
             v1::Role::Manager
         };
-        let answer = v1::JoinClusterResponse {
+        let response = v1::JoinClusterResponse {
             cluster_id: super::objects::id("c1"),
             node_id: super::objects::id("n2"),
             role: role.into(),
@@ -1160,7 +1213,7 @@ impl Local for Fake {
             managers,
         };
         world.joined.push(request);
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn restore(
@@ -1178,6 +1231,7 @@ impl Local for Fake {
             self.world().restored.push(message);
         }
         Ok(Response::new(v1::RestoreResponse {
+            backup: None,
             cluster_id: super::objects::id("c1"),
             node_id: super::objects::id("n9"),
             advertise_addr: "10.0.0.9:7377".to_owned(),
@@ -1226,17 +1280,16 @@ impl Local for Fake {
     }
 
     async fn leave(&self, request: Request<v1::LeaveRequest>) -> RpcResult<v1::LeaveResponse> {
-        match request.into_inner().force {
-            true => {
-                let warnings = self.world().warnings.clone();
-                Ok(Response::new(v1::LeaveResponse {
-                    containers_removed: 3,
-                    warnings,
-                }))
-            }
-            false => Err(Status::failed_precondition(
+        if request.into_inner().force {
+            let warnings = self.world().warnings.clone();
+            Ok(Response::new(v1::LeaveResponse {
+                containers_removed: 3,
+                warnings,
+            }))
+        } else {
+            Err(Status::failed_precondition(
                 "this node is the last manager; leave with --force",
-            )),
+            ))
         }
     }
 

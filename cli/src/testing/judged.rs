@@ -1,4 +1,4 @@
-//! Judges prescribed objects as a manager does, so that tests show what users see.
+//! Judges prescribed objects as a manager does so that tests show what users see.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +12,7 @@ use muster_types::{
     id::{NodeId, ServiceId, TaskId},
     progress::{ServiceChange, ServiceOutcome, ServiceProgress},
     restart::RestartRecord,
-    rollout::{Hold, Rollout},
+    rollout::{PauseReason, Rollout},
     service::{JobRun, Service, ServiceSpec},
     task::{Task, Template},
     task_state::TaskState,
@@ -23,14 +23,14 @@ use muster_types::{
 
 use crate::object::{self, task::reason_of_sentence};
 
-/// A judge and the texts that stand for ids in tests.
+/// A judge and the strings that stand for ids in tests.
 #[derive(Debug)]
-pub(crate) struct Judged {
+pub(crate) struct TestJudge {
     judge: ServiceJudge,
     ids: BTreeMap<u128, String>,
 }
 
-impl Judged {
+impl TestJudge {
     pub(crate) fn new(change: ServiceChange) -> Self {
         Self {
             judge: ServiceJudge::new(change),
@@ -38,8 +38,8 @@ impl Judged {
         }
     }
 
-    /// Returns the answer of a manager that sees these objects.
-    pub(crate) fn answer(
+    /// Returns the response of a manager that sees these objects.
+    pub(crate) fn response(
         &mut self,
         seen: &v1::WatchServiceResponse,
         elapsed: Duration,
@@ -79,13 +79,13 @@ impl Judged {
             .map(|task| self.read_task(task, &mut down))
             .collect();
         if service.spec.mode.is_job() {
-            let ended = tasks
+            let finished = tasks
                 .iter()
                 .filter(|task| task.status.state == TaskState::Complete);
             service.run = Some(Arc::new(JobRun {
                 since: service.template_version,
                 started_at: service.updated_at,
-                completed: ended.map(|task| task.slot).collect(),
+                completed: finished.map(|task| task.slot).collect(),
             }));
         }
         self.judge.progress(
@@ -99,7 +99,7 @@ impl Judged {
         )
     }
 
-    /// Returns a number for the text that has the same order.
+    /// Returns a number for the string that has the same order.
     fn bits(&mut self, id: &str) -> u128 {
         let mut bytes = [0; 16];
         bytes
@@ -114,9 +114,12 @@ impl Judged {
     fn read_task(&mut self, task: &v1::Task, down: &mut Down) -> Task {
         let bits = self.bits(&task.id);
         // Tests mark single tasks, not their nodes.
-        let node = task.node_id.as_ref().map(|node| match task.node_down {
-            true => NodeId::from_bits(bits),
-            false => NodeId::from_bits(self.bits(node)),
+        let node = task.node_id.as_ref().map(|node| {
+            if task.node_down {
+                NodeId::from_bits(bits)
+            } else {
+                NodeId::from_bits(self.bits(node))
+            }
         });
         down.extend(node.filter(|_| task.node_down));
         let spec = task.spec.clone().expect("a spec");
@@ -194,8 +197,13 @@ fn read_service(service: &v1::Service) -> Service {
 }
 
 fn read_rollout(rollout: &v1::Rollout) -> Rollout {
-    let holds = [Hold::Failure, Hold::ByHand, Hold::Canary];
+    let holds = [
+        PauseReason::Failure,
+        PauseReason::ByHand,
+        PauseReason::Canary,
+    ];
     Rollout {
+        analysis: None,
         state: object::service::rollout_state(&rollout.state).expect("a state"),
         target: TemplateVersion(rollout.target),
         started_at: Timestamp::from_millis(rollout.started_at),
@@ -208,7 +216,7 @@ fn read_rollout(rollout: &v1::Rollout) -> Rollout {
         hold: holds
             .into_iter()
             .find(|hold| Some(hold.as_str()) == rollout.hold.as_deref()),
-        trust: muster_types::rollout::Trust::default(),
+        trust: muster_types::rollout::RolloutConfidence::default(),
         canaries: BTreeSet::new(),
         unfit: BTreeSet::new(),
     }

@@ -4,7 +4,7 @@ use clap::{CommandFactory, FromArgMatches, Parser};
 use muster_proto::v1;
 use muster_types::service::ServiceSpec;
 
-use super::{Fixed, NOW};
+use super::{FakeEnvironment, NOW};
 use crate::{
     error::Error,
     flags,
@@ -48,10 +48,10 @@ fn first_line(error: &clap::Error) -> String {
 
 /// Returns the spec that `service create LINE` requests, and its warnings.
 pub(crate) fn create(line: &str) -> Result<(ServiceSpec, Vec<String>), Error> {
-    let surroundings = Fixed::default()
+    let environment = FakeEnvironment::default()
         .variable("HOME", "/home/me")
         .file("a.env", "A=1\nHOME\n");
-    build::spec(&parse::<Create>(line)?.flags, "made_up_0000", &surroundings)
+    build::spec(&parse::<Create>(line)?.flags, "made_up_0000", &environment)
 }
 
 /// Returns the spec that results from `service update LINE`, and its warnings.
@@ -59,7 +59,11 @@ pub(crate) fn update(
     mut spec: ServiceSpec,
     line: &str,
 ) -> Result<(ServiceSpec, Vec<String>), Error> {
-    let warnings = change::apply(&parse::<Change>(line)?.flags, &mut spec, &Fixed::default())?;
+    let warnings = change::apply(
+        &parse::<Change>(line)?.flags,
+        &mut spec,
+        &FakeEnvironment::default(),
+    )?;
     Ok((spec, warnings))
 }
 

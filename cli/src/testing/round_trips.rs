@@ -5,6 +5,7 @@ mod changing;
 mod cluster;
 mod commands;
 mod draining;
+mod dry_runs;
 mod failures;
 mod files;
 mod hosts;
@@ -16,8 +17,9 @@ mod rebalancing;
 mod registries;
 mod sealed;
 mod showing;
-mod stack_files;
+mod stack_tasks;
 mod stacks;
+mod status;
 mod typed;
 mod usage;
 mod waiting;
@@ -27,25 +29,25 @@ use muster_proto::v1::{self, TaskState};
 
 use super::{
     NOW,
-    fake::{Ran, World, run},
+    fake::{CommandResult, DaemonState, run},
     objects::{failed, id, node, service, task, waiting},
 };
 
-pub(super) fn world() -> World {
+pub(super) fn world() -> DaemonState {
     let web = service("--name web --replicas 3 -p 8000:8000 -l team=shop myapp:1.0.0");
     let agent = service("--name agent --mode global --limit-memory 64m agent:2");
     let mut early = failed(&web, 2, "t2old", "exit code 3");
     early.status.as_mut().unwrap().at -= 3_600_000;
     let mut pending = task(&web, 3, "t3", TaskState::Pending);
     pending.status.as_mut().unwrap().at -= 120_000;
-    World {
+    DaemonState {
         tasks: vec![
             early,
             task(&web, 1, "t1", TaskState::Running),
             task(&web, 2, "t2", TaskState::Starting),
             waiting(
                 pending,
-                "no node fits: the only one has too little cpu (4 asked for, 2 free)",
+                "no node fits: the only one has too little cpu (4 requested, 2 free)",
             ),
         ],
         services: vec![web, agent],
@@ -63,12 +65,12 @@ pub(super) fn world() -> World {
             locked: false,
         }),
         managers: vec!["10.0.0.1:7377".to_owned()],
-        ..World::default()
+        ..DaemonState::default()
     }
 }
 
 /// Returns stdout, stderr and the exit code as one text.
-pub(super) fn shown(ran: &Ran) -> String {
+pub(super) fn shown(ran: &CommandResult) -> String {
     let stderr: String = ran
         .stderr
         .lines()
@@ -77,7 +79,7 @@ pub(super) fn shown(ran: &Ran) -> String {
     format!("{}{stderr}exit code {}\n", ran.stdout, ran.code)
 }
 
-pub(super) fn check(line: &str, expected: Expect) -> Ran {
+pub(super) fn check(line: &str, expected: Expect) -> CommandResult {
     let ran = run(world(), line);
     expected.assert_eq(&shown(&ran));
     ran

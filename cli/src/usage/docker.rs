@@ -1,48 +1,49 @@
 //! Maps docker's commands and flags to muster's. The tests check that every equivalent exists, and
-//! that every docker command and every flag of its Swarm commands has an answer.
+//! that every docker command and every flag of its Swarm commands has an entry.
 
-use Here::{Command, Flag, Missing};
+use Equivalent::{Command, Flag, Missing};
 
 /// The equivalent in muster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Here {
+pub(super) enum Equivalent {
     /// A command without `muster`, possibly with a flag.
     Command(&'static str),
     /// A flag of the same command, without its dashes. It also stands for `NAME-add` of `service
     /// update`.
     Flag(&'static str),
-    /// No equivalent exists yet. The text says so and suggests an alternative.
+    /// No equivalent exists yet. The message says so and suggests an alternative.
     Missing(&'static str),
 }
 
-const ENGINE: Here = Missing(
+const ENGINE: Equivalent = Missing(
     "containers belong to services; use `muster service ps`, `logs` and `update`, or `muster exec` for a command in a container",
 );
-const COPY: Here = Missing(
+const COPY: Equivalent = Missing(
     "copy with `muster exec SERVICE tar -C DIRECTORY -c . | tar -x`, or `tar -c . | muster exec -i SERVICE tar -C DIRECTORY -x`",
 );
-const IMAGES: Here = Missing(
+const IMAGES: Equivalent = Missing(
     "use docker for this; `muster image load` and `muster image pull` bring images to a host",
 );
-const ADVERTISED: Here = Missing(
+const ADVERTISED: Equivalent = Missing(
     "networks use the advertised address of each node; set that one with `--advertise-addr`",
 );
-const ONE_SUBNET: Here = Missing("a network has one IPv4 subnet; leave it out");
-const STACKS: Here = Missing("use `muster stack deploy`, which reads the same files");
-const BY_ITSELF: Here = Missing("muster does that by itself; leave it out");
-const NOT_YET: Here = Missing("muster has no equivalent yet; leave it out");
+const ONE_SUBNET: Equivalent = Missing("a network has one IPv4 subnet; leave it out");
+const STACKS: Equivalent = Missing("use `muster stack deploy`, which reads the same files");
+const BY_ITSELF: Equivalent = Missing("muster does that by itself; leave it out");
+const NOT_YET: Equivalent = Missing("muster has no equivalent yet; leave it out");
 
 /// Docker's flags without their dashes, and their equivalents.
-type Flags = &'static [(&'static str, Here)];
+type Flags = &'static [(&'static str, Equivalent)];
 
 /// Docker's commands without `docker`. The longest match counts.
-pub(super) const COMMANDS: &[(&str, Here)] = &[
+pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
     ("attach", ENGINE),
     ("bake", IMAGES),
     ("build", IMAGES),
     ("builder", IMAGES),
     ("buildx", IMAGES),
     ("checkpoint", ENGINE),
+    ("cluster status", Command("status")),
     ("commit", IMAGES),
     ("compose", STACKS),
     ("container", ENGINE),
@@ -77,6 +78,7 @@ pub(super) const COMMANDS: &[(&str, Here)] = &[
     ("logout", Command("registry logout")),
     ("logs", Command("service logs")),
     ("manifest", IMAGES),
+    ("node status", Command("status")),
     ("pause", ENGINE),
     ("plugin", ENGINE),
     ("port", Command("service ls")),
@@ -94,6 +96,8 @@ pub(super) const COMMANDS: &[(&str, Here)] = &[
     ("save", IMAGES),
     ("scale", Command("service scale")),
     ("search", IMAGES),
+    ("service status", Command("status")),
+    ("stack status", Command("status")),
     ("start", Command("service scale")),
     (
         "stop",
@@ -128,7 +132,7 @@ pub(super) const COMMANDS: &[(&str, Here)] = &[
 ];
 
 /// Commands of muster, and docker's flags for them without dashes. A single letter is a short flag.
-/// A flag that ends in `-add` or `-rm` is also looked up without that ending.
+/// A flag that ends in `-add` or `-rm` is also looked up without that suffix.
 pub(super) const FLAGS: &[(&[&str], Flags)] = &[
     (&["service create", "service update"], SERVICE),
     (&["service create", "service update"], RUN),
@@ -272,7 +276,7 @@ const SERVICE: Flags = &[
     ("memory-swappiness", NOT_YET),
     (
         "no-resolve-image",
-        Missing("muster uses an image as named if its registry does not answer; leave it out"),
+        Missing("muster uses an image as named if its registry does not respond; leave it out"),
     ),
 ];
 
@@ -325,7 +329,7 @@ const RUN: Flags = &[
 ];
 
 /// Looks up the docker command that these words begin with.
-pub(super) fn command(words: &[&str]) -> Option<Here> {
+pub(super) fn command(words: &[&str]) -> Option<Equivalent> {
     let lengths = (1..=words.len().min(2)).rev();
     let find = |length: usize| {
         let typed = words[..length].join(" ");
@@ -338,7 +342,7 @@ pub(super) fn command(words: &[&str]) -> Option<Here> {
 }
 
 /// Looks up a flag of docker's, without its dashes, for the muster command at `path`.
-pub(super) fn flag(path: &[String], flag: &str) -> Option<Here> {
+pub(super) fn flag(path: &[String], flag: &str) -> Option<Equivalent> {
     let base = flag
         .strip_suffix("-add")
         .or_else(|| flag.strip_suffix("-rm"))
@@ -347,7 +351,7 @@ pub(super) fn flag(path: &[String], flag: &str) -> Option<Here> {
     let of_command = FLAGS
         .iter()
         .filter(|(commands, _)| commands.contains(&path.as_str()));
-    let known: Vec<(&str, Here)> = of_command
+    let known: Vec<(&str, Equivalent)> = of_command
         .flat_map(|(_, flags)| flags.iter().copied())
         .collect();
     [flag, base].iter().find_map(|wanted| {

@@ -6,30 +6,30 @@ use std::ffi::OsString;
 use clap::Command;
 use muster_types::parse;
 
-use super::line::{Kind, Line};
+use super::line::{CommandLine, WordKind};
 
 const DOCKERS: &str = "--host";
 const OURS: &str = "--add-host";
 
 /// Turns `--host NAME:ADDRESS` after `service create` into `--add-host`. `words` include the
-/// program's name.
+/// binary's name.
 pub(crate) fn rename(root: &Command, words: &mut [OsString]) {
     let typed: Vec<String> = words
         .iter()
         .skip(1)
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
-    let line = Line::read(root, &typed);
+    let line = CommandLine::read(root, &typed);
     if line.path != ["service", "create"] {
         return;
     }
     for (at, (kind, word)) in line.words.iter().enumerate() {
         let place = line.places[at];
-        if *kind != Kind::Flag || place < line.begin {
+        if *kind != WordKind::Flag || place < line.begin {
             continue;
         }
         let next = match line.words.get(at + 1) {
-            Some((Kind::Value, value)) => Some(*value),
+            Some((WordKind::Value, value)) => Some(*value),
             Some(_) | None => None,
         };
         let renamed = match word.split_once('=') {
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn names_with_an_address_are_told_from_sockets() {
+    fn names_with_an_address_are_distinguished_from_sockets() {
         for value in ["db:10.0.0.5", "db:fd00::5", "db:host-gateway", "db:10.0.0"] {
             for separator in [" ", "="] {
                 assert_eq!(

@@ -4,7 +4,7 @@
 use clap::{Arg, Command};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum WordKind {
     /// A flag, whether or not the command knows it.
     Flag,
     /// The value of the previous flag.
@@ -12,16 +12,16 @@ pub(crate) enum Kind {
     Argument,
     /// A word after `--`, where flags have no meaning.
     Literal,
-    /// A word after the image, which is an argument of the program in the container.
+    /// A word after the image, which is an argument of the command in the container.
     Program,
 }
 
 #[derive(Debug)]
-pub(crate) struct Line<'a> {
+pub(crate) struct CommandLine<'a> {
     /// The named commands, outermost first, without `muster` itself.
     pub(crate) path: Vec<String>,
     /// The words after the commands.
-    pub(crate) words: Vec<(Kind, &'a str)>,
+    pub(crate) words: Vec<(WordKind, &'a str)>,
     /// Position of each of these words in the typed line.
     pub(crate) places: Vec<usize>,
     /// Position after the last of the named commands.
@@ -31,13 +31,13 @@ pub(crate) struct Line<'a> {
 }
 
 /// Meaning of the next word according to the previous words.
-enum Next<'a> {
+enum NextWord<'a> {
     Value(&'a Arg),
-    Rest(Kind),
+    Rest(WordKind),
 }
 
-impl<'a> Line<'a> {
-    /// Reads a line. `root` is the top-level command, and `words` are the words after the program's
+impl<'a> CommandLine<'a> {
+    /// Reads a line. `root` is the top-level command, and `words` are the words after the binary's
     /// name.
     pub(crate) fn read(root: &Command, words: &'a [String]) -> Self {
         let mut line = Self {
@@ -50,29 +50,29 @@ impl<'a> Line<'a> {
         let (mut command, mut next) = (root, None);
         for (place, word) in words.iter().enumerate() {
             let kind = match next.take() {
-                Some(Next::Rest(kind)) => {
-                    next = Some(Next::Rest(kind));
+                Some(NextWord::Rest(kind)) => {
+                    next = Some(NextWord::Rest(kind));
                     kind
                 }
-                Some(Next::Value(flag))
+                Some(NextWord::Value(flag))
                     if flag.is_allow_hyphen_values_set() || !word.starts_with('-') =>
                 {
-                    Kind::Value
+                    WordKind::Value
                 }
-                Some(Next::Value(_)) | None if word == "--" => {
-                    next = Some(Next::Rest(Kind::Literal));
+                Some(NextWord::Value(_)) | None if word == "--" => {
+                    next = Some(NextWord::Rest(WordKind::Literal));
                     continue;
                 }
-                Some(Next::Value(_)) | None if word.starts_with('-') && word.len() > 1 => {
+                Some(NextWord::Value(_)) | None if word.starts_with('-') && word.len() > 1 => {
                     let flags = command
                         .get_arguments()
                         .chain(root.get_arguments())
                         .collect::<Vec<_>>();
-                    next = awaits_value(&flags, word).map(Next::Value);
-                    Kind::Flag
+                    next = awaits_value(&flags, word).map(NextWord::Value);
+                    WordKind::Flag
                 }
-                Some(Next::Value(_)) | None => {
-                    let may_be_command = line.of(Kind::Argument).next().is_none();
+                Some(NextWord::Value(_)) | None => {
+                    let may_be_command = line.of(WordKind::Argument).next().is_none();
                     match command.find_subcommand(word) {
                         Some(below) if may_be_command => {
                             line.path.push(below.get_name().to_owned());
@@ -87,9 +87,9 @@ impl<'a> Line<'a> {
                         Some(_) | None => {}
                     }
                     if command.get_positionals().any(Arg::is_trailing_var_arg_set) {
-                        next = Some(Next::Rest(Kind::Program));
+                        next = Some(NextWord::Rest(WordKind::Program));
                     }
-                    Kind::Argument
+                    WordKind::Argument
                 }
             };
             line.words.push((kind, word));
@@ -98,7 +98,7 @@ impl<'a> Line<'a> {
         line
     }
 
-    pub(crate) fn of(&self, wanted: Kind) -> impl Iterator<Item = &'a str> {
+    pub(crate) fn of(&self, wanted: WordKind) -> impl Iterator<Item = &'a str> {
         self.words
             .iter()
             .filter(move |(kind, _)| *kind == wanted)
@@ -145,7 +145,7 @@ mod tests {
 
     fn read(line: &str) -> String {
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        let line = Line::read(&flags::alike(app::plain()), &words);
+        let line = CommandLine::read(&flags::alike(app::plain()), &words);
         let words: Vec<String> = line
             .words
             .iter()

@@ -23,7 +23,7 @@ pub(super) fn similar<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> 
             // Skip names whose length differs too much.
             let may_be = name.len().abs_diff(length) <= slips_max;
             may_be
-                .then(|| (slips(&typed, name), name))
+                .then(|| (strsim::osa_distance(&typed, name), name))
                 .filter(|(slips, _)| *slips <= slips_max)
         })
         .collect();
@@ -35,42 +35,9 @@ pub(super) fn similar<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> 
         .collect()
 }
 
-/// Counts letters that are missing, superfluous, wrong, or swapped with their neighbour (optimal
-/// string alignment).
-fn slips(typed: &str, name: &str) -> usize {
-    let (typed, name): (Vec<char>, Vec<char>) = (typed.chars().collect(), name.chars().collect());
-    let mut rows: Vec<Vec<usize>> = vec![(0..=name.len()).collect()];
-    for (at, letter) in typed.iter().enumerate() {
-        let mut row = vec![at + 1];
-        for (to, other) in name.iter().enumerate() {
-            let wrong = rows[at][to] + usize::from(letter != other);
-            let mut least = wrong.min(rows[at][to + 1] + 1).min(row[to] + 1);
-            if at > 0 && to > 0 && *letter == name[to - 1] && typed[at - 1] == *other {
-                least = least.min(rows[at - 1][to - 1] + 1);
-            }
-            row.push(least);
-        }
-        rows.push(row);
-    }
-    rows[typed.len()][name.len()]
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn slips_of_the_pen_are_counted() {
-        for (typed, name, count) in [
-            ("", "ls", 2),
-            ("servce", "service", 1),
-            ("jion", "join", 1),
-            ("events", "leave", 5),
-            ("node", "node", 0),
-        ] {
-            assert_eq!(slips(typed, name), count, "{typed} {name}");
-        }
-    }
 
     #[test]
     fn only_what_is_near_is_found() {
@@ -81,6 +48,7 @@ mod tests {
             )
         };
         assert_eq!(found("servce"), ["service"]);
+        assert_eq!(found("ndoe"), ["node"], "a swap is one slip");
         assert_eq!(found("limit"), ["limit-cpu", "limit-memory"]);
         assert_eq!(found("limit_cpu"), ["limit-cpu"]);
         for typed in ["network", "secret", "stack", "x", ""] {

@@ -1,8 +1,8 @@
 //! The cluster as JSON, with the structure of `docker swarm` for everything that both have.
 
+use muster_docker::nanos;
 use serde_json::{Value, json};
 
-use super::nanos;
 use crate::object::Cluster;
 
 #[must_use]

@@ -3,17 +3,12 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value, json};
 
-use crate::{file::inspect::Details, object::File};
+use crate::{file::inspect::FileDetails, object::File};
 
 #[must_use]
-pub fn file(file: &File, details: &Details) -> Value {
-    let mut spec = json!({
-        "Name": file.spec.name,
-        "Labels": file.spec.labels,
-    });
-    if file.spec.has_placeholders {
-        spec["Templating"] = json!({"Name": "golang"});
-    }
+pub fn file(file: &File, details: &FileDetails) -> Value {
+    let mut spec = muster_docker::file::write_spec(&file.spec, None);
+    // The released output has the content last.
     if let Some(content) = &details.content {
         spec["Data"] = json!(STANDARD.encode(content));
     }

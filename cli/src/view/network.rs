@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_docker::network::{DRIVER, ENCRYPTED, MTU, SCOPE};
 use serde_json::{Map, Value, json};
 
 use super::spec::set;
@@ -10,9 +11,6 @@ use crate::object::{
     network::{Member, MemberTask},
     node,
 };
-
-/// Name of docker's option for the size of packets.
-pub const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 
 #[must_use]
 pub fn network(network: &Network, members: &[Member], nodes: &[Node]) -> Value {
@@ -24,8 +22,8 @@ pub fn network(network: &Network, members: &[Member], nodes: &[Node]) -> Value {
             "Addr": address.to_string(),
         })
     });
-    let mut options = BTreeMap::from([("encrypted", spec.encrypted.to_string())]);
-    options.extend(spec.mtu.map(|mtu| (MTU_OPTION, mtu.to_string())));
+    let mut options = BTreeMap::from([(ENCRYPTED, spec.encrypted.to_string())]);
+    options.extend(spec.mtu.map(|mtu| (MTU, mtu.to_string())));
     let services: Map<String, Value> = members
         .iter()
         .map(|member| (member.name.clone(), service(member, nodes)))
@@ -50,8 +48,8 @@ pub fn network(network: &Network, members: &[Member], nodes: &[Node]) -> Value {
         "CreatedAt": network.created_at.to_string(),
         "Name": spec.name,
         "Labels": spec.labels,
-        "Scope": "swarm",
-        "Driver": "overlay",
+        "Scope": SCOPE,
+        "Driver": DRIVER,
         "IPAM": {"Config": [{
             "Subnet": network.subnet.to_string(),
             "IPRange": spec.ip_range.map(|range| range.to_string()),

@@ -11,11 +11,7 @@ pub fn node(node: &Node) -> Value {
         "Version": {"Index": node.version},
         "CreatedAt": node.created_at.to_string(),
         "UpdatedAt": node.updated_at.to_string(),
-        "Spec": {
-            "Labels": node.labels,
-            "Role": node.role.to_string(),
-            "Availability": node.availability.to_string().to_lowercase(),
-        },
+        "Spec": muster_docker::node::write_spec(node.role, node.availability, &node.labels),
         "Description": node.description.as_ref().map(description),
         "Status": {
             "State": node.state.to_string().to_lowercase(),
@@ -34,6 +30,7 @@ fn manager_status(node: &Node) -> Value {
     }
     json!({
         "Leader": node.leader,
+        // The released value for the leader is `leader`. Docker's API has `reachable`.
         "Reachability": status.to_string().to_lowercase(),
         "Addr": node.address,
         "RaftID": node.manager.map(|manager| manager.raft_id),

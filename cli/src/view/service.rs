@@ -49,7 +49,7 @@ fn address(
     json!({"NetworkID": network_id, "Addr": address.to_string()})
 }
 
-/// Describes an ingress port that one node could not open. Without an error, another program uses
+/// Describes an ingress port that one node could not open. Without an error, another process uses
 /// the port there.
 fn closed_port(
     ClosedOn {

@@ -1,362 +1,240 @@
-//! A service's spec as JSON.
+//! A service's spec as JSON: Docker's form from `muster-docker`, with the differences of `inspect`.
+//!
+//! The differences are Muster's own fields, and the places in which the released output is not Docker's.
+//! A new field of Docker's form appears in the output without a change here.
 
+use muster_docker::{self as docker, ObjectIds, nanos};
 use muster_types::{
-    container::{ContainerSpec, DnsConfig},
+    container::ContainerSpec,
     endpoint::{EndpointSpec, PortConfig},
-    engine_options::LogDriver,
-    file::FileKind,
-    health::{HealthCheck, HealthPolicy, HealthTiming, Probe},
-    mount::{Mount, MountSource, Propagation, VolumeOptions},
-    network::{EndpointMode, NetworkAttachment},
+    file::{FileKind, FileMount},
+    health::{HealthPolicy, HealthTiming, Probe},
+    mount::MountSource,
     pin::ImagePin,
-    placement::Placement,
-    resources::{Limits, ResourceRequirements},
-    restart::RestartPolicy,
+    resources::Limits,
     rollout::UpdateConfig,
-    service::{Mode, ServiceSpec},
+    service::ServiceSpec,
     task::TaskSpec,
 };
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
 
-use super::nanos;
+use crate::format::object::value;
+
+const ROLLOUT_FIELDS: &str =
+    "Parallelism Delay FailureAction Monitor MaxFailureRatio Order ProgressDeadline Canary";
+
+/// The released order of the fields of each object, by the name of the field that has the object. These
+/// fields are null while they are unset, so templates accept them. Other fields follow them.
+#[rustfmt::skip]
+const RELEASED_FIELDS: &[(&str, &str)] = &[
+    ("Spec", "Name Labels TaskTemplate Mode UpdateConfig RollbackConfig EndpointSpec"),
+    ("TaskTemplate", "ContainerSpec Resources RestartPolicy Placement ForceUpdate OnIsolation \
+        LogDriver Networks"),
+    ("ContainerSpec", "Image ImageDigest ImageID Labels Command Args Hostname Env Dir User ReadOnly \
+        Init Privileges StopSignal StopGracePeriod Mounts Healthcheck Hosts DNSConfig Secrets Configs \
+        CapabilityAdd CapabilityDrop TTY OpenStdin Groups Sysctls OomScoreAdj Ulimits"),
+    ("Mounts", "Type Source Target ReadOnly"),
+    ("BindOptions", "Propagation CreateMountpoint"),
+    ("TmpfsOptions", "SizeBytes Mode"),
+    ("VolumeOptions", "NoCopy Labels DriverConfig"),
+    ("DriverConfig", "Name Options"),
+    ("DNSConfig", "Nameservers Search Options"),
+    ("Secrets", "SecretID SecretName Revision File"),
+    ("Configs", "ConfigID ConfigName Revision File"),
+    ("Ulimits", "Name Soft Hard"),
+    ("Limits", "NanoCPUs MemoryBytes Pids"),
+    ("Reservations", "NanoCPUs MemoryBytes"),
+    ("RestartPolicy", "Condition Delay MaxAttempts Window"),
+    ("Placement", "Constraints Preferences MaxReplicas Platforms"),
+    ("LogDriver", "Name Options"),
+    ("UpdateConfig", ROLLOUT_FIELDS),
+    ("RollbackConfig", ROLLOUT_FIELDS),
+    ("Ports", "Protocol TargetPort PublishedPort PublishMode"),
+];
+
+/// Refers to networks by name, and to secrets and configs by the id in their pin.
+struct IdsInSpec;
+
+impl ObjectIds for IdsInSpec {
+    fn network(&self, name: &str) -> String {
+        name.to_owned()
+    }
+
+    fn file(&self, mount: &FileMount) -> String {
+        let id = mount.pin.map(|pin| pin.file_id.to_string());
+        id.unwrap_or_default()
+    }
+}
 
 #[must_use]
 pub fn spec(spec: &ServiceSpec) -> Value {
-    json!({
-        "Name": spec.name,
-        "Labels": spec.labels,
-        "TaskTemplate": task(&spec.task),
-        "Mode": mode(spec.mode),
-        "UpdateConfig": rollout(&spec.update),
-        "RollbackConfig": rollout(&spec.rollback),
-        "EndpointSpec": endpoint(&spec.endpoint),
-    })
+    let mut shown = value(&docker::service::write(spec, &IdsInSpec));
+    add_unset_fields::<docker::service::ServiceSpec>(&mut shown, "Networks");
+    adapt_task(&mut shown["TaskTemplate"], &spec.task);
+    // Docker's form leaves these two out for jobs.
+    shown["UpdateConfig"] = rollout(&spec.update);
+    shown["RollbackConfig"] = rollout(&spec.rollback);
+    shown["EndpointSpec"] = endpoint(&spec.endpoint);
+    arranged("Spec", shown)
 }
 
-/// Returns `None` for zero and empty values, which mean "not set" for limits and texts.
+/// Returns `None` for zero and empty values, which mean "not set" for limits and strings.
 pub(super) fn set<T: PartialEq + Default>(value: T) -> Option<T> {
     (value != T::default()).then_some(value)
 }
 
-/// Returns docker's name of the mode.
-#[must_use]
-pub fn endpoint_mode(mode: EndpointMode) -> &'static str {
-    match mode {
-        EndpointMode::VirtualAddress => "vip",
-        EndpointMode::RoundRobin => "dnsrr",
-    }
-}
-
-pub(super) fn endpoint(endpoint: &EndpointSpec) -> Value {
-    json!({"Mode": endpoint_mode(endpoint.mode), "Ports": ports(&endpoint.ports)})
-}
-
-fn task(task: &TaskSpec) -> Value {
-    let is_on_host = task.container.options.host_network;
-    let host = is_on_host.then(|| json!({"Target": "host"}));
-    json!({
-        "ContainerSpec": container(&task.container),
-        "Resources": resources(&task.resources),
-        "RestartPolicy": restart(&task.restart),
-        "Placement": placement(&task.placement),
-        "ForceUpdate": task.force_update,
-        "OnIsolation": task.on_isolation.to_string(),
-        "LogDriver": log_driver(&task.container.options.log),
-        "Networks": set(host.into_iter().chain(task.networks.iter().map(network)).collect::<Vec<_>>()),
-    })
-}
-
-/// Returns null for the driver of each engine's configuration.
-fn log_driver(driver: &LogDriver) -> Value {
-    match *driver == LogDriver::default() {
-        true => Value::Null,
-        false => json!({
-            "Name": set(driver.name.clone()),
-            "Options": set(driver.options.clone()),
-        }),
-    }
-}
-
-fn network(attachment: &NetworkAttachment) -> Value {
-    json!({"Target": attachment.network, "Aliases": set(attachment.aliases.clone())})
-}
-
-fn container(container: &ContainerSpec) -> Value {
-    let (digest, local_id) = match &container.pin {
-        Some(ImagePin::Digest(digest)) => (Some(digest), None),
-        Some(ImagePin::LocalId(id)) => (None, Some(id)),
-        None => (None, None),
-    };
-    json!({
-        "Image": container.image,
-        "ImageDigest": digest,
-        "ImageID": local_id,
-        "Labels": container.labels,
-        "Command": set(container.entrypoint.clone()),
-        "Args": set(container.args.clone()),
-        "Hostname": container.hostname,
-        "Env": set(container.env.clone()),
-        "Dir": container.workdir,
-        "User": container.user,
-        "ReadOnly": set(container.read_only),
-        "Init": set(container.init),
-        "Privileges": container.no_new_privileges.map(|is_on| json!({"NoNewPrivileges": is_on})),
-        "StopSignal": container.stop_signal,
-        "StopGracePeriod": nanos(container.stop_grace_period),
-        "Mounts": set(container.mounts.iter().map(mount).collect::<Vec<_>>()),
-        "Healthcheck": health(container),
-        "Hosts": set(container.hosts.iter().map(|host| hosts_line(host)).collect::<Vec<_>>()),
-        "DNSConfig": dns(&container.dns),
-        "Secrets": files(container, FileKind::Secret),
-        "Configs": files(container, FileKind::Config),
-        "CapabilityAdd": set(container.cap_add.clone()),
-        "CapabilityDrop": set(container.cap_drop.clone()),
-        "TTY": set(container.options.tty),
-        "OpenStdin": set(container.options.stdin_open),
-        "Groups": set(container.options.groups.clone()),
-        "Sysctls": set(container.options.sysctls.clone()),
-        "OomScoreAdj": set(container.options.oom_score_adj),
-        "Ulimits": set(container.ulimits.iter()
-            .map(|ulimit| json!({"Name": ulimit.name, "Soft": ulimit.soft, "Hard": ulimit.hard}))
-            .collect::<Vec<_>>()),
-    })
-}
-
-/// Returns docker's list of secrets or configs, with their revisions.
-fn files(container: &ContainerSpec, kind: FileKind) -> Option<Vec<Value>> {
-    let (id, name) = match kind {
-        FileKind::Secret => ("SecretID", "SecretName"),
-        FileKind::Config => ("ConfigID", "ConfigName"),
-    };
-    let files = container.files.iter().filter(|file| file.kind == kind);
-    let files = files.map(|file| {
-        json!({
-            id: file.pin.map(|pin| pin.file_id.to_string()),
-            name: file.name,
-            "Revision": file.pin.map(|pin| pin.revision.0),
-            "File": {
-                "Name": file.target,
-                "UID": file.uid.to_string(),
-                "GID": file.gid.to_string(),
-                "Mode": file.mode,
-            },
-        })
-    });
-    set(files.collect::<Vec<_>>())
-}
-
-/// Returns the line of the hosts file for `name:address`.
-fn hosts_line(entry: &str) -> String {
-    match entry.split_once(':') {
-        Some((name, address)) => format!("{address} {name}"),
-        None => entry.to_owned(),
-    }
-}
-
-fn dns(dns: &DnsConfig) -> Value {
-    if dns.is_empty() {
-        return Value::Null;
-    }
-    let servers: Vec<String> = dns.servers.iter().map(ToString::to_string).collect();
-    json!({
-        "Nameservers": set(servers),
-        "Search": set(dns.search.clone()),
-        "Options": set(dns.options.clone()),
-    })
-}
-
-fn mount(mount: &Mount) -> Value {
-    let mut shown = json!({
-        "Type": null,
-        "Source": null,
-        "Target": mount.target,
-        "ReadOnly": set(mount.read_only),
-    });
-    match &mount.source {
-        MountSource::Volume { name, options } => {
-            shown["Type"] = json!("volume");
-            shown["Source"] = json!(set(name.clone()));
-            if !options.is_default() {
-                shown["VolumeOptions"] = volume_options(options);
+/// Applies [`RELEASED_FIELDS`] to the value of the field `name`, and to everything in it.
+fn arranged(name: &str, value: Value) -> Value {
+    match value {
+        Value::Array(items) => items.into_iter().map(|item| arranged(name, item)).collect(),
+        Value::Object(fields) => {
+            let released = RELEASED_FIELDS.iter().filter(|(of, _)| *of == name);
+            let mut ordered: Map<String, Value> = released
+                .flat_map(|(_, names)| names.split(' '))
+                .map(|name| (name.to_owned(), Value::Null))
+                .collect();
+            for (name, value) in fields {
+                let value = arranged(&name, value);
+                ordered.insert(name, value);
             }
+            Value::Object(ordered)
         }
-        MountSource::Bind { path, options } => {
-            shown["Type"] = json!("bind");
-            shown["Source"] = json!(path);
-            if !options.is_default() {
-                shown["BindOptions"] = json!({
-                    "Propagation": options.propagation.map(Propagation::name),
-                    "CreateMountpoint": set(options.create_source),
-                });
-            }
-        }
-        MountSource::Tmpfs {
-            size_bytes,
-            mode,
-            options,
-        } => {
-            shown["Type"] = json!("tmpfs");
-            shown["TmpfsOptions"] = json!({"SizeBytes": set(*size_bytes), "Mode": mode});
-            if !options.is_empty() {
-                let options = options
-                    .iter()
-                    .map(|option| option.splitn(2, '=').collect::<Vec<_>>());
-                shown["TmpfsOptions"]["Options"] = options.collect();
-            }
-        }
-    }
-    shown
-}
-
-fn volume_options(options: &VolumeOptions) -> Value {
-    let has_driver = !options.driver.is_empty() || !options.driver_options.is_empty();
-    json!({
-        "NoCopy": set(options.no_copy),
-        "Labels": set(options.labels.clone()),
-        "DriverConfig": has_driver.then(|| json!({
-            "Name": set(options.driver.clone()),
-            "Options": set(options.driver_options.clone()),
-        })),
-    })
-}
-
-/// Returns docker's `Healthcheck`, whose `Test` can also be HTTP or TCP. Null stands for the
-/// image's own check. An object without `Test` stands for the image's own check with another
-/// timing.
-fn health(container: &ContainerSpec) -> Value {
-    let HealthTiming {
-        interval,
-        timeout,
-        retries,
-        start_period,
-    } = container.health_timing;
-    match &container.health {
-        HealthPolicy::FromImage if container.health_timing.is_empty() => Value::Null,
-        HealthPolicy::FromImage => json!({
-            "Interval": interval.map(nanos),
-            "Timeout": timeout.map(nanos),
-            "Retries": retries,
-            "StartPeriod": start_period.map(nanos),
-        }),
-        HealthPolicy::Disabled => json!({"Test": ["NONE"]}),
-        HealthPolicy::Check(HealthCheck {
-            probe,
-            interval,
-            timeout,
-            retries,
-            start_period,
-        }) => json!({
-            "Test": test(probe),
-            "Interval": nanos(*interval),
-            "Timeout": nanos(*timeout),
-            "Retries": retries,
-            "StartPeriod": nanos(*start_period),
-        }),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value,
     }
 }
 
-fn test(probe: &Probe) -> Vec<String> {
-    match probe {
-        Probe::Command { argv, shell: true } => {
-            [vec!["CMD-SHELL".to_owned()], argv.clone()].concat()
+/// Adds the fields that Docker's `T` leaves out as null, and removes the one that `inspect` does not have.
+fn add_unset_fields<T: DeserializeOwned>(shown: &mut Value, docker_only: &str) {
+    if let Value::Object(fields) = shown {
+        for name in docker::field_names::<T>() {
+            fields.entry(*name).or_insert(Value::Null);
         }
-        Probe::Command { argv, shell: false } => [vec!["CMD".to_owned()], argv.clone()].concat(),
-        Probe::Http { port, path } => vec!["HTTP".to_owned(), format!("{port}{path}")],
-        Probe::Tcp { port } => vec!["TCP".to_owned(), port.to_string()],
+        fields.shift_remove(docker_only);
     }
 }
 
-fn resources(resources: &ResourceRequirements) -> Value {
-    let reservations = &resources.reservations;
-    json!({
-        "Limits": limits(&resources.limits),
-        "Reservations": {
-            "NanoCPUs": set(reservations.nano_cpus),
-            "MemoryBytes": set(reservations.memory_bytes),
-        },
-    })
+/// Returns the items of a list. An unset list has none.
+fn items(list: &mut Value) -> impl Iterator<Item = &mut Value> {
+    list.as_array_mut().into_iter().flatten()
 }
 
-pub(super) fn limits(limits: &Limits) -> Value {
-    json!({
-        "NanoCPUs": set(limits.nano_cpus),
-        "MemoryBytes": set(limits.memory_bytes),
-        "Pids": set(limits.pids),
-    })
-}
-
-fn restart(restart: &RestartPolicy) -> Value {
-    json!({
-        "Condition": restart.condition.to_string(),
-        "Delay": restart.delay.map(nanos),
-        "MaxAttempts": restart.max_attempts,
-        "Window": set(nanos(restart.window)),
-    })
-}
-
-fn placement(placement: &Placement) -> Value {
-    let constraints: Vec<String> = placement
-        .constraints
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    let preferences: Vec<Value> = placement
-        .preferences
-        .iter()
-        .map(|preference| json!({"Spread": {"SpreadDescriptor": preference.0.to_string()}}))
-        .collect();
-    let platforms = placement.platforms.iter();
+fn adapt_task(shown: &mut Value, task: &TaskSpec) {
+    add_unset_fields::<docker::task::TaskTemplate>(shown, "Runtime");
+    adapt_container(&mut shown["ContainerSpec"], &task.container);
+    shown["OnIsolation"] = json!(task.on_isolation.to_string());
+    let platforms = task.placement.platforms.iter();
     let platforms = platforms.map(|one| json!({"OS": one.os, "Architecture": one.architecture}));
-    json!({
-        "Constraints": set(constraints),
-        "Preferences": set(preferences),
-        "MaxReplicas": placement.max_replicas_per_node,
-        "Platforms": set(platforms.collect::<Vec<_>>()),
-    })
+    shown["Placement"]["Platforms"] = json!(set(platforms.collect::<Vec<_>>()));
+    // The network of the host has no attachment, and so no field for aliases.
+    for (shown, attachment) in items(&mut shown["Networks"]).zip(&task.networks) {
+        shown["Aliases"] = json!(set(attachment.aliases.clone()));
+    }
 }
 
-fn mode(mode: Mode) -> Value {
-    match mode {
-        Mode::Replicated { replicas } => json!({"Replicated": {"Replicas": replicas}}),
-        Mode::Global => json!({"Global": {}}),
-        Mode::ReplicatedJob {
-            completions,
-            max_concurrent,
-        } => json!({"ReplicatedJob": {
-            "MaxConcurrent": max_concurrent.unwrap_or(completions),
-            "TotalCompletions": completions,
-        }}),
-        Mode::GlobalJob => json!({"GlobalJob": {}}),
+fn adapt_container(shown: &mut Value, container: &ContainerSpec) {
+    add_unset_fields::<docker::container::ContainerSpec>(shown, "Isolation");
+    match &container.pin {
+        Some(ImagePin::Digest(digest)) => shown["ImageDigest"] = json!(digest),
+        Some(ImagePin::LocalId(id)) => shown["ImageID"] = json!(id),
+        None => {}
+    }
+    // Docker's form leaves empty labels out, and keeps an empty `DNSConfig`.
+    shown["Labels"] = json!(container.labels);
+    if container.dns.is_empty() {
+        shown["DNSConfig"] = Value::Null;
+    }
+    // Every tmpfs has its options, and a mode of zero differs from none.
+    for (shown, mount) in items(&mut shown["Mounts"]).zip(&container.mounts) {
+        if let MountSource::Tmpfs { mode, .. } = &mount.source {
+            shown["TmpfsOptions"]["Mode"] = json!(mode);
+        }
+    }
+    for (name, kind) in [("Secrets", FileKind::Secret), ("Configs", FileKind::Config)] {
+        let files = container.files.iter().filter(|file| file.kind == kind);
+        for (shown, file) in items(&mut shown[name]).zip(files) {
+            shown["Revision"] = json!(file.pin.map(|pin| pin.revision.0));
+        }
+    }
+    adapt_health(&mut shown["Healthcheck"], container);
+}
+
+/// Writes the probes of the agent as flags accept them, and a timing in which zero differs from unset.
+fn adapt_health(shown: &mut Value, container: &ContainerSpec) {
+    let timing = match &container.health {
+        HealthPolicy::Disabled => return,
+        HealthPolicy::FromImage => container.health_timing,
+        HealthPolicy::Check(check) => {
+            match &check.probe {
+                Probe::Command { .. } => {}
+                Probe::Http { port, path } => {
+                    shown["Test"] = json!(["HTTP", format!("{port}{path}")])
+                }
+                Probe::Tcp { port } => shown["Test"] = json!(["TCP", port.to_string()]),
+            }
+            HealthTiming {
+                interval: Some(check.interval),
+                timeout: Some(check.timeout),
+                retries: Some(check.retries),
+                start_period: Some(check.start_period),
+            }
+        }
+    };
+    let Value::Object(fields) = shown else { return };
+    for (name, value) in [
+        ("Interval", json!(timing.interval.map(nanos))),
+        ("Timeout", json!(timing.timeout.map(nanos))),
+        ("Retries", json!(timing.retries)),
+        ("StartPeriod", json!(timing.start_period.map(nanos))),
+    ] {
+        // Moves the field to the end, which gives the released order.
+        fields.shift_remove(name);
+        fields.insert(name.to_owned(), value);
     }
 }
 
 fn rollout(config: &UpdateConfig) -> Value {
-    json!({
-        "Parallelism": config.parallelism,
-        "Delay": nanos(config.delay),
-        "FailureAction": config.failure_action.to_string(),
-        "Monitor": nanos(config.monitor),
-        // Convert through text, because 0.1 would otherwise be shown as 0.10000000149.
-        "MaxFailureRatio": config.max_failure_ratio.to_string().parse::<f64>().unwrap_or_default(),
-        "Order": config.order.to_string(),
-        "ProgressDeadline": nanos(config.progress_deadline),
-        "Canary": set(config.canary),
-    })
+    let written = docker::service::write_update_config(config);
+    let mut shown = value(&written);
+    // Docker's form leaves these two out if they are zero.
+    shown["Delay"] = json!(written.delay);
+    shown["Monitor"] = json!(written.monitor);
+    shown["ProgressDeadline"] = json!(nanos(config.progress_deadline));
+    shown["Canary"] = json!(set(config.canary));
+    if let Some(analysis) = config.analysis {
+        shown["CanaryAnalysis"] = json!({
+            "Weight": analysis.weight.to_string(),
+            "MaxErrors": analysis.max_errors.to_string(),
+            "MaxSlowdown": analysis.max_slowdown.to_string(),
+            "Duration": nanos(analysis.duration),
+        });
+    }
+    shown
 }
 
-#[must_use]
-pub(super) fn ports(ports: &[PortConfig]) -> Vec<Value> {
+pub(super) fn endpoint(endpoint: &EndpointSpec) -> Value {
+    let mut shown = value(&docker::service::write_endpoint(endpoint));
+    shown["Ports"] = ports(&endpoint.ports);
+    if !endpoint.routes.is_empty() {
+        shown["Routes"] = endpoint.routes.iter().map(ToString::to_string).collect();
+    }
+    shown
+}
+
+pub(super) fn ports(ports: &[PortConfig]) -> Value {
     let shown = ports.iter().map(|port| {
-        let mut shown = json!({
-            "Protocol": port.protocol.to_string(),
-            "TargetPort": port.target,
-            "PublishedPort": set(port.published),
-            "PublishMode": port.mode.to_string(),
-        });
+        let mut shown = value(&docker::service::write_port(port));
         if let Some(ip) = port.host_ip {
             shown["HostIP"] = json!(ip.to_string());
         }
         shown
     });
-    shown.collect()
+    arranged("Ports", shown.collect())
 }
+
+pub(super) fn limits(limits: &Limits) -> Value {
+    arranged("Limits", value(&docker::task::write_limits(limits)))
+}
+
+#[cfg(test)]
+mod tests;

@@ -156,7 +156,8 @@ impl Export<'_> {
         out: &mut Out,
         mut write: impl FnMut(&[u8], &mut Out) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let (mut progress, mut looks, mut received) = (Progress::default(), sending::looks(), 0);
+        let (mut progress, mut progress_ticks, mut received) =
+            (Progress::default(), sending::progress_ticks(), 0);
         let outcome = loop {
             tokio::select! {
                 chunk = self.chunks.message() => match chunk {
@@ -169,7 +170,7 @@ impl Export<'_> {
                     Ok(None) => break Ok(()),
                     Err(status) => break Err(status.into()),
                 },
-                _ = looks.tick() => {
+                _ = progress_ticks.tick() => {
                     let done = match (self.expected.and_then(|expected| (received * 100).checked_div(expected)), out.screen) {
                         (Some(percent), _) => format!(" ({} %)", percent.min(99)),
                         (None, Screen::Terminal) => format!(" ({})", show::bytes(received)),

@@ -12,11 +12,11 @@ use super::replace::{replace, request};
 use crate::{
     connect::Daemon,
     context::Context,
+    environment::InputFile,
     error::Error,
     image::progress::Progress,
     out::Out,
-    sending::{self, Sending},
-    surroundings::Source,
+    sending::{self, FileUpload},
 };
 
 /// Fill a volume from a tar archive
@@ -48,7 +48,7 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let file = args.input.or(args.file).unwrap_or_else(|| "-".into());
     let source = context
-        .surroundings
+        .environment
         .open(&file)
         .map_err(|error| unreadable(&file, &error))?;
     if source.is_terminal {
@@ -88,10 +88,10 @@ async fn upload(
     daemon: &Daemon,
     first: v1::UploadVolumeRequest,
     file: &Path,
-    source: Source,
+    source: InputFile,
     out: &mut Out,
 ) -> Result<String, Error> {
-    let (mut sending, messages) = Sending::begin(source, |bytes| v1::UploadVolumeRequest {
+    let (mut sending, messages) = FileUpload::begin(source, |bytes| v1::UploadVolumeRequest {
         bytes,
         ..Default::default()
     });
@@ -100,7 +100,7 @@ async fn upload(
         .upload(stream::iter([first]).chain(messages))
         .await?
         .into_inner();
-    let (mut progress, mut looks) = (Progress::default(), sending::looks());
+    let (mut progress, mut progress_ticks) = (Progress::default(), sending::progress_ticks());
     let outcome = loop {
         tokio::select! {
             Ok((error, _queue)) = &mut sending.failed, if !sending.failed.is_terminated() => break Err(unreadable(file, &error)),
@@ -109,7 +109,7 @@ async fn upload(
                 Ok(None) => Err(Error::Failed("the upload has broken off, and the volume is unchanged; try again".to_owned())),
                 Err(status) => Err(status.into()),
             },
-            _ = looks.tick() => sending.show(file, &mut progress, out),
+            _ = progress_ticks.tick() => sending.show(file, &mut progress, out),
         }
     };
     progress.end(out);

@@ -4,9 +4,9 @@ use muster_proto::v1;
 use muster_types::{service::STACK_LABEL, time::Timestamp};
 use serde_json::{Value, json};
 
-use super::{is_pinned, scope, size, size_bytes, state};
+use super::{backups, is_pinned, progress, scope, size, size_bytes, state};
 use crate::{
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
     format::{
         inspect::InspectFlags,
@@ -32,17 +32,17 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let (mut each, mut objects, mut people) = (Each::default(), Vec::new(), Vec::new());
+    let (mut each, mut objects, mut rendered) = (BatchOutcome::default(), Vec::new(), Vec::new());
     for name in &args.volumes {
         match daemon.volume(name).await {
             Ok(volume) => {
                 objects.push(object(&volume));
-                people.push(pretty(&volume, context.surroundings.now()));
+                rendered.push(pretty(&volume, context.environment.now()));
             }
             Err(error) => each.note(Err(error), context.out)?,
         }
     }
-    args.shape.print(objects, &people, context.out)?;
+    args.shape.print(objects, &rendered, context.out)?;
     each.outcome()
 }
 
@@ -62,6 +62,28 @@ fn object(volume: &v1::Volume) -> Value {
             "SetAside": copy.former_paths,
         })
     };
+    let backup = |backup: &v1::BackupStatus| {
+        json!({
+            "Store": backup.store,
+            "Method": set(&backup.method),
+            "Schedule": set(&backup.schedule),
+            "Keep": set(&backup.keep),
+            "NextAt": backup.next_at.map(time),
+            "SucceededAt": backup.succeeded_at.map(time),
+            "Error": set(&backup.error),
+            "Overdue": backup.is_overdue,
+        })
+    };
+    let operation = |operation: &v1::VolumeOperation| {
+        json!({
+            "Kind": progress::kind(operation),
+            "Step": progress::step(operation).0,
+            "Node": operation.node_name,
+            "DoneBytes": operation.done_bytes,
+            "TotalBytes": operation.total_bytes,
+            "Error": set(&operation.error),
+        })
+    };
     json!({
         "Name": volume.name,
         "ID": set(&volume.id),
@@ -77,6 +99,8 @@ fn object(volume: &v1::Volume) -> Value {
         "Size": size_bytes(volume),
         "Services": volume.services,
         "Copies": volume.copies.iter().map(copy).collect::<Vec<_>>(),
+        "Backup": volume.backup.as_ref().map(backup),
+        "Operation": volume.operation.as_ref().map(operation),
     })
 }
 
@@ -97,6 +121,28 @@ fn pretty(volume: &v1::Volume, now: Timestamp) -> String {
         .top("Services", volume.services.join(", "))
         .top("State", state(volume))
         .top("Problem", &volume.problem);
+    lines.top(
+        "Operation",
+        volume
+            .operation
+            .as_ref()
+            .map(progress::describe)
+            .unwrap_or_default(),
+    );
+    if let Some(backup) = &volume.backup {
+        lines.top("Backup", backups::age(Some(backup), now));
+        lines
+            .under("Store", &backup.store)
+            .under("Method", &backup.method)
+            .under("Schedule", &backup.schedule);
+        let next = backup
+            .next_at
+            .map(|at| Timestamp::from_millis(at).to_string());
+        lines
+            .under("Next", next.unwrap_or_default())
+            .under("Keep", &backup.keep)
+            .under("Error", &backup.error);
+    }
     for copy in &volume.copies {
         let role = match (copy.is_current, copy.is_outdated) {
             (true, _) => " (current)",

@@ -3,7 +3,7 @@
 use muster_proto::v1;
 use muster_types::{service::STACK_LABEL, time::Timestamp};
 
-use super::{STATES, is_pinned, scope, size, size_bytes, state};
+use super::{STATES, backups, is_pinned, progress, scope, size, size_bytes, state};
 use crate::{
     context::Context,
     error::Error,
@@ -18,7 +18,7 @@ use crate::{
 ///
 /// A volume with the scope cluster is pinned: its tasks run on its node. One with the scope node
 /// has separate data on each node. The size is - while its node is down, and until a large volume
-/// has been measured once.
+/// has been measured once. BACKUP is the age of the last complete backup.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume ls
@@ -43,6 +43,7 @@ const COLUMNS: &[Column] = &[
     Column::new("Size", "SIZE"),
     Column::new("Services", "SERVICES"),
     Column::new("State", "STATE"),
+    Column::new("Backup", "BACKUP"),
     Column::on_request("ID", "ID"),
     Column::on_request("Generation", "GENERATION"),
     Column::on_request("Stack", "STACK"),
@@ -75,11 +76,28 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let mut volumes = daemon.list_volumes(Vec::new(), !args.shape.quiet).await?;
     volumes.retain(|volume| passes(volume, &filters));
+    let now = context.environment.now();
     args.shape.print(
-        &List::new(COLUMNS, volumes.iter().map(row).collect()),
+        &List::new(
+            COLUMNS,
+            volumes.iter().map(|volume| row(volume, now)).collect(),
+        ),
         context.out,
     )?;
-    if args.shape.is_for_people() {
+    if args.shape.is_default_table() {
+        for volume in &volumes {
+            if let Some(operation) = volume
+                .operation
+                .as_ref()
+                .filter(|one| progress::is_active(one))
+            {
+                context.out.note(format_args!(
+                    "{}: {}",
+                    volume.name,
+                    progress::describe(operation)
+                ));
+            }
+        }
         let problems = volumes
             .into_iter()
             .map(|volume| volume.problem)
@@ -109,10 +127,12 @@ fn passes(volume: &v1::Volume, filters: &Filters) -> bool {
         && filters.any("dangling", |wanted| {
             (wanted == "true") == volume.services.is_empty()
         })
-        && filters.all("label", |asked| filter::label(&volume.labels, asked))
+        && filters.all("label", |filter_value| {
+            filter::label(&volume.labels, filter_value)
+        })
 }
 
-fn row(volume: &v1::Volume) -> Vec<String> {
+fn row(volume: &v1::Volume, now: Timestamp) -> Vec<String> {
     let of_pinned = |text: String| {
         if is_pinned(volume) {
             text
@@ -136,6 +156,7 @@ fn row(volume: &v1::Volume) -> Vec<String> {
         size(size_bytes(volume)),
         volume.services.join(","),
         state(volume).to_owned(),
+        backups::age(volume.backup.as_ref(), now),
         volume.id.clone(),
         of_pinned(volume.generation.to_string()),
         volume.labels.get(STACK_LABEL).cloned().unwrap_or_default(),

@@ -6,7 +6,7 @@ use muster_proto::v1::{self, volume::State};
 
 use super::{is_pinned, rm::remove, size, size_bytes};
 use crate::{
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
     filter::{self, Filter, Filters},
     terminal,
@@ -24,7 +24,7 @@ pub struct Args {
     /// Also remove the volumes of slots that were scaled away, and named volumes that are not pinned, even if Muster has not created them
     #[arg(short, long)]
     pub all: bool,
-    /// Do not ask for confirmation
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub force: bool,
     /// Remove only data of volumes with this label: label=KEY[=VALUE]
@@ -39,7 +39,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let filters = Filters::new(&args.filter, &["label"])?;
     let daemon = context.connect().await?;
     let mut volumes = daemon.list_volumes(Vec::new(), true).await?;
-    volumes.retain(|volume| filters.all("label", |asked| filter::label(&volume.labels, asked)));
+    volumes.retain(|volume| {
+        filters.all("label", |filter_value| {
+            filter::label(&volume.labels, filter_value)
+        })
+    });
     let removals: Vec<Removal> = volumes
         .iter()
         .filter(|volume| args.all || is_pinned(volume) && !volume.is_spare)
@@ -60,10 +64,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         terminal::confirm(
             &question,
             "the volumes that no service mounts",
-            context.surroundings,
+            context.environment,
         )?;
     }
-    let mut each = Each::default();
+    let mut each = BatchOutcome::default();
     for (request, what) in &removals {
         let outcome = remove(&daemon, request, context.out)
             .await

@@ -23,7 +23,7 @@ pub struct AdoptArgs {
 
 /// Give up the data of a volume, and let its next task start empty
 ///
-/// Use it when the data is lost with its node. It is refused while a task runs with the volume on a
+/// Use it when the data is lost with its node. It is rejected while a task runs with the volume on a
 /// node that is up. The former data is not removed, and is never mounted again.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:

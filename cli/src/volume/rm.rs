@@ -5,7 +5,7 @@ use tonic::Code;
 
 use crate::{
     connect::Daemon,
-    context::{Context, Each},
+    context::{BatchOutcome, Context},
     error::Error,
     out::Out,
     retry,
@@ -33,7 +33,7 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let mut each = Each::default();
+    let mut each = BatchOutcome::default();
     for name in &args.volumes {
         let node = args.node.clone().unwrap_or_default();
         let request = v1::DeleteVolumeRequest {

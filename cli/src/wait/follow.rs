@@ -10,25 +10,25 @@ use tonic::{Code, Streaming};
 
 use crate::{error::Error, out::Out};
 
-/// Pause between two attempts to connect.
-const PAUSE: Duration = Duration::from_millis(500);
-/// Maximum time without an answer. A daemon restart or a leader election takes much less.
+/// Delay between two attempts to connect.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Maximum time without a response. A daemon restart or a leader election takes much less.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Time after which the user is told of a lost connection. A leader that hands over is back sooner.
-const TOLD_AFTER: Duration = Duration::from_secs(2);
+/// Time after which the user is notified of a lost connection. A leader that hands over is back sooner.
+const REPORT_AFTER: Duration = Duration::from_secs(2);
 
 /// The next event of a stream.
 #[derive(Debug)]
-pub enum Heard<A> {
-    Answer(A),
+pub enum StreamEvent<A> {
+    Response(A),
     /// The object does not exist any more.
     Gone,
-    /// The leading manager is older than this program and does not judge changes.
+    /// The leading manager is older than this client and does not judge changes.
     Unsupported,
 }
 
-/// Tells whether an earlier stream about the same change broke.
+/// Whether an earlier stream about the same change broke.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attempt {
     First,
@@ -36,16 +36,16 @@ pub enum Attempt {
 }
 
 #[derive(Debug)]
-pub struct Follow<A, O> {
+pub struct ResumingStream<A, O> {
     open: O,
     stream: Option<Streaming<A>>,
     attempt: Attempt,
     lost_at: Option<Instant>,
     /// The user knows that the connection is lost.
-    is_told: bool,
+    is_reported: bool,
 }
 
-impl<A, O> Follow<A, O>
+impl<A, O> ResumingStream<A, O>
 where
     O: AsyncFnMut(Attempt) -> Result<Streaming<A>, Error>,
 {
@@ -55,40 +55,42 @@ where
             stream: None,
             attempt: Attempt::First,
             lost_at: None,
-            is_told: false,
+            is_reported: false,
         }
     }
 
-    /// Returns the next answer. Fails if the connection stays lost, or with the reason of a
-    /// refusal.
-    pub async fn next(&mut self, out: &mut Out) -> Result<Heard<A>, Error> {
+    /// Returns the next response. Fails if the connection stays lost, or with the reason of a
+    /// rejection.
+    pub async fn next(&mut self, out: &mut Out) -> Result<StreamEvent<A>, Error> {
         loop {
             let Some(stream) = &mut self.stream else {
                 match (self.open)(self.attempt).await {
                     Ok(stream) => self.stream = Some(stream),
-                    Err(error) if error.code() == Some(Code::NotFound) => return Ok(Heard::Gone),
+                    Err(error) if error.code() == Some(Code::NotFound) => {
+                        return Ok(StreamEvent::Gone);
+                    }
                     Err(error) if error.code() == Some(Code::Unimplemented) => {
-                        return Ok(Heard::Unsupported);
+                        return Ok(StreamEvent::Unsupported);
                     }
                     Err(error) => {
                         self.lost(error, out)?;
-                        sleep(PAUSE).await;
+                        sleep(RETRY_DELAY).await;
                     }
                 }
                 continue;
             };
             match stream.message().await {
-                Ok(Some(answer)) => {
+                Ok(Some(response)) => {
                     (self.attempt, self.lost_at) = (Attempt::Resumed, None);
-                    self.is_told = false;
-                    return Ok(Heard::Answer(answer));
+                    self.is_reported = false;
+                    return Ok(StreamEvent::Response(response));
                 }
-                // The stream ends when its object is gone, and also when the manager that provides
-                // it stops. A new request tells which of the two happened.
+                // The stream closes when its object is gone, and also when the manager that provides
+                // it stops. A new request reveals which of the two happened.
                 Ok(None) => {
                     self.stream = None;
                     if self.lost_at.is_some() {
-                        sleep(PAUSE).await;
+                        sleep(RETRY_DELAY).await;
                     }
                     self.lost_at.get_or_insert_with(Instant::now);
                 }
@@ -109,7 +111,7 @@ where
         if silence >= SILENCE_MAX {
             return Err(error);
         }
-        if silence >= TOLD_AFTER && !std::mem::replace(&mut self.is_told, true) {
+        if silence >= REPORT_AFTER && !std::mem::replace(&mut self.is_reported, true) {
             out.note("lost the connection to the daemon or the leader; trying again");
         }
         Ok(())

@@ -7,13 +7,13 @@ use muster_types::{progress::SlotPhase, rollout::RolloutState, task::Slot, task_
 
 use super::{
     snapshot::{self, SlotTasks, Snapshot},
-    watch::Chatter,
+    watch::Verbosity,
 };
 use crate::{
     format::{
         evidence::{self, UnnamedCode},
+        problem::{TaskProblem, merged},
         text::{cut, wrapped},
-        trouble::{Trouble, merged},
     },
     live::{BAR_WIDTH, bar},
     object::{Service, Task, service::Rollout},
@@ -30,32 +30,32 @@ const SLOT_CHARS: usize = 4;
 /// Maximum number of reasons below the bars, and of lines for each reason.
 const REASONS_MAX: usize = 3;
 const REASON_LINES_MAX: usize = 3;
-/// Maximum length of a reason in a progress line. The report at the end has the whole text.
+/// Maximum length of a reason in a progress line. The final report has the whole message.
 const REASON_CHARS_MAX: usize = 100;
 
 #[derive(Debug)]
 pub struct Progress {
-    chatter: Chatter,
-    /// Tasks that ended before the change. Their failures are not reported again. `None` before the
+    verbosity: Verbosity,
+    /// Tasks that finished before the change. Their failures are not reported again. `None` before the
     /// first snapshot.
     earlier: Option<BTreeSet<String>>,
-    /// The last lines printed: the headline, the rollout's reason, and the trouble of each slot.
+    /// The last lines printed: the headline, the rollout's reason, and the problem of each slot.
     overall: String,
     rollout: String,
-    troubles: BTreeMap<Slot, String>,
-    /// The live lines without reasons, because the report at the end has the whole reasons.
+    problems: BTreeMap<Slot, String>,
+    /// The live lines without reasons, because the final report has the whole reasons.
     settled: Vec<String>,
 }
 
 impl Progress {
     #[must_use]
-    pub fn new(chatter: Chatter) -> Self {
+    pub fn new(verbosity: Verbosity) -> Self {
         Self {
-            chatter,
+            verbosity,
             earlier: None,
             overall: String::new(),
             rollout: String::new(),
-            troubles: BTreeMap::new(),
+            problems: BTreeMap::new(),
             settled: Vec::new(),
         }
     }
@@ -65,12 +65,12 @@ impl Progress {
         let (Some(service), Some(judged)) = (&snapshot.service, &snapshot.progress) else {
             return;
         };
-        if self.chatter == Chatter::Quiet || service.version < version {
+        if self.verbosity == Verbosity::Quiet || service.version < version {
             return;
         }
         let earlier = self
             .earlier
-            .get_or_insert_with(|| ended_before(service, &snapshot.tasks));
+            .get_or_insert_with(|| finished_before(service, &snapshot.tasks));
         let mut views = snapshot.slots();
         for view in &mut views {
             view.last_failure = view.last_failure.filter(|task| !earlier.contains(&task.id));
@@ -81,10 +81,11 @@ impl Progress {
             overall(service, &views, judged.counts_all_versions)
         );
         let goal = goal(service);
-        let rollout =
-            rolling_back(service).map_or_else(String::new, |why| format!("{name}: {why}"));
+        let rollout = rolling_back(service)
+            .or_else(|| analysis(service))
+            .map_or_else(String::new, |why| format!("{name}: {why}"));
         match out.screen {
-            Screen::Lines => self.tell(name, overall, rollout, &views, out),
+            Screen::Lines => self.print_lines(name, overall, rollout, &views, out),
             Screen::Terminal => {
                 self.settled = [overall]
                     .into_iter()
@@ -98,7 +99,7 @@ impl Progress {
     }
 
     /// Prints one line for each thing that changed.
-    fn tell(
+    fn print_lines(
         &mut self,
         name: &str,
         overall: String,
@@ -107,13 +108,13 @@ impl Progress {
         out: &mut Out,
     ) {
         for view in views {
-            let Some(trouble) = trouble(name, view) else {
+            let Some(problem) = problem(name, view) else {
                 continue;
             };
-            let text = cut(&sentence(&trouble), REASON_CHARS_MAX);
-            if self.troubles.get(&view.slot) != Some(&text) {
+            let text = cut(&sentence(&problem), REASON_CHARS_MAX);
+            if self.problems.get(&view.slot) != Some(&text) {
                 out.note(&text);
-                self.troubles.insert(view.slot, text);
+                self.problems.insert(view.slot, text);
             }
         }
         for (said, now) in [(&mut self.rollout, rollout), (&mut self.overall, overall)] {
@@ -126,23 +127,36 @@ impl Progress {
         }
     }
 
-    /// Leaves the bars in place, so that later output follows below them.
+    /// Leaves the bars in place, so later output follows below them.
     pub fn end(&mut self, out: &mut Out) {
         out.leave_live(&self.settled);
     }
 }
 
-/// Returns the tasks that ended before the change.
-fn ended_before(service: &Service, tasks: &[Task]) -> BTreeSet<String> {
+/// Returns the tasks that finished before the change.
+fn finished_before(service: &Service, tasks: &[Task]) -> BTreeSet<String> {
     let rollout = service
         .rollout
         .as_ref()
         .map(|rollout| rollout.started_at.max(rollout.progressed_at));
     let changed_at = rollout.map_or(service.updated_at, |at| at.max(service.updated_at));
-    let ended = tasks
+    let finished = tasks
         .iter()
         .filter(|task| task.status.state.is_final() && task.created_at < changed_at);
-    ended.map(|task| task.id.clone()).collect()
+    finished.map(|task| task.id.clone()).collect()
+}
+
+/// Returns what an update with a canary analysis is doing, or the verdict with which it continues.
+fn analysis(service: &Service) -> Option<String> {
+    let rollout = service
+        .rollout
+        .as_ref()
+        .filter(|rollout| rollout.state == muster_types::rollout::RolloutState::Updating)?;
+    service
+        .spec
+        .update
+        .analysis
+        .map(|_| rollout.message.clone())
 }
 
 /// Returns the reason for a rollback to the previous version while it is in progress.
@@ -183,16 +197,16 @@ fn bars(views: &[SlotTasks<'_>], goal: SlotPhase) -> Vec<String> {
 
 /// Returns errors and pending reasons of the slots, wrapped to the width of the terminal.
 fn reasons(name: &str, views: &[SlotTasks<'_>], columns: usize) -> Vec<String> {
-    let troubles = merged(
+    let problems = merged(
         views
             .iter()
-            .filter_map(|view| trouble(name, view))
+            .filter_map(|view| problem(name, view))
             .collect(),
     );
-    let shown = troubles.iter().take(REASONS_MAX);
-    let lines = shown.flat_map(|trouble| {
+    let shown = problems.iter().take(REASONS_MAX);
+    let lines = shown.flat_map(|problem| {
         wrapped(
-            &sentence(trouble),
+            &sentence(problem),
             columns.saturating_sub(1),
             REASON_LINES_MAX,
         )
@@ -237,7 +251,7 @@ fn word(view: &SlotTasks<'_>) -> String {
 }
 
 /// Returns the error or pending reason of a slot that makes no normal progress.
-fn trouble(name: &str, view: &SlotTasks<'_>) -> Option<Trouble> {
+fn problem(name: &str, view: &SlotTasks<'_>) -> Option<TaskProblem> {
     let (detail, text) = match view.phase {
         SlotPhase::Missing | SlotPhase::Running | SlotPhase::Complete => return None,
         SlotPhase::Blocked => (String::new(), view.task?.pending_reason().to_owned()),
@@ -247,7 +261,7 @@ fn trouble(name: &str, view: &SlotTasks<'_>) -> Option<Trouble> {
             (format!(" {}", failed.how_it_went()), error)
         }
     };
-    Some(Trouble {
+    Some(TaskProblem {
         name: format!("{name}.{}", view.slot),
         detail,
         text,
@@ -257,9 +271,9 @@ fn trouble(name: &str, view: &SlotTasks<'_>) -> Option<Trouble> {
 
 /// Returns text such as `web.1 failed: exit code 3`.
 fn sentence(
-    Trouble {
+    TaskProblem {
         name, detail, text, ..
-    }: &Trouble,
+    }: &TaskProblem,
 ) -> String {
     format!("{name}{detail}: {text}")
 }
@@ -270,7 +284,7 @@ fn overall(service: &Service, views: &[SlotTasks<'_>], counts_all_versions: bool
     let (goal, of) = (goal(service), views.len());
     let running = snapshot::count(views, goal);
     // A slot that waits for its turn while its old task serves counts as running the old version.
-    let is_told = |view: &&SlotTasks<'_>| match view.phase {
+    let is_reported = |view: &&SlotTasks<'_>| match view.phase {
         phase if phase == goal => false,
         SlotPhase::Running => true,
         SlotPhase::Missing => !view.serves_otherwise,
@@ -281,7 +295,7 @@ fn overall(service: &Service, views: &[SlotTasks<'_>], counts_all_versions: bool
         | SlotPhase::GivenUp => true,
     };
     let mut words: BTreeMap<String, usize> = BTreeMap::new();
-    for view in views.iter().filter(is_told) {
+    for view in views.iter().filter(is_reported) {
         *words.entry(word(view)).or_default() += 1;
     }
     let words = words

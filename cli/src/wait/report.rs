@@ -13,8 +13,8 @@ use super::snapshot::{ServiceProgress, SlotTasks, Snapshot, count};
 use crate::{
     format::{
         evidence::{self, UnnamedCode},
+        problem::{self, TaskProblem},
         text::Truncate,
-        trouble::{self, Trouble},
     },
     object::{
         Service, Task,
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// Returns the text for the outcome of a change, as an error if the change is stuck. Returns `None`
+/// Returns the message for the outcome of a change, as an error if the change is stuck. Returns `None`
 /// while it is in progress.
 #[must_use]
 pub fn outcome(
@@ -41,7 +41,7 @@ pub fn outcome(
         ServiceOutcome::RolledOut | ServiceOutcome::RolloutFailed => service
             .rollout
             .as_ref()
-            .map_or_else(String::new, |ended| rollout(name, ended)),
+            .map_or_else(String::new, |finished| rollout(name, finished)),
         ServiceOutcome::Removed => removed(name),
         ServiceOutcome::NoNode => no_nodes(name),
         ServiceOutcome::KeepsFailing(slot) => {
@@ -92,14 +92,14 @@ fn converged(service: &Service, views: &[SlotTasks<'_>]) -> String {
 
 /// Adds a reminder to any outcome: the rollout that was paused before the change still needs an
 /// action.
-fn while_held(ended: &str, service: &Service, held: &Rollout) -> String {
+fn while_held(finished: &str, service: &Service, held: &Rollout) -> String {
     let what = if held.state.is_rollback() {
         "rollback"
     } else {
         "update"
     };
     format!(
-        "{ended}\nthe {what} of service {} is still held: {}",
+        "{finished}\nthe {what} of service {} is still held: {}",
         service.spec.name, held.message
     )
 }
@@ -107,7 +107,7 @@ fn while_held(ended: &str, service: &Service, held: &Rollout) -> String {
 /// Returns the rollout's own sentence, which names the next step if there is one, followed by the
 /// errors. Each error appears once and in full.
 fn rollout(name: &str, rollout: &Rollout) -> String {
-    let failures = trouble::indented(
+    let failures = problem::indented(
         rollout
             .failures
             .iter()
@@ -127,8 +127,9 @@ fn rollout(name: &str, rollout: &Rollout) -> String {
     format!("service {name}: {}{failures}{next}", rollout.reason(name))
 }
 
-fn failed_task(name: &str, failure: &Failure) -> Trouble {
-    Trouble {
+#[must_use]
+pub fn failed_task(name: &str, failure: &Failure) -> TaskProblem {
+    TaskProblem {
         name: format!("{name}.{}", failure.slot),
         detail: format!(" (task {})", Truncate::Short.id(&failure.task_id)),
         text: failure.error.clone(),
@@ -144,11 +145,11 @@ fn keeps_failing(service: &Service, view: &SlotTasks<'_>) -> String {
     let failures = view.task.map_or(0, Task::failures_in_a_row);
     format!(
         "{what}: {name}.{} {} {failures} times in a row{}\nmuster tries again with growing \
-         pauses; look at `muster service {} {name}`, then fix it with `muster service update {name}` or remove it with \
+         delays; check `muster service {} {name}`, then fix it with `muster service update {name}` or remove it with \
          `muster service rm {name}`",
         view.slot,
         view.last_failure.map_or("failed", Task::how_it_went),
-        trouble::indented(last_failure(view).into_iter().collect()),
+        problem::indented(last_failure(view).into_iter().collect()),
         clue(&[view]),
     )
 }
@@ -180,13 +181,13 @@ fn put_off(service: &Service, view: &SlotTasks<'_>) -> String {
     let (name, what) = (&service.spec.name, unstable(service));
     let delay = view.task.and_then(|task| task.spec.restart.delay);
     format!(
-        "{what}: {name}.{} {}, and its restart delay is {}{}\nlook at `muster service {} \
+        "{what}: {name}.{} {}, and its restart delay is {}{}\ncheck `muster service {} \
          {name}`, then fix it with `muster service update {name}`, or try again at once with `muster service update \
          --force {name}`",
         view.slot,
         view.last_failure.map_or("failed", Task::how_it_went),
         show::duration(delay.unwrap_or_default()),
-        trouble::indented(last_failure(view).into_iter().collect()),
+        problem::indented(last_failure(view).into_iter().collect()),
         clue(&[view]),
     )
 }
@@ -197,7 +198,7 @@ fn given_up(service: &Service, views: &[SlotTasks<'_>]) -> String {
         .iter()
         .filter(|view| view.phase == SlotPhase::GivenUp)
         .collect();
-    let each = trouble::indented(
+    let each = problem::indented(
         given_up
             .iter()
             .filter_map(|view| last_failure(view))
@@ -205,7 +206,7 @@ fn given_up(service: &Service, views: &[SlotTasks<'_>]) -> String {
     );
     if service.spec.mode.is_job() {
         return format!(
-            "job {name} has failed: {} of {} failed, and the restart policy allows no further attempt{each}\nlook at \
+            "job {name} has failed: {} of {} failed, and the restart policy allows no further attempt{each}\ncheck \
              `muster service {} {name}`, then run the job again with `muster service update --force {name}`",
             given_up.len(),
             counted(views.len(), "task"),
@@ -213,16 +214,16 @@ fn given_up(service: &Service, views: &[SlotTasks<'_>]) -> String {
         );
     }
     format!(
-        "service {name} is given up in {}: its restart policy allows no further attempt{each}\nlook at `muster service \
+        "service {name} is given up in {}: its restart policy allows no further attempt{each}\ncheck `muster service \
          {} {name}`, then start it again with `muster service update --force {name}`",
         counted(given_up.len(), "slot"),
         clue(&given_up),
     )
 }
 
-fn last_failure(view: &SlotTasks<'_>) -> Option<Trouble> {
+fn last_failure(view: &SlotTasks<'_>) -> Option<TaskProblem> {
     let task = view.last_failure?;
-    Some(Trouble {
+    Some(TaskProblem {
         name: task.name(),
         detail: format!(" (task {})", Truncate::Short.id(&task.id)),
         text: task.failure().to_owned(),
@@ -235,7 +236,7 @@ fn last_failure(view: &SlotTasks<'_>) -> Option<Trouble> {
 
 fn blocked(name: &str, views: &[SlotTasks<'_>]) -> String {
     format!(
-        "service {name} cannot run as asked: {}; look at `muster service ps {name}` and `muster node ls`",
+        "service {name} cannot run as requested: {}; check `muster service ps {name}` and `muster node ls`",
         without_node(views)
     )
 }
@@ -246,13 +247,13 @@ fn without_node(views: &[SlotTasks<'_>]) -> String {
         .iter()
         .filter(|view| view.phase == SlotPhase::Blocked)
         .collect();
-    let reason = |task: &Task| Trouble {
+    let reason = |task: &Task| TaskProblem {
         name: task.name(),
         detail: String::new(),
         text: task.pending_reason().to_owned(),
         left: Vec::new(),
     };
-    let reasons = trouble::indented(
+    let reasons = problem::indented(
         blocked
             .iter()
             .filter_map(|view| view.task)
@@ -269,7 +270,7 @@ fn without_node(views: &[SlotTasks<'_>]) -> String {
 
 fn no_nodes(name: &str) -> String {
     format!(
-        "global service {name} has no task: no node is active and meets its constraints; look at `muster node ls` and \
+        "global service {name} has no task: no node is active and meets its constraints; check `muster node ls` and \
          `muster service inspect {name}`"
     )
 }

@@ -1,4 +1,4 @@
-//! A service, its tasks, and the progress of its change at one moment, as the managers tell it.
+//! A service, its tasks, and the progress of its change at one moment, as the managers report it.
 
 use std::collections::HashMap;
 
@@ -18,7 +18,7 @@ pub struct Snapshot {
     /// `None` once the service was removed.
     pub service: Option<Service>,
     pub tasks: Vec<Task>,
-    /// `None` if the leading manager is older than this program.
+    /// `None` if the leading manager is older than this client.
     pub progress: Option<ServiceProgress>,
 }
 
@@ -40,7 +40,7 @@ pub struct SlotTasks<'a> {
     pub phase: SlotPhase,
     /// The task that determines the phase.
     pub task: Option<&'a Task>,
-    /// The newest task that counts and ended without being told to.
+    /// The newest task that counts and exited on its own.
     pub last_failure: Option<&'a Task>,
     /// A task of another version, which does not count, serves in this slot.
     pub serves_otherwise: bool,

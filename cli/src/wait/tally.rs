@@ -17,40 +17,40 @@ const LINES_MAX: usize = 10;
 
 /// Progress of all things at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tallied {
+pub struct TallySnapshot {
     pub done: usize,
     pub of: usize,
     /// `done` and `of` in words.
     pub overall: String,
     /// State of each thing that is not done, by its name.
-    pub each: BTreeMap<String, Word>,
+    pub each: BTreeMap<String, ItemState>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum ItemState {
     /// The thing makes progress.
     Underway(String),
     /// The thing waits for this reason.
     Waits(String),
 }
 
-impl Word {
+impl ItemState {
     #[must_use]
     pub fn text(&self) -> &str {
         match self {
-            Word::Underway(text) | Word::Waits(text) => text,
+            ItemState::Underway(text) | ItemState::Waits(text) => text,
         }
     }
 }
 
 /// Returns the name of the task, and what it does or waits for.
 #[must_use]
-pub fn word(task: &v1::TaskProgress) -> (String, Word) {
+pub fn word(task: &v1::TaskProgress) -> (String, ItemState) {
     let reason = one_line(&task.reason);
     let word = match task.state() {
-        ProgressState::Waiting | ProgressState::Stuck => Word::Waits(reason),
+        ProgressState::Waiting | ProgressState::Stuck => ItemState::Waits(reason),
         ProgressState::Underway | ProgressState::Converged | ProgressState::Unspecified => {
-            Word::Underway(reason)
+            ItemState::Underway(reason)
         }
     };
     (one_line(&task.name), word)
@@ -66,9 +66,9 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub fn show(&mut self, tallied: &Tallied, out: &mut Out) {
+    pub fn show(&mut self, tallied: &TallySnapshot, out: &mut Out) {
         match out.screen {
-            Screen::Lines => self.tell(tallied, out),
+            Screen::Lines => self.print_lines(tallied, out),
             Screen::Terminal => {
                 self.shown = lines(tallied);
                 out.show_live(&self.shown);
@@ -77,9 +77,11 @@ impl Tally {
     }
 
     /// Prints one line for each thing that changed.
-    fn tell(&mut self, tallied: &Tallied, out: &mut Out) {
+    fn print_lines(&mut self, tallied: &TallySnapshot, out: &mut Out) {
         for (name, word) in &tallied.each {
-            let Word::Waits(text) = word else { continue };
+            let ItemState::Waits(text) = word else {
+                continue;
+            };
             if self.waits.get(name) != Some(text) {
                 out.note(format_args!("{name}: {text}"));
                 self.waits.insert(name.clone(), text.clone());
@@ -91,13 +93,13 @@ impl Tally {
         }
     }
 
-    /// Leaves the lines in place, so that later output follows below them.
+    /// Leaves the lines in place, so later output follows below them.
     pub fn end(&mut self, out: &mut Out) {
         out.leave_live(&self.shown);
     }
 }
 
-fn lines(tallied: &Tallied) -> Vec<String> {
+fn lines(tallied: &TallySnapshot) -> Vec<String> {
     let overall = format!(
         "{} {}",
         bar(tallied.done, tallied.of, BAR_WIDTH),

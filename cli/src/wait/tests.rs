@@ -1,4 +1,4 @@
-//! Scenes for the judge of the managers and the texts about its outcome. Each has snapshots at
+//! Scenarios for the judge of the managers and the messages about its outcome. Each has snapshots at
 //! certain seconds, and the verdict on each snapshot.
 
 mod screens;
@@ -15,13 +15,13 @@ use crate::{
     service::wait_flags::Change,
     testing::{
         NOW,
-        judged::Judged,
+        judged::TestJudge,
         objects::{failed, read_service, rollout, service, task, waiting},
     },
 };
 
-struct Scene {
-    judged: Judged,
+struct Scenario {
+    judged: TestJudge,
     said: String,
 }
 
@@ -33,7 +33,7 @@ fn change(change: Change) -> ServiceChange {
     }
 }
 
-impl Scene {
+impl Scenario {
     fn new(change: Change) -> Self {
         Self::of(self::change(change))
     }
@@ -50,7 +50,7 @@ impl Scene {
 
     fn of(change: ServiceChange) -> Self {
         Self {
-            judged: Judged::new(change),
+            judged: TestJudge::new(change),
             said: String::new(),
         }
     }
@@ -61,8 +61,8 @@ impl Scene {
             tasks: tasks.iter().copied().cloned().collect(),
             ..v1::WatchServiceResponse::default()
         };
-        let answer = self.judged.answer(&seen, Duration::from_secs(seconds));
-        let snapshot = Snapshot::read(answer).expect("it is whole");
+        let response = self.judged.response(&seen, Duration::from_secs(seconds));
+        let snapshot = Snapshot::read(response).expect("it is whole");
         let progress = snapshot.progress.as_ref().expect("it is judged");
         let outcome = match report::outcome("web", &snapshot, progress) {
             None => "going".to_owned(),
@@ -93,7 +93,7 @@ fn a_new_service_must_stay_up_for_a_moment() {
     let one = task(&web, 1, "t1", TaskState::Running);
     let two = task(&web, 2, "t2", TaskState::Running);
     let starting = task(&web, 2, "t2", TaskState::Starting);
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &web, &[])
         .at(1, &web, &[&one, &starting])
         .at(2, &web, &[&one, &two])
@@ -112,7 +112,7 @@ fn a_new_service_must_stay_up_for_a_moment() {
 fn a_health_check_is_believed_at_once_and_so_are_tasks_that_ran_before() {
     let checked = web("--health-tcp 80");
     let running = task(&checked, 1, "t1", TaskState::Running);
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &checked, &[])
         .at(1, &checked, &[&running])
         .says(expect![[r#"
@@ -121,7 +121,7 @@ fn a_health_check_is_believed_at_once_and_so_are_tasks_that_ran_before() {
     "#]]);
     let web = web("--replicas 1");
     let running = task(&web, 1, "t1", TaskState::Running);
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &web, &[&running])
         .says(expect![[r#"
           0s service web converged: 1 task running
@@ -132,7 +132,7 @@ fn a_health_check_is_believed_at_once_and_so_are_tasks_that_ran_before() {
 fn a_task_that_failed_before_must_show_more() {
     let web = web("");
     let again = failing(task(&web, 1, "t2", TaskState::Running), 1);
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &web, &[])
         .at(1, &web, &[&again])
         .at(5, &web, &[&again])
@@ -156,11 +156,11 @@ fn a_task_on_a_node_that_is_down_is_not_taken_to_run() {
         node_down: true,
         ..two.clone()
     };
-    Scene::new(Change::Spec).at(0, &web, &[&one, &lost]).at(10, &web, &[&one, &lost]).says(expect![[r#"
+    Scenario::new(Change::Spec).at(0, &web, &[&one, &lost]).at(10, &web, &[&one, &lost]).says(expect![[r#"
         0s going
-        10s failed: service web cannot run as asked: 1 of 2 tasks waits for a node
+        10s failed: service web cannot run as requested: 1 of 2 tasks waits for a node
           web.2: its node is down, so it is not known whether it still runs
-        pending tasks start as soon as a node can take them; look at `muster service ps web` and `muster node ls`
+        pending tasks start as soon as a node can take them; check `muster service ps web` and `muster node ls`
     "#]]);
     // A global service has no other place for the lost task, which keeps its slot.
     let everywhere = service("--name web --mode global app:1");
@@ -171,7 +171,7 @@ fn a_task_on_a_node_that_is_down_is_not_taken_to_run() {
         ..task.clone()
     };
     let (one, lost) = (of_node(&one, "1"), of_node(&lost, "2"));
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &everywhere, &[&one, &lost])
         .says(expect![[r#"
         0s service web converged: 1 task running
@@ -187,7 +187,7 @@ fn a_service_that_was_scaled_down_may_keep_any_of_its_slots() {
     );
     let mut two = task(&web, 2, "t2", TaskState::Running);
     two.desired = v1::DesiredState::Remove.into();
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &web, &[&one, &two, &three])
         .says(expect![[r#"
         0s service web converged: 2 tasks running
@@ -205,7 +205,7 @@ fn an_update_that_is_complete_but_for_what_no_node_takes_has_not_failed() {
     let why = "no node fits: the only one is at the limit of 2 replicas per node";
     let three = waiting(task(&web, 3, "t3", TaskState::Pending), why);
     let tasks = [&one, &two, &three];
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &web, &tasks)
         .at(2, &web, &tasks)
         .says(expect![[r#"
@@ -217,7 +217,7 @@ fn an_update_that_is_complete_but_for_what_no_node_takes_has_not_failed() {
 /// The old task of a slot keeps serving, because its node is drained or paused and no other node
 /// accepts the new task.
 #[test]
-fn slots_that_keep_the_version_before_end_an_update() {
+fn slots_that_keep_the_previous_version_stop_the_wait() {
     let mut web = web("--replicas 2 --replicas-max-per-node 1");
     let old = v1::Task {
         template_version: web.template_version,
@@ -226,7 +226,7 @@ fn slots_that_keep_the_version_before_end_an_update() {
     web.template_version += 1;
     let new = task(&web, 1, "t1", TaskState::Running);
     let tasks = [&new, &old];
-    let scene = Scene::new(Change::Spec)
+    let scene = Scenario::new(Change::Spec)
         .at(0, &web, &tasks)
         .at(30, &web, &tasks);
     let rollout = rollout("completed", web.template_version);
@@ -241,16 +241,18 @@ fn slots_that_keep_the_version_before_end_an_update() {
         33s service web: completed for a reason
     "#]]);
     // A later change of labels affects no task.
-    Scene::after(&rollout).at(0, &web, &tasks).says(expect![[r#"
+    Scenario::after(&rollout)
+        .at(0, &web, &tasks)
+        .says(expect![[r#"
         0s service web converged: 1 task running
     "#]]);
 }
 
 #[test]
-fn no_replicas_are_as_asked_at_once() {
+fn zero_replicas_converge_immediately() {
     let web = web("--replicas 0");
     let stopping = task(&service("--name web app:1"), 1, "t1", TaskState::Shutdown);
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &web, &[&stopping])
         .says(expect![[r#"
           0s service web converged: 0 tasks running
@@ -258,7 +260,7 @@ fn no_replicas_are_as_asked_at_once() {
 }
 
 #[test]
-fn a_task_that_no_node_takes_ends_the_wait_when_that_lasts() {
+fn a_task_that_stays_unschedulable_fails_the_wait() {
     let web = web("--replicas 7 --reserve-cpu 99");
     let one = task(&web, 1, "t1", TaskState::Running);
     let blocked = |slot: u32| {
@@ -273,7 +275,7 @@ fn a_task_that_no_node_takes_ends_the_wait_when_that_lasts() {
         .map(|slot| task(&web, slot, &format!("t{slot}"), TaskState::Starting))
         .collect();
     let free: Vec<&v1::Task> = free.iter().collect();
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(1, &web, &tasks)
         .at(10, &web, &tasks)
         .at(11, &web, &free)
@@ -286,9 +288,9 @@ fn a_task_that_no_node_takes_ends_the_wait_when_that_lasts() {
             11s going
             12s going
             21s going
-            22s failed: service web cannot run as asked: 6 of 7 tasks wait for a node
+            22s failed: service web cannot run as requested: 6 of 7 tasks wait for a node
               web.2, web.3, web.4, web.5 and 2 more: no node fits: the only one is down
-            pending tasks start as soon as a node can take them; look at `muster service ps web` and `muster node ls`
+            pending tasks start as soon as a node can take them; check `muster service ps web` and `muster node ls`
         "#]]);
 }
 
@@ -300,7 +302,7 @@ fn a_restart_delay_is_no_blockade() {
         "restart delayed until 2026-11-22",
     );
     delayed.start_after = Some(NOW.millis() + 60_000);
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &web, &[&delayed])
         .at(60, &web, &[&delayed])
         .says(expect![[r#"
@@ -310,12 +312,12 @@ fn a_restart_delay_is_no_blockade() {
 }
 
 #[test]
-fn failures_in_a_row_end_the_wait() {
+fn consecutive_failures_fail_the_wait() {
     let web = web("--replicas 2");
     let one = task(&web, 1, "t1", TaskState::Running);
     let old = failed(&web, 2, "t2", "cannot start the container: no such command");
     let again = task(&web, 2, "t3", TaskState::Starting);
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &web, &[&one, &old, &failing(again.clone(), 1)])
         .at(1, &web, &[&one, &old, &failing(again.clone(), 2)])
         .at(2, &web, &[&one, &old, &failing(again, 3)])
@@ -326,15 +328,15 @@ fn failures_in_a_row_end_the_wait() {
               web.2 (task t20000000000): cannot start the container: no such command
                 last output:
                   | no database
-            muster tries again with growing pauses; look at `muster service logs web`, then fix it with `muster service update web` or remove it with `muster service rm web`
+            muster tries again with growing delays; check `muster service logs web`, then fix it with `muster service update web` or remove it with `muster service rm web`
         "#]]);
 }
 
 #[test]
-fn a_slot_that_is_given_up_ends_the_wait() {
+fn an_abandoned_slot_fails_the_wait() {
     let web = web("--restart-condition none");
     let old = failed(&web, 1, "t1", "exit code 3");
-    let scene = Scene::new(Change::Spec)
+    let scene = Scenario::new(Change::Spec)
         .at(0, &web, &[&old])
         .at(2, &web, &[&old])
         .at(3, &web, &[&old]);
@@ -345,23 +347,23 @@ fn a_slot_that_is_given_up_ends_the_wait() {
           web.1 (task t10000000000): exit code 3
             last output:
               | no database
-        look at `muster service logs web`, then start it again with `muster service update --force web`
+        check `muster service logs web`, then start it again with `muster service update --force web`
     "#]]);
 }
 
 /// With a limit of attempts, the job is followed until it succeeds or none is left.
 #[test]
-fn a_job_that_cannot_succeed_ends_the_wait() {
+fn a_job_that_cannot_succeed_fails_the_wait() {
     let job = web("--mode replicated-job --replicas 2 --restart-max-attempts 4");
-    let ended = task(&job, 2, "t2", TaskState::Complete);
+    let finished = task(&job, 2, "t2", TaskState::Complete);
     let again = failing(task(&job, 1, "t4", TaskState::Starting), 3);
     let mut last = failing(failed(&job, 1, "t5", "exit code 3"), 4);
     last.waiting =
         Some("all 4 restarts are used up; update the service, or use --force".to_owned());
-    Scene::new(Change::Spec)
-        .at(0, &job, &[&ended, &again])
-        .at(5, &job, &[&ended, &last])
-        .at(8, &job, &[&ended, &last])
+    Scenario::new(Change::Spec)
+        .at(0, &job, &[&finished, &again])
+        .at(5, &job, &[&finished, &last])
+        .at(8, &job, &[&finished, &last])
         .says(expect![[r#"
             0s going
             5s going
@@ -369,7 +371,7 @@ fn a_job_that_cannot_succeed_ends_the_wait() {
               web.1 (task t50000000000): exit code 3
                 last output:
                   | no database
-            look at `muster service logs web`, then run the job again with `muster service update --force web`
+            check `muster service logs web`, then run the job again with `muster service update --force web`
         "#]]);
 }
 
@@ -386,7 +388,7 @@ fn a_slot_that_waits_for_its_next_attempt_is_not_given_up() {
     let mut last = rejected("t3", 2);
     last.waiting =
         Some("all 2 restarts are used up; update the service, or use --force".to_owned());
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &web, &[&first])
         .at(9, &web, &[&first])
         .at(10, &web, &[&second])
@@ -401,7 +403,7 @@ fn a_slot_that_waits_for_its_next_attempt_is_not_given_up() {
               web.1 (task t30000000000): no such image: app:1
                 last output:
                   | no database
-            look at `muster service ps web`, then start it again with `muster service update --force web`
+            check `muster service ps web`, then start it again with `muster service update --force web`
         "#]]);
 }
 
@@ -423,7 +425,7 @@ fn a_scale_waits_for_replicas_while_an_update_is_held_and_says_that_it_is() {
         ..rollout("paused", 20)
     };
     web.rollout = Some(held.clone());
-    Scene::after(&held)
+    Scenario::after(&held)
         .at(0, &web, &[&one])
         .at(1, &web, &[&one, &two])
         .at(2, &web, &[&one, &grown])
@@ -440,7 +442,7 @@ fn a_scale_waits_for_replicas_while_an_update_is_held_and_says_that_it_is() {
         ..rollout("paused", 20)
     };
     web.rollout = Some(held.clone());
-    Scene::after(&held)
+    Scenario::after(&held)
         .at(0, &web, &[&canary])
         .at(1, &web, &[&canary, &grown])
         .at(3, &web, &[&canary, &grown])
@@ -455,17 +457,17 @@ fn a_scale_waits_for_replicas_while_an_update_is_held_and_says_that_it_is() {
         old(2, "t4", TaskState::Pending),
         "no node fits: the only one is paused",
     );
-    Scene::after(&held).at(0, &web, &[&canary, &blocked]).at(10, &web, &[&canary, &blocked]).says(expect![[r#"
+    Scenario::after(&held).at(0, &web, &[&canary, &blocked]).at(10, &web, &[&canary, &blocked]).says(expect![[r#"
         0s going
-        10s failed: service web cannot run as asked: 1 of 2 tasks waits for a node
+        10s failed: service web cannot run as requested: 1 of 2 tasks waits for a node
           web.2: no node fits: the only one is paused
-        pending tasks start as soon as a node can take them; look at `muster service ps web` and `muster node ls`
+        pending tasks start as soon as a node can take them; check `muster service ps web` and `muster node ls`
         the update of service web is still held: paused for a reason
     "#]]);
 }
 
 #[test]
-fn an_update_that_is_paused_while_a_scale_is_waited_for_is_told_with_what_failed() {
+fn an_update_paused_during_a_scale_is_reported_with_its_failures() {
     let mut web = web("--replicas 2");
     web.template_version = 20;
     let moving = rollout("updating", 20);
@@ -475,7 +477,7 @@ fn an_update_that_is_paused_while_a_scale_is_waited_for_is_told_with_what_failed
         ..task(&web, slot, name, TaskState::Running)
     };
     let (one, two) = (old(1, "t1"), old(2, "t2"));
-    let scene = Scene::after(&moving).at(0, &web, &[&one, &two]);
+    let scene = Scenario::after(&moving).at(0, &web, &[&one, &two]);
     let failure = v1::RolloutFailure {
         task_id: "t3".to_owned(),
         slot: one.slot.clone(),
@@ -510,7 +512,7 @@ fn a_new_replica_under_a_held_update_is_judged_by_its_own_health_check() {
         task(&before, 1, "t1", TaskState::Running),
         task(&before, 2, "t2", TaskState::Running),
     );
-    Scene::after(&held)
+    Scenario::after(&held)
         .at(0, &web, &[&one])
         .at(1, &web, &[&one, &two])
         .at(3, &web, &[&one, &two])
@@ -532,13 +534,13 @@ fn repeated_rejections_are_counted_up_to_the_last() {
         task
     };
     let (second, third) = (rejected("t2", 1), rejected("t3", 2));
-    Scene::new(Change::Spec).at(0, &web, &[&second]).at(1, &web, &[&second, &third]).says(expect![[r#"
+    Scenario::new(Change::Spec).at(0, &web, &[&second]).at(1, &web, &[&second, &third]).says(expect![[r#"
         0s going
         1s failed: service web does not stay up: web.1 failed 3 times in a row
           web.1 (task t30000000000): no such image: app:1
             last output:
               | no database
-        muster tries again with growing pauses; look at `muster service ps web`, then fix it with `muster service update web` or remove it with `muster service rm web`
+        muster tries again with growing delays; check `muster service ps web`, then fix it with `muster service update web` or remove it with `muster service rm web`
     "#]]);
 }
 
@@ -548,28 +550,28 @@ fn an_attempt_that_is_a_long_way_off_is_not_waited_for() {
     let mut rejected = failed(&web, 1, "t1", "no such image: app:1");
     rejected.status.as_mut().unwrap().state = TaskState::Rejected.into();
     rejected.waiting = Some("restart delayed until 2026-11-22T01:00:00.000Z".to_owned());
-    Scene::new(Change::Spec).at(0, &web, &[&rejected]).says(expect![[r#"
+    Scenario::new(Change::Spec).at(0, &web, &[&rejected]).says(expect![[r#"
         0s failed: service web does not stay up: web.1 failed, and its restart delay is 1h
           web.1 (task t10000000000): no such image: app:1
             last output:
               | no database
-        look at `muster service ps web`, then fix it with `muster service update web`, or try again at once with `muster service update --force web`
+        check `muster service ps web`, then fix it with `muster service update web`, or try again at once with `muster service update --force web`
     "#]]);
     let crashed = failed(&web, 1, "t1", "exit code 3");
     let mut next = failing(task(&web, 1, "t2", TaskState::Ready), 1);
     next.desired = v1::DesiredState::Ready.into();
     next.start_after = Some(NOW.millis() + 3_600_000);
-    Scene::new(Change::Spec).at(0, &web, &[&crashed, &next]).says(expect![[r#"
+    Scenario::new(Change::Spec).at(0, &web, &[&crashed, &next]).says(expect![[r#"
         0s failed: service web does not stay up: web.1 failed, and its restart delay is 1h
           web.1 (task t10000000000): exit code 3
             last output:
               | no database
-        look at `muster service logs web`, then fix it with `muster service update web`, or try again at once with `muster service update --force web`
+        check `muster service logs web`, then fix it with `muster service update web`, or try again at once with `muster service update --force web`
     "#]]);
 }
 
 #[test]
-fn a_service_that_keeps_ending_with_success_is_told_with_what_it_left() {
+fn repeated_successful_exits_are_reported_with_evidence() {
     let web = web("");
     let mut done = task(&web, 1, "t1", TaskState::Complete);
     let status = done.status.as_mut().unwrap();
@@ -580,13 +582,13 @@ fn a_service_that_keeps_ending_with_success_is_told_with_what_it_left() {
     });
     done.created_at -= 1;
     let again = failing(task(&web, 1, "t2", TaskState::Ready), 3);
-    Scene::new(Change::Spec).at(0, &web, &[&done, &again]).says(expect![[r#"
+    Scenario::new(Change::Spec).at(0, &web, &[&done, &again]).says(expect![[r#"
         0s failed: service web does not stay up: web.1 ended 3 times in a row
           web.1 (task t10000000000): finished
             exit code 0
             last output:
               | nothing to do
-        muster tries again with growing pauses; look at `muster service logs web`, then fix it with `muster service update web` or remove it with `muster service rm web`
+        muster tries again with growing delays; check `muster service logs web`, then fix it with `muster service update web` or remove it with `muster service rm web`
     "#]]);
 }
 
@@ -606,12 +608,14 @@ fn output_of_a_container_moves_no_cursor() {
     let mut said = String::new();
     let old = failed(&web, 1, "t1", wrote);
     let again = failing(task(&web, 1, "t2", TaskState::Starting), 3);
-    said += &Scene::new(Change::Spec).at(0, &web, &[&old, &again]).said;
+    said += &Scenario::new(Change::Spec)
+        .at(0, &web, &[&old, &again])
+        .said;
     let blocked = waiting(
         task(&web, 1, "t2", TaskState::Pending),
         "engine unavailable: \u{1b}[2J",
     );
-    said += &Scene::new(Change::Spec)
+    said += &Scenario::new(Change::Spec)
         .at(0, &web, &[&blocked])
         .at(10, &web, &[&blocked])
         .said;
@@ -620,7 +624,7 @@ fn output_of_a_container_moves_no_cursor() {
         failures: vec![failure],
         ..rollout("rollback_paused", 10)
     });
-    said += &Scene::new(Change::Spec).at(0, &web, &[]).said;
+    said += &Scenario::new(Change::Spec).at(0, &web, &[]).said;
     assert!(
         said.contains("[2J") && !said.contains('\u{1b}') && !said.contains("\nservice"),
         "{said}"
@@ -631,7 +635,7 @@ fn output_of_a_container_moves_no_cursor() {
 fn a_task_that_completed_and_is_not_restarted_is_done() {
     let web = web("--restart-condition on-failure");
     let done = task(&web, 1, "t1", TaskState::Complete);
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &web, &[&done])
         .says(expect![[r#"
           0s service web converged: 0 tasks running, 1 complete
@@ -639,12 +643,12 @@ fn a_task_that_completed_and_is_not_restarted_is_done() {
 }
 
 #[test]
-fn a_rollout_is_waited_for_and_its_monitor_believed() {
+fn wait_follows_rollout_monitor_result() {
     let mut web = web("");
     web.template_version = 20;
     let new = task(&web, 1, "t2", TaskState::Running);
     web.rollout = Some(rollout("updating", 20));
-    let scene = Scene::new(Change::Spec)
+    let scene = Scenario::new(Change::Spec)
         .at(0, &web, &[])
         .at(500, &web, &[&new]);
     web.rollout = Some(rollout("completed", 20));
@@ -661,7 +665,7 @@ fn before_the_rollout_begins_the_old_tasks_do_not_count() {
     let old = task(&web, 1, "t1", TaskState::Running);
     web.rollout = Some(rollout("completed", 10));
     web.template_version = 20;
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &web, &[&old])
         .at(9, &web, &[&old])
         .says(expect![[r#"
@@ -676,7 +680,7 @@ fn an_update_that_did_not_complete_fails() {
         let mut web = web("");
         web.rollout = Some(rollout(state, 10));
         let old = task(&web, 1, "t1", TaskState::Starting);
-        let said = Scene::new(Change::Spec).at(0, &web, &[&old]).said;
+        let said = Scenario::new(Change::Spec).at(0, &web, &[&old]).said;
         assert!(
             said.starts_with(&format!("0s failed: service web: {state} for a reason")),
             "{state}: {said}"
@@ -693,7 +697,7 @@ fn canaries_that_work_are_as_far_as_an_update_goes_by_itself() {
         hold,
         ..rollout("paused", 10)
     });
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &web, &[&canary])
         .says(expect![[r#"
         0s service web: paused for a reason
@@ -701,11 +705,11 @@ fn canaries_that_work_are_as_far_as_an_update_goes_by_itself() {
 }
 
 #[test]
-fn a_rollback_that_was_asked_for_is_a_success() {
+fn a_requested_rollback_is_a_success() {
     let mut web = web("");
     let running = task(&web, 1, "t1", TaskState::Running);
     web.rollout = Some(rollout("rollback_started", 10));
-    let scene = Scene::new(Change::Rollback).at(0, &web, &[]);
+    let scene = Scenario::new(Change::Rollback).at(0, &web, &[]);
     web.rollout = Some(rollout("rollback_completed", 10));
     scene.at(1, &web, &[&running]).says(expect![[r#"
           0s going
@@ -720,7 +724,7 @@ fn a_rollback_of_long_ago_says_nothing_about_a_scale() {
     web.rollout = Some(past.clone());
     let one = task(&web, 1, "t1", TaskState::Running);
     let two = task(&web, 2, "t2", TaskState::Running);
-    Scene::after(&past)
+    Scenario::after(&past)
         .at(0, &web, &[&one])
         .at(1, &web, &[&one, &two])
         .at(3, &web, &[&one, &two])
@@ -732,11 +736,11 @@ fn a_rollback_of_long_ago_says_nothing_about_a_scale() {
 }
 
 #[test]
-fn an_older_version_is_not_the_one_asked_for() {
+fn an_older_version_does_not_complete_the_wait() {
     let mut web = web("");
     let running = task(&web, 1, "t1", TaskState::Running);
     web.version = 9;
-    Scene::new(Change::Spec)
+    Scenario::new(Change::Spec)
         .at(0, &web, &[&running])
         .at(99, &web, &[&running])
         .says(expect![[r#"
@@ -746,20 +750,20 @@ fn an_older_version_is_not_the_one_asked_for() {
 }
 
 #[test]
-fn a_global_service_without_a_node_is_not_as_asked() {
+fn a_global_service_without_a_node_does_not_converge() {
     let web = web("--mode global --constraint node.labels.zone==b");
-    Scene::new(Change::Spec).at(0, &web, &[]).at(4, &web, &[]).at(5, &web, &[]).says(expect![[r#"
+    Scenario::new(Change::Spec).at(0, &web, &[]).at(4, &web, &[]).at(5, &web, &[]).says(expect![[r#"
           0s going
           4s going
-          5s failed: global service web has no task: no node is active and meets its constraints; look at `muster node ls` and `muster service inspect web`
+          5s failed: global service web has no task: no node is active and meets its constraints; check `muster node ls` and `muster service inspect web`
     "#]]);
 }
 
 #[test]
-fn a_service_that_is_removed_meanwhile_is_not_as_asked() {
+fn a_service_removed_meanwhile_fails_the_wait() {
     let gone = v1::WatchServiceResponse::default();
-    let answer = Judged::new(change(Change::Spec)).answer(&gone, Duration::ZERO);
-    let snapshot = Snapshot::read(answer).expect("it is whole");
+    let response = TestJudge::new(change(Change::Spec)).response(&gone, Duration::ZERO);
+    let snapshot = Snapshot::read(response).expect("it is whole");
     let progress = snapshot.progress.as_ref().expect("it is judged");
     let outcome = report::outcome("web", &snapshot, progress);
     assert!(matches!(outcome, Some(Err(text)) if text.contains("was removed")));

@@ -10,10 +10,10 @@ pub(super) const AT_EACH: usize = 2;
 
 #[derive(Debug)]
 pub(super) struct Clients {
-    /// Clients by node. `None` after the clients of a node have ended.
+    /// Clients by node. `None` after the clients of a node have stopped.
     at: Vec<Option<Load>>,
-    /// Results of the clients that have ended.
-    ended: Tally,
+    /// Results of the clients that have stopped.
+    finished: Tally,
 }
 
 impl Clients {
@@ -22,23 +22,23 @@ impl Clients {
             .map(|number| Some(Load::start(cluster.target(number), AT_EACH)));
         Self {
             at: at.collect(),
-            ended: Tally::default(),
+            finished: Tally::default(),
         }
     }
 
     /// Returns the results so far.
     pub(super) fn tally(&self) -> Tally {
-        let mut tally = self.ended.clone();
+        let mut tally = self.finished.clone();
         for load in self.at.iter().flatten() {
             tally.add(load.tally());
         }
         tally
     }
 
-    /// Ends the clients of one node after their current requests.
-    pub(super) async fn end(&mut self, number: usize) {
+    /// Stops the clients of one node after their current requests.
+    pub(super) async fn stop(&mut self, number: usize) {
         if let Some(load) = self.at[number].take() {
-            self.ended.add(load.finish().await);
+            self.finished.add(load.finish().await);
         }
     }
 
@@ -48,8 +48,8 @@ impl Clients {
 
     pub(super) async fn finish(mut self) -> Tally {
         for number in 0..self.at.len() {
-            self.end(number).await;
+            self.stop(number).await;
         }
-        self.ended
+        self.finished
     }
 }

@@ -1,4 +1,4 @@
-//! Everything that the demo uses: a folder, three daemons, two images, and the containers that the
+//! Everything that the demo uses: a directory, three daemons, two images, and the containers that the
 //! daemons start.
 
 mod removal;
@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, ensure};
 use bollard::{Docker, query_parameters::ListContainersOptionsBuilder};
-use muster_cli::programs::demo::Args;
+use muster_cli::standalone::demo::Args;
 use muster_processes::{Daemon, Loopback, PORT};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -27,9 +27,9 @@ const PORTS_TRIED: u16 = 200;
 pub(super) struct Cluster {
     engine: Engine,
     pub(super) nodes: Vec<Node>,
-    /// Deleted when the demo ends, kept with `--keep`.
-    folder: TempDir,
-    /// Repository name that is unique to this demo, so that two demos never share an image.
+    /// Deleted when the demo exits, kept with `--keep`.
+    dir: TempDir,
+    /// Repository name that is unique to this demo so that two demos never share an image.
     repository: String,
     images: Vec<String>,
     /// Builds in progress.
@@ -42,10 +42,10 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) async fn prepare(engine: Engine, args: &Args) -> anyhow::Result<Self> {
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("muster-demo-")
             .tempdir()
-            .context("cannot make a temporary folder")?;
+            .context("cannot make a temporary directory")?;
         let network = Loopback::random();
         ensure!(
             network.is_free(PORT),
@@ -55,11 +55,11 @@ impl Cluster {
             let mut ports = image::PORT..image::PORT + PORTS_TRIED;
             ports.find(|port| network.is_free(*port))
         });
-        let program = std::env::current_exe().context("cannot find the muster program itself")?;
+        let program = std::env::current_exe().context("cannot find the muster binary itself")?;
         let node = |number| {
             let name = format!("node{}", number + 1);
             let place = network.place(number);
-            let mut daemon = Daemon::new(&program, &folder.path().join(&name), place);
+            let mut daemon = Daemon::new(&program, &dir.path().join(&name), place);
             daemon.flags = match &engine {
                 Engine::Docker(_) => vec![
                     "--engine=docker".into(),
@@ -68,14 +68,14 @@ impl Cluster {
                 ],
                 Engine::Embedded => vec!["--engine=embedded".into()],
             };
-            // A Ctrl-C must reach only the demo, which then ends the daemons in order.
+            // A Ctrl-C must reach only the demo, which then stops the daemons in order.
             daemon.own_group = true;
             Node { name, daemon }
         };
         Ok(Self {
             nodes: (0..NODES).map(node).collect(),
             engine,
-            folder,
+            dir,
             repository: format!("muster-demo-{:06x}", rand::random::<u32>() & 0xff_ffff),
             images: Vec::new(),
             builds: JoinSet::new(),
@@ -84,8 +84,8 @@ impl Cluster {
         })
     }
 
-    pub(super) fn folder(&self) -> &Path {
-        self.folder.path()
+    pub(super) fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     /// Returns the address of a node's published port.
@@ -120,7 +120,7 @@ impl Cluster {
     /// Makes an image and loads it into the engine of each daemon.
     async fn load_image(&self, reference: &str) -> anyhow::Result<()> {
         let archive = image::Image::new(reference)?.archive(reference)?;
-        let file = self.folder().join("image.tar");
+        let file = self.dir().join("image.tar");
         std::fs::write(&file, archive).context("cannot write the image to a file")?;
         for node in &self.nodes {
             node.muster(&["image", "load", &file.display().to_string()])
@@ -139,9 +139,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the number of the leader, as seen by node `ask`.
-    pub(super) async fn leader(&self, ask: usize) -> anyhow::Result<usize> {
-        let shown = self.nodes[ask]
+    /// Returns the number of the leader, as seen by node `via`.
+    pub(super) async fn leader(&self, via: usize) -> anyhow::Result<usize> {
+        let shown = self.nodes[via]
             .muster(&["node", "ls", "--format", "{{.Address}} {{.ManagerStatus}}"])
             .await?;
         let leader = shown
@@ -159,7 +159,9 @@ impl Cluster {
     /// container each.
     pub(super) async fn running(&self) -> anyhow::Result<BTreeSet<String>> {
         match (&self.engine, &self.id) {
-            (Engine::Docker(docker), Some(id)) => containers(docker, id, Which::Running).await,
+            (Engine::Docker(docker), Some(id)) => {
+                containers(docker, id, ContainerFilter::Running).await
+            }
             (Engine::Embedded, Some(_)) => {
                 let node = self.running_node()?;
                 let used = node
@@ -180,7 +182,7 @@ impl Cluster {
 
     /// Leaves everything in place and prints how to use the cluster and how to remove it.
     pub(super) fn keep(mut self) {
-        self.folder.disable_cleanup(true);
+        self.dir.disable_cleanup(true);
         let muster = self.nodes[0].daemon.program.display();
         say!("\nthe cluster keeps running; every node accepts every command:\n");
         for node in &self.nodes {
@@ -196,15 +198,15 @@ impl Cluster {
         for number in 0..self.nodes.len() {
             say!("  curl {}", self.target(number));
         }
-        say!("\nand end it with\n");
-        self.say_end();
-        // The end of a `Daemon` would kill its process.
+        say!("\nand stop it with\n");
+        self.print_summary();
+        // Dropping a `Daemon` would kill its process.
         std::mem::forget(self.nodes);
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Which {
+enum ContainerFilter {
     Running,
     All,
 }
@@ -213,14 +215,14 @@ enum Which {
 async fn containers(
     docker: &Docker,
     cluster: &str,
-    which: Which,
+    which: ContainerFilter,
 ) -> anyhow::Result<BTreeSet<String>> {
     let filters = HashMap::from([(
         "label".to_owned(),
         vec![format!("muster.cluster={cluster}")],
     )]);
     let options = ListContainersOptionsBuilder::new()
-        .all(which == Which::All)
+        .all(which == ContainerFilter::All)
         .filters(&filters)
         .build();
     let found = docker.list_containers(Some(options)).await;

@@ -8,7 +8,7 @@ use bollard::Docker;
 use muster_cli::{
     connect::{Daemon, Host},
     error::Error,
-    programs::demo::{Args, Engine as Asked},
+    standalone::demo::{Args, Engine as EngineChoice},
 };
 use muster_proto::v1;
 use tonic::Status;
@@ -31,12 +31,12 @@ pub(super) enum Engine {
 impl Engine {
     pub(super) async fn choose(args: &Args) -> anyhow::Result<Self> {
         let docker = match args.engine {
-            Asked::Embedded => None,
-            Asked::Auto | Asked::Docker => Some(docker(&args.docker_socket).await),
+            EngineChoice::Embedded => None,
+            EngineChoice::Auto | EngineChoice::Docker => Some(docker(&args.docker_socket).await),
         };
         match (docker, nix::unistd::geteuid().is_root()) {
             (Some(Ok(docker)), _) => Ok(Engine::Docker(docker)),
-            (Some(Err(why)), _) if args.engine == Asked::Docker => bail!(
+            (Some(Err(why)), _) if args.engine == EngineChoice::Docker => bail!(
                 "{why}; install or start it, run as a user who may use it, or name its socket with --docker-socket"
             ),
             (Some(Err(_)) | None, true) => Ok(Engine::Embedded),
@@ -52,7 +52,7 @@ impl Engine {
 async fn docker(socket: &Path) -> anyhow::Result<Docker> {
     image::connect(socket).await.map_err(|error| {
         let (socket, why) = (socket.display(), error.into_reason());
-        anyhow!("Docker Engine does not answer at {socket} ({why})")
+        anyhow!("Docker Engine does not respond at {socket} ({why})")
     })
 }
 
@@ -66,17 +66,17 @@ pub(super) enum ImageStore {
 impl ImageStore {
     pub(super) async fn choose(args: &Args, host: &Host) -> anyhow::Result<Self> {
         let daemon = match args.engine {
-            Asked::Docker => None,
-            Asked::Auto | Asked::Embedded => Some(engine_of(host).await),
+            EngineChoice::Docker => None,
+            EngineChoice::Auto | EngineChoice::Embedded => Some(engine_of(host).await),
         };
         match daemon {
             Some(Ok((daemon, engine))) if engine == EMBEDDED => {
                 return Ok(ImageStore::Daemon(daemon));
             }
-            Some(Ok((_, engine))) if args.engine == Asked::Embedded => bail!(
+            Some(Ok((_, engine))) if args.engine == EngineChoice::Embedded => bail!(
                 "the daemon at {host} uses the engine {engine}; leave --engine out, or name another daemon with --host"
             ),
-            Some(Err(why)) if args.engine == Asked::Embedded => {
+            Some(Err(why)) if args.engine == EngineChoice::Embedded => {
                 bail!("the embedded engine is part of a daemon: {why}")
             }
             Some(_) | None => {}
@@ -87,7 +87,7 @@ impl ImageStore {
                 "{why}; install or start it, run as a user who may use it, or name its socket with --docker-socket"
             ),
             Some(Err(_)) => anyhow!(
-                "there is no engine for the images: no muster daemon answers at {host}, and {why}; start one with \
+                "there is no engine for the images: no muster daemon responds at {host}, and {why}; start one with \
                  `muster daemon`, or name its socket with --host"
             ),
         })
@@ -118,10 +118,10 @@ async fn load(daemon: &Daemon, bytes: Vec<u8>) -> anyhow::Result<()> {
         bytes: part.to_owned(),
     });
     let archive = futures_util::stream::iter(parts.collect::<Vec<_>>());
-    // The text of an error already contains its cause.
-    let refused = |status: Status| anyhow!("{}", Error::from(status));
-    let answers = daemon.images().load(archive).await;
-    let mut answers = answers.map_err(refused)?.into_inner();
-    while let Some(_progress) = answers.message().await.map_err(refused)? {}
+    // An error's message already contains its cause.
+    let rejected = |status: Status| anyhow!("{}", Error::from(status));
+    let responses = daemon.images().load(archive).await;
+    let mut responses = responses.map_err(rejected)?.into_inner();
+    while let Some(_progress) = responses.message().await.map_err(rejected)? {}
     Ok(())
 }

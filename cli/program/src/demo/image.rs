@@ -1,4 +1,4 @@
-//! Images of the demo app. An image contains only one static program and reaches the engine as an
+//! Images of the demo app. An image contains only one static executable and reaches the engine as an
 //! archive, without a registry.
 
 use std::{path::Path, sync::LazyLock, time::Duration};
@@ -13,14 +13,14 @@ use serde_json::json;
 
 /// Compiled and compressed by the build script. The source is in `deploy/demo-app`.
 const COMPRESSED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/demo-app.deflate"));
-static PROGRAM: LazyLock<Vec<u8>> = LazyLock::new(|| {
+static EXECUTABLE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     miniz_oxide::inflate::decompress_to_vec(COMPRESSED).expect("the build script compressed it")
 });
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Port on which the app listens in its container.
 pub const PORT: u16 = 8000;
 
-/// Name of this processor architecture in images.
+/// Name of this CPU architecture in images.
 const ARCHITECTURE: &str = match std::env::consts::ARCH.as_bytes() {
     b"x86_64" => "amd64",
     b"aarch64" => "arm64",
@@ -30,7 +30,7 @@ const ARCHITECTURE: &str = match std::env::consts::ARCH.as_bytes() {
 /// Returns the app itself, which also runs without an engine.
 #[must_use]
 pub fn program() -> &'static [u8] {
-    &PROGRAM
+    &EXECUTABLE
 }
 
 /// The two parts of an image.
@@ -89,7 +89,7 @@ fn archive(files: &[(&str, &[u8])]) -> anyhow::Result<Vec<u8>> {
         let mut header = tar::Header::new_gnu();
         header.set_size(content.len() as u64);
         header.set_mode(0o755);
-        // Some programs do not read empty fields as zero.
+        // Some tools do not read empty fields as zero.
         header.set_uid(0);
         header.set_gid(0);
         header.set_mtime(0);

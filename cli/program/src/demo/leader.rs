@@ -2,7 +2,7 @@
 //! the effect on requests and containers.
 //!
 //! Only the leader's daemon is killed. Its containers keep running, but its published port does not
-//! answer until the daemon is back. The clients of that port therefore end before the kill, and
+//! respond until the daemon is back. The clients of that port therefore stop before the kill, and
 //! those of the other nodes continue.
 
 use std::{
@@ -21,9 +21,9 @@ use super::{
     writer::Writer,
 };
 
-/// Number of writes before the kill, so that the measurement starts with a busy cluster.
+/// Number of writes before the kill so that the measurement starts with a busy cluster.
 const WRITES_BEFORE: usize = 20;
-/// Number of acknowledged writes after the kill that end the measurement. A single one could have
+/// Number of acknowledged writes after the kill that complete the measurement. A single one could have
 /// been in transit at the time of the kill. The number is small so that the node is back before its
 /// lease expires.
 const WRITES_AFTER: usize = 5;
@@ -51,14 +51,14 @@ pub(super) async fn lose(
     let containers = cluster.running().await?;
 
     say!(
-        "\n{name} is the leader. its clients stop now, because its port does not answer while its daemon is dead;"
+        "\n{name} is the leader. its clients stop now, because its port does not respond while its daemon is dead;"
     );
     say!(
         "the clients of {names} continue, and one more client writes through {}:",
         cluster.nodes[through].name
     );
     say!("`muster node update --label-add demo.turn=N self`, one write after the other");
-    clients.end(leader).await;
+    clients.stop(leader).await;
     let mut writer = Writer::open(&cluster.nodes[through].daemon.host()).await?;
     writer
         .write_while(|acknowledged| acknowledged.len() < WRITES_BEFORE)
@@ -84,7 +84,7 @@ pub(super) async fn lose(
 
     steps.next(&name, "muster daemon");
     cluster.nodes[leader].start().await?;
-    script::first_answer(cluster, leader).await?;
+    script::first_response(cluster, leader).await?;
     let away = died.elapsed();
     all_up(cluster, through).await?;
     clients.begin(cluster, leader);
@@ -123,7 +123,7 @@ pub(super) async fn lose(
             ));
         }
         replaced => bail!(
-            "{} ended, although their node was away for only {away:?}",
+            "{} exited, although their node was away for only {away:?}",
             counted(replaced, "container")
         ),
     }
@@ -151,11 +151,11 @@ async fn kill_under_writes(
     Ok(died.get().unwrap_or_else(Instant::now))
 }
 
-/// Waits until node `ask` reports all nodes as ready and all managers as reachable.
-pub(super) async fn all_up(cluster: &Cluster, ask: usize) -> anyhow::Result<()> {
+/// Waits until node `via` reports all nodes as ready and all managers as reachable.
+pub(super) async fn all_up(cluster: &Cluster, via: usize) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
-        let shown = cluster.nodes[ask]
+        let shown = cluster.nodes[via]
             .muster(&["node", "ls", "--format", "{{.Status}} {{.ManagerStatus}}"])
             .await?;
         let up = shown

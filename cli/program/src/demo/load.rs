@@ -1,7 +1,7 @@
 //! A small HTTP load generator that counts results. Half of its clients use one connection for all
-//! their requests, the others open one for each request. They run until they are told to stop.
+//! their requests, the others open one for each request. They run until they are stopped.
 //!
-//! A request fails if no complete answer with status 200 arrives. Requests are not retried.
+//! A request fails if no complete response with status 200 arrives. Requests are not retried.
 
 use std::{
     collections::BTreeMap,
@@ -21,12 +21,12 @@ use tokio::{
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause between two requests of one client. The load has to find dropped requests, not to use up
+/// Delay between two requests of one client. The load has to find dropped requests, not to use up
 /// the machine's cores.
-const PAUSE: Duration = Duration::from_millis(2);
-/// Maximum number of requests, so that a load ends even if its caller forgets to stop it.
+const INTERVAL: Duration = Duration::from_millis(2);
+/// Maximum number of requests so that a load stops even if its caller forgets to stop it.
 const REQUESTS_MAX: u64 = 1_000_000;
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 const FAILURES_SHOWN_MAX: usize = 5;
 
 /// Results of a load.
@@ -38,8 +38,8 @@ pub struct Tally {
     pub failures: Vec<String>,
     /// Start time of the latest request that failed.
     pub failed_last: Option<Instant>,
-    /// Number of answers by body. The demo app's answer contains its version and its container.
-    pub answers: BTreeMap<String, u64>,
+    /// Number of responses by body. The demo app's response contains its version and its container.
+    pub responses: BTreeMap<String, u64>,
     pub slowest: Duration,
 }
 
@@ -72,31 +72,31 @@ impl Client {
     /// Sends a GET for `/`. A kept connection that no longer works counts as a failure, and the
     /// next request opens a new one.
     pub async fn get(&mut self) -> anyhow::Result<String> {
-        let answer = tokio::time::timeout(
+        let response = tokio::time::timeout(
             REQUEST_TIMEOUT,
             request(self.target, "/", &mut self.kept, self.connections),
         )
         .await
-        .unwrap_or_else(|_elapsed| Err(anyhow::anyhow!("no answer within {REQUEST_TIMEOUT:?}")));
-        if answer.is_err() {
+        .unwrap_or_else(|_elapsed| Err(anyhow::anyhow!("no response within {REQUEST_TIMEOUT:?}")));
+        if response.is_err() {
             self.kept = None;
         }
-        answer
+        response
     }
 }
 
 #[derive(Debug)]
-struct Shared {
+struct LoadState {
     target: SocketAddr,
     stop: AtomicBool,
     sent: AtomicU64,
     tally: Mutex<Tally>,
 }
 
-/// A running load. Dropping it ends the clients.
+/// A running load. Dropping it stops the clients.
 #[derive(Debug)]
 pub struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     clients: JoinSet<()>,
 }
 
@@ -113,7 +113,7 @@ impl Load {
     /// Starts one client for each given kind.
     #[must_use]
     pub fn of(target: SocketAddr, kinds: impl IntoIterator<Item = Connections>) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(LoadState {
             target,
             stop: AtomicBool::new(false),
             sent: AtomicU64::new(0),
@@ -147,19 +147,19 @@ impl Load {
     }
 }
 
-async fn client(shared: Arc<Shared>, connections: Connections) {
+async fn client(shared: Arc<LoadState>, connections: Connections) {
     let mut client = Client::new(shared.target, connections);
     while !shared.stop.load(Ordering::SeqCst)
         && shared.sent.fetch_add(1, Ordering::SeqCst) < REQUESTS_MAX
     {
         let began = Instant::now();
-        let answer = client.get().await;
+        let response = client.get().await;
         shared
             .tally
             .lock()
             .expect("no client panics with the tally")
-            .count(answer, began);
-        tokio::time::sleep(PAUSE).await;
+            .count(response, began);
+        tokio::time::sleep(INTERVAL).await;
     }
 }
 
@@ -171,17 +171,17 @@ impl Tally {
         self.failures.extend(other.failures);
         self.failures.truncate(FAILURES_SHOWN_MAX);
         self.failed_last = self.failed_last.max(other.failed_last);
-        for (body, count) in other.answers {
-            *self.answers.entry(body).or_default() += count;
+        for (body, count) in other.responses {
+            *self.responses.entry(body).or_default() += count;
         }
         self.slowest = self.slowest.max(other.slowest);
     }
 
-    fn count(&mut self, answer: anyhow::Result<String>, began: Instant) {
+    fn count(&mut self, response: anyhow::Result<String>, began: Instant) {
         self.requests += 1;
         self.slowest = self.slowest.max(began.elapsed());
-        match answer {
-            Ok(body) => *self.answers.entry(body).or_default() += 1,
+        match response {
+            Ok(body) => *self.responses.entry(body).or_default() += 1,
             Err(error) => {
                 self.failed += 1;
                 self.failed_last = self.failed_last.max(Some(began));
@@ -201,10 +201,10 @@ pub async fn get(target: SocketAddr) -> anyhow::Result<String> {
 /// Sends a GET for a path over a connection of its own.
 pub async fn get_path(target: SocketAddr, path: &str) -> anyhow::Result<String> {
     let mut kept = None;
-    let answer = request(target, path, &mut kept, Connections::OneEach);
-    tokio::time::timeout(REQUEST_TIMEOUT, answer)
+    let response = request(target, path, &mut kept, Connections::OneEach);
+    tokio::time::timeout(REQUEST_TIMEOUT, response)
         .await
-        .unwrap_or_else(|_elapsed| Err(anyhow::anyhow!("no answer within {REQUEST_TIMEOUT:?}")))
+        .unwrap_or_else(|_elapsed| Err(anyhow::anyhow!("no response within {REQUEST_TIMEOUT:?}")))
 }
 
 async fn request(
@@ -217,17 +217,18 @@ async fn request(
         Some(stream) => stream,
         None => BufReader::new(TcpStream::connect(target).await.context("cannot connect")?),
     };
-    let ask = match connections {
+    let connection_header = match connections {
         Connections::Kept => "keep-alive",
         Connections::OneEach => "close",
     };
-    let head = format!("GET {path} HTTP/1.1\r\nHost: {target}\r\nConnection: {ask}\r\n\r\n");
+    let head =
+        format!("GET {path} HTTP/1.1\r\nHost: {target}\r\nConnection: {connection_header}\r\n\r\n");
     stream
         .get_mut()
         .write_all(head.as_bytes())
         .await
         .context("cannot send the request")?;
-    let (body, stays_open) = read_answer(&mut stream).await?;
+    let (body, stays_open) = read_response(&mut stream).await?;
     if connections == Connections::Kept && stays_open {
         *kept = Some(stream);
     }
@@ -235,7 +236,7 @@ async fn request(
 }
 
 /// Returns the body, and true if the server keeps the connection open.
-async fn read_answer(stream: &mut BufReader<TcpStream>) -> anyhow::Result<(String, bool)> {
+async fn read_response(stream: &mut BufReader<TcpStream>) -> anyhow::Result<(String, bool)> {
     let mut line = String::new();
     let (mut length, mut stays_open) = (0, true);
     if stream
@@ -244,20 +245,20 @@ async fn read_answer(stream: &mut BufReader<TcpStream>) -> anyhow::Result<(Strin
         .context("the connection broke")?
         == 0
     {
-        bail!("the connection was closed without an answer");
+        bail!("the connection was closed without a response");
     }
     if line.split(' ').nth(1) != Some("200") {
-        bail!("answered {:?}", line.trim_end());
+        bail!("responded with {:?}", line.trim_end());
     }
     loop {
         line.clear();
         if stream
             .read_line(&mut line)
             .await
-            .context("the connection broke in the head of the answer")?
+            .context("the connection broke in the head of the response")?
             == 0
         {
-            bail!("the connection was closed in the head of the answer");
+            bail!("the connection was closed in the head of the response");
         }
         let header = line.trim_end().to_ascii_lowercase();
         if header.is_empty() {
@@ -266,23 +267,23 @@ async fn read_answer(stream: &mut BufReader<TcpStream>) -> anyhow::Result<(Strin
             length = value
                 .trim()
                 .parse()
-                .context("the answer's length is no number")?;
+                .context("the response's length is no number")?;
         } else if header == "connection: close" {
             stays_open = false;
         }
     }
-    if length > ANSWER_BYTES_MAX {
-        bail!("the answer is said to have {length} bytes");
+    if length > RESPONSE_BYTES_MAX {
+        bail!("the response is said to have {length} bytes");
     }
     let mut body = Vec::new();
     if stream
         .take(length)
         .read_to_end(&mut body)
         .await
-        .context("the connection broke in the answer")? as u64
+        .context("the connection broke in the response")? as u64
         != length
     {
-        bail!("the answer was cut short");
+        bail!("the response was cut short");
     }
     Ok((
         String::from_utf8_lossy(&body).trim_end().to_owned(),

@@ -25,7 +25,7 @@ impl Node {
         self.daemon.start()?;
         let began = Instant::now();
         while UnixStream::connect(self.daemon.socket()).await.is_err() {
-            if self.daemon.ended()?.is_some() || began.elapsed() > DAEMON_START {
+            if self.daemon.exited()?.is_some() || began.elapsed() > DAEMON_START {
                 let (name, log) = (&self.name, self.daemon.log());
                 bail!("the daemon of {name} did not start: {}", log.trim_end());
             }
@@ -34,14 +34,14 @@ impl Node {
         Ok(())
     }
 
-    /// Kills the daemon with SIGKILL. Returns once the process has ended.
+    /// Kills the daemon with SIGKILL. Returns once the process has exited.
     pub(super) async fn kill(&mut self) -> anyhow::Result<()> {
         if self.daemon.pid().is_none() {
             return Ok(());
         }
-        let cannot = || format!("cannot end the daemon of {}", self.name);
+        let cannot = || format!("cannot stop the daemon of {}", self.name);
         self.daemon.signal(Signal::SIGKILL).with_context(cannot)?;
-        while self.daemon.ended()?.is_none() {
+        while self.daemon.exited()?.is_none() {
             sleep(POLL).await;
         }
         Ok(())
@@ -53,7 +53,7 @@ impl Node {
         let mut command = Command::from(self.daemon.muster(args));
         let output = tokio::time::timeout(COMMAND_MAX, command.kill_on_drop(true).output())
             .await
-            .with_context(|| format!("{shown} did not end within {COMMAND_MAX:?}"))?
+            .with_context(|| format!("{shown} did not exit within {COMMAND_MAX:?}"))?
             .context("cannot run muster")?;
         if !output.status.success() {
             let errors = String::from_utf8_lossy(&output.stderr);

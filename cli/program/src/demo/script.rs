@@ -19,14 +19,14 @@ use super::{
 /// A network, and a service that the published one reaches there by name.
 const NETWORK: &str = "shop";
 const BACKEND: &str = "stock";
-/// Maximum time until a published port answers. It opens a moment after the first task is ready.
-const FIRST_ANSWER_MAX: Duration = Duration::from_secs(20);
+/// Maximum time until a published port responds. It opens a moment after the first task is ready.
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(20);
 /// Number of requests to each node that are enough to reach all replicas.
 const SAMPLES: usize = 20;
 /// Time after which the other nodes send no more requests to a dead node.
 const AVOIDED_AFTER: Duration = Duration::from_secs(1);
-/// Minimum number of requests. The load runs until it is reached, so that the number of failures
+/// Minimum number of requests. The load runs until it is reached so that the number of failures
 /// means something.
 const REQUESTS_MIN: u64 = 3_000;
 
@@ -34,6 +34,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     let mut steps = Steps::begin();
     form(cluster, &mut steps).await?;
     let second = serve(cluster, &mut steps).await?;
+    super::route::add(cluster, &mut steps).await?;
 
     say!(
         "\n{AT_EACH} clients at each node's port send requests from here on, half of them over kept connections"
@@ -79,8 +80,8 @@ async fn form(cluster: &mut Cluster, steps: &mut Steps) -> anyhow::Result<()> {
         bail!("a demo without nodes")
     };
     steps.next(&first.name, "muster join-token manager");
-    let told = first.muster(&["join-token", "manager"]).await?;
-    let join = told
+    let printed = first.muster(&["join-token", "manager"]).await?;
+    let join = printed
         .lines()
         .map(str::trim)
         .find(|line| line.starts_with("muster join "));
@@ -99,7 +100,7 @@ async fn form(cluster: &mut Cluster, steps: &mut Steps) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Creates a service with the first version and waits until it answers at every node. Returns the
+/// Creates a service with the first version and waits until it responds at every node. Returns the
 /// second version's image.
 async fn serve(cluster: &mut Cluster, steps: &mut Steps) -> anyhow::Result<String> {
     steps.next("", "making two images of the demo app");
@@ -120,7 +121,7 @@ async fn serve(cluster: &mut Cluster, steps: &mut Steps) -> anyhow::Result<Strin
     steps.next(&node.name, &format!("muster {}", create.join(" ")));
     node.muster(&create).await?;
     for number in 0..cluster.nodes.len() {
-        first_answer(cluster, number).await?;
+        first_response(cluster, number).await?;
     }
     steps.done("3 of 3 replicas ready");
 
@@ -133,17 +134,17 @@ async fn serve(cluster: &mut Cluster, steps: &mut Steps) -> anyhow::Result<Strin
     );
     let seen = sample_replicas(cluster).await?;
     steps.done(&format!(
-        "{} answers from {} replicas, 0 failed",
+        "{} responses from {} replicas, 0 failed",
         SAMPLES * NODES,
         seen.len()
     ));
     if network.is_some() {
-        ask_by_name(cluster, steps).await?;
+        call_by_name(cluster, steps).await?;
     }
     Ok(second)
 }
 
-/// Creates a network with a service that the other one asks by name. Returns the network, or `None`
+/// Creates a network with a service that the other one calls by name. Returns the network, or `None`
 /// if this host cannot have networks.
 async fn talk(
     cluster: &Cluster,
@@ -155,7 +156,7 @@ async fn talk(
         return Ok(None);
     }
     let node = &cluster.nodes[0];
-    // Several demos can use one engine, which refuses subnets that overlap.
+    // Several demos can use one engine, which rejects subnets that overlap.
     let SocketAddr::V4(own) = node.daemon.address() else {
         bail!("the demo's nodes have IPv4 addresses");
     };
@@ -182,19 +183,19 @@ async fn talk(
     Ok(Some(NETWORK))
 }
 
-/// Makes the published service ask the other one.
-async fn ask_by_name(cluster: &Cluster, steps: &mut Steps) -> anyhow::Result<()> {
+/// Makes the published service call the other one.
+async fn call_by_name(cluster: &Cluster, steps: &mut Steps) -> anyhow::Result<()> {
     let path = format!("/ask?name={BACKEND}&count={SAMPLES}");
     let target = cluster.target(0);
     steps.next("", &format!("curl 'http://{target}{path}'"));
-    let answer = load::get_path(target, &path).await?;
-    show(&answer);
-    if let Some(failure) = answer.lines().find(|line| line.contains(" failed: ")) {
+    let response = load::get_path(target, &path).await?;
+    show(&response);
+    if let Some(failure) = response.lines().find(|line| line.contains(" failed: ")) {
         bail!("{SERVICE} did not reach {BACKEND}: {failure}");
     }
-    let replicas = answer.lines().count();
+    let replicas = response.lines().count();
     steps.done(&format!(
-        "{SERVICE} asked {BACKEND} by its name, {SAMPLES} times; {replicas} replicas answered"
+        "{SERVICE} called {BACKEND} by its name, {SAMPLES} times; {replicas} replicas responded"
     ));
     Ok(())
 }
@@ -231,22 +232,22 @@ fn counted(text: &str, tally: &Tally) -> String {
     )
 }
 
-pub(super) async fn first_answer(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
+pub(super) async fn first_response(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         match load::get(cluster.target(number)).await {
             Ok(_) => return Ok(()),
-            Err(error) if began.elapsed() > FIRST_ANSWER_MAX => {
+            Err(error) if began.elapsed() > FIRST_RESPONSE_TIMEOUT => {
                 let name = &cluster.nodes[number].name;
                 return Err(error)
-                    .with_context(|| format!("the published port of {name} did not answer"));
+                    .with_context(|| format!("the published port of {name} did not respond"));
             }
             Err(_) => tokio::time::sleep(POLL).await,
         }
     }
 }
 
-/// Returns the distinct answers that all nodes give.
+/// Returns the distinct responses that all nodes give.
 async fn sample_replicas(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
     let mut seen = BTreeSet::new();
     for number in 0..cluster.nodes.len() {
@@ -264,14 +265,14 @@ fn report(tally: &Tally, last: &BTreeSet<String>, died: Instant) -> anyhow::Resu
     let of = |version: &str| -> u64 {
         let wanted = format!("version {version} ");
         tally
-            .answers
+            .responses
             .iter()
             .filter(|(body, _)| body.starts_with(&wanted))
             .map(|(_, count)| count)
             .sum()
     };
     say!(
-        "\n{} requests: {} answered by 1.0.0, {} by 2.0.0, {} failed; the slowest took {} ms",
+        "\n{} requests: {} served by 1.0.0, {} by 2.0.0, {} failed; the slowest took {} ms",
         tally.requests,
         of("1.0.0"),
         of("2.0.0"),
@@ -293,7 +294,7 @@ fn report(tally: &Tally, last: &BTreeSet<String>, died: Instant) -> anyhow::Resu
         );
     }
     if let Some(old) = last.iter().find(|body| !body.starts_with("version 2.0.0 ")) {
-        bail!("after the update a request was still answered by {old:?}");
+        bail!("after the update a request was still served by {old:?}");
     }
     Ok(())
 }

@@ -8,9 +8,9 @@ use muster_cli::{connect::Daemon, node::change};
 use muster_types::node::NodeChange;
 
 const LABEL: &str = "demo.turn";
-/// Pause between two writes. The writes have to measure the outage, not to use up the machine's
+/// Delay between two writes. The writes have to measure the outage, not to use up the machine's
 /// cores.
-const PAUSE: Duration = Duration::from_millis(5);
+const INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 pub(super) struct Writer {
@@ -30,7 +30,7 @@ impl Writer {
         })
     }
 
-    /// Writes as long as `more` returns true for the times of the acknowledgements so far. Ends at
+    /// Writes as long as `more` returns true for the times of the acknowledgements so far. Stops at
     /// the first write that fails.
     pub(super) async fn write_while(
         &mut self,
@@ -38,7 +38,7 @@ impl Writer {
     ) -> anyhow::Result<()> {
         while more(&self.acknowledged) {
             let turn = self.acknowledged.len().to_string();
-            let change = change::make(&self.daemon, "self", |node| {
+            let change = change::make(&self.daemon, "self", None, |node| {
                 let mut labels = node.labels.clone();
                 labels.insert(LABEL.to_owned(), turn.clone());
                 Ok(NodeChange {
@@ -52,7 +52,7 @@ impl Writer {
                 .await
                 .map_err(|error| anyhow::anyhow!("a write was not accepted: {error}"))?;
             self.acknowledged.push(Instant::now());
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(INTERVAL).await;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The chunks after the header. Each consists of a byte that tells whether more chunks follow, the
+//! The chunks after the header. Each consists of a byte that indicates whether more chunks follow, the
 //! length, and the encrypted bytes with their tag.
 
 use std::io::{self, Read, Write};

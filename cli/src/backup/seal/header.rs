@@ -1,4 +1,4 @@
-//! The header of a sealed file: magic bytes, format, key derivation, and a proof that tells whether
+//! The header of a sealed file: magic bytes, format, key derivation, and a proof that shows whether
 //! a secret is the right one.
 //!
 //! The checksum covers the header without any secret, and the proof covers it with the secret. This
@@ -27,21 +27,21 @@ const ROUNDS_MAX: u32 = 100_000_000;
 
 /// Kind of secret that the key is derived from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::backup) enum Kind {
+pub(in crate::backup) enum SecretKind {
     Passphrase,
     KeyFile,
 }
 
-impl Kind {
+impl SecretKind {
     fn byte(self) -> u8 {
         match self {
-            Kind::Passphrase => 1,
-            Kind::KeyFile => 2,
+            SecretKind::Passphrase => 1,
+            SecretKind::KeyFile => 2,
         }
     }
 
     fn of(byte: u8) -> Option<Self> {
-        [Kind::Passphrase, Kind::KeyFile]
+        [SecretKind::Passphrase, SecretKind::KeyFile]
             .into_iter()
             .find(|kind| kind.byte() == byte)
     }
@@ -49,7 +49,7 @@ impl Kind {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::backup) struct Header {
-    pub(in crate::backup) kind: Kind,
+    pub(in crate::backup) kind: SecretKind,
     pub(super) rounds: u32,
     pub(super) salt: [u8; SALT_LEN],
     /// Proof from the file. `None` in a header that was not read from a file.
@@ -58,10 +58,10 @@ pub(in crate::backup) struct Header {
 
 impl Header {
     /// Creates the header of a new file.
-    pub(super) fn new(kind: Kind, salt: [u8; SALT_LEN]) -> Self {
+    pub(super) fn new(kind: SecretKind, salt: [u8; SALT_LEN]) -> Self {
         let rounds = match kind {
-            Kind::Passphrase => ROUNDS,
-            Kind::KeyFile => 0,
+            SecretKind::Passphrase => ROUNDS,
+            SecretKind::KeyFile => 0,
         };
         Self {
             kind,
@@ -138,7 +138,7 @@ impl Header {
             return Err(damaged());
         }
         Ok(Self {
-            kind: Kind::of(kind).ok_or_else(damaged)?,
+            kind: SecretKind::of(kind).ok_or_else(damaged)?,
             rounds,
             salt: *salt,
             proof: Some(*proof),

@@ -6,7 +6,7 @@ use ring::{aead, hkdf, hmac, pbkdf2};
 
 use super::{
     OpenError,
-    header::{Header, Kind},
+    header::{Header, SecretKind},
 };
 
 const KEYS_LEN: usize = 64;
@@ -27,29 +27,29 @@ impl fmt::Debug for Secret {
 }
 
 /// The keys of one file. They depend on the file's salt.
-pub(super) struct Keys {
+pub(super) struct FileKeys {
     pub(super) sealing: aead::LessSafeKey,
     /// Proves that the secret is right without decrypting the content.
     pub(super) prover: hmac::Key,
 }
 
-struct Length;
+struct KeyLength;
 
-impl hkdf::KeyType for Length {
+impl hkdf::KeyType for KeyLength {
     fn len(&self) -> usize {
         KEYS_LEN
     }
 }
 
 impl Secret {
-    pub(super) fn kind(&self) -> Kind {
+    pub(super) fn kind(&self) -> SecretKind {
         match self {
-            Secret::Passphrase(_) => Kind::Passphrase,
-            Secret::KeyFile(_) => Kind::KeyFile,
+            Secret::Passphrase(_) => SecretKind::Passphrase,
+            Secret::KeyFile(_) => SecretKind::KeyFile,
         }
     }
 
-    pub(super) fn keys(&self, header: &Header) -> Keys {
+    pub(super) fn keys(&self, header: &Header) -> FileKeys {
         let mut bytes = [0; KEYS_LEN];
         match self {
             Secret::Passphrase(text) => {
@@ -65,7 +65,7 @@ impl Secret {
             Secret::KeyFile(content) => {
                 let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, &header.salt).extract(content);
                 let filled = extracted
-                    .expand(PURPOSE, Length)
+                    .expand(PURPOSE, KeyLength)
                     .and_then(|expanded| expanded.fill(&mut bytes));
                 filled.expect("64 bytes are within what HKDF-SHA256 gives");
             }
@@ -73,24 +73,27 @@ impl Secret {
         let (sealing, proving) = bytes.split_at(KEYS_LEN / 2);
         let sealing = aead::UnboundKey::new(&aead::CHACHA20_POLY1305, sealing)
             .expect("its key is 32 bytes long");
-        Keys {
+        FileKeys {
             sealing: aead::LessSafeKey::new(sealing),
             prover: hmac::Key::new(hmac::HMAC_SHA256, proving),
         }
     }
 
     /// Returns the keys for an existing file after a check that the secret is right.
-    pub(super) fn keys_of(&self, header: &Header) -> Result<Keys, OpenError> {
+    pub(super) fn keys_of(&self, header: &Header) -> Result<FileKeys, OpenError> {
         match (header.kind, self.kind()) {
-            (Kind::Passphrase, Kind::KeyFile) => return Err(OpenError::WantsPassphrase),
-            (Kind::KeyFile, Kind::Passphrase) => return Err(OpenError::WantsKeyFile),
-            (Kind::Passphrase, Kind::Passphrase) | (Kind::KeyFile, Kind::KeyFile) => {}
+            (SecretKind::Passphrase, SecretKind::KeyFile) => {
+                return Err(OpenError::WantsPassphrase);
+            }
+            (SecretKind::KeyFile, SecretKind::Passphrase) => return Err(OpenError::WantsKeyFile),
+            (SecretKind::Passphrase, SecretKind::Passphrase)
+            | (SecretKind::KeyFile, SecretKind::KeyFile) => {}
         }
         let keys = self.keys(header);
         match (header.is_proven(&keys.prover), header.kind) {
             (true, _) => Ok(keys),
-            (false, Kind::Passphrase) => Err(OpenError::WrongPassphrase),
-            (false, Kind::KeyFile) => Err(OpenError::WrongKeyFile),
+            (false, SecretKind::Passphrase) => Err(OpenError::WrongPassphrase),
+            (false, SecretKind::KeyFile) => Err(OpenError::WrongKeyFile),
         }
     }
 }

@@ -30,8 +30,10 @@ fn content(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at * 31 % 251) as u8).collect()
 }
 
-fn refused(secret: &Secret, file: &[u8]) -> String {
-    opened(secret, file).expect_err("it is refused").to_string()
+fn rejected(secret: &Secret, file: &[u8]) -> String {
+    opened(secret, file)
+        .expect_err("it is rejected")
+        .to_string()
 }
 
 #[test]
@@ -62,22 +64,23 @@ fn the_content_and_the_secret_are_unreadable() {
 }
 
 #[test]
-fn a_wrong_secret_is_told_apart_from_damage() {
+fn a_wrong_secret_is_distinguished_from_damage() {
     let file = sealed(&passphrase("correct horse"), &content(100));
     assert!(
-        refused(&passphrase("battery staple"), &file).starts_with("the passphrase is not the one")
+        rejected(&passphrase("battery staple"), &file).starts_with("the passphrase is not the one")
     );
-    assert!(refused(&passphrase(""), &file).starts_with("the passphrase is not the one"));
+    assert!(rejected(&passphrase(""), &file).starts_with("the passphrase is not the one"));
     assert!(
-        refused(&Secret::KeyFile(vec![7; 32]), &file)
+        rejected(&Secret::KeyFile(vec![7; 32]), &file)
             .starts_with("it is encrypted with a passphrase")
     );
     let file = sealed(&Secret::KeyFile(vec![7; 32]), &content(100));
     assert!(
-        refused(&Secret::KeyFile(vec![8; 32]), &file).starts_with("the key file is not the one")
+        rejected(&Secret::KeyFile(vec![8; 32]), &file).starts_with("the key file is not the one")
     );
     assert!(
-        refused(&passphrase("correct horse"), &file).starts_with("it is encrypted with a key file")
+        rejected(&passphrase("correct horse"), &file)
+            .starts_with("it is encrypted with a key file")
     );
 }
 
@@ -90,7 +93,7 @@ fn any_byte_that_was_changed_is_noticed() {
     {
         let mut other = file.clone();
         other[at] ^= 0x10;
-        let error = opened(&secret, &other).expect_err("it is refused");
+        let error = opened(&secret, &other).expect_err("it is rejected");
         match (at, &error) {
             (0..14, OpenError::NoBackup) | (14..16, OpenError::Format { .. }) => {}
             (16.., OpenError::Damaged(near)) => assert!(*near <= at as u64, "{at}: {error}"),
@@ -140,18 +143,18 @@ fn chunks_cannot_be_exchanged_left_out_or_added() {
     let left_out = with(&[chunks[0], chunks[2]]);
     let twice = with(&[chunks[0], chunks[0], chunks[2]]);
     let added = [file.as_slice(), b"x"].concat();
-    let ended_early = {
+    let truncated = {
         let mut last = chunks[1].to_vec();
         last[0] = 1;
         with(&[chunks[0], &last])
     };
     let other = sealed(&secret, &content(3 * CHUNK_BYTES));
     let of_another = with(&[chunks[0], chunks[1], &other[HEADER_LEN + 2 * frame..]]);
-    for file in [exchanged, left_out, twice, added, ended_early, of_another] {
+    for file in [exchanged, left_out, twice, added, truncated, of_another] {
         assert!(
             matches!(opened(&secret, &file), Err(OpenError::Damaged(_))),
             "{}",
-            refused(&secret, &file)
+            rejected(&secret, &file)
         );
     }
 }
@@ -166,14 +169,14 @@ fn other_files_are_no_backups() {
         b"muster backup",
     ] {
         assert!(
-            refused(&secret, other).starts_with("it is not a backup"),
+            rejected(&secret, other).starts_with("it is not a backup"),
             "{}",
-            refused(&secret, other)
+            rejected(&secret, other)
         );
     }
     let mut newer = sealed(&secret, b"");
     newer[15] = 2;
     assert!(
-        refused(&secret, &newer).contains("a backup of format 2, and this muster reads format 1")
+        rejected(&secret, &newer).contains("a backup of format 2, and this muster reads format 1")
     );
 }

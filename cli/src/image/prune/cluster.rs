@@ -15,16 +15,15 @@ const TITLES: [&str; 5] = ["NODE", "CONTAINERS", "IMAGES", "IMAGE SIZE", "RESULT
 pub(super) async fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     if !args.force {
-        let images = match args.all {
-            true => {
-                "the images that no present or previous spec needs, even if no registry has them"
-            }
-            false => "the pulled images that no present or previous spec needs",
+        let images = if args.all {
+            "the images that no present or previous spec needs, even if no registry has them"
+        } else {
+            "the pulled images that no present or previous spec needs"
         };
         let removed = format!(
             "on all nodes the containers of replaced tasks, with their logs and anonymous volumes, and {images}"
         );
-        confirm(&removed, context.surroundings)?;
+        confirm(&removed, context.environment)?;
     }
     let request = v1::CleanUpRequest { all: args.all };
     let mut responses = daemon.containers().clean_up(request).await?.into_inner();

@@ -19,12 +19,12 @@ const ACCEPTED: &str = "write a time like 2026-01-02T15:04:05 or 2026-01-02T15:0
 const UNIX_TIME_MIN: u64 = 100_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Since {
+pub enum LogTime {
     At(Timestamp),
     Ago(Duration),
 }
 
-impl Since {
+impl LogTime {
     /// Parses the value. Times without a zone are in this host's time zone.
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         parse_in(text, &Local)
@@ -33,14 +33,14 @@ impl Since {
     #[must_use]
     pub fn at(self, now: Timestamp) -> Timestamp {
         match self {
-            Since::At(at) => at,
-            Since::Ago(ago) => Timestamp::EPOCH + now.since(Timestamp::EPOCH + ago),
+            LogTime::At(at) => at,
+            LogTime::Ago(ago) => Timestamp::EPOCH + now.since(Timestamp::EPOCH + ago),
         }
     }
 }
 
-fn parse_in(text: &str, zone: &impl TimeZone) -> Result<Since, ParseError> {
-    let refuse = |wrong: &str| ParseError {
+fn parse_in(text: &str, zone: &impl TimeZone) -> Result<LogTime, ParseError> {
+    let reject = |wrong: &str| ParseError {
         what: "time",
         text: text.to_owned(),
         wrong: wrong.to_owned(),
@@ -48,32 +48,32 @@ fn parse_in(text: &str, zone: &impl TimeZone) -> Result<Since, ParseError> {
     };
     // The parser for durations explains what is wrong with a negative one.
     if text.starts_with('-') {
-        return parse::duration(text).map(Since::Ago);
+        return parse::duration(text).map(LogTime::Ago);
     }
     if let Some(seconds) = unix_time(text) {
         return match seconds {
-            Some(at) if at > Timestamp::MAX => Err(refuse("it is a Unix time after the year 9999")),
+            Some(at) if at > Timestamp::MAX => Err(reject("it is a Unix time after the year 9999")),
             Some(at) if at == Timestamp::EPOCH || at.millis() >= UNIX_TIME_MIN * 1_000 => {
-                Ok(Since::At(at))
+                Ok(LogTime::At(at))
             }
-            Some(_) => Err(refuse("it has no unit")),
-            None => Err(refuse("it is a Unix time after the year 9999")),
+            Some(_) => Err(reject("it has no unit")),
+            None => Err(reject("it is a Unix time after the year 9999")),
         };
     }
     if let Ok(ago) = parse::duration(text) {
-        return Ok(Since::Ago(ago));
+        return Ok(LogTime::Ago(ago));
     }
     let (local, offset) =
-        without_zone(text).ok_or_else(|| refuse("it has a zone that is not like Z or +01:00"))?;
+        without_zone(text).ok_or_else(|| reject("it has a zone that is not like Z or +01:00"))?;
     let year = local.split('-').next().unwrap_or_default();
     if local.contains('-') && year.len() != 4 && year.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(refuse("it does not begin with a year of four digits"));
+        return Err(reject("it does not begin with a year of four digits"));
     }
     let local = local_time(local).map_err(|error| match error.kind() {
         ParseErrorKind::OutOfRange | ParseErrorKind::Impossible => {
-            refuse("there is no such day or time")
+            reject("there is no such day or time")
         }
-        _ => refuse("it is neither a time nor a duration"),
+        _ => reject("it is neither a time nor a duration"),
     })?;
     let at = match offset {
         Some(offset) => first(&offset, local),
@@ -81,13 +81,13 @@ fn parse_in(text: &str, zone: &impl TimeZone) -> Result<Since, ParseError> {
     };
     let millis = at.map_or(0, |at| at.timestamp_millis());
     // Times before 1970 count as 1970, which is before all output.
-    Ok(Since::At(
+    Ok(LogTime::At(
         Timestamp::from_millis(u64::try_from(millis).unwrap_or(0)).min(Timestamp::MAX),
     ))
 }
 
 /// Parses seconds with an optional fraction, such as `1136073600.000000001`. The outer `None` means
-/// that the text is no such number. The inner `None` means that the number is too large.
+/// that the string is no such number. The inner `None` means that the number is too large.
 fn unix_time(text: &str) -> Option<Option<Timestamp>> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
@@ -106,7 +106,7 @@ fn unix_time(text: &str) -> Option<Option<Timestamp>> {
     )
 }
 
-/// Splits the text into the local time and the offset, if there is one. Returns `None` if the
+/// Splits the string into the local time and the offset, if there is one. Returns `None` if the
 /// offset is invalid.
 fn without_zone(text: &str) -> Option<(&str, Option<FixedOffset>)> {
     if let Some(local) = text.strip_suffix(['Z', 'z']) {
@@ -137,7 +137,7 @@ fn local_time(text: &str) -> Result<NaiveDateTime, ChronoError> {
     NaiveDateTime::parse_from_str(&whole, "%Y-%m-%dT%H:%M:%S%.f")
 }
 
-/// Returns the earliest time that the clocks of `zone` may have meant, so that no line is left out.
+/// Returns the earliest time that the clocks of `zone` may have meant so that no line is left out.
 /// The clocks show one hour twice when summer time ends, and skip one when it begins.
 fn first<Z: TimeZone>(zone: &Z, local: NaiveDateTime) -> Option<DateTime<Utc>> {
     match zone.from_local_datetime(&local) {
@@ -161,7 +161,7 @@ mod tests {
     /// Time zone that is two hours ahead of UTC from 2026-03-29T01:00Z to 2026-10-25T01:00Z, else
     /// one.
     #[derive(Clone, Copy, Debug)]
-    struct Berlin;
+    struct BerlinZone;
 
     #[derive(Clone, Copy, Debug)]
     struct Hours(i32);
@@ -179,15 +179,15 @@ mod tests {
         (at_one(3, 29)..at_one(10, 25)).contains(&Some(*utc))
     }
 
-    impl TimeZone for Berlin {
+    impl TimeZone for BerlinZone {
         type Offset = Hours;
 
         fn from_offset(_: &Hours) -> Self {
-            Berlin
+            BerlinZone
         }
 
         fn offset_from_local_date(&self, _: &NaiveDate) -> MappedLocalTime<Hours> {
-            unreachable!("only times are asked about")
+            unreachable!("only times are queried")
         }
 
         fn offset_from_local_datetime(&self, local: &NaiveDateTime) -> MappedLocalTime<Hours> {
@@ -203,7 +203,7 @@ mod tests {
         }
 
         fn offset_from_utc_date(&self, _: &NaiveDate) -> Hours {
-            unreachable!("only times are asked about")
+            unreachable!("only times are queried")
         }
 
         fn offset_from_utc_datetime(&self, utc: &NaiveDateTime) -> Hours {
@@ -236,8 +236,8 @@ mod tests {
             ("0", "1970-01-01T00:00:00.000Z"),
             ("1969-12-31Z", "1970-01-01T00:00:00.000Z"),
         ] {
-            match parse_in(text, &Berlin) {
-                Ok(Since::At(at)) => assert_eq!(at.to_string(), expected, "{text}"),
+            match parse_in(text, &BerlinZone) {
+                Ok(LogTime::At(at)) => assert_eq!(at.to_string(), expected, "{text}"),
                 other => panic!("{text}: {other:?}"),
             }
         }
@@ -246,16 +246,16 @@ mod tests {
     #[test]
     fn a_span_is_how_long_ago() {
         assert_eq!(
-            parse_in("1h30m", &Berlin),
-            Ok(Since::Ago(Duration::from_secs(5_400)))
+            parse_in("1h30m", &BerlinZone),
+            Ok(LogTime::Ago(Duration::from_secs(5_400)))
         );
         let now = Timestamp::from_millis(10_000);
         assert_eq!(
-            Since::Ago(Duration::from_secs(4)).at(now),
+            LogTime::Ago(Duration::from_secs(4)).at(now),
             Timestamp::from_millis(6_000)
         );
         assert_eq!(
-            Since::Ago(Duration::from_secs(40)).at(now),
+            LogTime::Ago(Duration::from_secs(40)).at(now),
             Timestamp::EPOCH
         );
     }
@@ -285,7 +285,7 @@ mod tests {
             ("", "it is neither a time nor a duration"),
         ] {
             assert_eq!(
-                parse_in(text, &Berlin).map_err(|error| error.wrong),
+                parse_in(text, &BerlinZone).map_err(|error| error.wrong),
                 Err(wrong.to_owned()),
                 "{text}"
             );

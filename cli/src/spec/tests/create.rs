@@ -68,7 +68,7 @@ fn container() {
             + "HOME=/home/me"
             + "GONE"
             + ]
-            warning: GONE is not set in your environment, so that the containers run without it, even if the image sets it; write GONE=value to set it
+            warning: GONE is not set in your environment, so the containers run without it, even if the image sets it; write GONE=value to set it
         "#]],
     );
     check_create(
@@ -460,7 +460,7 @@ fn restart_and_rollouts() {
 }
 
 #[test]
-fn refuses() {
+fn rejects() {
     check_create(
         "--name web --mode global --replicas 2 app:1",
         expect![[r#"
@@ -522,19 +522,19 @@ fn restarts_that_contradict_themselves() {
     check_create(
         "--name web --restart-condition none --restart-max-attempts 3 app:1",
         expect![[r#"
-            exit code 2: --restart-condition none never replaces an ended task, so --restart-max-attempts has no effect; leave one of the two out, or give another condition
+            exit code 2: --restart-condition none never replaces a finished task, so --restart-max-attempts has no effect; leave one of the two out, or give another condition
         "#]],
     );
     check_create(
         "--name web --restart-condition none --restart-delay 5s app:1",
         expect![[r#"
-            exit code 2: --restart-condition none never replaces an ended task, so --restart-delay has no effect; leave one of the two out, or give another condition
+            exit code 2: --restart-condition none never replaces a finished task, so --restart-delay has no effect; leave one of the two out, or give another condition
         "#]],
     );
     check_create(
         "--name web --restart-condition none --restart-window 5s app:1",
         expect![[r#"
-            exit code 2: --restart-condition none never replaces an ended task, so --restart-window has no effect; leave one of the two out, or give another condition
+            exit code 2: --restart-condition none never replaces a finished task, so --restart-window has no effect; leave one of the two out, or give another condition
         "#]],
     );
     check_create(
@@ -603,7 +603,7 @@ fn an_order_that_a_slot_cannot_follow() {
         + "Target": "/v"
         + ]
         + "Order": "start-first"
-        warning: --update-order start-first lets the old and the new task of a slot write to volume data at once; use --update-order auto, which stops the old one first, unless the program can share it
+        warning: --update-order start-first lets the old and the new task of a slot write to volume data at once; use --update-order auto, which stops the old one first, unless the application can share it
     "#]],
     );
     check_create(
@@ -679,7 +679,7 @@ fn networks_and_names() {
             + ]
         "#]],
     );
-    let mut refused = String::new();
+    let mut rejected = String::new();
     for flags in [
         "--network host --network app",
         "--network host --publish 80:80",
@@ -697,11 +697,11 @@ fn networks_and_names() {
         "--dns-option ''",
     ] {
         let error = create(&format!("{flags} app:1")).expect_err(flags);
-        refused += &format!("{error}\n");
+        rejected += &format!("{error}\n");
     }
     expect![[r#"
-        a service in the network of its nodes can have no other network and no published ports; leave them out, because its programs already listen at the addresses of the nodes
-        a service in the network of its nodes can have no other network and no published ports; leave them out, because its programs already listen at the addresses of the nodes
+        a service in the network of its nodes can have no other network and no published ports; leave them out, because its processes already listen at the addresses of the nodes
+        a service in the network of its nodes can have no other network and no published ports; leave them out, because its processes already listen at the addresses of the nodes
         error: invalid value 'none' for '--network <NETWORK>': invalid network "none": containers without any network are not supported yet; leave it out
         error: invalid value 'bridge' for '--network <NETWORK>': invalid network "bridge": it is the engine's own network, which cannot be chosen yet; leave it out, or name one that `muster network ls` lists
         error: invalid value 'ingress' for '--network <NETWORK>': invalid network "ingress": published ports need no network of their own; leave it out, and publish ports with --publish
@@ -714,5 +714,5 @@ fn networks_and_names() {
         error: invalid value 'example.org' for '--dns <ADDRESS>': invalid address "example.org": it is not an IP address; write it like 10.0.0.2
         "a b" is not a search domain; write it like example.org, or . for none
         "" is not a resolver option; write it like timeout:2; `man resolv.conf` lists them
-    "#]].assert_eq(&refused);
+    "#]].assert_eq(&rejected);
 }

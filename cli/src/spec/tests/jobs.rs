@@ -48,8 +48,8 @@ fn jobs_run_until_they_succeed() {
 }
 
 #[test]
-fn flags_without_a_meaning_for_jobs_are_refused() {
-    let mut refused = String::new();
+fn flags_without_a_meaning_for_jobs_are_rejected() {
+    let mut rejected = String::new();
     for flags in [
         "--mode global-job --replicas 2",
         "--mode global-job --max-concurrent 2",
@@ -61,18 +61,18 @@ fn flags_without_a_meaning_for_jobs_are_refused() {
         "--mode job",
     ] {
         let error = create(&format!("--name web {flags} app:1")).expect_err(flags);
-        refused += &format!("{error}\n");
+        rejected += &format!("{error}\n");
     }
     expect![[r#"
         --replicas has no meaning with one task on each node; leave out --replicas or --mode
         --max-concurrent is only for replicated jobs, and web is none; leave it out, or create the service with --mode replicated-job
         --max-concurrent is only for replicated jobs, and web is none; leave it out, or create the service with --mode replicated-job
-        a job cannot have the restart condition any, because its tasks are to end; use on-failure or none
+        a job cannot have the restart condition any, because its tasks run to completion; use on-failure or none
         web is a job, which has no rollouts: a change runs all its tasks again; leave out --update-…
         web is a job, which has no rollouts: a change runs all its tasks again; leave out --rollback-…
         web is a job, which has no rollouts: a change runs all its tasks again; leave out --canary
         error: invalid value 'job' for '--mode <MODE>'
-    "#]].assert_eq(&refused);
+    "#]].assert_eq(&rejected);
 }
 
 #[test]

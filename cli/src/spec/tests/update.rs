@@ -20,10 +20,10 @@ fn adds_replaces_and_removes() {
     check_update(
         "--env-add GONE --env-rm B",
         expect![[r#"
-        - "B=2"
-        + "GONE"
-        warning: GONE is not set in your environment, so that the containers run without it, even if the image sets it; write GONE=value to set it
-    "#]],
+            - "B=2"
+            + "GONE"
+            warning: GONE is not set in your environment, so the containers run without it, even if the image sets it; write GONE=value to set it
+        "#]],
     );
     check_update(
         "--env-add A --env-add B=3",
@@ -243,7 +243,7 @@ fn sets_values() {
             + "Delay": 1000000000
             + "Order": "start-first"
             + "Monitor": 1000000000
-            warning: --update-order start-first lets the old and the new task of a slot write to volume data at once; use --update-order auto, which stops the old one first, unless the program can share it
+            warning: --update-order start-first lets the old and the new task of a slot write to volume data at once; use --update-order auto, which stops the old one first, unless the application can share it
         "#]],
     );
 }
@@ -288,7 +288,7 @@ fn toggles_capabilities_as_docker_does() {
 }
 
 #[test]
-fn refuses_contradictions_and_warns_of_nothing_to_remove() {
+fn rejects_contradictions_and_warns_of_nothing_to_remove() {
     check_update(
         "--env-add A=1 --env-rm A",
         expect![[r#"
@@ -355,7 +355,7 @@ fn restarts_and_orders_that_contradict_the_rest() {
         "--update-order start-first",
         expect![[r#"
         + "Order": "start-first"
-        warning: --update-order start-first lets the old and the new task of a slot write to volume data at once; use --update-order auto, which stops the old one first, unless the program can share it
+        warning: --update-order start-first lets the old and the new task of a slot write to volume data at once; use --update-order auto, which stops the old one first, unless the application can share it
     "#]],
     );
     check_update("--update-order auto", expect![[""]]);
@@ -367,7 +367,7 @@ fn restarts_and_orders_that_contradict_the_rest() {
     of_off(
         "--restart-delay 5s",
         expect![[r#"
-            exit code 2: --restart-condition none never replaces an ended task, so --restart-delay has no effect; leave one of the two out, or give another condition
+            exit code 2: --restart-condition none never replaces a finished task, so --restart-delay has no effect; leave one of the two out, or give another condition
         "#]],
     );
     of_off(
@@ -465,7 +465,7 @@ fn networks_and_names() {
     check(
         "--network-add host",
         expect![[r#"
-            exit code 2: a service in the network of its nodes can have no other network and no published ports; leave them out, because its programs already listen at the addresses of the nodes
+            exit code 2: a service in the network of its nodes can have no other network and no published ports; leave them out, because its processes already listen at the addresses of the nodes
         "#]],
     );
     let (alone, _) = create("--name web app:1").expect("a service without a network");

@@ -6,7 +6,7 @@ use muster_proto::v1;
 
 use super::{
     super::{
-        fake::{World, run},
+        fake::{DaemonState, run},
         objects::id,
     },
     check, shown, world,
@@ -39,7 +39,7 @@ fn create_prints_the_id_alone_on_stdout() {
 #[test]
 fn a_change_made_meanwhile_is_read_and_made_again() {
     let ran = run(
-        World {
+        DaemonState {
             aborts_left: 2,
             ..world()
         },
@@ -69,7 +69,7 @@ fn a_change_made_meanwhile_is_read_and_made_again() {
     );
 
     let ran = run(
-        World {
+        DaemonState {
             aborts_left: 1_000,
             ..world()
         },
@@ -91,7 +91,7 @@ fn an_image_named_again_is_resolved_again() {
 #[test]
 fn a_rollout_is_paused_resumed_and_promoted() {
     let ran = run(
-        World {
+        DaemonState {
             aborts_left: 2,
             ..world()
         },
@@ -99,7 +99,7 @@ fn a_rollout_is_paused_resumed_and_promoted() {
     );
     assert_eq!(shown(&ran), "web\nexit code 0\n");
     let ran = run(
-        World {
+        DaemonState {
             aborts_left: 2,
             ..world()
         },
@@ -171,7 +171,7 @@ fn a_node_keeps_what_is_not_named() {
     );
     let labels =
         [("disk", "ssd"), ("zone", "b")].map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let asked =
+    let request =
         |availability: v1::Availability, labels: &[(String, String)]| v1::UpdateNodeRequest {
             node: id("n1"),
             version: 3,
@@ -179,14 +179,15 @@ fn a_node_keeps_what_is_not_named() {
             labels: labels.iter().cloned().collect(),
             role: v1::Role::Unspecified.into(),
             as_written: None,
+            keeps_volumes: (availability == v1::Availability::Drain).then_some(false),
         };
     assert_eq!(
         ran.world.nodes_updated,
-        [asked(v1::Availability::Active, &labels)]
+        [request(v1::Availability::Active, &labels)]
     );
 
     let ran = run(
-        World {
+        DaemonState {
             aborts_left: 2,
             ..world()
         },
@@ -195,11 +196,11 @@ fn a_node_keeps_what_is_not_named() {
     assert_eq!(shown(&ran), "self\nexit code 0\n");
     assert_eq!(
         ran.world.nodes_updated,
-        [asked(v1::Availability::Drain, &[])]
+        [request(v1::Availability::Drain, &[])]
     );
 
     let ran = run(
-        World {
+        DaemonState {
             aborts_left: 1_000,
             ..world()
         },
@@ -213,25 +214,25 @@ fn a_node_keeps_what_is_not_named() {
 }
 
 #[test]
-fn impossible_changes_of_a_node_are_refused() {
-    let refused = |line: &str, expected: Expect| {
+fn impossible_changes_of_a_node_are_rejected() {
+    let rejected = |line: &str, expected: Expect| {
         assert!(check(line, expected).world.nodes_updated.is_empty())
     };
-    refused(
+    rejected(
         "node update self",
         expect![[r#"
             stderr: muster: there is nothing to change; give --availability, --role, --label-add or --label-rm
             exit code 2
         "#]],
     );
-    refused(
+    rejected(
         "node update --label-add zone=b --label-rm zone self",
         expect![[r#"
         stderr: muster: --label-add and --label-rm both name zone; keep the one you mean (adding replaces what is there)
         exit code 2
     "#]],
     );
-    refused(
+    rejected(
         "node update --label-add =b self",
         expect![[r#"
             stderr: error: invalid value '=b' for '--label-add <KEY=VALUE>': its name is empty; write it like key=value or key
@@ -240,14 +241,14 @@ fn impossible_changes_of_a_node_are_refused() {
             exit code 2
         "#]],
     );
-    refused(
+    rejected(
         &format!("node update --label-add {}=b self", "k".repeat(256)),
         expect![[r#"
         stderr: muster: a node label cannot be called "kkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkkk"…; use 1 to 255 characters without spaces
         exit code 2
     "#]],
     );
-    refused(
+    rejected(
         "node update --availability asleep self",
         expect![[r#"
             stderr: error: invalid value 'asleep' for '--availability <AVAILABILITY>': there is no such availability; write one of active, pause and drain
@@ -256,7 +257,7 @@ fn impossible_changes_of_a_node_are_refused() {
             exit code 2
         "#]],
     );
-    refused(
+    rejected(
         "node update --availability pause --availability drain self",
         expect![[r#"
         stderr: error: the argument '--availability <AVAILABILITY>' cannot be used multiple times
@@ -267,14 +268,14 @@ fn impossible_changes_of_a_node_are_refused() {
         exit code 2
     "#]],
     );
-    refused(
+    rejected(
         "node update --availability pause nobody",
         expect![[r#"
         stderr: muster: no node nobody; `muster node ls` lists them
         exit code 1
     "#]],
     );
-    refused(
+    rejected(
         "node update --availability pause",
         expect![[r#"
             stderr: error: the following required arguments were not provided:

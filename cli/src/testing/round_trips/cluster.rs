@@ -5,7 +5,7 @@ use muster_proto::v1;
 use muster_types::cluster::ClusterSpec;
 
 use super::{
-    super::fake::{World, run},
+    super::fake::{DaemonState, run},
     check, shown, world,
 };
 
@@ -95,7 +95,7 @@ fn the_settings_are_shown() {
 #[test]
 fn only_named_settings_are_changed() {
     let ran = run(
-        World {
+        DaemonState {
             aborts_left: 2,
             ..world()
         },
@@ -113,7 +113,7 @@ fn only_named_settings_are_changed() {
                --default-pids-limit 64 --cert-expiry 1h --auto-rebalance false \
                --address-pool 172.20.0.0/14 --address-pool-mask-length 24 --require non-root,pinned-images";
     let ran = run(
-        World {
+        DaemonState {
             settings: Some(expected),
             ..world()
         },

@@ -3,10 +3,10 @@
 use expect_test::{Expect, expect};
 use muster_proto::v1::{self, exec_output::Message};
 
-use super::{super::objects::id, World, run, shown, world};
+use super::{super::objects::id, DaemonState, run, shown, world};
 
-fn exec(line: &str, output: Vec<Message>, expected: Expect) -> World {
-    let world = World { output, ..world() };
+fn exec(line: &str, output: Vec<Message>, expected: Expect) -> DaemonState {
+    let world = DaemonState { output, ..world() };
     let ran = run(world, line);
     expected.assert_eq(&shown(&ran));
     ran.world
@@ -66,7 +66,7 @@ fn a_service_stands_for_its_first_running_task() {
 }
 
 #[test]
-fn commands_that_cannot_run_are_refused() {
+fn commands_that_cannot_run_are_rejected() {
     for (line, expected) in [
         (
             "exec web.3 true",
@@ -111,9 +111,9 @@ fn commands_that_cannot_run_are_refused() {
         (
             "exec web sh",
             expect![[r#"
-            stderr: muster: the command was left before its end; it got SIGHUP
-            exit code 1
-        "#]],
+                stderr: muster: disconnected before the command exited; it got SIGHUP
+                exit code 1
+            "#]],
         ),
     ] {
         exec(line, Vec::new(), expected);
@@ -137,16 +137,16 @@ fn usage(task: &str, seconds: u64) -> v1::TaskUsage {
 
 #[test]
 fn the_use_of_tasks_is_the_difference_between_two_readings() {
-    let answer = |seconds| v1::StatsResponse {
+    let response = |seconds| v1::StatsResponse {
         tasks: vec![usage("t2", seconds), usage("t1", seconds)],
         problems: vec![v1::NodeProblem {
             node_id: id("n1"),
-            text: "it does not answer; check the host and its daemon".to_owned(),
+            text: "it does not respond; check the host and its daemon".to_owned(),
         }],
     };
     let stats = |line: &str, expected: Expect| {
-        let world = World {
-            usage: [answer(10), answer(12)].into(),
+        let world = DaemonState {
+            usage: [response(10), response(12)].into(),
             ..world()
         };
         expected.assert_eq(&shown(&run(world, line)));
@@ -157,7 +157,7 @@ fn the_use_of_tasks_is_the_difference_between_two_readings() {
         TASK ID        NAME      NODE      CPU %     MEM USAGE / LIMIT   MEM %     NET I/O       BLOCK I/O   PIDS
         t10000000000   web.1     host1     25.00%    32MiB / 64MiB       50.00%    1KiB / 3MiB   0B / 4KiB   4
         t20000000000   web.2     host1     25.00%    32MiB / 64MiB       50.00%    1KiB / 3MiB   0B / 4KiB   4
-        stderr: warning: no values from node host1: it does not answer; check the host and its daemon
+        stderr: warning: no values from node host1: it does not respond; check the host and its daemon
         exit code 0
     "#]],
     );
@@ -165,7 +165,7 @@ fn the_use_of_tasks_is_the_difference_between_two_readings() {
         "stats --no-stream --format '{{.Name}} {{.CPUPerc}} {{.PIDs}}' web.1",
         expect![[r#"
             web.1 25.00% 4
-            stderr: warning: no values from node host1: it does not answer; check the host and its daemon
+            stderr: warning: no values from node host1: it does not respond; check the host and its daemon
             exit code 0
         "#]],
     );

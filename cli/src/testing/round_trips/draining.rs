@@ -5,22 +5,22 @@ use muster_proto::v1::{self, ProgressState};
 
 use super::{
     super::{
-        fake::{World, run},
+        fake::{DaemonState, run},
         objects::{id, node},
     },
     shown,
 };
 
-/// Returns a world where `host1` leads and has tasks. `drained` tells the progress of its drain.
-fn world(drained: Vec<v1::WatchNodeResponse>) -> World {
-    World {
+/// Returns a world where `host1` leads and has tasks. `drained` reports the progress of its drain.
+fn world(drained: Vec<v1::WatchNodeResponse>) -> DaemonState {
+    DaemonState {
         nodes: vec![node("n1", "host1"), node("n2", "host2")],
         drained,
         ..super::world()
     }
 }
 
-fn answer(state: ProgressState, tasks: &[(&str, ProgressState, &str)]) -> v1::WatchNodeResponse {
+fn response(state: ProgressState, tasks: &[(&str, ProgressState, &str)]) -> v1::WatchNodeResponse {
     let task = |&(name, state, reason): &(&str, ProgressState, &str)| v1::TaskProgress {
         task_id: id("t1"),
         name: name.to_owned(),
@@ -40,17 +40,17 @@ const TURN: &str = "other tasks of this service move first";
 fn a_drain_is_followed_until_no_task_is_left() {
     let (underway, waiting) = (ProgressState::Underway, ProgressState::Waiting);
     let one = ("web.1", underway, "its replacement is preparing");
-    let answers = vec![
-        answer(underway, &[one, ("web.2", waiting, TURN)]),
-        answer(
+    let responses = vec![
+        response(underway, &[one, ("web.2", waiting, TURN)]),
+        response(
             underway,
             &[("web.1", underway, "stopping"), ("web.2", waiting, TURN)],
         ),
-        answer(underway, &[("web.2", waiting, "no suitable node")]),
-        answer(ProgressState::Converged, &[]),
+        response(underway, &[("web.2", waiting, "no suitable node")]),
+        response(ProgressState::Converged, &[]),
     ];
     let ran = run(
-        world(answers),
+        world(responses),
         "node update --availability drain --wait host1",
     );
     expect![[r#"
@@ -67,11 +67,11 @@ fn a_drain_is_followed_until_no_task_is_left() {
 }
 
 #[test]
-fn a_drain_that_is_stuck_ends_the_wait() {
+fn a_stuck_drain_fails_the_wait() {
     let why = "no node fits: both are drained";
     let task = ("web.1", ProgressState::Stuck, why);
     let ran = run(
-        world(vec![answer(ProgressState::Stuck, &[task])]),
+        world(vec![response(ProgressState::Stuck, &[task])]),
         "node update --availability drain --wait host1",
     );
     expect![[r#"
@@ -80,20 +80,20 @@ fn a_drain_that_is_stuck_ends_the_wait() {
         stderr: host1: 1 task left
         stderr: muster: node host1 is not drained: 1 task is still on it
         stderr:   web.1: no node fits: both are drained
-        stderr: running tasks stay until they are replaced; remove the cause, and the drain continues, or end it with `muster node update --availability active host1`
+        stderr: running tasks stay until they are replaced; remove the cause, and the drain continues, or cancel it with `muster node update --availability active host1`
         exit code 1
     "#]]
     .assert_eq(&shown(&ran));
 }
 
 #[test]
-fn a_wait_ends_after_its_timeout_and_the_drain_does_not() {
+fn the_drain_continues_after_the_wait_times_out() {
     let tasks = [
         ("web.1", ProgressState::Waiting, TURN),
         ("web.2", ProgressState::Underway, "stopping"),
     ];
     let ran = run(
-        world(vec![answer(ProgressState::Underway, &tasks)]),
+        world(vec![response(ProgressState::Underway, &tasks)]),
         "node update --availability drain --wait --timeout 300ms host1",
     );
     expect![[r#"
@@ -115,7 +115,7 @@ fn a_wait_ends_after_its_timeout_and_the_drain_does_not() {
 fn tasks_that_fit_on_no_other_node_are_named_at_once() {
     let warnings = vec!["no other node takes 1 of its tasks".to_owned()];
     let ran = run(
-        World {
+        DaemonState {
             warnings,
             ..world(Vec::new())
         },

@@ -5,7 +5,7 @@ use muster_proto::v1;
 
 use super::{
     super::{
-        fake::{World, run},
+        fake::{DaemonState, run},
         objects::{failed, id, rollout},
     },
     shown, world,
@@ -13,7 +13,7 @@ use super::{
 
 /// Returns a world with a failed update and a slot that crashed twice. The update failed in two
 /// slots, and only one of them still has its failed task.
-fn failing() -> World {
+fn failing() -> DaemonState {
     let mut world = world();
     let web = world.services[0].clone();
     let unready = "unhealthy: HTTP 503\nbusy";
@@ -82,7 +82,7 @@ fn evidence_of_failed_tasks_is_shown() {
                 | listening
                 |  [31mno database [0m
 
-            web.3 (task t30000000000, 2 minutes ago): no node fits: the only one has too little cpu (4 asked for, 2 free)
+            web.3 (task t30000000000, 2 minutes ago): no node fits: the only one has too little cpu (4 requested, 2 free)
 
             web.3 (task t7gone000000, 3 minutes ago): killed: out of memory (limit 64 MiB)
               exit code 137
@@ -146,7 +146,7 @@ fn evidence_of_failed_tasks_is_shown() {
     "#]],
     );
     let ran = run(failing(), "service inspect --pretty web");
-    let told = ran
+    let printed = ran
         .stdout
         .lines()
         .skip_while(|line| !line.starts_with("Update status"))
@@ -168,7 +168,7 @@ fn evidence_of_failed_tasks_is_shown() {
         Placement:
          On isolation:      keep
         Update:"#]]
-    .assert_eq(&told.collect::<Vec<_>>().join("\n"));
+    .assert_eq(&printed.collect::<Vec<_>>().join("\n"));
 }
 
 #[test]
@@ -215,14 +215,14 @@ fn the_number_of_shown_failures_is_limited() {
     };
     world.tasks = (1..=10).map(crashed).collect();
     let ran = run(world, "service ps web");
-    let told: Vec<&str> = ran
+    let printed: Vec<&str> = ran
         .stdout
         .lines()
         .filter(|line| line.contains("(task ") || line.starts_with("and "))
         .collect();
-    assert_eq!(told.len(), 9, "{}", ran.stdout);
+    assert_eq!(printed.len(), 9, "{}", ran.stdout);
     assert_eq!(
-        told[8],
+        printed[8],
         "and 2 earlier failures; --format json shows those of the listed tasks, `muster service inspect --pretty` \
          those of a rollout"
     );

@@ -6,8 +6,8 @@ use muster_types::file::{FileKind, FileSpec};
 
 use super::{
     super::{
-        Fixed, NOW,
-        fake::{Ran, World, run_within},
+        FakeEnvironment, NOW,
+        fake::{CommandResult, DaemonState, run_within},
         objects::{id, service},
     },
     shown, world,
@@ -31,7 +31,7 @@ fn file(kind: FileKind, name: &str) -> v1::File {
 }
 
 /// Returns a cluster with two secrets and a config. The service db uses the secret password.
-fn with_files() -> World {
+fn with_files() -> DaemonState {
     let mut world = world();
     let db =
         service("--name db --secret password --config source=site,target=/etc/site postgres:17");
@@ -45,16 +45,16 @@ fn with_files() -> World {
     world
 }
 
-fn ran(line: &str) -> Ran {
-    let surroundings = Fixed::default()
+fn ran(line: &str) -> CommandResult {
+    let environment = FakeEnvironment::default()
         .file("pw.txt", "hunter2\n")
         .file("-", "typed")
         .bytes("empty", b"")
         .bytes("large", &vec![0; 2 << 20]);
-    run_within(&surroundings, with_files(), line)
+    run_within(&environment, with_files(), line)
 }
 
-fn check(line: &str, expected: Expect) -> World {
+fn check(line: &str, expected: Expect) -> DaemonState {
     let ran = ran(line);
     expected.assert_eq(&shown(&ran));
     ran.world
@@ -85,7 +85,7 @@ fn content_comes_from_a_file_or_from_standard_input() {
 }
 
 #[test]
-fn mistakes_are_told_before_anything_is_sent() {
+fn mistakes_are_reported_before_anything_is_sent() {
     let mut said = String::new();
     for line in [
         "secret create db",
@@ -262,10 +262,10 @@ fn only_services_that_change_are_waited_for() {
     };
     let db = world.services.last_mut().expect("db");
     let task = db.spec.as_mut().unwrap().task.as_mut().unwrap();
-    // The fake daemon answers that revision 3 is the newest.
+    // The fake daemon responds that revision 3 is the newest.
     task.container.as_mut().unwrap().files[0].pin = Some(pin(3));
-    let surroundings = Fixed::default().file("pw.txt", "hunter2");
-    let ran = run_within(&surroundings, world, "secret update password pw.txt");
+    let environment = FakeEnvironment::default().file("pw.txt", "hunter2");
+    let ran = run_within(&environment, world, "secret update password pw.txt");
     assert_eq!(shown(&ran), "password\nexit code 0\n");
 }
 
@@ -313,7 +313,7 @@ fn a_name_alone_moves_a_service_to_the_newest_revision() {
         "--name db --secret source=password,target=pw,uid=7,mode=0400 postgres:17",
     )];
     let line = "service update --detach --secret-add password db";
-    let ran = run_within(&Fixed::default(), world, line);
+    let ran = run_within(&FakeEnvironment::default(), world, line);
     let spec = ran.world.updated[0].clone().spec.expect("a spec");
     let files = spec.task.unwrap().container.unwrap().files;
     let files: Vec<_> = files

@@ -5,7 +5,7 @@ use muster_proto::v1;
 
 use super::{
     super::{
-        fake::{World, run},
+        fake::{DaemonState, run},
         objects::node,
     },
     check, shown, world,
@@ -19,7 +19,7 @@ fn this_host() {
             Daemon:
              Version:           0.1.0
              Hostname:          host1
-             Data folder:       /var/lib/muster
+             Data directory:    /var/lib/muster
              Listens on:        0.0.0.0:7377
              PID:               4711
              Engine:            docker 20.10.24
@@ -86,7 +86,7 @@ fn this_host() {
     "#]],
     );
     let ran = run(
-        World {
+        DaemonState {
             warnings: vec!["2 managers are left".to_owned()],
             ..world()
         },
@@ -112,7 +112,7 @@ fn this_host() {
 #[test]
 fn a_host_in_no_cluster() {
     let ran = run(
-        World::default(),
+        DaemonState::default(),
         "info --format '{{.Hostname}} {{.Membership.NodeID}}|'",
     );
     expect![[r#"
@@ -120,7 +120,7 @@ fn a_host_in_no_cluster() {
         exit code 0
     "#]]
     .assert_eq(&shown(&ran));
-    let ran = run(World::default(), "node inspect self");
+    let ran = run(DaemonState::default(), "node inspect self");
     expect![[r#"
         []
         stderr: muster: this host is in no cluster; start one with `muster init`, or join one with `muster join`
@@ -178,7 +178,7 @@ fn managers_in_every_state() {
         },
         taken,
     ]);
-    let world = World { nodes, ..world() };
+    let world = DaemonState { nodes, ..world() };
     expect![[r#"
         ID                            HOSTNAME   STATUS    AVAILABILITY   ROLE      MANAGER STATUS   ADDRESS          ENGINE            VERSION   LAST SEEN
         n100000000000000000000000 *   host1      Ready     Active         manager   Leader           10.0.0.1:7377    docker 20.10.24   0.1.0
@@ -253,7 +253,7 @@ fn managers_in_every_state() {
         Daemon:
          Version:           0.1.0
          Hostname:          host1
-         Data folder:       /var/lib/muster
+         Data directory:    /var/lib/muster
          Listens on:        0.0.0.0:7377
          PID:               4711
          Engine:            docker 20.10.24
@@ -271,7 +271,7 @@ fn managers_in_every_state() {
          Manager:           host4 at 10.0.0.4:7377, Learner
          Manager:           host5 at 10.0.0.5:7377, Learner
          Manager:           host7 at 10.0.0.7:7377, Leaving
-         Problem:           port 18123 is closed on host10: another program uses it there and gets the requests; stop that program, or publish another port
+         Problem:           port 18123 is closed on host10: another process uses it there and gets the requests; stop that process, or publish another port
          Created:           2026-11-22T00:00:00.000Z
          Managers:          1
          Nodes:             1
@@ -288,13 +288,13 @@ fn managers_in_every_state() {
     "#]]
     .assert_eq(&shown(&run(world.clone(), "info")));
     let ran = run(
-        World {
+        DaemonState {
             unavailable_left: 1,
             ..world
         },
         "info",
     );
-    assert_eq!(ran.code, 0, "the host is told of all the same");
+    assert_eq!(ran.code, 0, "the host is still described");
     assert!(
         ran.stdout
             .contains("Trouble:           the managers have no leader"),
@@ -305,15 +305,15 @@ fn managers_in_every_state() {
 
 /// A request to the cluster would wait for a leader.
 #[test]
-fn a_manager_without_a_leader_says_who_is_missing_and_asks_nobody() {
-    let why = "the managers have no leader: host2 does not answer";
+fn a_leaderless_manager_lists_missing_peers_without_a_query() {
+    let why = "the managers have no leader: host2 does not respond";
     let own = world().membership.map(|own| v1::Member {
         leaderless: true,
         trouble: Some(why.to_owned()),
         ..own
     });
     let ran = run(
-        World {
+        DaemonState {
             membership: own,
             unavailable_left: 1,
             ..world()
@@ -334,7 +334,7 @@ fn a_worker_says_why_no_manager_has_a_session_with_it() {
         trouble: Some(why.to_owned()),
         ..own
     });
-    let world = World {
+    let world = DaemonState {
         membership,
         ..world()
     };

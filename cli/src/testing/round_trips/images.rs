@@ -5,8 +5,8 @@ use muster_proto::v1;
 
 use super::{
     super::{
-        Fixed, NOW,
-        fake::{Ran, World, run_within},
+        FakeEnvironment, NOW,
+        fake::{CommandResult, DaemonState, run_within},
     },
     shown,
 };
@@ -22,29 +22,29 @@ fn image(id: &str, tags: &[&str], used: bool) -> v1::Image {
     }
 }
 
-fn with_images() -> World {
+fn with_images() -> DaemonState {
     let pinned = v1::Image {
         digests: vec![format!("ghcr.io/anna/db@sha256:{}", "cd".repeat(32))],
         created_at: None,
         ..image("0b", &[], false)
     };
-    World {
+    DaemonState {
         images: vec![
             image("0a", &["web:1.0", "10.0.0.9:5000/web:1.0"], true),
             pinned,
         ],
-        ..World::default()
+        ..DaemonState::default()
     }
 }
 
-fn check_within(surroundings: &Fixed, line: &str, expected: Expect) -> Ran {
-    let ran = run_within(surroundings, with_images(), line);
+fn check_within(environment: &FakeEnvironment, line: &str, expected: Expect) -> CommandResult {
+    let ran = run_within(environment, with_images(), line);
     expected.assert_eq(&shown(&ran));
     ran
 }
 
-fn check(line: &str, expected: Expect) -> Ran {
-    check_within(&Fixed::default(), line, expected)
+fn check(line: &str, expected: Expect) -> CommandResult {
+    check_within(&FakeEnvironment::default(), line, expected)
 }
 
 #[test]
@@ -82,11 +82,11 @@ fn a_list_has_a_line_for_each_name() {
 #[test]
 fn an_archive_is_loaded_from_a_file_or_a_pipe() {
     let archive = vec![7; 1_000_000];
-    let surroundings = Fixed::default()
+    let environment = FakeEnvironment::default()
         .bytes("web.tar", &archive)
         .bytes("-", b"abc");
     let ran = check_within(
-        &surroundings,
+        &environment,
         "image load web.tar",
         expect![[r#"
         web:1.0
@@ -96,7 +96,7 @@ fn an_archive_is_loaded_from_a_file_or_a_pipe() {
     );
     assert!(ran.world.images_loaded == [archive]);
     let ran = check_within(
-        &surroundings,
+        &environment,
         "image load -",
         expect![[r#"
         web:1.0
@@ -116,7 +116,7 @@ fn a_missing_file_and_an_empty_one_are_explained() {
         exit code 1
     "#]],
     );
-    let empty = Fixed::default().bytes("empty.tar", b"");
+    let empty = FakeEnvironment::default().bytes("empty.tar", b"");
     check_within(
         &empty,
         "image load empty.tar",
@@ -128,13 +128,13 @@ fn a_missing_file_and_an_empty_one_are_explained() {
 }
 
 #[test]
-fn a_pull_uses_docker_s_login_on_request() {
+fn a_pull_uses_docker_credentials_on_request() {
     let config = r#"{"auths": {"ghcr.io": {"auth": "YW5uYTpodW50ZXIy"}}}"#;
-    let surroundings = Fixed::default()
+    let environment = FakeEnvironment::default()
         .variable("HOME", "/home/anna")
         .file("/home/anna/.docker/config.json", config);
     let ran = check_within(
-        &surroundings,
+        &environment,
         "image pull ghcr.io/anna/web:1",
         expect![[r#"
         sha256:abababababababababababababababababababababababababababababababab
@@ -143,10 +143,10 @@ fn a_pull_uses_docker_s_login_on_request() {
     "#]],
     );
     assert_eq!(ran.world.images_pulled[0].login, None);
-    let with_login = "image pull --with-registry-auth ghcr.io/anna/web:1";
+    let with_credentials = "image pull --with-registry-auth ghcr.io/anna/web:1";
     let ran = check_within(
-        &surroundings,
-        with_login,
+        &environment,
+        with_credentials,
         expect![[r#"
         sha256:abababababababababababababababababababababababababababababababab
         stderr: pulling
@@ -156,12 +156,12 @@ fn a_pull_uses_docker_s_login_on_request() {
     let login = ran.world.images_pulled[0].login.clone();
     assert_eq!(login.expect("docker's").username, "anna");
     check_within(
-        &surroundings,
+        &environment,
         "image pull --with-registry-auth web:1",
         expect![[r#"
-        stderr: muster: docker has no login for docker.io (see /home/anna/.docker/config.json); run `docker login docker.io` first, or leave --with-registry-auth out
-        exit code 1
-    "#]],
+            stderr: muster: docker has no credentials for docker.io (see /home/anna/.docker/config.json); run `docker login docker.io` first, or leave --with-registry-auth out
+            exit code 1
+        "#]],
     );
     check(
         "image pull https://ghcr.io/web",
@@ -196,7 +196,7 @@ fn a_clean_up_names_what_it_removes() {
         exit code 2
     "#]],
     );
-    let yes = Fixed::default().answers(&["y"]);
+    let yes = FakeEnvironment::default().replies(&["y"]);
     check_within(
         &yes,
         "image prune",
@@ -206,7 +206,7 @@ fn a_clean_up_names_what_it_removes() {
         exit code 0
     "#]],
     );
-    let no = Fixed::default().answers(&[""]);
+    let no = FakeEnvironment::default().replies(&[""]);
     check_within(
         &no,
         "image prune --all",
@@ -223,11 +223,15 @@ fn a_clean_up_names_what_it_removes() {
         exit code 0
     "#]],
     );
-    let used = World {
+    let used = DaemonState {
         images: vec![image("0a", &["web:1.0"], true)],
-        ..World::default()
+        ..DaemonState::default()
     };
-    let ran = run_within(&Fixed::default(), used, "image prune --all --force");
+    let ran = run_within(
+        &FakeEnvironment::default(),
+        used,
+        "image prune --all --force",
+    );
     expect![[r#"
         stderr: there is no unused image to remove
         exit code 0
@@ -249,19 +253,23 @@ fn a_clean_up_of_the_cluster_reports_each_node() {
         }),
         ..v1::NodeCleanup::default()
     };
-    let world = || World {
+    let world = || DaemonState {
         cleanups: vec![
             node("d", Outcome::TooOld, &[]),
             node("c", Outcome::Unreachable, &[]),
             node("b", Outcome::Done, &["image db:1 remains: busy"]),
             node("a", Outcome::Done, &[]),
         ],
-        ..World::default()
+        ..DaemonState::default()
     };
-    let declined = Fixed::default().answers(&["n"]);
+    let declined = FakeEnvironment::default().replies(&["n"]);
     let ran = run_within(&declined, world(), "image prune --cluster");
     assert_eq!(ran.world.cleanups.len(), 4, "no request was sent");
-    let ran = run_within(&Fixed::default(), world(), "image prune --cluster --force");
+    let ran = run_within(
+        &FakeEnvironment::default(),
+        world(),
+        "image prune --cluster --force",
+    );
     expect![[r#"
         NODE      CONTAINERS   IMAGES    IMAGE SIZE   RESULT
         a         3            1         5MiB         done

@@ -5,7 +5,7 @@ use muster_proto::v1::{self, TaskState};
 
 use super::{
     super::{
-        fake::{World, run},
+        fake::{DaemonState, run},
         objects::{service, task},
     },
     shown, world,
@@ -21,7 +21,7 @@ fn create(snapshots: Vec<Vec<v1::Task>>) -> String {
         tasks,
         ..v1::WatchServiceResponse::default()
     });
-    let world = World {
+    let world = DaemonState {
         watched: watched.collect(),
         ..world()
     };
@@ -32,7 +32,7 @@ fn create(snapshots: Vec<Vec<v1::Task>>) -> String {
 
 #[test]
 fn create_waits_until_the_job_is_complete() {
-    let ended = |slot| task(&job(), slot, &format!("t{slot}"), TaskState::Complete);
+    let finished = |slot| task(&job(), slot, &format!("t{slot}"), TaskState::Complete);
     let runs = |slot| task(&job(), slot, &format!("t{slot}"), TaskState::Running);
     expect![[r#"
         sjob000000000000000000000
@@ -47,8 +47,8 @@ fn create_waits_until_the_job_is_complete() {
     .assert_eq(&create(vec![
         vec![],
         vec![runs(1), runs(2)],
-        vec![ended(1), runs(2), runs(3)],
-        vec![ended(1), ended(2), ended(3)],
+        vec![finished(1), runs(2), runs(3)],
+        vec![finished(1), finished(2), finished(3)],
     ]));
 }
 
@@ -62,7 +62,7 @@ fn the_progress_of_jobs_is_listed() {
     if let Some(run) = global.run.as_mut() {
         run.completed = 4;
     }
-    let world = World {
+    let world = DaemonState {
         services: vec![job, global],
         ..world()
     };

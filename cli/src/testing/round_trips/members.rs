@@ -2,22 +2,22 @@
 
 use expect_test::expect;
 use muster_proto::{
-    digest::digest_of, join_token::JoinToken, refusal::Reason, unlock_key::UnlockKey, v1,
+    digest::digest_of, join_token::JoinToken, rejection::RejectionReason, unlock_key::UnlockKey, v1,
 };
 use muster_types::id::NodeId;
 use tonic::Status;
 
 use super::{
     super::{
-        Fixed,
-        fake::{World, run, run_within},
+        FakeEnvironment,
+        fake::{DaemonState, run, run_within},
         objects::{id, node},
     },
     check, shown, world,
 };
 
 /// `host1` leads, `host2` is a worker.
-fn two_nodes() -> World {
+fn two_nodes() -> DaemonState {
     let mut world = world();
     let mut worker = node("n2", "host2");
     (worker.role, worker.leader) = (v1::Role::Worker.into(), false);
@@ -44,9 +44,9 @@ fn the_first_of_a_cluster_says_how_others_join() {
             exit code 0
         "#]],
     );
-    assert_eq!(ran.world.tokens_asked[0].role(), v1::Role::Worker);
+    assert_eq!(ran.world.token_requests[0].role(), v1::Role::Worker);
     let ran = run(
-        World {
+        DaemonState {
             unavailable_left: 1,
             ..world()
         },
@@ -110,8 +110,8 @@ fn locked_managers_have_a_key_to_keep() {
         (key[1..].to_owned(), 1),
         (String::new(), 1),
     ] {
-        let surroundings = Fixed::default().file("-", &typed);
-        let ran = run_within(&surroundings, locked(), "unlock");
+        let environment = FakeEnvironment::default().file("-", &typed);
+        let ran = run_within(&environment, locked(), "unlock");
         assert_eq!(ran.code, code, "{typed}: {}", ran.stderr);
     }
 }
@@ -130,7 +130,7 @@ fn tokens_come_with_the_command_to_type() {
     );
     let three = ["10.0.0.1:7377", "10.0.0.2:7377", "10.0.0.3:7377"].map(str::to_owned);
     let ran = run(
-        World {
+        DaemonState {
             managers: three.to_vec(),
             ..world()
         },
@@ -147,9 +147,9 @@ fn tokens_come_with_the_command_to_type() {
         exit code 0
     "#]]
     .assert_eq(&shown(&ran));
-    let asked = &ran.world.tokens_asked[0];
+    let request = &ran.world.token_requests[0];
     assert_eq!(
-        (asked.ttl_ms, asked.uses, asked.rotate),
+        (request.ttl_ms, request.uses, request.rotate),
         (Some(3_600_000), Some(2), false)
     );
     let ran = check(
@@ -163,7 +163,7 @@ fn tokens_come_with_the_command_to_type() {
             exit code 0
         "#]],
     );
-    assert!(ran.world.tokens_asked[0].rotate);
+    assert!(ran.world.token_requests[0].rotate);
     check(
         "join-token --quiet --rotate manager",
         expect![[r#"
@@ -179,7 +179,11 @@ fn tokens_come_with_the_command_to_type() {
         "join-token worker --rotate --uses 1",
     ] {
         let ran = run(world(), wrong);
-        assert_eq!((ran.code, ran.world.tokens_asked.len()), (2, 0), "{wrong}");
+        assert_eq!(
+            (ran.code, ran.world.token_requests.len()),
+            (2, 0),
+            "{wrong}"
+        );
     }
 }
 
@@ -196,9 +200,9 @@ fn token() -> String {
 
 #[test]
 fn a_host_joins() {
-    let alone = World {
+    let alone = DaemonState {
         managers: Vec::new(),
-        ..World::default()
+        ..DaemonState::default()
     };
     let ran = run(
         alone,
@@ -209,16 +213,16 @@ fn a_host_joins() {
         exit code 0
     "#]]
     .assert_eq(&shown(&ran));
-    let asked = v1::JoinClusterRequest {
+    let request = v1::JoinClusterRequest {
         token: token(),
         address: "host1".to_owned(),
         advertise_addr: "10.0.0.2".to_owned(),
         availability: v1::Availability::Active.into(),
     };
-    assert_eq!(ran.world.joined, [asked]);
-    let second = World {
+    assert_eq!(ran.world.joined, [request]);
+    let second = DaemonState {
         managers: vec![String::new(); 2],
-        ..World::default()
+        ..DaemonState::default()
     };
     let ran = run(
         second,
@@ -263,7 +267,7 @@ fn a_wrong_token_or_address_is_not_sent() {
             "it names no host",
         ),
     ] {
-        let ran = run(World::default(), &line);
+        let ran = run(DaemonState::default(), &line);
         assert!(
             ran.code == 2 && ran.world.joined.is_empty() && ran.stderr.contains(said),
             "{line}: {}",
@@ -276,7 +280,7 @@ fn a_wrong_token_or_address_is_not_sent() {
 fn nodes_are_promoted_and_demoted() {
     let even = vec!["2 managers withstand no more than one would".to_owned()];
     let ran = run(
-        World {
+        DaemonState {
             warnings: even,
             ..two_nodes()
         },
@@ -290,9 +294,9 @@ fn nodes_are_promoted_and_demoted() {
         exit code 1
     "#]]
     .assert_eq(&shown(&ran));
-    let asked = &ran.world.nodes_updated[0];
+    let request = &ran.world.nodes_updated[0];
     assert_eq!(
-        (asked.node.clone(), asked.role(), asked.labels.len()),
+        (request.node.clone(), request.role(), request.labels.len()),
         (id("n2"), v1::Role::Manager, 1)
     );
 
@@ -303,10 +307,10 @@ fn nodes_are_promoted_and_demoted() {
     assert_eq!(ran.world.nodes_updated[0].role(), v1::Role::Worker);
 }
 
-/// The refusal is about this host, so the command cannot tell the outcome for the other node.
+/// The rejection is about this host, so the command cannot determine the outcome for the other node.
 #[test]
 fn a_former_manager_does_not_report_the_demotion_of_another_node() {
-    let mut world = World {
+    let mut world = DaemonState {
         demotes_own: true,
         ..two_nodes()
     };
@@ -328,7 +332,7 @@ fn a_former_manager_does_not_report_the_demotion_of_another_node() {
 #[test]
 fn a_promotion_outlives_an_election() {
     let ran = run(
-        World {
+        DaemonState {
             aborts_left: 1,
             ..two_nodes()
         },
@@ -337,11 +341,11 @@ fn a_promotion_outlives_an_election() {
     assert_eq!(shown(&ran), "node host2 is a manager now\nexit code 0\n");
 }
 
-/// This host's own node may count as a worker before it gets the answer. Any other refusal is a
+/// This host's own node may count as a worker before it gets the response. Any other rejection is a
 /// real one.
 #[test]
 fn a_denied_change_succeeds_only_for_a_demotion_of_the_own_node() {
-    let denied = || World {
+    let denied = || DaemonState {
         denies_updates: true,
         ..two_nodes()
     };
@@ -369,9 +373,9 @@ fn a_role_is_changed_with_the_rest() {
         "node update --role manager --availability drain host2",
     );
     assert_eq!(shown(&ran), "host2\nexit code 0\n");
-    let asked = &ran.world.nodes_updated[0];
+    let request = &ran.world.nodes_updated[0];
     assert_eq!(
-        (asked.role(), asked.availability()),
+        (request.role(), request.availability()),
         (v1::Role::Manager, v1::Availability::Drain)
     );
 }
@@ -385,7 +389,7 @@ fn nodes_are_removed() {
     "#]]
     .assert_eq(&shown(&ran));
     let ran = run(
-        World {
+        DaemonState {
             warnings: vec!["2 managers are left".to_owned()],
             ..two_nodes()
         },
@@ -407,38 +411,38 @@ fn nodes_are_removed() {
     );
 }
 
-/// The other managers no longer accept the removed node, so the answer to the removal is lost.
+/// The other managers no longer accept the removed node, so the response to the removal is lost.
 #[test]
-fn a_removal_of_the_own_node_succeeds_once_the_managers_refuse_it_as_removed() {
+fn a_removal_of_the_own_node_succeeds_once_the_managers_reject_it_as_removed() {
     let own = NodeId::from_bits(7);
-    let told = |refusals: &[Status]| {
-        let mut world = World {
-            removals_refused: refusals.iter().cloned().collect(),
+    let rejecting = |rejections: &[Status]| {
+        let mut world = DaemonState {
+            removals_rejected: rejections.iter().cloned().collect(),
             ..two_nodes()
         };
         world.nodes[0].id = own.to_string();
         world.membership.as_mut().unwrap().node_id = own.to_string();
         world
     };
-    let refused = |text: &str, reason: Option<Reason>| {
-        let mut refusal = Status::failed_precondition(text);
+    let rejected = |text: &str, reason: Option<RejectionReason>| {
+        let mut rejection = Status::failed_precondition(text);
         reason
             .into_iter()
-            .for_each(|reason| reason.mark(&mut refusal));
-        refusal
+            .for_each(|reason| reason.mark(&mut rejection));
+        rejection
     };
-    let gone = refused(
+    let gone = rejected(
         "this node was removed from this cluster",
-        Some(Reason::NodeRemoved(own)),
+        Some(RejectionReason::NodeRemoved(own)),
     );
-    let let_go = refused(
+    let let_go = rejected(
         "this node was demoted or removed",
-        Some(Reason::ManagerRetired),
+        Some(RejectionReason::ManagerRetired),
     );
     let elsewhere = Status::failed_precondition(
         "this node is a worker of its cluster; run the command on its manager",
     );
-    for refusals in [
+    for rejections in [
         &[gone.clone()][..],
         &[let_go.clone(), let_go.clone(), gone.clone()],
     ] {
@@ -447,19 +451,19 @@ fn a_removal_of_the_own_node_succeeds_once_the_managers_refuse_it_as_removed() {
             stderr: warning: this host has left the cluster; run `muster leave --force` to remove its containers before it joins again
             exit code 0
         "#]]
-        .assert_eq(&shown(&run(told(refusals), "node rm --force self")));
+        .assert_eq(&shown(&run(rejecting(rejections), "node rm --force self")));
     }
-    let ran = run(told(&[gone]), "node rm --force host2");
+    let ran = run(rejecting(&[gone]), "node rm --force host2");
     assert!(
         ran.code == 1 && ran.stderr.contains("was removed from this cluster"),
         "{}",
         shown(&ran)
     );
-    for refusals in [
-        &[refused("this node is a worker", None)][..],
+    for rejections in [
+        &[rejected("this node is a worker", None)][..],
         &[let_go, elsewhere],
     ] {
-        let ran = run(told(refusals), "node rm --force self");
+        let ran = run(rejecting(rejections), "node rm --force self");
         assert!(
             ran.code == 1 && ran.stderr.contains("is a worker"),
             "{}",
@@ -487,12 +491,12 @@ fn the_root_is_shown_and_replaced() {
         exit code 0
     "#]],
     );
-    let waiting = World {
+    let waiting = DaemonState {
         ca_waiting_for: vec!["host3".to_owned(), "host2".to_owned()],
         ..world()
     };
     let ran = run(
-        World {
+        DaemonState {
             unavailable_left: 1,
             ..waiting.clone()
         },
@@ -507,34 +511,38 @@ fn the_root_is_shown_and_replaced() {
         exit code 0
     "#]]
     .assert_eq(&shown(&ran));
-    assert_eq!(ran.world.ca_asked, [false, true, false, false]);
+    assert_eq!(ran.world.ca_requests, [false, true, false, false]);
     let ran = run(waiting, "ca rotate --detach");
     assert!(
         ran.stderr.starts_with("all earlier join tokens are void"),
         "{}",
         ran.stderr
     );
-    assert_eq!(ran.world.ca_asked, [false, true]);
+    assert_eq!(ran.world.ca_requests, [false, true]);
 }
 
 #[test]
-fn a_recovery_asks_for_confirmation() {
+fn a_recovery_prompts_for_confirmation() {
     let ran = run(world(), "recover");
     assert!(
         ran.code == 2 && ran.world.recovered.is_empty() && ran.stderr.contains("--yes"),
         "{}",
         ran.stderr
     );
-    for answer in ["", "n", "no"] {
-        let ran = run_within(&Fixed::default().answers(&[answer]), world(), "recover");
+    for reply in ["", "n", "no"] {
+        let ran = run_within(
+            &FakeEnvironment::default().replies(&[reply]),
+            world(),
+            "recover",
+        );
         assert!(
             ran.code == 1 && ran.world.recovered.is_empty(),
-            "{answer}: {}",
+            "{reply}: {}",
             ran.stderr
         );
     }
     let ran = run_within(
-        &Fixed::default().answers(&["Y"]),
+        &FakeEnvironment::default().replies(&["Y"]),
         world(),
         "recover --force --advertise-addr 10.0.0.9",
     );
@@ -551,17 +559,17 @@ fn a_recovery_asks_for_confirmation() {
         exit code 0
     "#]]
     .assert_eq(&shown(&ran));
-    let asked = v1::RecoverRequest {
+    let request = v1::RecoverRequest {
         force: true,
         advertise_addr: "10.0.0.9".to_owned(),
     };
-    assert_eq!(ran.world.recovered, [asked]);
+    assert_eq!(ran.world.recovered, [request]);
     assert_eq!(run(world(), "recover --yes").code, 0);
 }
 
 #[test]
-fn a_host_that_becomes_a_node_is_told_what_its_engine_does_not_do() {
-    let engine = World {
+fn joining_warns_about_engine_limitations() {
+    let engine = DaemonState {
         managers: Vec::new(),
         engine_unavailable: Some("Docker Engine's socket is not there; start Docker Engine"),
         engine_problems: vec!["Docker Engine runs rootless"],

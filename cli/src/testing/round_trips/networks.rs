@@ -6,8 +6,8 @@ use muster_types::network::NetworkSpec;
 
 use super::{
     super::{
-        Fixed, NOW,
-        fake::{World, run, run_within},
+        FakeEnvironment, NOW,
+        fake::{DaemonState, run, run_within},
         objects::{id, rollout, service, task},
     },
     shown, world,
@@ -31,7 +31,7 @@ fn network(name: &str, subnet: &str) -> v1::Network {
 }
 
 /// Returns a cluster with the networks app, which the service db is in, and spare.
-fn with_networks() -> World {
+fn with_networks() -> DaemonState {
     let mut db = service("--name db --network name=app,alias=sql postgres:17");
     db.virtual_addresses = vec![v1::NetworkAddress {
         network_id: id("wapp"),
@@ -67,7 +67,7 @@ fn with_networks() -> World {
     world
 }
 
-fn check(line: &str, expected: expect_test::Expect) -> World {
+fn check(line: &str, expected: expect_test::Expect) -> DaemonState {
     let ran = run(with_networks(), line);
     expected.assert_eq(&shown(&ran));
     ran.world
@@ -86,7 +86,7 @@ fn a_network_is_created() {
     assert_eq!(created.networks_created, [expected]);
 
     let ran = run(
-        World {
+        DaemonState {
             warnings: vec!["node host2 gets no tasks of networks: its kernel is old".to_owned()],
             ..world()
         },
@@ -415,7 +415,7 @@ fn each_network_is_removed() {
 
 #[test]
 fn a_removal_waits_for_the_last_tasks() {
-    let busy = World {
+    let busy = DaemonState {
         networks_busy: 2,
         ..with_networks()
     };
@@ -454,13 +454,13 @@ fn only_unused_networks_are_pruned() {
             exit code 0
         "#]],
     );
-    for (answer, removed) in [("y", 1), ("", 0), ("no", 0)] {
+    for (reply, removed) in [("y", 1), ("", 0), ("no", 0)] {
         let ran = run_within(
-            &Fixed::default().answers(&[answer]),
+            &FakeEnvironment::default().replies(&[reply]),
             with_networks(),
             "network prune",
         );
-        assert_eq!(ran.world.networks_removed.len(), removed, "{answer}");
+        assert_eq!(ran.world.networks_removed.len(), removed, "{reply}");
     }
 }
 

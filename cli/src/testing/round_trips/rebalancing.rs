@@ -5,7 +5,7 @@ use muster_proto::v1::{self, ProgressState, TaskState, rebalance_response as wir
 
 use super::{
     super::{
-        fake::{World, run},
+        fake::{DaemonState, run},
         objects::{id, node, service, task},
     },
     shown,
@@ -22,8 +22,8 @@ fn one_move(service: &v1::Service, task: &v1::Task) -> wire::Move {
     }
 }
 
-/// Returns an answer about the moves of `web`, in order of slot.
-fn answer(tasks: &[(ProgressState, &str)]) -> v1::WatchMovesResponse {
+/// Returns a response about the moves of `web`, in order of slot.
+fn response(tasks: &[(ProgressState, &str)]) -> v1::WatchMovesResponse {
     let task = |(slot, &(state, reason)): (usize, &(ProgressState, &str))| v1::TaskProgress {
         task_id: id(&format!("t{}", slot + 1)),
         name: format!("web.{}", slot + 1),
@@ -33,9 +33,10 @@ fn answer(tasks: &[(ProgressState, &str)]) -> v1::WatchMovesResponse {
     let is_over = |(state, _): &(ProgressState, &str)| {
         !matches!(state, ProgressState::Underway | ProgressState::Waiting)
     };
-    let state = match tasks.iter().all(is_over) {
-        true => ProgressState::Converged,
-        false => ProgressState::Underway,
+    let state = if tasks.iter().all(is_over) {
+        ProgressState::Converged
+    } else {
+        ProgressState::Underway
     };
     v1::WatchMovesResponse {
         state: state.into(),
@@ -43,9 +44,9 @@ fn answer(tasks: &[(ProgressState, &str)]) -> v1::WatchMovesResponse {
     }
 }
 
-fn world(rebalance: v1::RebalanceResponse, moved: Vec<v1::WatchMovesResponse>) -> World {
+fn world(rebalance: v1::RebalanceResponse, moved: Vec<v1::WatchMovesResponse>) -> DaemonState {
     let nodes = vec![node("n1", "host1"), node("n2", "host2")];
-    World {
+    DaemonState {
         nodes,
         rebalance,
         moved,
@@ -120,7 +121,7 @@ fn a_dry_run_shows_the_plan_and_changes_nothing() {
 }
 
 #[test]
-fn moves_are_followed_to_their_end() {
+fn moves_are_followed_to_completion() {
     let web = service("--name web --replicas 2 myapp:1");
     let (one, two) = (
         task(&web, 1, "t1", TaskState::Running),
@@ -132,15 +133,15 @@ fn moves_are_followed_to_their_end() {
         "other tasks of this service move first",
     );
     let failed = (ProgressState::Stuck, "its replacement failed: exit code 3");
-    let answers = vec![
-        answer(&[(underway, "its replacement is starting"), later]),
-        answer(&[(moved, ""), (underway, "its replacement is preparing")]),
-        answer(&[(moved, ""), failed]),
+    let responses = vec![
+        response(&[(underway, "its replacement is starting"), later]),
+        response(&[(moved, ""), (underway, "its replacement is preparing")]),
+        response(&[(moved, ""), failed]),
     ];
     let ran = run(
         world(
             plan(vec![one_move(&web, &one), one_move(&web, &two)]),
-            answers,
+            responses,
         ),
         "rebalance",
     );
@@ -161,7 +162,7 @@ fn moves_are_followed_to_their_end() {
     let ran = run(
         world(
             plan(vec![one_move(&web, &one)]),
-            vec![answer(&[(underway, "its replacement is starting")])],
+            vec![response(&[(underway, "its replacement is starting")])],
         ),
         "rebalance --timeout 300ms",
     );
@@ -202,18 +203,18 @@ fn a_rebalance_without_moves_gives_the_reason() {
         "rebalance --max-moves 501",
         "rebalance --dry-run --detach",
     ] {
-        let ran = run(World::default(), line);
+        let ran = run(DaemonState::default(), line);
         assert_eq!((ran.code, ran.world.rebalances.len()), (2, 0), "{line}");
     }
 }
 
 /// Cloned hosts have the same hostname.
 #[test]
-fn nodes_that_share_a_hostname_are_told_apart() {
+fn nodes_that_share_a_hostname_are_distinguished() {
     let web = service("--name web --replicas 2 myapp:1");
     let one = task(&web, 1, "t1", TaskState::Running);
     let nodes = vec![node("n1", "vm"), node("n2", "vm"), node("n3", "host3")];
-    let world = World {
+    let world = DaemonState {
         nodes,
         ..world(plan(vec![one_move(&web, &one)]), Vec::new())
     };

@@ -1,12 +1,12 @@
-//! Logins at registries: their commands, and docker's own logins for `--with-registry-auth`.
+//! Registry credentials: their commands, and docker's own credentials for `--with-registry-auth`.
 
 use expect_test::{Expect, expect};
 use muster_proto::v1;
 
 use super::{
     super::{
-        Fixed, NOW,
-        fake::{Ran, World, run_within},
+        FakeEnvironment, NOW,
+        fake::{CommandResult, DaemonState, run_within},
     },
     shown, world,
 };
@@ -21,20 +21,20 @@ fn stored(registry: &str, username: &str) -> v1::StoredLogin {
     }
 }
 
-fn with_logins() -> World {
-    World {
+fn with_credentials() -> DaemonState {
+    DaemonState {
         logins: vec![stored("docker.io", "anna"), stored("ghcr.io", "")],
         ..world()
     }
 }
 
-fn home() -> Fixed {
-    Fixed::default().variable("HOME", "/home/anna")
+fn home() -> FakeEnvironment {
+    FakeEnvironment::default().variable("HOME", "/home/anna")
 }
 
-/// Returns the stored logins as `registry user password identity-token`.
-fn sent(ran: &Ran) -> Vec<String> {
-    let logins = ran.world.logins_stored.iter();
+/// Returns the stored credentials as `registry user password identity-token`.
+fn sent(ran: &CommandResult) -> Vec<String> {
+    let logins = ran.world.credentials_stored.iter();
     let texts = logins.map(|login| {
         let secret = login.secret.clone().expect("a secret");
         let v1::LoginSecret {
@@ -47,15 +47,15 @@ fn sent(ran: &Ran) -> Vec<String> {
     texts.collect()
 }
 
-fn check(surroundings: &Fixed, line: &str, expected: Expect) -> Ran {
-    let ran = run_within(surroundings, with_logins(), line);
+fn check(environment: &FakeEnvironment, line: &str, expected: Expect) -> CommandResult {
+    let ran = run_within(environment, with_credentials(), line);
     expected.assert_eq(&shown(&ran));
     ran
 }
 
 #[test]
-fn a_login_is_typed_or_read() {
-    let typed = home().answers(&["anna", "hunter2"]);
+fn credentials_are_typed_or_read() {
+    let typed = home().replies(&["anna", "hunter2"]);
     let ran = check(
         &typed,
         "registry login",
@@ -92,7 +92,7 @@ fn a_login_is_typed_or_read() {
 }
 
 #[test]
-fn mistakes_are_told_before_anything_is_sent() {
+fn mistakes_are_reported_before_anything_is_sent() {
     let mut said = String::new();
     for line in [
         "registry login",
@@ -105,8 +105,11 @@ fn mistakes_are_told_before_anything_is_sent() {
         "registry ls --filter name=a",
         "login ghcr.io",
     ] {
-        let ran = run_within(&home().file("-", "\n"), with_logins(), line);
-        assert!(ran.code > 0 && ran.world.logins_stored.is_empty(), "{line}");
+        let ran = run_within(&home().file("-", "\n"), with_credentials(), line);
+        assert!(
+            ran.code > 0 && ran.world.credentials_stored.is_empty(),
+            "{line}"
+        );
         let errors = ran
             .stderr
             .lines()
@@ -115,8 +118,8 @@ fn mistakes_are_told_before_anything_is_sent() {
         said += "\n";
     }
     expect![[r#"
-        muster: there is no terminal to ask for the login; use --username and --password-stdin
-        muster: there is no terminal to ask for the login; use --username and --password-stdin
+        muster: there is no terminal to prompt for credentials; use --username and --password-stdin
+        muster: there is no terminal to prompt for credentials; use --username and --password-stdin
         muster: --password-stdin reads only the password; name the user with --username
         muster: --password-stdin cannot be used together with --password; leave one of the two out
         muster: the password for docker.io is empty; give the one that the registry issued
@@ -128,21 +131,21 @@ fn mistakes_are_told_before_anything_is_sent() {
 }
 
 #[test]
-fn a_login_that_the_registry_refuses_is_an_error() {
-    let refusing = World {
-        refuses_logins: true,
+fn rejected_credentials_are_an_error() {
+    let rejecting = DaemonState {
+        rejects_credentials: true,
         ..world()
     };
-    let surroundings = home().answers(&["hunter2"]);
-    let ran = run_within(&surroundings, refusing, "registry login -u anna ghcr.io");
+    let environment = home().replies(&["hunter2"]);
+    let ran = run_within(&environment, rejecting, "registry login -u anna ghcr.io");
     expect![[r#"
-        stderr: muster: ghcr.io refuses the login (401 Unauthorized); check the user name and the password
+        stderr: muster: ghcr.io rejects the login (401 Unauthorized); check the user name and the password
         exit code 1
     "#]].assert_eq(&shown(&ran));
 }
 
 #[test]
-fn logins_are_listed_and_removed() {
+fn credentials_are_listed_and_removed() {
     check(
         &home(),
         "registry ls",
@@ -178,11 +181,11 @@ fn logins_are_listed_and_removed() {
         exit code 0
     "#]],
     );
-    assert_eq!(ran.world.logins_removed, ["docker.io"]);
+    assert_eq!(ran.world.credentials_removed, ["docker.io"]);
 }
 
 #[test]
-fn a_service_brings_dockers_login_for_its_image() {
+fn a_service_sends_docker_credentials_for_its_image() {
     // "anna:hunter2" and "bert:" in Base64.
     let config = r#"{"auths": {
         "https://index.docker.io/v1/access-token": {"auth": "YW5uYTpub3QgdGhpcw=="},
@@ -190,10 +193,10 @@ fn a_service_brings_dockers_login_for_its_image() {
         "https://registry.example:5000/v2/": {"auth": "YmVydDo=", "identitytoken": "eyJ0"},
         "empty.example": {}
     }}"#;
-    let surroundings = home().file(CONFIG, config);
+    let environment = home().file(CONFIG, config);
     let sent_for = |image: &str| {
         let line = format!("service create --name a --detach --with-registry-auth {image}");
-        let ran = run_within(&surroundings, with_logins(), &line);
+        let ran = run_within(&environment, with_credentials(), &line);
         assert_eq!(ran.code, 0, "{}", ran.stderr);
         sent(&ran)
     };
@@ -207,41 +210,41 @@ fn a_service_brings_dockers_login_for_its_image() {
 
     let line = "service update --detach --with-registry-auth --image ghcr.io/app:2 web";
     check(
-        &surroundings,
+        &environment,
         line,
         expect![[r#"
-        web
-        stderr: warning: docker has no login for ghcr.io (see /home/anna/.docker/config.json); nodes pull with the login that `muster registry ls` shows, or without one
-        exit code 0
-    "#]],
+            web
+            stderr: warning: docker has no credentials for ghcr.io (see /home/anna/.docker/config.json); nodes pull with the credentials that `muster registry ls` shows, or without any
+            exit code 0
+        "#]],
     );
     let line = "service update --detach --with-registry-auth web";
-    let ran = run_within(&surroundings, with_logins(), line);
+    let ran = run_within(&environment, with_credentials(), line);
     assert_eq!(sent(&ran), ["docker.io anna hunter2 "]);
     let line = "service create --name a --detach --with-registry-auth app:1";
     check(
         &home(),
         line,
         expect![[r#"
-        sa00000000000000000000000
-        stderr: warning: docker has no login for docker.io (/home/anna/.docker/config.json does not exist); nodes pull with the login that `muster registry ls` shows, or without one
-        stderr: warning: the image has no tag
-        exit code 0
-    "#]],
+            sa00000000000000000000000
+            stderr: warning: docker has no credentials for docker.io (/home/anna/.docker/config.json does not exist); nodes pull with the credentials that `muster registry ls` shows, or without any
+            stderr: warning: the image has no tag
+            exit code 0
+        "#]],
     );
 }
 
 #[test]
-fn credential_programs_are_asked() {
+fn credential_helpers_are_queried() {
     let config = r#"{
         "auths": {"ghcr.io": {}},
         "credsStore": "pass",
         "credHelpers": {"registry.example": "cloud", "broken.example": "broken"}
     }"#;
-    let surroundings = Fixed::default()
+    let environment = FakeEnvironment::default()
         .variable("DOCKER_CONFIG", "/etc/docker-ci")
         .file("/etc/docker-ci/config.json", config)
-        .program(
+        .subprocess(
             "docker-credential-pass",
             "https://index.docker.io/v1/",
             (
@@ -249,24 +252,24 @@ fn credential_programs_are_asked() {
                 r#"{"ServerURL":"x","Username":"anna","Secret":"hunter2"}"#,
             ),
         )
-        .program(
+        .subprocess(
             "docker-credential-pass",
             "ghcr.io",
             (false, "credentials not found in native keychain\n"),
         )
-        .program(
+        .subprocess(
             "docker-credential-cloud",
             "registry.example",
             (true, r#"{"Username":"<token>","Secret":"eyJ0"}"#),
         )
-        .program(
+        .subprocess(
             "docker-credential-broken",
             "broken.example",
             (false, "no session; log in to the cloud first\n"),
         );
     let sent_for = |image: &str| {
         let line = format!("service create --name a --detach --with-registry-auth {image}");
-        let ran = run_within(&surroundings, with_logins(), &line);
+        let ran = run_within(&environment, with_credentials(), &line);
         (sent(&ran), ran.stderr)
     };
     assert_eq!(sent_for("app:1").0, ["docker.io anna hunter2 "]);
@@ -277,31 +280,47 @@ fn credential_programs_are_asked() {
     let mut said = sent_for("ghcr.io/app:1").1;
     said += &sent_for("broken.example/app:1").1;
     expect![[r#"
-        warning: docker has no login for ghcr.io (see /etc/docker-ci/config.json); nodes pull with the login that `muster registry ls` shows, or without one
+        warning: docker has no credentials for ghcr.io (see /etc/docker-ci/config.json); nodes pull with the credentials that `muster registry ls` shows, or without any
         warning: the image has no tag
-        muster: docker's credential program docker-credential-broken gave no login for broken.example: no session; log in to the cloud first; repair it, or log in with `muster registry login broken.example`
+        muster: docker's credential helper docker-credential-broken returned no credentials for broken.example: no session; log in to the cloud first; repair it, or log in with `muster registry login broken.example`
     "#]].assert_eq(&said);
 }
 
 #[test]
-fn a_stack_brings_one_login_for_each_registry() {
+fn each_service_of_a_stack_gets_the_credentials_of_its_registry() {
     let config = r#"{"auths": {
         "https://index.docker.io/v1/": {"auth": "YW5uYTpodW50ZXIy"},
         "ghcr.io": {"auth": "YW5uYTpodW50ZXIy"}
     }}"#;
     let compose = "services: {a: {image: 'a:1'}, b: {image: 'b:1'}, c: {image: 'ghcr.io/c:1'}}\n";
-    let surroundings = home()
+    let environment = home()
         .file(CONFIG, config)
         .file("/home/me/shop/compose.yml", compose);
     let deploy = |flags: &str| {
         let line = format!("stack deploy -c compose.yml --detach {flags} shop");
-        let ran = run_within(&surroundings, with_logins(), &line);
+        let world = DaemonState {
+            knows_stacks: true,
+            ..with_credentials()
+        };
+        let ran = run_within(&environment, world, &line);
         assert_eq!(ran.code, 0, "{}", ran.stderr);
-        sent(&ran)
+        assert!(sent(&ran).is_empty(), "the cluster's credentials stay");
+        let specs = ran
+            .world
+            .deployed
+            .into_iter()
+            .filter_map(|request| match request.target? {
+                v1::deploy_stack_request::Target::Spec(spec) => Some(spec),
+                v1::deploy_stack_request::Target::RollbackTo(_) => None,
+            });
+        let logins = specs
+            .flat_map(|spec| spec.services)
+            .filter_map(|service| service.login);
+        logins.map(|login| login.registry).collect::<Vec<_>>()
     };
     assert_eq!(
         deploy("--with-registry-auth"),
-        ["docker.io anna hunter2 ", "ghcr.io anna hunter2 "]
+        ["docker.io", "docker.io", "ghcr.io"]
     );
     let nothing: [&str; 0] = [];
     assert_eq!(deploy("--with-registry-auth --dry-run"), nothing);

@@ -1,4 +1,4 @@
-//! Backups that are created, refused and restored.
+//! Backups that are created, rejected and restored.
 
 use std::{fs, path::Path};
 
@@ -8,8 +8,8 @@ use ring::digest::{SHA256, digest};
 
 use super::{
     super::{
-        Fixed,
-        fake::{Ran, World, run, run_within},
+        FakeEnvironment,
+        fake::{CommandResult, DaemonState, run, run_within},
     },
     shown, world,
 };
@@ -21,21 +21,21 @@ fn content() -> Vec<u8> {
     bytes
 }
 
-fn knowing() -> World {
-    World {
+fn knowing() -> DaemonState {
+    DaemonState {
         backup: content(),
         ..world()
     }
 }
 
-/// Returns the output with the folder's name replaced.
-fn told(ran: &Ran, folder: &Path) -> String {
-    shown(ran).replace(&folder.display().to_string(), "DIR")
+/// Returns the output with the directory's name replaced.
+fn printed(ran: &CommandResult, dir: &Path) -> String {
+    shown(ran).replace(&dir.display().to_string(), "DIR")
 }
 
-fn with_passphrase(passphrase: &str, world: World, line: &str) -> Ran {
+fn with_passphrase(passphrase: &str, world: DaemonState, line: &str) -> CommandResult {
     run_within(
-        &Fixed::default().variable("MUSTER_PASSPHRASE", passphrase),
+        &FakeEnvironment::default().variable("MUSTER_PASSPHRASE", passphrase),
         world,
         line,
     )
@@ -43,28 +43,28 @@ fn with_passphrase(passphrase: &str, world: World, line: &str) -> Ran {
 
 #[test]
 fn a_backup_is_made_and_restored() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("c.backup");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("c.backup");
     let shown_file = file.display();
     let ran = with_passphrase("correct horse", knowing(), &format!("backup {shown_file}"));
     expect![[r#"
         the backup is in DIR/c.backup (146.6KiB); restore it with `muster restore DIR/c.backup` on a host that is in no cluster
         exit code 0
-    "#]].assert_eq(&told(&ran, folder.path()));
+    "#]].assert_eq(&printed(&ran, dir.path()));
 
     let ran = with_passphrase("battery staple", knowing(), &format!("backup {shown_file}"));
     expect![[r#"
         stderr: muster: DIR/c.backup exists already and is kept; name another file, or replace it with --force
         exit code 1
     "#]]
-    .assert_eq(&told(&ran, folder.path()));
+    .assert_eq(&printed(&ran, dir.path()));
 
-    let none = World {
+    let none = DaemonState {
         managers: vec!["10.0.0.9:7377".to_owned()],
-        ..World::default()
+        ..DaemonState::default()
     };
     let restore = format!("restore --advertise-addr 10.0.0.9 {shown_file}");
-    let typed = Fixed::default().answers(&["correct horse"]);
+    let typed = FakeEnvironment::default().replies(&["correct horse"]);
     let ran = run_within(&typed, none.clone(), &restore);
     expect![[r#"
         cluster c100000000000000000000000 is restored from the backup, with 2 services and 3 nodes: this node (n900000000000000000000000) is its only manager, at 10.0.0.9:7377
@@ -74,7 +74,7 @@ fn a_backup_is_made_and_restored() {
             muster join --token MST-1-role_manager 10.0.0.9:7377
 
         exit code 0
-    "#]].assert_eq(&told(&ran, folder.path()));
+    "#]].assert_eq(&printed(&ran, dir.path()));
     let [settings, rest @ ..] = ran.world.restored.as_slice() else {
         panic!("nothing was sent")
     };
@@ -90,7 +90,7 @@ fn a_backup_is_made_and_restored() {
 
     let ran = run(none.clone(), &restore);
     assert!(
-        ran.code == 1 && ran.stderr.contains("there is no terminal to ask"),
+        ran.code == 1 && ran.stderr.contains("there is no terminal to prompt"),
         "{}",
         ran.stderr
     );
@@ -98,28 +98,37 @@ fn a_backup_is_made_and_restored() {
     expect![[r#"
         stderr: muster: cannot restore DIR/c.backup: the passphrase is not the one it was encrypted with; try again with the right one
         exit code 1
-    "#]].assert_eq(&told(&ran, folder.path()));
+    "#]].assert_eq(&printed(&ran, dir.path()));
     assert_eq!(ran.world.restored, Vec::<v1::RestoreRequest>::new());
 }
 
 #[test]
 fn a_passphrase_is_typed_twice_and_long_enough() {
-    let folder = tempfile::tempdir().unwrap();
-    let line = format!("backup {}", folder.path().join("c.backup").display());
-    let typed = |answers: &[&str]| run_within(&Fixed::default().answers(answers), knowing(), &line);
-    for (answers, said) in [
+    let dir = tempfile::tempdir().unwrap();
+    let line = format!("backup {}", dir.path().join("c.backup").display());
+    let typed = |replies: &[&str]| {
+        run_within(
+            &FakeEnvironment::default().replies(replies),
+            knowing(),
+            &line,
+        )
+    };
+    for (replies, said) in [
         (
             ["correct horse", "correct house"].as_slice(),
             "the passphrases differ",
         ),
         (["horse"].as_slice(), "too short"),
     ] {
-        let ran = typed(answers);
+        let ran = typed(replies);
         assert!(ran.code == 1 && ran.stderr.contains(said), "{}", ran.stderr);
-        assert_eq!(ran.world.backups_asked, 0, "no stream waits for who types");
+        assert_eq!(
+            ran.world.backup_requests, 0,
+            "no stream waits for who types"
+        );
     }
     let ran = run(
-        World {
+        DaemonState {
             unavailable_left: 1,
             ..knowing()
         },
@@ -130,15 +139,15 @@ fn a_passphrase_is_typed_twice_and_long_enough() {
         "nobody types for nothing: {}",
         ran.stderr
     );
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     assert_eq!(typed(&["correct horse", "correct horse"]).code, 0);
 }
 
 #[test]
 fn files_with_secrets() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("c.backup");
-    let surroundings = Fixed::default()
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("c.backup");
+    let environment = FakeEnvironment::default()
         .file("/key", &"k".repeat(32))
         .file("/other", &"o".repeat(32))
         .file("/short", "k")
@@ -146,7 +155,7 @@ fn files_with_secrets() {
         .file("/empty", "\n");
     let at = |line: &str| {
         run_within(
-            &surroundings,
+            &environment,
             knowing(),
             &format!("{line} {}", file.display()),
         )
@@ -214,9 +223,9 @@ fn files_with_secrets() {
 
 /// Key derivation from a passphrase takes a while.
 #[test]
-fn a_host_that_cannot_take_a_backup_says_so_before_it_asks_for_the_passphrase() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("c.backup");
+fn an_impossible_backup_fails_before_the_passphrase_prompt() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("c.backup");
     assert_eq!(
         with_passphrase(
             "correct horse",
@@ -226,9 +235,9 @@ fn a_host_that_cannot_take_a_backup_says_so_before_it_asks_for_the_passphrase() 
         .code,
         0
     );
-    let world = World {
+    let world = DaemonState {
         no_beginning: Some("this host is in cluster c1 already"),
-        ..World::default()
+        ..DaemonState::default()
     };
     let ran = run(world, &format!("restore {}", file.display()));
     assert!(
@@ -240,21 +249,21 @@ fn a_host_that_cannot_take_a_backup_says_so_before_it_asks_for_the_passphrase() 
 
 #[test]
 fn a_stream_that_breaks_is_begun_again_and_leaves_no_file_where_it_breaks_each_time() {
-    let folder = tempfile::tempdir().unwrap();
-    let line = format!("backup {}", folder.path().join("c.backup").display());
+    let dir = tempfile::tempdir().unwrap();
+    let line = format!("backup {}", dir.path().join("c.backup").display());
     let ran = with_passphrase(
         "correct horse",
-        World {
+        DaemonState {
             breaks_left: u32::MAX,
             ..knowing()
         },
         &line,
     );
     assert_eq!(
-        ran.world.backups_asked, 5,
+        ran.world.backup_requests, 5,
         "again and again, and not for ever"
     );
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     expect![[r#"
         stderr: lost the connection to the daemon or the leader; starting the backup again
         stderr: muster: every attempt lost the connection to the daemon or the leader, and no file was written; check with `muster info` that there is a leader, then run the command again
@@ -264,7 +273,7 @@ fn a_stream_that_breaks_is_begun_again_and_leaves_no_file_where_it_breaks_each_t
     // The attempts have no common time limit, because each takes as long as it needs.
     let ran = with_passphrase(
         "correct horse",
-        World {
+        DaemonState {
             breaks_left: 4,
             ..knowing()
         },
@@ -274,47 +283,47 @@ fn a_stream_that_breaks_is_begun_again_and_leaves_no_file_where_it_breaks_each_t
         the backup is in DIR/c.backup (146.6KiB); restore it with `muster restore DIR/c.backup` on a host that is in no cluster
         stderr: lost the connection to the daemon or the leader; starting the backup again
         exit code 0
-    "#]].assert_eq(&told(&ran, folder.path()));
+    "#]].assert_eq(&printed(&ran, dir.path()));
     assert_eq!(
         (
-            ran.world.backups_asked,
-            fs::read_dir(folder.path()).unwrap().count()
+            ran.world.backup_requests,
+            fs::read_dir(dir.path()).unwrap().count()
         ),
         (5, 1)
     );
 }
 
 #[test]
-fn a_stream_that_ends_too_early_without_a_word_leaves_no_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let line = format!("backup {}", folder.path().join("c.backup").display());
+fn a_silently_truncated_stream_leaves_no_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let line = format!("backup {}", dir.path().join("c.backup").display());
     for bytes in [0, 1, 100_000, 149_999] {
-        let cut = World {
+        let cut = DaemonState {
             backup: content()[..bytes].to_vec(),
             ..world()
         };
         let ran = with_passphrase("correct horse", cut, &line);
         assert!(
-            ran.code == 1 && ran.stderr.contains("the backup ended too early"),
+            ran.code == 1 && ran.stderr.contains("the backup is incomplete"),
             "{bytes}: {}",
             ran.stderr
         );
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }
 
 #[test]
 fn a_file_that_is_damaged_or_no_backup_reaches_nobody() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("c.backup");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("c.backup");
     let restore = || {
         with_passphrase(
             "correct horse",
-            World::default(),
+            DaemonState::default(),
             &format!("restore {}", file.display()),
         )
     };
-    let refused = |said: &str| {
+    let rejected = |said: &str| {
         let ran = restore();
         assert!(
             ran.code == 1 && ran.world.restored.is_empty(),
@@ -323,12 +332,12 @@ fn a_file_that_is_damaged_or_no_backup_reaches_nobody() {
         );
         assert!(ran.stderr.contains(said), "{}", ran.stderr);
     };
-    refused("; name the file that `muster backup` wrote");
+    rejected("; name the file that `muster backup` wrote");
     fs::create_dir(&file).unwrap();
-    refused("; name a file in that folder");
+    rejected("; name a file in that directory");
     fs::remove_dir(&file).unwrap();
     fs::write(&file, "services: []").unwrap();
-    refused("it is not a backup");
+    rejected("it is not a backup");
     fs::remove_file(&file).unwrap();
     assert_eq!(
         with_passphrase(
@@ -341,9 +350,9 @@ fn a_file_that_is_damaged_or_no_backup_reaches_nobody() {
     );
     let whole = fs::read(&file).unwrap();
     fs::write(&file, &whole[..whole.len() - 1]).unwrap();
-    refused("it ends too early");
+    rejected("it is truncated");
     let mut damaged = whole;
     damaged[100_000] ^= 1;
     fs::write(&file, &damaged).unwrap();
-    refused("it is damaged near byte");
+    rejected("it is damaged near byte");
 }

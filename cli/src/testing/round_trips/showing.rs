@@ -5,7 +5,7 @@ use muster_proto::v1;
 
 use super::{
     super::{
-        fake::{World, run},
+        fake::{DaemonState, run},
         objects::{id, rollout, service, task, waiting},
     },
     check, shown, world,
@@ -117,7 +117,7 @@ fn tasks() {
             t2old0000000    \_ web.2   myapp:1.0.0   host1     Shutdown        Failed about an hour ago   "exit code 3"
             t30000000000   web.3       myapp:1.0.0             Running         Pending 2 minutes ago      "no node fits: the only one ha…"
 
-            web.3 (task t30000000000, 2 minutes ago): no node fits: the only one has too little cpu (4 asked for, 2 free)
+            web.3 (task t30000000000, 2 minutes ago): no node fits: the only one has too little cpu (4 requested, 2 free)
 
             web.2 (task t2old0000000, about an hour ago): exit code 3
               last output:
@@ -420,7 +420,7 @@ fn output_of_containers() {
         timestamp: String::new(),
         notice: false,
     };
-    let world = World {
+    let world = DaemonState {
         logs: vec![line("hello\n", false), line("no end", true)],
         ..world()
     };
@@ -431,9 +431,9 @@ fn output_of_containers() {
         exit code 0
     "#]]
     .assert_eq(&shown(&ran));
-    let asked = ran.world.logs_asked.unwrap();
-    assert_eq!((asked.service_id, asked.tail), (id("sweb"), Some(5)));
-    assert_eq!(asked.since, Some(crate::testing::NOW.millis() - 10_000));
+    let request = ran.world.logs_request.unwrap();
+    assert_eq!((request.service_id, request.tail), (id("sweb"), Some(5)));
+    assert_eq!(request.since, Some(crate::testing::NOW.millis() - 10_000));
 
     let ran = run(world.clone(), "service logs --raw web.2");
     expect![[r#"
@@ -442,7 +442,7 @@ fn output_of_containers() {
         exit code 0
     "#]]
     .assert_eq(&shown(&ran));
-    assert_eq!(ran.world.logs_asked.unwrap().task_id, id("t2"));
+    assert_eq!(ran.world.logs_request.unwrap().task_id, id("t2"));
 
     let ran = run(world.clone(), "service logs --no-task-ids t1");
     expect![[r#"
@@ -472,7 +472,7 @@ fn notices_about_a_log_name_their_task() {
         text: b"web.1: the log cannot be read: \x1b[2J\0 gone\n".to_vec(),
         ..of_service.clone()
     };
-    let world = World {
+    let world = DaemonState {
         logs: vec![of_service, of_task],
         ..world()
     };
@@ -499,7 +499,7 @@ fn logs_that_are_followed_outlive_a_leader() {
         line("two", 2_000_000),
         line("three", 2_000_000),
     ];
-    let world = World {
+    let world = DaemonState {
         logs,
         breaks_left: 1,
         ..world()
@@ -513,9 +513,9 @@ fn logs_that_are_followed_outlive_a_leader() {
         exit code 0
     "#]]
     .assert_eq(&shown(&ran));
-    let asked = ran.world.logs_asked.unwrap();
+    let request = ran.world.logs_request.unwrap();
     assert_eq!(
-        (asked.since, asked.tail),
+        (request.since, request.tail),
         (Some(crate::testing::NOW.millis()), None)
     );
     let ran = run(world, "service logs --raw web");
@@ -595,12 +595,12 @@ fn the_limits_in_force_are_shown_beside_the_spec() {
         memory_bytes: 1 << 30,
         pids: 4_096,
     };
-    let world = World {
+    let world = DaemonState {
         limits: Some(limits),
         ..world()
     };
     let ran = run(world.clone(), "service inspect --pretty web");
-    let told: Vec<&str> = ran
+    let printed: Vec<&str> = ran
         .stdout
         .lines()
         .skip_while(|line| *line != "Resources:")
@@ -610,7 +610,7 @@ fn the_limits_in_force_are_shown_beside_the_spec() {
         Resources:
          Limit memory:      1GiB (the cluster's default)
          Limit pids:        4096 (the cluster's default)"#]]
-    .assert_eq(&told.join("\n"));
+    .assert_eq(&printed.join("\n"));
     let format = "{{json .Spec.TaskTemplate.Resources.Limits}} {{json .EffectiveLimits}}";
     expect![[r#"
         {"NanoCPUs":null,"MemoryBytes":null,"Pids":null} {"NanoCPUs":null,"MemoryBytes":1073741824,"Pids":4096}
@@ -624,7 +624,7 @@ fn the_limits_in_force_are_shown_beside_the_spec() {
 fn long_errors_are_cut_in_the_table_alone() {
     let mut world = world();
     let web = world.services[0].clone();
-    let why = "no node fits: all 5 have too little memory (64GiB asked for, 23.5GiB free at most)";
+    let why = "no node fits: all 5 have too little memory (64GiB requested, 23.5GiB free at most)";
     let blocked = |slot| {
         waiting(
             task(&web, slot, &format!("t{slot}"), v1::TaskState::Pending),
@@ -643,23 +643,23 @@ fn long_errors_are_cut_in_the_table_alone() {
         t30000000000   web.3     myapp:1.0.0             Running         Pending 5 seconds ago   "no node fits: all 5 have too…"
         t40000000000   web.4     myapp:1.0.0   host1     Running         Ready 5 seconds ago     "restarts in 2s"
 
-        web.1 (task t10000000000, 5 seconds ago), likewise web.2 and web.3: no node fits: all 5 have too little memory (64GiB asked for, 23.5GiB free at most)
+        web.1 (task t10000000000, 5 seconds ago), likewise web.2 and web.3: no node fits: all 5 have too little memory (64GiB requested, 23.5GiB free at most)
         exit code 0
     "#]]
     .assert_eq(&shown(&run(world.clone(), "service ps web")));
     expect![[r#"
         ID                          NAME      IMAGE         NODE      DESIRED STATE   CURRENT STATE           ERROR                                                                                  PORTS
-        t100000000000000000000000   web.1     myapp:1.0.0             Running         Pending 5 seconds ago   "no node fits: all 5 have too little memory (64GiB asked for, 23.5GiB free at most)"
-        t200000000000000000000000   web.2     myapp:1.0.0             Running         Pending 5 seconds ago   "no node fits: all 5 have too little memory (64GiB asked for, 23.5GiB free at most)"
-        t300000000000000000000000   web.3     myapp:1.0.0             Running         Pending 5 seconds ago   "no node fits: all 5 have too little memory (64GiB asked for, 23.5GiB free at most)"
+        t100000000000000000000000   web.1     myapp:1.0.0             Running         Pending 5 seconds ago   "no node fits: all 5 have too little memory (64GiB requested, 23.5GiB free at most)"
+        t200000000000000000000000   web.2     myapp:1.0.0             Running         Pending 5 seconds ago   "no node fits: all 5 have too little memory (64GiB requested, 23.5GiB free at most)"
+        t300000000000000000000000   web.3     myapp:1.0.0             Running         Pending 5 seconds ago   "no node fits: all 5 have too little memory (64GiB requested, 23.5GiB free at most)"
         t400000000000000000000000   web.4     myapp:1.0.0   host1     Running         Ready 5 seconds ago     "restarts in 2s"
         exit code 0
     "#]]
     .assert_eq(&shown(&run(world.clone(), "service ps --no-trunc web")));
     expect![[r#"
-        web.1 "no node fits: all 5 have too little memory (64GiB asked for, 23.5GiB free at most)"
-        web.2 "no node fits: all 5 have too little memory (64GiB asked for, 23.5GiB free at most)"
-        web.3 "no node fits: all 5 have too little memory (64GiB asked for, 23.5GiB free at most)"
+        web.1 "no node fits: all 5 have too little memory (64GiB requested, 23.5GiB free at most)"
+        web.2 "no node fits: all 5 have too little memory (64GiB requested, 23.5GiB free at most)"
+        web.3 "no node fits: all 5 have too little memory (64GiB requested, 23.5GiB free at most)"
         web.4 "restart delayed until 2026-11-22T00:00:02.000Z"
         exit code 0
     "#]]

@@ -1,17 +1,17 @@
-//! Command lines of users who know docker, mistype a flag or copy it from a chat. Each answer leads
+//! Command lines of users who know docker, mistype a flag or copy it from a chat. Each message leads
 //! to the right command.
 
 use expect_test::expect;
 
 use super::{
     super::{
-        Fixed, NoPrograms,
-        fake::{World, run, run_within},
+        FakeEnvironment, NoStandaloneCommands,
+        fake::{DaemonState, run, run_within},
     },
     shown, world,
 };
 
-/// Returns the tip for a refused line.
+/// Returns the tip for a rejected line.
 fn tip(line: &str) -> String {
     let ran = run(world(), line);
     assert_eq!(
@@ -40,7 +40,7 @@ fn a_tip_names_what_was_meant() {
         ("service insp web", "did you mean `inspect`?"),
         (
             "ls",
-            "use `muster service ls`, `muster stack ls`, `muster node ls`, `muster network ls`, `muster volume ls`, `muster image ls`, `muster secret ls`, `muster config ls` or `muster registry ls`",
+            "use `muster service ls`, `muster stack ls`, `muster node ls`, `muster network ls`, `muster route ls`, `muster cert ls`, `muster volume ls`, `muster backup-store ls`, `muster image ls`, `muster secret ls`, `muster config ls` or `muster registry ls`",
         ),
         (
             "promote web",
@@ -199,19 +199,19 @@ fn a_single_dash_is_not_taken_for_short_flags() {
 }
 
 #[test]
-fn flags_after_the_image_are_its_programs_and_pointed_out() {
+fn flags_after_the_image_go_to_the_container_with_a_warning() {
     let ran = run(
         world(),
         "service create -d --name web a:1 --replicas 2 '\u{2013}name=x' --verbose -p 80",
     );
     expect![[r#"
         sweb000000000000000000000
-        stderr: warning: --replicas and --name come after the image, so the program in the container gets them; write them before the image if muster is meant, or `--` before the image if not
+        stderr: warning: --replicas and --name come after the image, so the command in the container gets them; write them before the image if muster is meant, or `--` before the image if not
         stderr: warning: the image has no tag
         exit code 0
     "#]]
     .assert_eq(&shown(&ran));
-    let args = |ran: super::super::fake::Ran| {
+    let args = |ran: super::super::fake::CommandResult| {
         ran.world.created[0]
             .task
             .clone()
@@ -241,13 +241,14 @@ fn flags_after_the_image_are_its_programs_and_pointed_out() {
 /// The environment names a daemon, as in the README.
 #[test]
 fn a_usage_line_demands_nothing_that_is_not_required() {
-    let surroundings = Fixed::default().variable("MUSTER_HOST", "unix:///nowhere/muster.sock");
-    let told = |line: &str| {
+    let environment =
+        FakeEnvironment::default().variable("MUSTER_HOST", "unix:///nowhere/muster.sock");
+    let printed = |line: &str| {
         let (mut out, stdout, stderr) = crate::out::Out::captured();
         let args = std::iter::once("muster")
             .chain(line.split_whitespace())
             .map(Into::into);
-        let code = crate::run(args, &mut out, &surroundings, &NoPrograms);
+        let code = crate::run(args, &mut out, &environment, &NoStandaloneCommands);
         (code, stdout.text(), stderr.text())
     };
     for (line, usage) in [
@@ -263,33 +264,33 @@ fn a_usage_line_demands_nothing_that_is_not_required() {
             "muster node promote [OPTIONS] <NODE>...",
         ),
     ] {
-        let (code, _, said) = told(line);
+        let (code, _, said) = printed(line);
         assert!(
             code == 2 && said.contains(&format!("\nUsage: {usage}\n")),
             "{line}: {said}"
         );
     }
     for group in ["", "service", "node", "-H /s", "-H /s service"] {
-        let (code, shown, said) = told(group);
+        let (code, shown, said) = printed(group);
         assert!(
             code == 2 && shown.is_empty() && said.contains("\nCommands:\n"),
             "{group}: {said}"
         );
         assert!(!said.contains("guard"), "{group}: {said}");
     }
-    let (code, _, said) = told("service ls");
+    let (code, _, said) = printed("service ls");
     assert!(
         code == 1 && said.contains("unix:///nowhere/muster.sock"),
         "{said}"
     );
     assert!(
-        run_within(&surroundings, world(), "service ls").code == 0,
+        run_within(&environment, world(), "service ls").code == 0,
         "the flag comes first"
     );
 }
 
 #[test]
-fn a_refusal_names_the_value_once() {
+fn a_rejection_names_the_value_once() {
     for line in [
         "service create --limit-memory zz9,5q a",
         "service create --update-delay zz9 a",
@@ -311,7 +312,12 @@ fn a_refusal_names_the_value_once() {
         let args = std::iter::once("muster".to_owned())
             .chain(words)
             .map(Into::into);
-        let code = crate::run(args, &mut out, &Fixed::default(), &NoPrograms);
+        let code = crate::run(
+            args,
+            &mut out,
+            &FakeEnvironment::default(),
+            &NoStandaloneCommands,
+        );
         let said = stderr.text();
         assert!(
             code == 2 && said.starts_with("error: invalid value '"),
@@ -327,7 +333,12 @@ fn typed_words_move_no_cursor() {
     for word in ["\u{1b}[2J", "--\u{1b}[2J", "-\u{1b}", "\u{2013}\u{1b}[2J"] {
         let args = ["muster", "service", word].map(Into::into);
         assert_eq!(
-            crate::run(args, &mut out, &Fixed::default(), &NoPrograms),
+            crate::run(
+                args,
+                &mut out,
+                &FakeEnvironment::default(),
+                &NoStandaloneCommands
+            ),
             2
         );
     }
@@ -338,7 +349,7 @@ fn typed_words_move_no_cursor() {
 #[test]
 fn a_manager_that_is_about_to_follow_another_is_waited_for() {
     let ran = run(
-        World {
+        DaemonState {
             replaced_left: 3,
             ..world()
         },

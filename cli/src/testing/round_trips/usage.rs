@@ -4,8 +4,12 @@ use expect_test::{Expect, expect};
 use muster_types::{isolation::ISOLATION_MARGIN, restart::RestartPolicy};
 
 use super::{
-    super::fake::{World, run},
+    super::fake::{DaemonState, run},
     check, shown, world,
+};
+use crate::{
+    help::{self, HelpLength},
+    out::Screen,
 };
 
 #[test]
@@ -15,8 +19,8 @@ fn no_daemon() {
     let code = crate::run(
         args,
         &mut out,
-        &crate::testing::Fixed::default(),
-        &crate::testing::NoPrograms,
+        &crate::testing::FakeEnvironment::default(),
+        &crate::testing::NoStandaloneCommands,
     );
     assert_eq!((code, stdout.text().as_str()), (1, ""));
     expect![[r#"
@@ -262,12 +266,12 @@ fn switches_that_exclude_each_other_do_so_where_they_are_on() {
             "join-token worker --rotate=0 --uses 2",
         ),
     ];
-    for (refused, taken) in pairs {
-        let ran = run(world(), refused);
+    for (rejected, taken) in pairs {
+        let ran = run(world(), rejected);
         assert_eq!(
             (ran.code, ran.stdout.as_str()),
             (2, ""),
-            "{refused}: {}",
+            "{rejected}: {}",
             ran.stderr
         );
         let ran = run(world(), taken);
@@ -279,8 +283,8 @@ fn switches_that_exclude_each_other_do_so_where_they_are_on() {
         crate::run(
             args,
             &mut out,
-            &crate::testing::Fixed::default(),
-            &crate::testing::NoPrograms
+            &crate::testing::FakeEnvironment::default(),
+            &crate::testing::NoStandaloneCommands
         ),
         2
     );
@@ -299,8 +303,8 @@ fn figures_in_the_help_match_the_constants() {
         crate::run(
             args,
             &mut out,
-            &crate::testing::Fixed::default(),
-            &crate::testing::NoPrograms
+            &crate::testing::FakeEnvironment::default(),
+            &crate::testing::NoStandaloneCommands
         ),
         0
     );
@@ -326,94 +330,31 @@ fn figures_in_the_help_match_the_constants() {
     }
 }
 
+/// `docs/commands.md` has the pages themselves.
 #[test]
-fn help() {
-    let shown = |line: &str| {
+fn each_help_flag_prints_its_page() {
+    let path = ["service", "ls"].map(str::to_owned);
+    for (flag, length) in [("-h", HelpLength::Short), ("--help", HelpLength::Long)] {
         let (mut out, stdout, _) = crate::out::Out::captured();
-        let args = format!("muster {line} -h");
-        assert_eq!(
-            crate::run(
-                args.split_whitespace().map(Into::into),
-                &mut out,
-                &crate::testing::Fixed::default(),
-                &crate::testing::NoPrograms
-            ),
-            0
-        );
-        stdout.text()
-    };
-    for command in [
-        "",
-        "service",
-        "service create",
-        "service update",
-        "service ps",
-        "service logs",
-        "node",
-        "node ls",
-        "node update",
-        "node promote",
-        "node rm",
-        "cluster",
-        "cluster inspect",
-        "cluster update",
-        "network",
-        "network create",
-        "network inspect",
-        "network ls",
-        "network prune",
-        "network rm",
-        "secret",
-        "secret create",
-        "secret update",
-        "config",
-        "config create",
-        "stack",
-        "stack check",
-        "stack config",
-        "stack deploy",
-        "stack ls",
-        "stack ps",
-        "stack rm",
-        "stack services",
-        "rebalance",
-        "join",
-        "join-token",
-        "ca",
-        "ca rotate",
-        "backup",
-        "restore",
-        "recover",
-    ] {
-        let file = format!("../help/muster {command}")
-            .trim_end()
-            .replace(' ', "-");
-        expect_test::expect_file![format!("{file}.txt")].assert_eq(&shown(command));
-    }
-    let (mut out, stdout, _) = crate::out::Out::captured();
-    let args = ["muster", "service", "ls", "--help"].map(Into::into);
-    assert_eq!(
-        crate::run(
-            args,
+        let code = crate::run(
+            ["muster", "service", "ls", flag].map(Into::into),
             &mut out,
-            &crate::testing::Fixed::default(),
-            &crate::testing::NoPrograms
-        ),
-        0
-    );
-    assert!(
-        stdout
-            .text()
-            .contains("In a template, {{.Field}} is the value of a field"),
-        "{}",
-        stdout.text()
-    );
+            &crate::testing::FakeEnvironment::default(),
+            &crate::testing::NoStandaloneCommands,
+        );
+        let page = help::page(&path, length, Screen::Lines);
+        assert_eq!((code, stdout.text()), (0, page.clone()));
+        assert_eq!(
+            page.contains("In a template, {{.Field}} is the value of a field"),
+            length == HelpLength::Long
+        );
+    }
 }
 
 #[test]
 fn completion_knows_the_flags() {
     for shell in ["bash", "zsh", "fish"] {
-        let ran = run(World::default(), &format!("completion {shell}"));
+        let ran = run(DaemonState::default(), &format!("completion {shell}"));
         assert_eq!(ran.code, 2, "--host has no meaning for it");
     }
     let (mut out, stdout, _) = crate::out::Out::captured();
@@ -422,10 +363,23 @@ fn completion_knows_the_flags() {
         crate::run(
             args,
             &mut out,
-            &crate::testing::Fixed::default(),
-            &crate::testing::NoPrograms
+            &crate::testing::FakeEnvironment::default(),
+            &crate::testing::NoStandaloneCommands
         ),
         0
     );
     assert!(stdout.text().contains("--update-progress-deadline"));
+}
+
+#[test]
+fn the_long_help_states_the_exceptions_of_defaults() {
+    for (command, text) in [
+        ("daemon", "info,openraft=off"),
+        ("daemon", "NAME-read-only/docker.sock"),
+        ("service update", "--network host or --on-isolation stop"),
+    ] {
+        let help = run(world(), &format!("{command} --help")).stdout;
+        let words: Vec<&str> = help.split_whitespace().collect();
+        assert!(words.join(" ").contains(text), "{text}: {help}");
+    }
 }

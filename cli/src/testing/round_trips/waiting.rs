@@ -5,14 +5,14 @@ use muster_proto::v1::{self, TaskState};
 
 use super::{
     super::{
-        fake::{World, run},
+        fake::{DaemonState, run},
         objects::{failed, id, rollout, service, task},
     },
     shown, world,
 };
 
 /// Returns a world whose service goes through these states, with one snapshot for each.
-fn watch(snapshots: Vec<(v1::Service, Vec<v1::Task>)>) -> World {
+fn watch(snapshots: Vec<(v1::Service, Vec<v1::Task>)>) -> DaemonState {
     let watched = snapshots
         .into_iter()
         .map(|(service, tasks)| v1::WatchServiceResponse {
@@ -20,7 +20,7 @@ fn watch(snapshots: Vec<(v1::Service, Vec<v1::Task>)>) -> World {
             tasks,
             ..v1::WatchServiceResponse::default()
         });
-    World {
+    DaemonState {
         watched: watched.collect(),
         ..world()
     }
@@ -66,7 +66,7 @@ fn create_waits_until_all_tasks_run() {
 }
 
 #[test]
-fn a_slot_that_keeps_failing_ends_the_wait() {
+fn a_slot_that_keeps_failing_fails_the_wait() {
     let web = service("--name web myapp:1");
     let mut again = task(&web, 1, "t4", TaskState::Starting);
     again.failures = 3;
@@ -84,7 +84,7 @@ fn a_slot_that_keeps_failing_ends_the_wait() {
         stderr:   web.1 (task t30000000000): exit code 3
         stderr:     last output:
         stderr:       | no database
-        stderr: muster tries again with growing pauses; look at `muster service logs web`, then fix it with `muster service update web` or remove it with `muster service rm web`
+        stderr: muster tries again with growing delays; check `muster service logs web`, then fix it with `muster service update web` or remove it with `muster service rm web`
         exit code 1
     "#]].assert_eq(&shown(&ran));
 }
@@ -137,7 +137,7 @@ fn a_stream_that_breaks_is_opened_again() {
     let running = task(&web, 1, "t1", TaskState::Running);
     let world = watch(vec![(web.clone(), vec![preparing]), (web, vec![running])]);
     let ran = run(
-        World {
+        DaemonState {
             breaks_left: 1,
             ..world.clone()
         },
@@ -153,7 +153,7 @@ fn a_stream_that_breaks_is_opened_again() {
     "#]]
     .assert_eq(&shown(&ran));
     let ran = run(
-        World {
+        DaemonState {
             unavailable_left: 1,
             ..world
         },
@@ -224,7 +224,7 @@ fn a_scale_to_the_number_there_is_takes_no_held_update_up_again() {
         task(&web, 2, "t2", TaskState::Running),
     ]
     .to_vec();
-    let world = World {
+    let world = DaemonState {
         services: vec![web.clone()],
         ..watch(vec![(web, running)])
     };
@@ -246,7 +246,7 @@ fn a_scale_to_the_number_there_is_takes_no_held_update_up_again() {
 
 /// The watch reports a port that one host could not open.
 #[test]
-fn a_port_that_another_program_holds_somewhere_is_warned_about() {
+fn a_port_in_use_on_a_node_causes_a_warning() {
     let web = service("--name web --health-tcp 80 -p 8123:80 myapp:1");
     let mut world = watch(vec![(
         web.clone(),
@@ -262,8 +262,8 @@ fn a_port_that_another_program_holds_somewhere_is_warned_about() {
         node_id: id("n5"),
         node_name: "host5".to_owned(),
     }];
-    let warning = "warning: port 8123 is closed on host5: another program uses it there and gets the requests; stop that \
-                   program, or publish another port\n";
+    let warning = "warning: port 8123 is closed on host5: another process uses it there and gets the requests; stop that \
+                   process, or publish another port\n";
     for line in [
         "service create --quiet --name web -p 8123:80 myapp:1",
         "service scale web=1",
@@ -303,7 +303,7 @@ fn an_update_that_is_paused_says_that_the_old_version_runs() {
 
 /// These failures belong to the previous attempt.
 #[test]
-fn failures_of_before_the_change_are_not_told_again() {
+fn failures_before_the_change_are_not_reported_again() {
     let now = crate::testing::NOW.millis();
     let mut web = service("--name web --health-tcp 80 myapp:1");
     (web.version, web.updated_at, web.rollout) = (30, now, Some(rollout("updating", 10)));
@@ -334,9 +334,9 @@ fn failures_of_before_the_change_are_not_told_again() {
     .assert_eq(&shown(&ran));
 }
 
-/// The error is as long as a registry's answer, and the manager's message repeats it.
+/// The error is as long as a registry's response, and the manager's message repeats it.
 #[test]
-fn a_long_error_is_told_whole_where_the_wait_ends_and_nowhere_else() {
+fn only_the_final_report_prints_a_long_error_in_full() {
     let error = format!(
         "image myapp:9 cannot be pulled: {}; check its name",
         "pull access denied ".repeat(12)
@@ -393,7 +393,7 @@ fn a_long_error_is_told_whole_where_the_wait_ends_and_nowhere_else() {
     "#]]
     .assert_eq(&shown(&ran).replace(&error, "ERROR"));
     // The status does not repeat the error in its message either.
-    let world = World {
+    let world = DaemonState {
         services: vec![gone],
         ..world()
     };

@@ -127,7 +127,7 @@ fn has_flag(command: &Clap, flag: &str) -> bool {
         .any(|arg| is_called(arg, flag) || letter.is_some() && arg.get_short() == letter)
 }
 
-/// Returns the commands and flags that a text names in backticks although they do not exist.
+/// Returns the commands and flags that a message names in backticks although they do not exist.
 fn wrong(root: &Clap, text: &str) -> Vec<String> {
     let quoted = text.split('`').skip(1).step_by(2);
     quoted
@@ -154,7 +154,7 @@ fn wrong_line(root: &Clap, line: &str) -> Option<String> {
 fn every_equivalent_exists() {
     let root = app::plain();
     let mut wrongs = Vec::new();
-    let mut check = |of: &[&str], here: Here| match here {
+    let mut check = |of: &[&str], here: Equivalent| match here {
         Command(line) => wrongs.extend(wrong_line(&root, line)),
         Missing(text) => wrongs.extend(wrong(&root, text)),
         Flag(flag) => {
@@ -193,7 +193,7 @@ fn a_line_that_does_not_exist_is_found() {
 
 /// The test also fails if the table has an entry for a command that muster has.
 #[test]
-fn every_command_of_docker_has_an_answer() {
+fn every_docker_command_has_an_entry() {
     let root = app::plain();
     let below = |group: &'static str, commands: &'static str| {
         let commands = commands.split_whitespace();
@@ -217,7 +217,7 @@ fn every_command_of_docker_has_an_answer() {
 }
 
 #[test]
-fn every_flag_of_dockers_swarm_commands_has_an_answer() {
+fn every_swarm_flag_has_an_entry() {
     let root = app::plain();
     for (path, flags) in DOCKERS_FLAGS {
         let command = find(&root, path).unwrap_or_else(|| panic!("{path} is no command"));

@@ -11,25 +11,25 @@ use crate::{
     service::wait_flags::Change,
     testing::{
         NOW,
-        judged::Judged,
+        judged::TestJudge,
         objects::{failed, rollout, task},
         screen,
     },
-    wait::{snapshot::Snapshot, watch::Chatter},
+    wait::{snapshot::Snapshot, watch::Verbosity},
 };
 
-struct Watched {
+struct WatchFixture {
     progress: Progress,
     out: Out,
-    written: crate::out::Captured,
+    written: crate::out::CapturedOutput,
 }
 
-impl Watched {
+impl WatchFixture {
     fn new() -> Self {
         let (mut out, _, written) = Out::captured();
         out.screen = Screen::Terminal;
         Self {
-            progress: Progress::new(Chatter::Progress),
+            progress: Progress::new(Verbosity::Progress),
             out,
             written,
         }
@@ -41,8 +41,8 @@ impl Watched {
             tasks: tasks.to_vec(),
             ..v1::WatchServiceResponse::default()
         };
-        let answer = Judged::new(change(Change::Spec)).answer(&seen, Duration::ZERO);
-        let snapshot = Snapshot::read(answer).expect("it is whole");
+        let response = TestJudge::new(change(Change::Spec)).response(&seen, Duration::ZERO);
+        let snapshot = Snapshot::read(response).expect("it is whole");
         self.progress.show(&snapshot, 10, &mut self.out);
         self
     }
@@ -67,7 +67,7 @@ fn the_headline_and_the_bars_are_of_one_moment() {
             .map(|slot| task(&web, slot, &format!("t{slot}"), state))
             .collect::<Vec<_>>()
     };
-    let mut watched = Watched::new();
+    let mut watched = WatchFixture::new();
     for _ in 0..20 {
         watched
             .at(&web, &all(TaskState::Preparing))
@@ -96,7 +96,7 @@ fn a_task_that_starts_again_waits_no_more() {
     let mut started = next.clone();
     (started.desired, started.status.as_mut().unwrap().state) =
         (v1::DesiredState::Running.into(), TaskState::Starting.into());
-    Watched::new()
+    WatchFixture::new()
         .at(&web, &[failed.clone(), next])
         .shows(expect![[r#"
             web: 0 of 1 running, 1 waiting to restart
@@ -115,7 +115,7 @@ fn a_task_that_starts_again_waits_no_more() {
 #[test]
 fn an_interruption_leaves_one_headline() {
     let web = web("");
-    let mut watched = Watched::new();
+    let mut watched = WatchFixture::new();
     watched.at(&web, &[task(&web, 1, "t1", TaskState::Preparing)]);
     watched.out.note_bytes(b"^C").unwrap();
     watched.ends().out.note("it goes on");
@@ -134,7 +134,7 @@ fn a_long_reason_is_shown_whole_and_once() {
     let tasks: Vec<v1::Task> = (1..=2)
         .map(|slot| failed(&web, slot, &format!("t{slot}"), why))
         .collect();
-    let mut watched = Watched::new();
+    let mut watched = WatchFixture::new();
     watched.at(&web, &tasks).shows(expect![[r#"
         web: 0 of 3 running, 2 failed, 1 waiting
            1 [                              ] failed
@@ -155,7 +155,7 @@ fn a_long_reason_is_shown_whole_and_once() {
 #[test]
 fn notes_stand_above_what_is_live() {
     let web = web("--replicas 12");
-    let mut watched = Watched::new();
+    let mut watched = WatchFixture::new();
     watched.at(&web, &[task(&web, 1, "t1", TaskState::Running)]);
     watched.out.note("lost the connection");
     watched.shows(expect![[r#"
@@ -175,7 +175,7 @@ fn an_update_says_what_runs_meanwhile() {
     (web.template_version, web.rollout) = (20, Some(rollout("updating", 20)));
     let new = task(&web, 1, "t3", TaskState::Preparing);
     let both = [&old[..], std::slice::from_ref(&new)].concat();
-    let mut watched = Watched::new();
+    let mut watched = WatchFixture::new();
     watched.at(&web, &both).shows(expect![[r#"
         web: 0 of 2 updated; all 2 still run the old version; 1 preparing
            1 [===============>              ] preparing

@@ -1,4 +1,4 @@
-//! The end of the demo's cluster. Nothing of it stays, also after an error.
+//! Teardown of the demo's cluster. Nothing of it stays, also after an error.
 
 use std::{
     collections::HashMap,
@@ -12,7 +12,7 @@ use bollard::{
     query_parameters::{PruneNetworksOptions, RemoveContainerOptions, RemoveImageOptions},
 };
 
-use super::{Cluster, SERVICE, Which, containers};
+use super::{Cluster, ContainerFilter, SERVICE, containers};
 use crate::demo::engine::Engine;
 
 /// Maximum time for the cluster to remove the service's containers. Each may use its stop grace
@@ -20,14 +20,14 @@ use crate::demo::engine::Engine;
 const EMPTY_MAX: Duration = Duration::from_secs(20);
 /// Maximum time for the engine to remove the containers that the cluster left.
 const SWEEP_MAX: Duration = Duration::from_secs(60);
-/// Pause between two checks for remaining containers. A container that the engine was just creating
-/// may appear after its daemon has ended.
+/// Interval between two checks for remaining containers. A container that the engine was just creating
+/// may appear after its daemon has exited.
 const LATE_CONTAINER: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_millis(50);
 
 impl Cluster {
     /// Prints the commands that remove a kept cluster.
-    pub(super) fn say_end(&self) {
+    pub(super) fn print_summary(&self) {
         let muster = self.nodes[0].daemon.program.display();
         if let Engine::Embedded = self.engine {
             for node in &self.nodes {
@@ -41,7 +41,7 @@ impl Cluster {
             .map(|pid| pid.to_string())
             .collect();
         say!("  kill -9 {}", pids.join(" "));
-        let folder = self.folder().display();
+        let dir = self.dir().display();
         match self.engine {
             Engine::Docker(_) => {
                 let id = self.id.as_deref().unwrap_or_default();
@@ -49,9 +49,9 @@ impl Cluster {
                     "  docker ps --all --quiet --filter label=muster.cluster={id} | xargs --no-run-if-empty docker rm --force"
                 );
                 say!("  docker network prune --force --filter label=muster.cluster={id}");
-                say!("  docker rmi {} && rm -r {folder}", self.images.join(" "));
+                say!("  docker rmi {} && rm -r {dir}", self.images.join(" "));
             }
-            Engine::Embedded => say!("  rm -r {folder}"),
+            Engine::Embedded => say!("  rm -r {dir}"),
         }
     }
 
@@ -77,8 +77,8 @@ impl Cluster {
             outcome = outcome.and(self.sweep(&docker).await);
             outcome = outcome.and(self.remove_images(&docker).await);
         }
-        let closed = self.folder.close();
-        outcome.and(closed.context("cannot remove the temporary folder"))
+        let closed = self.dir.close();
+        outcome.and(closed.context("cannot remove the temporary directory"))
     }
 
     /// Lets each node remove its own containers. Only its daemon can do that.
@@ -125,7 +125,7 @@ impl Cluster {
         outcome
     }
 
-    /// Removes the service with `muster service rm`, so that no daemon restarts the removed
+    /// Removes the service with `muster service rm` so that no daemon restarts the removed
     /// containers.
     async fn empty(&self, docker: &Docker) -> anyhow::Result<()> {
         let Some(id) = &self.id else {
@@ -136,7 +136,11 @@ impl Cluster {
             .await?;
         // A node that is down confirms no removal.
         let all_run = self.nodes.iter().all(|node| node.daemon.pid().is_some());
-        while all_run && !containers(docker, id, Which::All).await?.is_empty() {
+        while all_run
+            && !containers(docker, id, ContainerFilter::All)
+                .await?
+                .is_empty()
+        {
             tokio::time::sleep(POLL).await;
         }
         Ok(())
@@ -150,7 +154,7 @@ impl Cluster {
         let began = Instant::now();
         let mut was_empty = false;
         loop {
-            let left = containers(docker, id, Which::All).await?;
+            let left = containers(docker, id, ContainerFilter::All).await?;
             if left.is_empty() && was_empty {
                 let label = vec![format!("muster.cluster={id}")];
                 let filters = HashMap::from([("label".to_owned(), label)]);

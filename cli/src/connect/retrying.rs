@@ -1,0 +1,59 @@
+//! Repeats calls that this host's manager rejected because it was stopping, until its successor
+//! serves them. This happens during `muster recover` and while the node's role changes. Only
+//! rejections that the daemon marks as untouched are repeated.
+
+use std::{
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures_util::future::BoxFuture;
+use http_body_util::{BodyExt, Full};
+use muster_proto::metadata::{NEXT_MANAGER_METADATA, UNTOUCHED_METADATA};
+use tokio::time::Instant;
+use tonic::{body::Body, transport::Channel};
+use tower::{Service, ServiceExt};
+
+/// Maximum time for repeated attempts. A manager takes a second or two to start with a large state.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Debug)]
+pub struct RetryingChannel(pub(super) Channel);
+
+impl Service<http::Request<Body>> for RetryingChannel {
+    type Response = http::Response<Body>;
+    type Error = tonic::transport::Error;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
+
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        // Each attempt waits for the channel itself.
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let channel = self.0.clone();
+        Box::pin(async move {
+            let (parts, body) = request.into_parts();
+            // Requests are small and already in memory.
+            let body = match body.collect().await {
+                Ok(body) => body.to_bytes(),
+                Err(status) => return Ok(status.into_http()),
+            };
+            let give_up = Instant::now() + RETRY_TIMEOUT;
+            loop {
+                let again =
+                    http::Request::from_parts(parts.clone(), Body::new(Full::new(body.clone())));
+                let response = channel.clone().oneshot(again).await?;
+                let marks = [UNTOUCHED_METADATA, NEXT_MANAGER_METADATA];
+                let may_repeat = marks
+                    .iter()
+                    .all(|mark| response.headers().contains_key(*mark));
+                if !may_repeat || Instant::now() >= give_up {
+                    return Ok(response);
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        })
+    }
+}

@@ -1,0 +1,170 @@
+//! The plan of a deployment as lines: one for each object, followed by its changed fields and tasks.
+
+use std::collections::BTreeMap;
+
+use muster_proto::v1::{
+    self, TaskEffect,
+    stack_change::{Kind, Operation},
+};
+use muster_types::service::ServiceSpec;
+
+use crate::{
+    error::Error,
+    format::text::{listed, one_line},
+    object::unreadable,
+    spec::difference,
+};
+
+const INDENT: &str = "         ";
+/// Maximum number of tasks that a line names.
+const TASKS_MAX: usize = 10;
+
+pub(super) fn lines(
+    stack: &str,
+    plan: &v1::StackPlan,
+    notes: &[String],
+) -> Result<Vec<String>, Error> {
+    let preview = plan.tasks.clone().unwrap_or_default();
+    let mut tasks: BTreeMap<&str, Vec<&v1::TaskChange>> = BTreeMap::new();
+    for task in &preview.tasks {
+        tasks.entry(&task.service).or_default().push(task);
+    }
+    let mut lines = Vec::from_iter(
+        plan.returns_to
+            .map(|number| format!("return stack {stack} to revision {number}")),
+    );
+    for change in &plan.changes {
+        let of_service =
+            (change.kind() == Kind::Service).then(|| tasks.remove(change.name.as_str()));
+        let of_service = of_service.flatten().unwrap_or_default();
+        let (before, after) = (spec(change.before.as_ref())?, spec(change.after.as_ref())?);
+        lines.push(headline(
+            change,
+            after.as_ref(),
+            &of_service,
+            preview.is_partial,
+        ));
+        let fields = before
+            .zip(after)
+            .map(|(before, after)| difference::services(&before, &after));
+        let details = fields
+            .unwrap_or_default()
+            .into_iter()
+            .chain(effects(&of_service));
+        lines.extend(details.map(|detail| format!("{INDENT}{}", one_line(&detail))));
+    }
+    for (service, tasks) in tasks {
+        lines.push(format!("affect service {service}"));
+        lines.extend(
+            effects(&tasks)
+                .iter()
+                .map(|effect| format!("{INDENT}{effect}")),
+        );
+    }
+    let partial = preview.is_partial.then(|| {
+        "the stack is too large to simulate completely, so more tasks may change".to_owned()
+    });
+    let notes = skipped_jobs(&plan.skipped_jobs)
+        .into_iter()
+        .chain(partial)
+        .chain(plan.notes.iter().chain(notes).cloned());
+    lines.extend(notes.map(|note| format!("note: {note}")));
+    Ok(lines)
+}
+
+pub(super) fn skipped_jobs(jobs: &[String]) -> Option<String> {
+    match jobs {
+        [] => None,
+        [job] => Some(format!(
+            "job {job} has completed before and does not run again; its effects stay"
+        )),
+        _ => Some(format!(
+            "the jobs {} have completed before and do not run again; their effects stay",
+            jobs.join(", ")
+        )),
+    }
+}
+
+pub(super) fn noun(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Service => "service",
+        Kind::Network => "network",
+        Kind::Secret => "secret",
+        Kind::Config => "config",
+        Kind::Unspecified => "object",
+    }
+}
+
+fn spec(wire: Option<&v1::ServiceSpec>) -> Result<Option<ServiceSpec>, Error> {
+    let spec = wire.cloned().map(ServiceSpec::try_from).transpose();
+    spec.map_err(|why| unreadable("the spec of a service", why))
+}
+
+fn headline(
+    change: &v1::StackChange,
+    after: Option<&ServiceSpec>,
+    tasks: &[&v1::TaskChange],
+    is_partial: bool,
+) -> String {
+    let object = format!("{} {}", noun(change.kind()), change.name);
+    let replaces = |task: &&v1::TaskChange| match task.effect() {
+        TaskEffect::Replace | TaskEffect::Move => true,
+        TaskEffect::Wait => task.from.is_some(),
+        TaskEffect::Start | TaskEffect::Stop | TaskEffect::Unspecified => false,
+    };
+    match (change.operation(), after) {
+        (Operation::Create, Some(spec)) => {
+            format!("create {object} ({})", spec.task.container.image)
+        }
+        (Operation::Create, None) => format!("create {object}"),
+        (Operation::Update, Some(spec)) if spec.mode.is_job() && !tasks.is_empty() => {
+            format!("change {object} and run it")
+        }
+        (Operation::Update, Some(_)) if tasks.iter().any(replaces) => {
+            format!("change {object} and replace its tasks")
+        }
+        (Operation::Update, Some(_)) if !is_partial => {
+            format!("change {object} without replacing its tasks")
+        }
+        (Operation::Update | Operation::Unspecified, _) => format!("change {object}"),
+        (Operation::NewContent, _) => format!("change {object}, whose content differs"),
+        (Operation::Restart, _) => format!("retry  {object}, which has failed"),
+        (Operation::Restore, _) => format!("change {object} without running it"),
+        (Operation::Keep | Operation::KeepUnsettled, _) => {
+            format!("keep   {object}, which is unchanged")
+        }
+        (Operation::Vacate, _) => {
+            format!("remove {object} first, because another one takes its port, name or volume")
+        }
+        (Operation::Remove, _) => format!("remove {object}"),
+    }
+}
+
+/// Groups the tasks by what happens to them. The nodes of new tasks are left out, because they depend on the
+/// order in which tasks become ready.
+fn effects(tasks: &[&v1::TaskChange]) -> Vec<String> {
+    let mut groups: BTreeMap<(i32, String), Vec<String>> = BTreeMap::new();
+    for task in tasks {
+        let detail = match (task.effect(), &task.from, &task.waiting) {
+            (TaskEffect::Wait, _, Some(reason)) => format!(": {}", one_line(reason)),
+            (TaskEffect::Move, Some(from), _) => format!(" away from node {}", one_line(from)),
+            (_, _, _) => String::new(),
+        };
+        groups
+            .entry((task.effect, detail))
+            .or_default()
+            .push(one_line(&task.name));
+    }
+    let line = |((effect, detail), names): ((i32, String), Vec<String>)| {
+        let verb = match TaskEffect::try_from(effect).unwrap_or_default() {
+            TaskEffect::Start => "start",
+            TaskEffect::Stop => "stop",
+            TaskEffect::Replace => "replace",
+            TaskEffect::Move => "move",
+            TaskEffect::Wait => "cannot start",
+            TaskEffect::Unspecified => "change",
+        };
+        format!("{verb} {}{detail}", listed(&names, TASKS_MAX))
+    };
+    groups.into_iter().map(line).collect()
+}

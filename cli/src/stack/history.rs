@@ -1,0 +1,126 @@
+//! `muster stack history`.
+
+use muster_proto::v1::{
+    self,
+    stack_revision::{Cause, Status},
+};
+use muster_types::time::Timestamp;
+
+use super::objects;
+use crate::{
+    context::Context,
+    error::Error,
+    format::{
+        list::{self, Column, List, ListFlags},
+        text::{self, ago, listed},
+    },
+};
+
+/// List the revisions of a stack
+///
+/// A stack keeps its last ten revisions. `muster stack rollback` returns to one of them.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster stack history shop
+  muster stack history --format '{{.Revision}} {{.Images}}' shop")]
+pub struct Args {
+    #[command(flatten)]
+    pub shape: ListFlags,
+    /// Show all changed services and whole errors
+    #[arg(long)]
+    pub no_trunc: bool,
+    /// Name of the stack
+    #[arg(value_name = "STACK")]
+    pub stack: String,
+}
+
+const COLUMNS: &[Column] = &[
+    Column::new("Revision", "REVISION"),
+    Column::new("CreatedAt", "CREATED"),
+    Column::new("Cause", "CAUSE"),
+    Column::new("Status", "STATUS"),
+    Column::new("Changed", "CHANGED"),
+    Column::new("Error", "ERROR"),
+    Column::on_request("Images", "IMAGES"),
+];
+
+/// Limits of a cell in the table for people.
+const CHANGED_MAX: usize = 4;
+const ERROR_CHARS_MAX: usize = 60;
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    super::deploy::check_name(&args.stack)?;
+    let (name, daemon) = (&args.stack, context.connect().await?);
+    let stack = objects::revisions(&daemon, name)
+        .await?
+        .pop()
+        .unwrap_or_default();
+    if stack.revisions.is_empty() {
+        if !objects::all(&daemon)
+            .await?
+            .iter()
+            .any(|object| object.stack == *name)
+        {
+            return Err(super::missing(name));
+        }
+        context.out.note(format_args!(
+            "stack {name} has no revisions yet, because another client or an earlier version deployed it; the next \
+             `muster stack deploy` takes it over"
+        ));
+    }
+    let now = context.environment.now();
+    let rows = |is_short| {
+        stack
+            .revisions
+            .iter()
+            .map(move |one| row(name, one, now, is_short))
+    };
+    let table = rows(!args.no_trunc).map(|row| list::in_table(COLUMNS, row));
+    let table = std::iter::once(list::in_table(COLUMNS, list::titles(COLUMNS))).chain(table);
+    let list = List::new(COLUMNS, rows(false).collect()).with_table(table.collect());
+    args.shape.print(&list, context.out)
+}
+
+pub(super) fn status(revision: &v1::StackRevision) -> &'static str {
+    match revision.status() {
+        Status::Deploying => "deploying",
+        Status::Deployed => "deployed",
+        Status::Failed => "failed",
+        Status::RollingBack => "rolling back",
+        Status::RolledBack => "rolled back",
+        Status::RollbackFailed => "rollback failed",
+        Status::Cancelled => "cancelled",
+        Status::Unspecified => "unknown",
+    }
+}
+
+fn row(stack: &str, revision: &v1::StackRevision, now: Timestamp, is_short: bool) -> Vec<String> {
+    let cause = match revision.cause() {
+        Cause::Deploy => "deploy".to_owned(),
+        Cause::Rollback => format!("rollback to {}", revision.rollback_to),
+        Cause::Takeover => "takeover".to_owned(),
+        Cause::Unspecified => "unknown".to_owned(),
+    };
+    let failure = revision.failure.as_ref();
+    let error = text::one_line(failure.map_or("", |failure| &failure.summary));
+    let (changed, error) = if is_short {
+        let prefix = format!("{stack}_");
+        let short = |name: &String| name.strip_prefix(&prefix).unwrap_or(name).to_owned();
+        let names: Vec<String> = revision.changed.iter().map(short).collect();
+        (
+            listed(&names, CHANGED_MAX),
+            text::cut(&error, ERROR_CHARS_MAX),
+        )
+    } else {
+        (revision.changed.join(", "), error)
+    };
+    vec![
+        revision.number.to_string(),
+        ago(Timestamp::from_millis(revision.created_at), now),
+        cause,
+        status(revision).to_owned(),
+        changed,
+        error,
+        text::labels(&revision.images),
+    ]
+}

@@ -1,0 +1,44 @@
+//! `muster stack rollback`.
+
+use muster_proto::v1::{self, deploy_stack_request::Target};
+
+use super::deployment::{Deployment, DeploymentFlags};
+use crate::{context::Context, error::Error};
+
+/// Return a stack to an earlier revision, with its secrets and configs
+///
+/// Services that the revision does not have are removed. Jobs that have completed do not run again, and data in
+/// volumes stays as it is. A deployment in progress is cancelled. The rollback is a revision too, so a second
+/// rollback undoes the first.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster stack rollback shop
+  muster stack rollback --dry-run shop 3")]
+pub struct Args {
+    #[command(flatten)]
+    pub flags: DeploymentFlags,
+    /// Name of the stack
+    #[arg(value_name = "STACK")]
+    pub stack: String,
+    /// Number from `muster stack history` (default the one before the last change)
+    #[arg(value_name = "REVISION", value_parser = revision)]
+    pub revision: Option<u64>,
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    super::deploy::check_name(&args.stack)?;
+    let deployment = Deployment {
+        request: v1::DeployStackRequest {
+            stack: args.stack,
+            target: Some(Target::RollbackTo(args.revision.unwrap_or_default())),
+        },
+        flags: args.flags,
+        notes: Vec::new(),
+    };
+    deployment.run(&context.connect().await?, context).await
+}
+
+fn revision(text: &str) -> Result<u64, &'static str> {
+    let number = text.parse().ok().filter(|number| *number > 0);
+    number.ok_or("it is no revision; choose a number from `muster stack history STACK`")
+}

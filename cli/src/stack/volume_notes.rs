@@ -1,0 +1,53 @@
+//! Reports which volumes of a stack are pinned, and where they are.
+
+use muster_compose::{stack::Stack, volumes};
+use tonic::Code;
+
+use crate::{connect::Daemon, error::Error};
+
+pub(super) async fn notes(stack: &Stack, daemon: &Daemon) -> Result<Vec<String>, Error> {
+    let pinned = volumes::pinned(stack);
+    if pinned.is_empty() {
+        return Ok(Vec::new());
+    }
+    let known = match daemon
+        .list_volumes(pinned.keys().map(ToString::to_string).collect(), false)
+        .await
+    {
+        Ok(known) => known,
+        Err(error)
+            if matches!(
+                error.code(),
+                Some(Code::Unimplemented | Code::FailedPrecondition)
+            ) =>
+        {
+            return Ok(vec![
+                "volumes are not pinned until all managers are upgraded".to_owned(),
+            ]);
+        }
+        Err(error) => return Err(error),
+    };
+    let note = |(name, is_pinned): (&str, bool)| {
+        let Some(volume) = known.iter().find(|volume| volume.name == name) else {
+            return volumes::describe(name, is_pinned);
+        };
+        let nodes: Vec<&str> = volume
+            .copies
+            .iter()
+            .map(|copy| copy.node_name.as_str())
+            .collect();
+        match (volume.node_name.as_str(), nodes.as_slice()) {
+            _ if !volume.problem.is_empty() => volume.problem.clone(),
+            ("", [only]) if is_pinned && volume.id.is_empty() => {
+                format!("volume {name} exists on node {only}, and will be pinned there")
+            }
+            ("", [_, _, ..]) if is_pinned && volume.id.is_empty() => format!(
+                "volume {name} exists on several nodes ({}); choose one with `muster volume adopt {name} --node NODE`",
+                nodes.join(", ")
+            ),
+            ("", _) => volumes::describe(name, is_pinned),
+            (node, _) => format!("volume {name} is pinned to node {node}"),
+        }
+    };
+    Ok(pinned.into_iter().map(note).collect())
+}

@@ -1,0 +1,211 @@
+//! The problems of a cluster, for people and for scripts.
+
+use expect_test::expect;
+use muster_proto::v1;
+use muster_types::{
+    endpoint::{ClosedPort, ClosedReason, Protocol},
+    problem::{Problem, ProblemCause, SubjectKind},
+    time::Timestamp,
+};
+
+use super::{
+    super::{
+        NOW,
+        fake::{DaemonState, run},
+    },
+    shown, world,
+};
+
+fn with(problems: &[Problem]) -> DaemonState {
+    DaemonState {
+        problems: Some(v1::ListProblemsResponse {
+            problems: problems.iter().map(Into::into).collect(),
+            checked: Some(v1::ObjectCounts {
+                nodes: 3,
+                drained_nodes: 1,
+                stacks: 1,
+                services: 2,
+                volumes: 0,
+            }),
+        }),
+        ..world()
+    }
+}
+
+fn crash_loop() -> Problem {
+    let cause = ProblemCause::CrashLoop {
+        tasks: (1..=6).map(|slot| format!("shop_web.{slot}")).collect(),
+        detail: "exit code 3\n\u{1b}[2J".to_owned(),
+    };
+    Problem {
+        stack: Some("shop".to_owned()),
+        since: Some(Timestamp::from_millis(NOW.millis() - 300_000)),
+        ..Problem::new(SubjectKind::Service, "shop_web", cause)
+    }
+}
+
+#[test]
+fn all_is_well() {
+    expect![[r#"
+        all is well: 3 nodes (1 drained), 1 stack, 2 services, 0 volumes
+        exit code 0
+    "#]]
+    .assert_eq(&shown(&run(with(&[]), "status")));
+    assert_eq!(
+        shown(&run(with(&[]), "status --format json")),
+        "exit code 0\n"
+    );
+}
+
+#[test]
+fn each_problem_has_its_reason_and_next_step() {
+    let (revision, detail) = (7, || "shop_web failed".to_owned());
+    let stack = |cause| Problem::new(SubjectKind::Stack, "shop", cause);
+    let port = ClosedPort {
+        protocol: Protocol::Udp,
+        port: 53,
+        reason: ClosedReason::InUse,
+    };
+    let nodes = vec!["host1".to_owned()];
+    let problems = [
+        Problem::new(
+            SubjectKind::Node,
+            "host2",
+            ProblemCause::CertificateNotRenewed { expires_at: NOW },
+        ),
+        stack(ProblemCause::DeploymentFailed {
+            revision,
+            detail: detail(),
+        }),
+        stack(ProblemCause::DeploymentRolledBack {
+            revision,
+            detail: detail(),
+        }),
+        stack(ProblemCause::RollbackFailed {
+            revision,
+            detail: detail(),
+        }),
+        Problem::new(
+            SubjectKind::Service,
+            "dns",
+            ProblemCause::PortClosed { port, nodes },
+        ),
+        crash_loop(),
+    ];
+    expect![[r#"
+        node host2: it has not renewed its certificate, which is valid until 2026-11-22T00:00:00.000Z
+          -> run `muster doctor` on host2
+        stack shop: the deployment of revision 7 failed: shop_web failed
+          -> read `muster stack history shop`, then fix the cause and deploy again, or run `muster stack rollback shop`
+        stack shop: revision 7 failed and was rolled back: shop_web failed
+          -> read `muster stack history shop`, then fix the cause and deploy again, or accept the rollback with `muster stack rollback shop`
+        stack shop: the rollback of revision 7 failed: shop_web failed
+          -> read `muster stack history shop`, then fix the cause and deploy again, or repeat `muster stack rollback shop`
+        service dns: port 53/udp is closed on host1: another process uses it and gets the requests
+          -> free the port there, or publish another one with `muster service update dns`
+        service shop_web (since 5 minutes ago): shop_web.1, shop_web.2, shop_web.3, shop_web.4 and 2 more keep failing: exit code 3  [2J
+          -> read `muster service logs shop_web`
+        6 problems
+        exit code 1
+    "#]].assert_eq(&shown(&run(with(&problems), "status")));
+    expect![[r#"
+        {"Kind":"crash-loop","SubjectKind":"service","Subject":"shop_web","Stack":"shop","Since":"2026-11-21T23:55:00.000Z","Reason":"shop_web.1, shop_web.2, shop_web.3, shop_web.4 and 2 more keep failing: exit code 3  [2J","NextStep":"read `muster service logs shop_web`","Affected":"shop_web.1,shop_web.2,shop_web.3,shop_web.4,shop_web.5,shop_web.6"}
+        exit code 1
+    "#]].assert_eq(&shown(&run(with(&[crash_loop()]), "status --format json")));
+}
+
+#[test]
+fn only_people_get_a_shortened_list() {
+    let down = |number| {
+        Problem::new(
+            SubjectKind::Node,
+            format!("host{number}"),
+            ProblemCause::NodeDown,
+        )
+    };
+    let problems: Vec<Problem> = (1..=8).map(down).chain([crash_loop()]).collect();
+    let text = run(with(&problems), "status").stdout;
+    assert!(
+        !text.contains("host6") && text.contains("shop_web"),
+        "{text}"
+    );
+    assert!(
+        text.contains("and 3 more of kind node-down") && text.ends_with("9 problems\n"),
+        "{text}"
+    );
+    let ran = run(with(&problems), "status --format '{{.Subject}}'");
+    assert_eq!((ran.stdout.lines().count(), ran.code), (9, 1));
+}
+
+#[test]
+fn the_local_daemon_reports_what_no_leader_can() {
+    let (mut leaderless, mut locked) = (world(), world());
+    let member = leaderless.membership.as_mut().unwrap();
+    (member.leaderless, member.trouble) = (true, Some("the managers have no leader".to_owned()));
+    locked.membership.as_mut().unwrap().locked = true;
+    expect![[r#"
+        {"Kind":"no-leader","SubjectKind":"cluster","Subject":"","Stack":"","Since":"","Reason":"the managers have no leader","NextStep":"run `muster doctor` on each manager","Affected":""}
+        exit code 1
+    "#]].assert_eq(&shown(&run(leaderless, "status --format json")));
+    expect![[r#"
+        node host1: its manager is locked, so the state of the cluster is unknown here
+          -> run `muster unlock` on host1
+        1 problem
+        exit code 1
+    "#]]
+    .assert_eq(&shown(&run(locked, "status")));
+}
+
+#[test]
+fn a_change_of_leader_is_waited_for() {
+    let electing = DaemonState {
+        unavailable_left: 1,
+        ..with(&[])
+    };
+    assert_eq!(run(electing, "status").code, 0);
+}
+
+#[test]
+fn leaders_of_other_versions() {
+    expect![[r#"
+        stderr: muster: the leader runs an older muster that does not list problems; upgrade all managers, and use `muster node ls` and `muster service ls` until then
+        exit code 1
+    "#]].assert_eq(&shown(&run(world(), "status")));
+    let mut newer = with(&[crash_loop()]);
+    newer.problems.as_mut().unwrap().problems[0].kind = 9_999;
+    expect![[r#"
+        service shop_web (since 5 minutes ago): it has a problem that this version of muster does not know
+          -> run `muster status` on the leader, which has a newer version
+        1 problem
+        exit code 1
+    "#]].assert_eq(&shown(&run(newer, "status")));
+}
+
+#[test]
+fn other_spellings_lead_to_the_command() {
+    for line in [
+        "cluster status",
+        "node status",
+        "service status web",
+        "stack status shop",
+    ] {
+        let stderr = run(world(), line).stderr;
+        assert!(stderr.contains("`muster status`"), "{stderr}");
+    }
+}
+
+#[test]
+fn the_health_of_a_stack_is_unknown_without_a_leader() {
+    for (leaderless, locked, health) in [
+        (false, false, "healthy\n"),
+        (true, false, "unknown\n"),
+        (false, true, "unknown\n"),
+    ] {
+        let mut world = with(&[]);
+        let flags = "--name shop_web -l com.docker.stack.namespace=shop app:1";
+        world.services.push(super::service(flags));
+        let member = world.membership.as_mut().unwrap();
+        (member.leaderless, member.locked) = (leaderless, locked);
+        assert_eq!(run(world, "stack ls --format {{.Health}}").stdout, health);
+    }
+}

@@ -1,0 +1,87 @@
+//! `muster volume backups`, and the age of a backup in lists.
+
+use muster_proto::v1;
+use muster_types::{show, time::Timestamp};
+
+use crate::{
+    context::Context,
+    error::Error,
+    format::{
+        list::{Column, List, ListFlags},
+        text::{ago, one_line},
+    },
+};
+
+/// List the backups of a volume
+///
+/// The list comes from the store, so it also works for a volume that the cluster does not have.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster volume backups shop_db
+  muster volume backups --format '{{.ID}} {{.Repository}}' shop_db")]
+pub struct Args {
+    /// Backup store (default: the volume's, or the only one)
+    #[arg(long, value_name = "STORE")]
+    pub store: Option<String>,
+    #[command(flatten)]
+    pub shape: ListFlags,
+    /// Name or id of the volume
+    #[arg(value_name = "VOLUME")]
+    pub name: String,
+}
+
+const COLUMNS: &[Column] = &[
+    Column::new("ID", "ID"),
+    Column::new("CreatedAt", "CREATED AT"),
+    Column::new("Age", "AGE"),
+    Column::new("Method", "METHOD"),
+    Column::new("Size", "SIZE"),
+    Column::new("Added", "ADDED"),
+    Column::on_request("Repository", "REPOSITORY"),
+];
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let request = v1::ListBackupsRequest {
+        name: args.name,
+        store: args.store.unwrap_or_default(),
+    };
+    let (listed, now) = (
+        daemon.volumes().list_backups(request).await?.into_inner(),
+        context.environment.now(),
+    );
+    let rows = listed.backups.iter().map(|backup| {
+        let created_at = Timestamp::from_millis(backup.created_at);
+        vec![
+            short_id(backup).to_owned(),
+            created_at.to_string(),
+            show::age(now.since(created_at)),
+            one_line(&backup.method),
+            show::bytes(backup.size_bytes),
+            show::bytes(backup.added_bytes),
+            listed.repository.clone(),
+        ]
+    });
+    args.shape
+        .print(&List::new(COLUMNS, rows.collect()), context.out)
+}
+
+/// Returns the id as restic shows it.
+pub(crate) fn short_id(backup: &v1::StoredBackup) -> &str {
+    backup.id.get(..8).unwrap_or(&backup.id)
+}
+
+/// Returns the age of the last complete backup, and what is wrong since.
+pub(crate) fn age(status: Option<&v1::BackupStatus>, now: Timestamp) -> String {
+    let Some(status) = status else {
+        return "-".to_owned();
+    };
+    let age = status.succeeded_at.map_or("never".to_owned(), |at| {
+        ago(Timestamp::from_millis(at), now)
+    });
+    match (status.error.is_empty(), status.is_overdue) {
+        (false, _) => format!("{age} (latest failed)"),
+        (true, true) => format!("{age} (overdue)"),
+        (true, false) => age,
+    }
+}

@@ -1,0 +1,168 @@
+//! `muster volume move`, `backup`, `restore` and `cancel`.
+
+use muster_proto::v1;
+use muster_types::parse;
+
+use super::progress::{self, WaitFlags};
+use crate::{context::Context, error::Error};
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct OperationFlags {
+    /// Maximum bytes per second while the tasks run, such as 50M
+    #[arg(long, value_name = "BYTES", value_parser = parse::memory)]
+    pub limit_rate: Option<u64>,
+    #[command(flatten)]
+    pub wait: WaitFlags,
+}
+
+/// Move a volume and its tasks to another node
+///
+/// The data is copied while the tasks run. Then they stop, the last changes are copied, and they start
+/// on the target. Other volumes of these tasks move too. After a failure, the tasks run on the source
+/// again. The source keeps its copy for a day.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster volume move shop_db --to host2
+  muster volume move --limit-rate 50M shop_db")]
+pub struct MoveArgs {
+    /// Target node (default: the best one for the volume's tasks)
+    #[arg(long, value_name = "NODE")]
+    pub to: Option<String>,
+    #[command(flatten)]
+    pub flags: OperationFlags,
+    /// Name or id of the volume
+    #[arg(value_name = "VOLUME")]
+    pub name: String,
+}
+
+/// Back up a volume now
+///
+/// The backup is encrypted and deduplicated, and restic can read it. The defaults are the settings
+/// below x-muster.backup of the volume. Without such settings, all backups are kept.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster volume backup shop_db
+  muster volume backup --store offsite --method stop --check shop_db
+  muster volume backup --command 'pg_dump -U shop' shop_db")]
+pub struct BackupArgs {
+    /// Backup store (default: the volume's, or the only one)
+    #[arg(long, value_name = "STORE")]
+    pub store: Option<String>,
+    /// How to get consistent data: snapshot, stop, command or live
+    ///
+    /// snapshot freezes the tasks for the last changes, and gets the files as after a power cut. stop
+    /// stops them for that. command stores the output of a command. live reads while the tasks write.
+    #[arg(long, value_name = "METHOD")]
+    pub method: Option<String>,
+    /// Command whose output is the backup; it runs in a task with /bin/sh
+    #[arg(long, value_name = "COMMAND")]
+    pub command: Option<String>,
+    /// Backups to keep afterwards, such as daily=7,weekly=4, or all
+    #[arg(long, value_name = "COUNTS")]
+    pub keep: Option<String>,
+    /// Read all backups of the volume back, and prune them
+    #[arg(long)]
+    pub check: bool,
+    #[command(flatten)]
+    pub flags: OperationFlags,
+    /// Name or id of the volume
+    #[arg(value_name = "VOLUME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub name: String,
+}
+
+/// Restore a volume from a backup
+///
+/// The backup is read beside the present data. Then the volume's tasks stop, and start again with the
+/// data of the backup. The former data stays on its node until `volume prune`. The volume need not
+/// exist, and its node may be lost.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster volume restore shop_db --from latest --node host3
+  muster volume restore shop_db --from 4f2a91c0 --as shop_db2")]
+pub struct RestoreArgs {
+    /// Id from `muster volume backups`, or latest
+    #[arg(long, value_name = "BACKUP", default_value = "latest", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub from: String,
+    /// Backup store (default: the volume's, or the only one)
+    #[arg(long, value_name = "STORE")]
+    pub store: Option<String>,
+    /// Node for the data (default: the volume's node if it is up)
+    #[arg(long, value_name = "NODE")]
+    pub node: Option<String>,
+    /// Create a volume with this name, and leave the original as it is
+    #[arg(long = "as", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub new_name: Option<String>,
+    #[command(flatten)]
+    pub flags: OperationFlags,
+    /// Name or id of the volume
+    #[arg(value_name = "VOLUME")]
+    pub name: String,
+}
+
+/// Stop the move, backup or restore of a volume
+///
+/// The volume keeps its data and its node, and stopped tasks start again.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster volume cancel shop_db")]
+pub struct CancelArgs {
+    /// Name or id of the volume
+    #[arg(value_name = "VOLUME")]
+    pub name: String,
+}
+
+pub async fn relocate(args: MoveArgs, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let request = v1::MoveVolumeRequest {
+        name: args.name,
+        node: args.to.unwrap_or_default(),
+        bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
+    };
+    let begun = daemon.volumes().move_volume(request).await?;
+    progress::follow(&daemon, begun.into_inner(), args.flags.wait, context).await
+}
+
+pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let request = v1::BackUpVolumeRequest {
+        name: args.name,
+        store: args.store.unwrap_or_default(),
+        method: args.method,
+        command: args.command,
+        keep: args.keep,
+        checks: args.check,
+        bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
+    };
+    let begun = daemon.volumes().back_up_volume(request).await?;
+    progress::follow(&daemon, begun.into_inner(), args.flags.wait, context).await
+}
+
+pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let request = v1::RestoreVolumeRequest {
+        name: args.name,
+        store: args.store.unwrap_or_default(),
+        backup_id: if args.from == "latest" {
+            String::new()
+        } else {
+            args.from
+        },
+        node: args.node.unwrap_or_default(),
+        new_name: args.new_name.unwrap_or_default(),
+        bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
+    };
+    let begun = daemon.volumes().restore_volume(request).await?;
+    progress::follow(&daemon, begun.into_inner(), args.flags.wait, context).await
+}
+
+pub async fn cancel(args: CancelArgs, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let cancelled = daemon
+        .volumes()
+        .cancel_volume_operation(v1::CancelVolumeOperationRequest { name: args.name })
+        .await?;
+    context.out.line(format_args!(
+        "{} is cancelled",
+        progress::title(cancelled.get_ref())
+    ))
+}
