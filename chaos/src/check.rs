@@ -1,12 +1,12 @@
-//! Checks whether a history is possible. Every acknowledged write must be present, a refused write
-//! must have had no effect, and a write whose answer was lost must have happened completely or not
+//! Checks whether a history is possible. Every acknowledged write must be present, a rejected write
+//! must have had no effect, and a write whose response was lost must have happened completely or not
 //! at all.
 //!
 //! Each service has one writer, so its history is a sequence. The checker carries the set of states
-//! that the service may be in. An answer or an observation narrows the set, a lost answer widens
+//! that the service may be in. A response or an observation narrows the set, a lost response widens
 //! it, and an empty set is a violation. A lost write may still take effect after later writes. The
 //! next observation must find it decided, because observations are made when every process runs and
-//! every client has its answers.
+//! every client has its responses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,14 +14,14 @@ use std::{
 };
 
 use crate::{
-    history::{Event, Moment, Progress},
+    history::{DaemonPhase, Event, Progress},
     model::{Service, Write, WriteError},
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Findings {
+pub(crate) struct CheckReport {
     pub acknowledged: u32,
-    pub refused: u32,
+    pub rejected: u32,
     pub unknown: u32,
     pub kills: u32,
     pub kills_while_starting: u32,
@@ -37,11 +37,11 @@ pub(crate) struct Findings {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Violation {
-    /// The daemon's answer fits none of the states that the service may have been in.
-    Answer {
+    /// The daemon's response fits none of the states that the service may have been in.
+    Response {
         call: u64,
         service: String,
-        answer: String,
+        response: String,
         possible: BTreeSet<Service>,
     },
     Observation {
@@ -51,31 +51,31 @@ pub(crate) enum Violation {
     },
     /// Managers with the same applied index have different states.
     Diverged { managers: Vec<Progress> },
-    /// The history answers a call that it does not contain.
+    /// The history has a response to a call that it does not contain.
     UnknownCall { call: u64 },
 }
 
-/// A possible state of a service. `lost` holds the writes without an answer that have not taken
+/// A possible state of a service. `lost` holds the writes without a response that have not taken
 /// effect on the way to this state and still may.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct May {
+struct PossibleState {
     service: Service,
     lost: Vec<Write>,
 }
 
 #[derive(Debug, Default)]
 struct Checker {
-    possible: BTreeMap<String, BTreeSet<May>>,
+    possible: BTreeMap<String, BTreeSet<PossibleState>>,
     calls: BTreeMap<u64, (String, Write)>,
-    verdict: Findings,
+    verdict: CheckReport,
 }
 
-pub(crate) fn check(history: &[Event]) -> Findings {
+pub(crate) fn check(history: &[Event]) -> CheckReport {
     let mut checker = Checker::default();
     for event in history {
         checker.step(event);
     }
-    // Calls without an answer at the end of the history count as unknown. No observation follows
+    // Calls without a response at the end of the history count as unknown. No observation follows
     // them.
     checker.verdict.unknown += u32::try_from(checker.calls.len()).unwrap_or(u32::MAX);
     checker.verdict
@@ -93,18 +93,18 @@ impl Checker {
             }
             Event::Ok { call } => {
                 self.verdict.acknowledged += 1;
-                self.answer(*call, "acknowledged", |write, before| {
+                self.apply_response(*call, "acknowledged", |write, before| {
                     write.on(before).into_iter().collect()
                 });
             }
-            Event::Refused {
+            Event::Rejected {
                 call,
-                refusal,
+                rejection,
                 text: _,
             } => {
-                self.verdict.refused += 1;
-                self.answer(*call, "refused", |write, before| {
-                    refused(write, before, *refusal)
+                self.verdict.rejected += 1;
+                self.apply_response(*call, "rejected", |write, before| {
+                    rejected(write, before, *rejection)
                 });
             }
             Event::Unknown { call, text: _ } => {
@@ -114,8 +114,8 @@ impl Checker {
             Event::Killed { round: _, moment } => {
                 self.verdict.kills += 1;
                 match moment {
-                    Moment::Starting => self.verdict.kills_while_starting += 1,
-                    Moment::Serving => {}
+                    DaemonPhase::Starting => self.verdict.kills_while_starting += 1,
+                    DaemonPhase::Serving => {}
                 }
             }
             Event::Struck {
@@ -136,7 +136,7 @@ impl Checker {
             return;
         };
         let possible = self.possible.entry(service).or_insert_with(absent);
-        let with_it = |may: &May| May {
+        let with_it = |may: &PossibleState| PossibleState {
             lost: [&may.lost[..], std::slice::from_ref(&write)].concat(),
             ..may.clone()
         };
@@ -156,11 +156,11 @@ impl Checker {
         }
     }
 
-    /// `after` returns the states that are possible after the answer, given a state before it.
-    fn answer(
+    /// `after` returns the states that are possible after the response, given a state before it.
+    fn apply_response(
         &mut self,
         call: u64,
-        answer: &str,
+        response: &str,
         after: impl Fn(&Write, &Service) -> Vec<Service>,
     ) {
         let Some((service, write)) = self.calls.remove(&call) else {
@@ -171,22 +171,22 @@ impl Checker {
         };
         let possible = self.possible.entry(service.clone()).or_insert_with(absent);
         let before = with_late_writes(possible);
-        let after = |may: &May| {
+        let after = |may: &PossibleState| {
             let after = after(&write, &may.service).into_iter();
             after
-                .map(|service| May {
+                .map(|service| PossibleState {
                     service,
                     lost: may.lost.clone(),
                 })
                 .collect::<Vec<_>>()
         };
-        let next: BTreeSet<May> = before.iter().flat_map(after).collect();
+        let next: BTreeSet<PossibleState> = before.iter().flat_map(after).collect();
         if next.is_empty() {
-            let answer = format!("{} was {answer}", describe(&write));
-            self.verdict.violations.push(Violation::Answer {
+            let response = format!("{} was {response}", describe(&write));
+            self.verdict.violations.push(Violation::Response {
                 call,
                 service,
-                answer,
+                response,
                 possible: states(before),
             });
             // The daemon's claim is the best guess for the following events, so one fault is
@@ -222,34 +222,34 @@ impl Checker {
     }
 }
 
-fn certainly(service: Service) -> May {
-    May {
+fn certainly(service: Service) -> PossibleState {
+    PossibleState {
         service,
         lost: Vec::new(),
     }
 }
 
-fn absent() -> BTreeSet<May> {
+fn absent() -> BTreeSet<PossibleState> {
     BTreeSet::from([certainly(None)])
 }
 
-fn states(possible: BTreeSet<May>) -> BTreeSet<Service> {
+fn states(possible: BTreeSet<PossibleState>) -> BTreeSet<Service> {
     possible.into_iter().map(|may| may.service).collect()
 }
 
 /// Adds the states that result if lost writes take effect now, any of them and in any order.
-fn with_late_writes(possible: &BTreeSet<May>) -> BTreeSet<May> {
+fn with_late_writes(possible: &BTreeSet<PossibleState>) -> BTreeSet<PossibleState> {
     let mut found = possible.clone();
-    let mut unvisited: Vec<May> = possible.iter().cloned().collect();
+    let mut unvisited: Vec<PossibleState> = possible.iter().cloned().collect();
     while let Some(may) = unvisited.pop() {
         for (at, write) in may.lost.iter().enumerate() {
-            // A write that would be refused now may still take effect later.
+            // A write that would be rejected now may still take effect later.
             let Ok(service) = write.on(&may.service) else {
                 continue;
             };
             let mut lost = may.lost.clone();
             lost.remove(at);
-            let later = May { service, lost };
+            let later = PossibleState { service, lost };
             if found.insert(later.clone()) {
                 unvisited.push(later);
             }
@@ -258,17 +258,17 @@ fn with_late_writes(possible: &BTreeSet<May>) -> BTreeSet<May> {
     found
 }
 
-/// Returns the state after a refusal, or nothing if the refusal is impossible. A refusal that says
+/// Returns the state after a rejection, or nothing if the rejection is impossible. A rejection that says
 /// that the service exists or is missing must be right about it.
-fn refused(write: &Write, before: &Service, refusal: WriteError) -> Vec<Service> {
-    let may_be = match refusal {
-        WriteError::Exists | WriteError::Missing => write.on(before) == Err(refusal),
+fn rejected(write: &Write, before: &Service, rejection: WriteError) -> Vec<Service> {
+    let may_be = match rejection {
+        WriteError::Exists | WriteError::Missing => write.on(before) == Err(rejection),
         WriteError::Other => true,
     };
     may_be.then(|| before.clone()).into_iter().collect()
 }
 
-fn believed(write: &Write) -> BTreeSet<May> {
+fn believed(write: &Write) -> BTreeSet<PossibleState> {
     match write {
         Write::Create | Write::SetEnv { .. } => [None, Some(BTreeMap::new())].map(certainly).into(),
         Write::Remove => absent(),
@@ -304,15 +304,15 @@ fn show_all(services: &BTreeSet<Service>) -> String {
 impl fmt::Display for Violation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Violation::Answer {
+            Violation::Response {
                 call,
                 service,
-                answer,
+                response,
                 possible,
             } => {
                 write!(
                     out,
-                    "{service}: {answer} (call {call}), but it must have been {}",
+                    "{service}: {response} (call {call}), but it must have been {}",
                     show_all(possible)
                 )
             }
@@ -339,7 +339,10 @@ impl fmt::Display for Violation {
                 )
             }
             Violation::UnknownCall { call } => {
-                write!(out, "the history answers call {call}, which nobody made")
+                write!(
+                    out,
+                    "the history has a response to call {call}, which nobody made"
+                )
             }
         }
     }
@@ -359,11 +362,11 @@ mod tests {
             (1u64..).zip(text.lines().map(str::trim).filter(|line| !line.is_empty()))
         {
             let words: Vec<&str> = line.split(' ').collect();
-            let (write, answer) = match words[..] {
+            let (write, response) = match words[..] {
                 ["kill"] => {
                     events.push(Event::Killed {
                         round: 1,
-                        moment: Moment::Serving,
+                        moment: DaemonPhase::Serving,
                     });
                     continue;
                 }
@@ -373,18 +376,18 @@ mod tests {
                     });
                     continue;
                 }
-                ["create", _, answer] => (Write::Create, answer),
-                ["set", _, pair, answer] => {
+                ["create", _, response] => (Write::Create, response),
+                ["set", _, pair, response] => {
                     let (key, value) = pair.split_once('=').expect("K=V");
                     (
                         Write::SetEnv {
                             key: key.into(),
                             value: value.into(),
                         },
-                        answer,
+                        response,
                     )
                 }
-                ["rm", _, answer] => (Write::Remove, answer),
+                ["rm", _, response] => (Write::Remove, response),
                 _ => panic!("not a line of a history: {line}"),
             };
             events.push(Event::Invoke {
@@ -392,21 +395,21 @@ mod tests {
                 service: words[1].into(),
                 write,
             });
-            let refused = |refusal| Event::Refused {
+            let rejected = |rejection| Event::Rejected {
                 call,
-                refusal,
+                rejection,
                 text: String::new(),
             };
-            events.push(match answer {
+            events.push(match response {
                 "ok" => Event::Ok { call },
-                "exists" => refused(WriteError::Exists),
-                "missing" => refused(WriteError::Missing),
-                "refused" => refused(WriteError::Other),
+                "exists" => rejected(WriteError::Exists),
+                "missing" => rejected(WriteError::Missing),
+                "rejected" => rejected(WriteError::Other),
                 "unknown" => Event::Unknown {
                     call,
                     text: String::new(),
                 },
-                other => panic!("not an answer: {other}"),
+                other => panic!("not a response: {other}"),
             });
         }
         events
@@ -438,7 +441,7 @@ mod tests {
             "create w1 ok
              create w1 exists
              set w1 A=1 ok
-             set w1 B=1 refused
+             set w1 B=1 rejected
              create w2 unknown
              set w3 A=1 missing
              kill
@@ -448,9 +451,9 @@ mod tests {
              create w1 ok
              see w1",
         ));
-        let expected = Findings {
+        let expected = CheckReport {
             acknowledged: 4,
-            refused: 3,
+            rejected: 3,
             unknown: 2,
             kills: 1,
             kills_while_starting: 0,
@@ -513,7 +516,9 @@ mod tests {
         );
         violations(
             "create w1 ok\nkill\nset w1 A=1 missing",
-            expect!["w1: update --env-add A=1 was refused (call 3), but it must have been present"],
+            expect![
+                "w1: update --env-add A=1 was rejected (call 3), but it must have been present"
+            ],
         );
     }
 
@@ -541,14 +546,14 @@ mod tests {
         );
         violations(
             "create w1 ok\nrm w1 ok\ncreate w1 exists",
-            expect!["w1: create was refused (call 3), but it must have been absent"],
+            expect!["w1: create was rejected (call 3), but it must have been absent"],
         );
     }
 
     #[test]
-    fn planted_a_refused_write_that_took_effect() {
+    fn planted_a_rejected_write_that_took_effect() {
         violations(
-            "create w1 ok\nset w1 A=1 refused\nsee w1:A=1",
+            "create w1 ok\nset w1 A=1 rejected\nsee w1:A=1",
             expect!["w1: seen present with A=1, but it must be present"],
         );
     }
@@ -578,13 +583,13 @@ mod tests {
     }
 
     #[test]
-    fn planted_an_answer_without_a_call() {
+    fn planted_a_response_without_a_call() {
         let verdict = check(&[Event::Ok { call: 7 }]);
         assert_eq!(verdict.violations, [Violation::UnknownCall { call: 7 }]);
     }
 
     #[test]
-    fn a_call_without_an_answer_at_the_end_counts_as_unknown() {
+    fn a_final_call_without_a_response_counts_as_unknown() {
         let invoke = Event::Invoke {
             call: 1,
             service: "w1".into(),

@@ -1,4 +1,4 @@
-//! Runs the command line of the `muster` under test and classifies its answers for a client that
+//! Runs the command line of the `muster` under test and classifies its responses for a client that
 //! must not make assumptions.
 
 use std::{collections::BTreeMap, path::PathBuf, process::Stdio, time::Duration};
@@ -14,15 +14,15 @@ use crate::{
 
 /// Maximum time for a command, after which its outcome is unknown. Longer than the command's own
 /// timeout.
-const ANSWER_WITHIN: Duration = Duration::from_secs(150);
-/// Exit code for a command line that `muster` does not understand. This is a bug in this program,
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(150);
+/// Exit code for a command line that `muster` does not understand. This is a bug in this crate,
 /// not in the cluster.
 const EXIT_USAGE: i32 = 2;
-/// Maximum number of services in one `inspect`, so that command lines do not grow without limit.
+/// Maximum number of services in one `inspect` so that command lines do not grow without limit.
 const INSPECTED_AT_ONCE: usize = 50;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Muster {
+pub(crate) struct MusterCli {
     pub binary: PathBuf,
     pub socket: PathBuf,
 }
@@ -30,19 +30,19 @@ pub(crate) struct Muster {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CommandOutcome {
     Done(String),
-    Refused(WriteError, String),
+    Rejected(WriteError, String),
     Unknown(String),
 }
 
 /// A line of `service ls`.
 #[derive(Clone, Debug)]
-pub(crate) struct Listed {
+pub(crate) struct ServiceRow {
     pub name: String,
     /// Running and wanted tasks, such as `1/1`.
     pub replicas: String,
 }
 
-impl Muster {
+impl MusterCli {
     pub(crate) async fn write(
         &self,
         service: &str,
@@ -74,11 +74,11 @@ impl Muster {
         }
     }
 
-    /// Returns the progress of this manager's own copy of the state, without asking another
+    /// Returns the progress of this manager's own copy of the state, without querying another
     /// manager.
     pub(crate) async fn copy(&self) -> anyhow::Result<Progress> {
         let shown = self
-            .ask(&["info", "--state-digest", "--format", "json"])
+            .query(&["info", "--state-digest", "--format", "json"])
             .await?;
         let object = objects(&shown)?.pop().context("`info` shows nothing")?;
         let applied = object
@@ -91,11 +91,11 @@ impl Muster {
         })
     }
 
-    pub(crate) async fn list(&self) -> anyhow::Result<Vec<Listed>> {
-        let rows = objects(&self.ask(&["service", "ls", "--format", "json"]).await?)?;
+    pub(crate) async fn list(&self) -> anyhow::Result<Vec<ServiceRow>> {
+        let rows = objects(&self.query(&["service", "ls", "--format", "json"]).await?)?;
         rows.iter()
             .map(|row| {
-                Ok(Listed {
+                Ok(ServiceRow {
                     name: text(row, "/Name")?,
                     replicas: text(row, "/Replicas")?,
                 })
@@ -115,7 +115,7 @@ impl Muster {
         for names in names.chunks(INSPECTED_AT_ONCE) {
             let inspect = ["service", "inspect", "--format", "json"].into_iter();
             let output = self
-                .ask(
+                .query(
                     &inspect
                         .chain(names.iter().map(String::as_str))
                         .collect::<Vec<_>>(),
@@ -135,10 +135,10 @@ impl Muster {
     }
 
     /// Runs a command that must succeed and returns its output.
-    pub(crate) async fn ask(&self, args: &[&str]) -> anyhow::Result<String> {
+    pub(crate) async fn query(&self, args: &[&str]) -> anyhow::Result<String> {
         match self.run(args).await? {
             CommandOutcome::Done(output) => Ok(output),
-            CommandOutcome::Refused(_, text) | CommandOutcome::Unknown(text) => {
+            CommandOutcome::Rejected(_, text) | CommandOutcome::Unknown(text) => {
                 bail!("`muster {}` failed: {text}", args.join(" "))
             }
         }
@@ -151,9 +151,9 @@ impl Muster {
             .arg(format!("unix://{}", self.socket.display()))
             .args(args);
         command.stdin(Stdio::null()).kill_on_drop(true);
-        let Ok(output) = timeout(ANSWER_WITHIN, command.output()).await else {
+        let Ok(output) = timeout(RESPONSE_TIMEOUT, command.output()).await else {
             return Ok(CommandOutcome::Unknown(format!(
-                "no answer within {ANSWER_WITHIN:?}"
+                "no response within {RESPONSE_TIMEOUT:?}"
             )));
         };
         let output = output.with_context(|| format!("cannot run {}", self.binary.display()))?;
@@ -168,17 +168,20 @@ impl Muster {
     }
 }
 
-/// Classifies an error message. Only messages that prove that nothing changed count as refusals.
+/// Classifies an error message. Only messages that prove that nothing changed count as rejections.
 fn failure(text: String) -> CommandOutcome {
-    let refusals = [
+    let rejections = [
         ("exists already", WriteError::Exists),
         ("no service ", WriteError::Missing),
         ("no such service", WriteError::Missing),
         ("cannot reach the muster daemon", WriteError::Other),
         ("has changed since it was read", WriteError::Other),
     ];
-    match refusals.into_iter().find(|(words, _)| text.contains(words)) {
-        Some((_, refusal)) => CommandOutcome::Refused(refusal, text),
+    match rejections
+        .into_iter()
+        .find(|(words, _)| text.contains(words))
+    {
+        Some((_, rejection)) => CommandOutcome::Rejected(rejection, text),
         None => CommandOutcome::Unknown(text),
     }
 }
@@ -223,28 +226,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_clear_refusal_counts_as_one() {
-        let refusal = |text: &str| match failure(text.to_owned()) {
-            CommandOutcome::Refused(refusal, _) => Some(refusal),
+    fn only_a_clear_rejection_counts_as_one() {
+        let rejection = |text: &str| match failure(text.to_owned()) {
+            CommandOutcome::Rejected(rejection, _) => Some(rejection),
             CommandOutcome::Done(_) | CommandOutcome::Unknown(_) => None,
         };
         assert_eq!(
-            refusal("muster: a service named w exists already (id 1); choose another"),
+            rejection("muster: a service named w exists already (id 1); choose another"),
             Some(WriteError::Exists)
         );
         assert_eq!(
-            refusal("muster: no service w; `muster service ls` lists them"),
+            rejection("muster: no service w; `muster service ls` lists them"),
             Some(WriteError::Missing)
         );
         assert_eq!(
-            refusal("muster: cannot reach the muster daemon at unix:///m.sock"),
+            rejection("muster: cannot reach the muster daemon at unix:///m.sock"),
             Some(WriteError::Other)
         );
         assert_eq!(
-            refusal("muster: lost the connection to the muster daemon"),
+            rejection("muster: lost the connection to the muster daemon"),
             None
         );
-        assert_eq!(refusal(""), None);
+        assert_eq!(rejection(""), None);
     }
 
     #[test]

@@ -8,14 +8,14 @@ use muster_processes::{Daemon, DaemonAddress, PORT};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    cli::{CommandOutcome, Muster},
+    cli::{CommandOutcome, MusterCli},
     hosts::Hosts,
 };
 
-/// Maximum time from the start of the process to its first answer. Recovery takes milliseconds, but
+/// Maximum time from the start of the process to its first response. Recovery takes milliseconds, but
 /// longer on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-const ASKED_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of lines from the end of the log that an error shows.
 const LOG_LINES_SHOWN: usize = 20;
 /// Beginning of the standard library's panic message, after the name of the thread.
@@ -24,7 +24,7 @@ const PANIC: &str = "panicked at";
 #[derive(Debug)]
 pub(crate) struct Manager {
     pub daemon: Daemon,
-    pub muster: Muster,
+    pub muster: MusterCli,
 }
 
 impl Hosts {
@@ -40,10 +40,10 @@ impl Hosts {
 }
 
 impl Manager {
-    pub(crate) fn new(binary: &Path, folder: &Path, place: DaemonAddress) -> Self {
-        let mut daemon = Daemon::new(binary, folder, place);
+    pub(crate) fn new(binary: &Path, dir: &Path, place: DaemonAddress) -> Self {
+        let mut daemon = Daemon::new(binary, dir, place);
         daemon.flags = ["--engine", "sim"].map(Into::into).into();
-        let muster = Muster {
+        let muster = MusterCli {
             binary: binary.to_owned(),
             socket: daemon.socket(),
         };
@@ -55,35 +55,35 @@ impl Manager {
         loop {
             let why = match self.muster.run(command).await? {
                 CommandOutcome::Done(_) => return Ok(()),
-                CommandOutcome::Refused(_, text) | CommandOutcome::Unknown(text) => text,
+                CommandOutcome::Rejected(_, text) | CommandOutcome::Unknown(text) => text,
             };
-            if let Some(status) = self.daemon.ended()? {
+            if let Some(status) = self.daemon.exited()? {
                 bail!(
-                    "the daemon ended by itself ({status}); the end of its log:\n{}",
-                    self.log_end()
+                    "the daemon exited by itself ({status}); the end of its log:\n{}",
+                    self.log_tail()
                 );
             }
             if begun.elapsed() > READY_WITHIN {
                 bail!(
-                    "the daemon does not answer after {READY_WITHIN:?}: {why}; the end of its log:\n{}",
-                    self.log_end()
+                    "the daemon does not respond after {READY_WITHIN:?}: {why}; the end of its log:\n{}",
+                    self.log_tail()
                 );
             }
-            sleep(ASKED_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Waits until the manager answers a query that needs a leader.
+    /// Waits until the manager responds to a query that needs a leader.
     pub(crate) async fn ready(&mut self, begun: Instant) -> anyhow::Result<()> {
         self.repeat(&["service", "ls"], begun).await
     }
 
-    /// Kills the daemon. Returns an error if it had already ended, because then something else
-    /// ended it.
+    /// Kills the daemon. Returns an error if it had already exited, because then something else
+    /// stopped it.
     pub(crate) fn kill(&mut self) -> anyhow::Result<()> {
-        if let Some(status) = self.daemon.ended()? {
+        if let Some(status) = self.daemon.exited()? {
             bail!(
-                "the daemon ended by itself ({status}) before it was killed; its log is beside the history"
+                "the daemon exited by itself ({status}) before it was killed; its log is beside the history"
             );
         }
         self.daemon.kill().context("cannot kill the daemon")
@@ -97,7 +97,7 @@ impl Manager {
         found.map(str::to_owned).collect()
     }
 
-    fn log_end(&self) -> String {
+    fn log_tail(&self) -> String {
         let log = self.daemon.log();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")

@@ -14,7 +14,7 @@ const SECOND_ONE_IN: u32 = 4;
 
 /// Kind of the faults in one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum FaultKind {
     Kill,
     Pause,
     Partition,
@@ -37,7 +37,7 @@ pub(crate) enum Fault {
 
 /// A fault on one manager, which is given by its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Strike {
+pub(crate) struct InjectedFault {
     pub manager: usize,
     pub fault: Fault,
 }
@@ -45,16 +45,16 @@ pub(crate) struct Strike {
 /// Faults of one round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
-    pub strikes: Vec<Strike>,
+    pub strikes: Vec<InjectedFault>,
     pub lasts: Duration,
 }
 
-impl Kind {
+impl FaultKind {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Kind::Kill => "kill-manager",
-            Kind::Pause => "pause-manager",
-            Kind::Partition => "partition",
+            FaultKind::Kill => "kill-manager",
+            FaultKind::Pause => "pause-manager",
+            FaultKind::Partition => "partition",
         }
     }
 
@@ -63,13 +63,13 @@ impl Kind {
         let lasts = Duration::from_millis(rng.random_range(LASTS_MS));
         let second = rng.random_ratio(1, SECOND_ONE_IN);
         let fault = match self {
-            Kind::Kill => Fault::Kill,
-            Kind::Pause => Fault::Pause,
-            Kind::Partition => [Fault::Cut, Fault::Deaf, Fault::Mute][rng.random_range(0..3)],
+            FaultKind::Kill => Fault::Kill,
+            FaultKind::Pause => Fault::Pause,
+            FaultKind::Partition => [Fault::Cut, Fault::Deaf, Fault::Mute][rng.random_range(0..3)],
         };
-        let mut strikes = vec![Strike { manager, fault }];
-        if second && self == Kind::Kill {
-            strikes.push(Strike {
+        let mut strikes = vec![InjectedFault { manager, fault }];
+        if second && self == FaultKind::Kill {
+            strikes.push(InjectedFault {
                 manager: (manager + 1) % managers,
                 fault,
             });
@@ -89,7 +89,9 @@ mod tests {
     #[test]
     fn every_manager_is_killed_and_sometimes_two_at_once() {
         let mut rng = StdRng::seed_from_u64(7);
-        let plans: Vec<Plan> = (0..100).map(|_| Kind::Kill.plan(&mut rng, 3)).collect();
+        let plans: Vec<Plan> = (0..100)
+            .map(|_| FaultKind::Kill.plan(&mut rng, 3))
+            .collect();
         let struck: BTreeSet<usize> = plans.iter().map(|plan| plan.strikes[0].manager).collect();
         assert_eq!(struck.len(), 3);
         assert!(plans.iter().any(|plan| plan.strikes.len() == 2));
@@ -101,7 +103,7 @@ mod tests {
     #[test]
     fn partitions_cut_one_direction_or_both() {
         let mut rng = StdRng::seed_from_u64(7);
-        let faults = (0..100).map(|_| Kind::Partition.plan(&mut rng, 3).strikes[0].fault);
+        let faults = (0..100).map(|_| FaultKind::Partition.plan(&mut rng, 3).strikes[0].fault);
         let faults: Vec<Fault> = faults.collect();
         assert!(
             [Fault::Cut, Fault::Deaf, Fault::Mute]

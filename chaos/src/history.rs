@@ -29,19 +29,20 @@ pub(crate) enum Event {
     Ok {
         call: u64,
     },
-    Refused {
+    #[serde(rename = "refused")]
+    Rejected {
         call: u64,
-        refusal: WriteError,
+        rejection: WriteError,
         text: String,
     },
-    /// The answer was lost, so the write may have happened.
+    /// The response was lost, so the write may have happened.
     Unknown {
         call: u64,
         text: String,
     },
     Killed {
         round: u32,
-        moment: Moment,
+        moment: DaemonPhase,
     },
     /// A fault struck one of several managers.
     Struck {
@@ -70,7 +71,7 @@ pub(crate) struct Progress {
 /// The daemon's activity when it was killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Moment {
+pub(crate) enum DaemonPhase {
     Serving,
     Starting,
 }
@@ -78,11 +79,11 @@ pub(crate) enum Moment {
 /// Writes the history. The clients share it, and the order of the file is the order of the history.
 #[derive(Debug)]
 pub(crate) struct Recorder {
-    file: Mutex<Open>,
+    file: Mutex<HistoryFile>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct HistoryFile {
     file: File,
     calls: u64,
 }
@@ -92,11 +93,11 @@ impl Recorder {
         let file =
             File::create_new(path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Self {
-            file: Mutex::new(Open { file, calls: 0 }),
+            file: Mutex::new(HistoryFile { file, calls: 0 }),
         })
     }
 
-    /// Records a call and returns its number, by which the answer refers to it.
+    /// Records a call and returns its number, by which the response refers to it.
     pub(crate) fn invoke(&self, service: &str, write: &Write) -> anyhow::Result<u64> {
         let mut open = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         open.calls += 1;
@@ -117,7 +118,7 @@ impl Recorder {
     }
 }
 
-impl Open {
+impl HistoryFile {
     fn append(&mut self, event: &Event) -> anyhow::Result<()> {
         let mut line = serde_json::to_vec(event)?;
         line.push(b'\n');
@@ -143,9 +144,9 @@ mod tests {
 
     #[test]
     fn recorded_events_are_read_back_in_order() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let path = folder.path().join("history.jsonl");
-        let recorder = Recorder::create(&path).expect("the folder is empty");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("history.jsonl");
+        let recorder = Recorder::create(&path).expect("the directory is empty");
         let write = Write::SetEnv {
             key: "K".into(),
             value: "1".into(),
@@ -153,7 +154,7 @@ mod tests {
         let call = recorder.invoke("w1", &write).expect("written");
         let killed = Event::Killed {
             round: 1,
-            moment: Moment::Starting,
+            moment: DaemonPhase::Starting,
         };
         recorder.record(&killed).expect("written");
         let events = read(File::open(&path).expect("it is there")).expect("it is whole");

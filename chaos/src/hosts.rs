@@ -1,8 +1,8 @@
 //! Test hosts as network namespaces on one bridge. Each host has its own address. A host can be
 //! disconnected, be made deaf to another host in one direction, and be powered off.
 //!
-//! Names and addresses are unique to each run. A separate process waits for the end of this process
-//! and removes the hosts, so they are removed however this process ends. This module deliberately
+//! Names and addresses are unique to each run. A separate process waits for this process to exit
+//! and removes the hosts, so they are removed however this process exits. This module deliberately
 //! knows nothing about Muster.
 
 mod guardian;
@@ -144,18 +144,18 @@ impl Hosts {
         &self.hosts[host].namespace
     }
 
-    /// Folder that belongs to this run.
+    /// Directory that belongs to this run.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        self.guardian.folder()
+    pub fn dir(&self) -> &Path {
+        self.guardian.dir()
     }
 
     /// Builds a command that runs on the host. The caller starts it.
     #[must_use]
-    pub fn command(&self, host: usize, program: &str) -> Command {
+    pub fn command(&self, host: usize, executable: &str) -> Command {
         let [enter, namespace] = self.prefix(host);
         let mut command = Command::new(enter);
-        command.arg(namespace).arg(program);
+        command.arg(namespace).arg(executable);
         command
     }
 
@@ -163,6 +163,17 @@ impl Hosts {
     pub(crate) fn prefix(&self, host: usize) -> [String; 2] {
         let namespace = format!("--net=/run/netns/{}", self.namespace(host));
         ["nsenter".to_owned(), namespace]
+    }
+
+    /// Removes the default routes, so no program on the hosts reaches a public server. `muster init` then needs an address.
+    pub fn remove_routes_out(&self) {
+        for host in 0..self.count() {
+            let removed = self
+                .command(host, "ip")
+                .args(["route", "del", "default"])
+                .status();
+            assert!(removed.expect("ip runs").success());
+        }
     }
 
     /// Disconnects the host from the network.
@@ -215,7 +226,7 @@ impl Hosts {
     }
 
     /// Reverts every [`Hosts::deafen`] of this host.
-    pub fn hear(&self, host: usize) {
+    pub fn undeafen(&self, host: usize) {
         self.iptables(host, &["-F", "INPUT"].map(str::to_owned));
     }
 
@@ -250,7 +261,7 @@ fn done(words: &[&str]) {
     let output: Output = Command::new(words[0])
         .args(&words[1..])
         .output()
-        .expect("the program is there");
+        .expect("the command is installed");
     assert!(
         output.status.success(),
         "{}: {}",

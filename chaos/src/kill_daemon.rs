@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 use crate::{
     check,
     daemon::Manager,
-    history::{self, Event, Moment, Recorder},
-    options::{Options, told_to_stop},
+    history::{self, DaemonPhase, Event, Recorder},
+    options::{Options, stop_signal},
     report::Report,
     workload::Client,
     writers::Writers,
@@ -25,9 +25,9 @@ const STARTING_MS: std::ops::Range<u64> = 0..300;
 const STARTING_ONE_IN: u32 = 4;
 /// Maximum time after the last restart until every service runs its task.
 const SETTLED_WITHIN: Duration = Duration::from_secs(120);
-const ASKED_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-struct Run {
+struct ChaosRun {
     manager: Manager,
     history: Arc<Recorder>,
     rng: StdRng,
@@ -39,17 +39,17 @@ struct Run {
 pub async fn run(options: &Options) -> anyhow::Result<bool> {
     let binary = options.binary()?;
     let seed = options.seed.unwrap_or_else(rand::random);
-    let mut folder = tempfile::Builder::new().prefix("muster-chaos-").tempdir()?;
+    let mut dir = tempfile::Builder::new().prefix("muster-chaos-").tempdir()?;
     println!(
         "kill-daemon: {} rounds, seed {seed}, in {}",
         options.rounds,
-        folder.path().display()
+        dir.path().display()
     );
 
     let begun = Instant::now();
-    let path = folder.path().join("history.jsonl");
-    let mut run = Run {
-        manager: Manager::new(&binary, folder.path(), Loopback::random().place(0)),
+    let path = dir.path().join("history.jsonl");
+    let mut run = ChaosRun {
+        manager: Manager::new(&binary, dir.path(), Loopback::random().place(0)),
         history: Arc::new(Recorder::create(&path)?),
         rng: StdRng::seed_from_u64(seed),
         clients: (1..=options.clients)
@@ -59,15 +59,15 @@ pub async fn run(options: &Options) -> anyhow::Result<bool> {
     };
     let unsettled = tokio::select! {
         unsettled = run.rounds(options.rounds) => unsettled,
-        () = told_to_stop() => Err(anyhow::anyhow!("told to stop before the end; the daemon was killed")),
+        () = stop_signal() => Err(anyhow::anyhow!("interrupted by a signal; the daemon was killed")),
     };
     let unsettled = match unsettled {
         Ok(unsettled) => unsettled,
         Err(error) => {
-            folder.disable_cleanup(true);
+            dir.disable_cleanup(true);
             return Err(error.context(format!(
                 "seed {seed}, history and log kept in {}",
-                folder.path().display()
+                dir.path().display()
             )));
         }
     };
@@ -82,14 +82,14 @@ pub async fn run(options: &Options) -> anyhow::Result<bool> {
         replay: options.replay("kill-daemon", seed, &binary),
     };
     if options.keep || !report.is_good() {
-        folder.disable_cleanup(true);
-        report.kept = Some(folder.path().to_owned());
+        dir.disable_cleanup(true);
+        report.kept = Some(dir.path().to_owned());
     }
     println!("{report}");
     Ok(report.is_good())
 }
 
-impl Run {
+impl ChaosRun {
     /// Returns the services that have not settled at the end.
     async fn rounds(&mut self, rounds: u32) -> anyhow::Result<Vec<String>> {
         self.manager.daemon.start()?;
@@ -110,7 +110,7 @@ impl Run {
         Ok(unsettled)
     }
 
-    /// Kills the daemon while the clients write, and waits until each client has its last answer or
+    /// Kills the daemon while the clients write, and waits until each client has its last response or
     /// has lost it.
     async fn strike(&mut self, round: u32) -> anyhow::Result<()> {
         let endpoints = Arc::from([self.manager.muster.clone()]);
@@ -120,7 +120,7 @@ impl Run {
         self.manager.kill()?;
         self.history.record(&Event::Killed {
             round,
-            moment: Moment::Serving,
+            moment: DaemonPhase::Serving,
         })?;
         self.clients = writers.finish().await?;
         Ok(())
@@ -133,7 +133,7 @@ impl Run {
             self.manager.kill()?;
             self.history.record(&Event::Killed {
                 round,
-                moment: Moment::Starting,
+                moment: DaemonPhase::Starting,
             })?;
         }
         let begun = Instant::now();
@@ -156,7 +156,7 @@ impl Run {
             if unsettled.is_empty() || begun.elapsed() > SETTLED_WITHIN {
                 return Ok(unsettled);
             }
-            sleep(ASKED_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

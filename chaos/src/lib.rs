@@ -1,5 +1,5 @@
-//! Fault tests with real Muster processes. Each subcommand starts the processes in its own folder,
-//! disturbs them, records the answers to the clients, and lets [`check`] judge whether the cluster
+//! Fault tests with real Muster processes. Each subcommand starts the processes in its own directory,
+//! disturbs them, records the responses to the clients, and lets [`check`] judge whether the cluster
 //! kept its promises.
 //!
 //! A seed decides the clients' writes and the moments of the faults. The processes themselves run

@@ -51,13 +51,13 @@ fn run(command: Command) -> anyhow::Result<bool> {
     match command {
         Command::KillDaemon(options) => runtime.block_on(kill_daemon::run(&options)),
         Command::KillManager(options) => {
-            runtime.block_on(managers::run(managers::Kind::Kill, &options))
+            runtime.block_on(managers::run(managers::FaultKind::Kill, &options))
         }
         Command::PauseManager(options) => {
-            runtime.block_on(managers::run(managers::Kind::Pause, &options))
+            runtime.block_on(managers::run(managers::FaultKind::Pause, &options))
         }
         Command::Partition(options) => {
-            runtime.block_on(managers::run(managers::Kind::Partition, &options))
+            runtime.block_on(managers::run(managers::FaultKind::Partition, &options))
         }
         Command::Check { history } => muster_chaos::check(&history),
     }

@@ -8,13 +8,13 @@ use anyhow::{Context, bail};
 use rand::{SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep};
 
-pub use crate::fault::Kind;
+pub use crate::fault::FaultKind;
 use crate::{
     check,
     history::{self, Event, Progress, Recorder},
-    options::{Options, told_to_stop},
+    options::{Options, stop_signal},
     report::Report,
-    trio::Trio,
+    trio::ManagerGroup,
     workload::Client,
     writers::Writers,
 };
@@ -22,11 +22,11 @@ use crate::{
 /// Maximum time for all managers to reach the same applied index once nobody writes, and for every
 /// service to run its task at the end.
 const SETTLED_WITHIN: Duration = Duration::from_secs(120);
-const ASKED_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-struct Run {
-    kind: Kind,
-    trio: Trio,
+struct ChaosRun {
+    kind: FaultKind,
+    trio: ManagerGroup,
     history: Arc<Recorder>,
     rng: StdRng,
     clients: Vec<Client>,
@@ -34,22 +34,22 @@ struct Run {
 }
 
 /// Runs the test and returns whether it passed.
-pub async fn run(kind: Kind, options: &Options) -> anyhow::Result<bool> {
+pub async fn run(kind: FaultKind, options: &Options) -> anyhow::Result<bool> {
     let binary = options.binary()?;
     let seed = options.seed.unwrap_or_else(rand::random);
-    let mut folder = tempfile::Builder::new().prefix("muster-chaos-").tempdir()?;
+    let mut dir = tempfile::Builder::new().prefix("muster-chaos-").tempdir()?;
     println!(
         "{}: {} rounds, seed {seed}, in {}",
         kind.name(),
         options.rounds,
-        folder.path().display()
+        dir.path().display()
     );
 
     let begun = Instant::now();
-    let path = folder.path().join("history.jsonl");
-    let mut run = Run {
+    let path = dir.path().join("history.jsonl");
+    let mut run = ChaosRun {
         kind,
-        trio: Trio::new(folder.path(), &binary, kind)?,
+        trio: ManagerGroup::new(dir.path(), &binary, kind)?,
         history: Arc::new(Recorder::create(&path)?),
         rng: StdRng::seed_from_u64(seed),
         clients: (1..=options.clients)
@@ -59,15 +59,15 @@ pub async fn run(kind: Kind, options: &Options) -> anyhow::Result<bool> {
     };
     let unsettled = tokio::select! {
         unsettled = run.rounds(options.rounds) => unsettled,
-        () = told_to_stop() => Err(anyhow::anyhow!("told to stop before the end; the managers were killed")),
+        () = stop_signal() => Err(anyhow::anyhow!("interrupted by a signal; the managers were killed")),
     };
     let unsettled = match unsettled {
         Ok(unsettled) => unsettled,
         Err(error) => {
-            folder.disable_cleanup(true);
+            dir.disable_cleanup(true);
             return Err(error.context(format!(
                 "seed {seed}, history and logs kept in {}",
-                folder.path().display()
+                dir.path().display()
             )));
         }
     };
@@ -82,14 +82,14 @@ pub async fn run(kind: Kind, options: &Options) -> anyhow::Result<bool> {
         replay: options.replay(kind.name(), seed, &binary),
     };
     if options.keep || !report.is_good() {
-        folder.disable_cleanup(true);
-        report.kept = Some(folder.path().to_owned());
+        dir.disable_cleanup(true);
+        report.kept = Some(dir.path().to_owned());
     }
     println!("{report}");
     Ok(report.is_good())
 }
 
-impl Run {
+impl ChaosRun {
     /// Returns the services that have not settled at the end.
     async fn rounds(&mut self, rounds: u32) -> anyhow::Result<Vec<String>> {
         self.trio.form().await?;
@@ -103,7 +103,7 @@ impl Run {
                 .with_context(|| format!("after round {round}"))?;
         }
         let unsettled = self.settle().await?;
-        self.trio.end()?;
+        self.trio.kill_all()?;
         Ok(unsettled)
     }
 
@@ -138,14 +138,14 @@ impl Run {
     /// all have the same applied index.
     async fn compare(&mut self) -> anyhow::Result<()> {
         for muster in self.trio.endpoints().iter() {
-            let services = patiently(|| muster.services()).await?;
+            let services = retry(|| muster.services()).await?;
             self.history.record(&Event::Observed { services })?;
         }
         let begun = Instant::now();
         loop {
             let mut managers: Vec<Progress> = Vec::new();
             for muster in self.trio.endpoints().iter() {
-                managers.push(patiently(|| muster.copy()).await?);
+                managers.push(retry(|| muster.copy()).await?);
             }
             if managers
                 .iter()
@@ -158,7 +158,7 @@ impl Run {
                     "the managers did not apply as much as each other within {SETTLED_WITHIN:?}: {managers:?}"
                 );
             }
-            sleep(ASKED_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -166,7 +166,7 @@ impl Run {
         let begun = Instant::now();
         loop {
             let endpoints = self.trio.endpoints();
-            let listed = patiently(|| endpoints[0].list()).await?;
+            let listed = retry(|| endpoints[0].list()).await?;
             let unsettled = listed
                 .into_iter()
                 .filter(|service| service.replicas != "1/1");
@@ -176,21 +176,21 @@ impl Run {
             if unsettled.is_empty() || begun.elapsed() > SETTLED_WITHIN {
                 return Ok(unsettled);
             }
-            sleep(ASKED_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Repeats a query until it succeeds, for at most `SETTLED_WITHIN`. An election may still be under
 /// way after the faults are over.
-async fn patiently<T, F: Future<Output = anyhow::Result<T>>>(
-    ask: impl Fn() -> F,
+async fn retry<T, F: Future<Output = anyhow::Result<T>>>(
+    query: impl Fn() -> F,
 ) -> anyhow::Result<T> {
     let begun = Instant::now();
     loop {
-        match ask().await {
-            Err(_) if begun.elapsed() < SETTLED_WITHIN => sleep(ASKED_EVERY).await,
-            answer => return answer,
+        match query().await {
+            Err(_) if begun.elapsed() < SETTLED_WITHIN => sleep(POLL_INTERVAL).await,
+            response => return response,
         }
     }
 }

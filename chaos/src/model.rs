@@ -24,7 +24,7 @@ pub(crate) enum Write {
 pub(crate) enum WriteError {
     Exists,
     Missing,
-    /// Does not tell whether the service exists, for example because another change came first or
+    /// Does not show whether the service exists, for example because another change came first or
     /// the daemon is down.
     Other,
 }

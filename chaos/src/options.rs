@@ -52,7 +52,7 @@ impl Options {
 }
 
 /// Returns when this process receives SIGINT or SIGTERM.
-pub(crate) async fn told_to_stop() {
+pub(crate) async fn stop_signal() {
     let (interrupt, terminate) = (
         signal(SignalKind::interrupt()),
         signal(SignalKind::terminate()),
@@ -62,7 +62,7 @@ pub(crate) async fn told_to_stop() {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         },
-        // Without signal handlers, this process cannot be told to stop.
+        // Without signal handlers, this process cannot receive a stop signal.
         (Err(_), _) | (_, Err(_)) => std::future::pending().await,
     }
 }

@@ -2,21 +2,21 @@
 
 use std::{fmt, path::PathBuf, time::Duration};
 
-use crate::check::Findings;
+use crate::check::CheckReport;
 
 #[derive(Debug)]
 pub(crate) struct Report {
     pub seed: u64,
     pub took: Duration,
-    /// Time from each start of the daemon to its first answer. With several managers, the time from
-    /// the end of each fault until all of them answer.
+    /// Time from each start of the daemon to its first response. With several managers, the time from
+    /// the end of each fault until all of them respond.
     pub restarts: Vec<Duration>,
     /// Services that do not run their one task at the end, such as `name 0/1`.
     pub unsettled: Vec<String>,
     /// Lines of the daemons' logs that report a panic.
     pub panics: Vec<String>,
-    pub verdict: Findings,
-    /// Folder with the history and the daemons' logs, if they are kept.
+    pub verdict: CheckReport,
+    /// Directory with the history and the daemons' logs, if they are kept.
     pub kept: Option<PathBuf>,
     pub replay: String,
 }
@@ -36,7 +36,7 @@ impl fmt::Display for Report {
         if let (Some(median), Some(most)) = (restarts.get(restarts.len() / 2), restarts.last()) {
             writeln!(
                 out,
-                "restarts  answered after {} ms (median), {} ms (most)",
+                "restarts  responded after {} ms (median), {} ms (most)",
                 median.as_millis(),
                 most.as_millis()
             )?;
@@ -51,27 +51,28 @@ impl fmt::Display for Report {
         if let Some(kept) = &self.kept {
             writeln!(out, "kept      {}", kept.display())?;
         }
-        match self.is_good() {
-            true => write!(out, "passed"),
-            false => write!(out, "FAILED; once more: {}", self.replay),
+        if self.is_good() {
+            write!(out, "passed")
+        } else {
+            write!(out, "FAILED; once more: {}", self.replay)
         }
     }
 }
 
-pub(crate) fn verdict(verdict: &Findings) -> impl fmt::Display {
+pub(crate) fn verdict(verdict: &CheckReport) -> impl fmt::Display {
     let violations: String = verdict
         .violations
         .iter()
         .map(|violation| format!("\nviolation {violation}"))
         .collect();
     format!(
-        "writes    {} acknowledged, {} refused, {} unknown\n\
+        "writes    {} acknowledged, {} rejected, {} unknown\n\
          kills     {}, of them {} while the daemon was starting\n\
          faults    {} on one of several managers, whose states were compared {} times\n\
          observed  {} times, {} services at the end\n\
          verdict   {} violations{violations}",
         verdict.acknowledged,
-        verdict.refused,
+        verdict.rejected,
         verdict.unknown,
         verdict.kills,
         verdict.kills_while_starting,

@@ -9,25 +9,25 @@ use nix::sys::signal::Signal;
 use tokio::time::Instant;
 
 use crate::{
-    cli::Muster,
+    cli::MusterCli,
     daemon::Manager,
-    fault::{Fault, Kind, Strike},
+    fault::{Fault, FaultKind, InjectedFault},
     hosts::{self, Hosts},
 };
 
 pub(crate) const MANAGERS: usize = 3;
 const NO_HOSTS: &str = "a fault of the network needs hosts";
 
-pub(crate) struct Trio {
+pub(crate) struct ManagerGroup {
     managers: Vec<Manager>,
     hosts: Option<Hosts>,
 }
 
-impl Trio {
-    pub(crate) fn new(folder: &Path, binary: &Path, kind: Kind) -> anyhow::Result<Self> {
+impl ManagerGroup {
+    pub(crate) fn new(dir: &Path, binary: &Path, kind: FaultKind) -> anyhow::Result<Self> {
         let hosts = match kind {
-            Kind::Kill | Kind::Pause => None,
-            Kind::Partition => {
+            FaultKind::Kill | FaultKind::Pause => None,
+            FaultKind::Partition => {
                 hosts::present()
                     .map_err(anyhow::Error::msg)
                     .context("it needs hosts of its own")?;
@@ -40,8 +40,8 @@ impl Trio {
                 None => network.place(number),
                 Some(hosts) => hosts.place(number),
             };
-            let folder = folder.join(format!("manager{}", number + 1));
-            Manager::new(binary, &folder, place)
+            let dir = dir.join(format!("manager{}", number + 1));
+            Manager::new(binary, &dir, place)
         };
         Ok(Self {
             managers: (0..MANAGERS).map(manager).collect(),
@@ -57,7 +57,7 @@ impl Trio {
         let address = first.daemon.address().to_string();
         for other in others {
             let token = ["join-token", "--quiet", "manager"];
-            let token = first.muster.ask(&token).await?;
+            let token = first.muster.query(&token).await?;
             other.daemon.start()?;
             let join = ["join", "--token", token.trim(), &address];
             other.repeat(&join, Instant::now()).await?;
@@ -65,7 +65,7 @@ impl Trio {
         Ok(())
     }
 
-    pub(crate) fn endpoints(&self) -> Arc<[Muster]> {
+    pub(crate) fn endpoints(&self) -> Arc<[MusterCli]> {
         let endpoints = self.managers.iter().map(|manager| manager.muster.clone());
         endpoints.collect()
     }
@@ -74,7 +74,7 @@ impl Trio {
         self.managers.iter().flat_map(Manager::panics).collect()
     }
 
-    pub(crate) fn strike(&mut self, strike: Strike) -> anyhow::Result<()> {
+    pub(crate) fn strike(&mut self, strike: InjectedFault) -> anyhow::Result<()> {
         let number = strike.manager;
         let others = (0..MANAGERS).filter(|other| *other != number);
         let manager = &mut self.managers[number];
@@ -89,21 +89,21 @@ impl Trio {
         Ok(())
     }
 
-    pub(crate) fn heal(&mut self, strike: Strike) -> anyhow::Result<()> {
+    pub(crate) fn heal(&mut self, strike: InjectedFault) -> anyhow::Result<()> {
         let manager = &mut self.managers[strike.manager];
         match (strike.fault, &self.hosts) {
             (Fault::Kill, _) => manager.daemon.start()?,
             (Fault::Pause, _) => manager.daemon.signal(Signal::SIGCONT)?,
             (Fault::Cut, Some(hosts)) => hosts.heal(strike.manager),
             (Fault::Deaf | Fault::Mute, Some(hosts)) => {
-                (0..MANAGERS).for_each(|host| hosts.hear(host))
+                (0..MANAGERS).for_each(|host| hosts.undeafen(host))
             }
             (Fault::Cut | Fault::Deaf | Fault::Mute, None) => bail!(NO_HOSTS),
         }
         Ok(())
     }
 
-    /// Waits until every manager answers a query that needs a leader, and returns the time that
+    /// Waits until every manager responds to a query that needs a leader, and returns the time that
     /// this took.
     pub(crate) async fn ready(&mut self) -> anyhow::Result<Duration> {
         let begun = Instant::now();
@@ -113,7 +113,7 @@ impl Trio {
         Ok(begun.elapsed())
     }
 
-    pub(crate) fn end(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn kill_all(&mut self) -> anyhow::Result<()> {
         self.managers.iter_mut().try_for_each(Manager::kill)
     }
 }

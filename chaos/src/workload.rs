@@ -3,7 +3,7 @@
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use crate::{
-    cli::{CommandOutcome, Muster},
+    cli::{CommandOutcome, MusterCli},
     history::{Event, Recorder},
     model::{Write, WriteError},
 };
@@ -41,23 +41,23 @@ impl Client {
         self.number
     }
 
-    /// Sends one write through one of several daemons. Records the call before it and the answer
+    /// Sends one write through one of several daemons. Records the call before it and the response
     /// after it.
     pub(crate) async fn write(
         &mut self,
-        endpoints: &[Muster],
+        endpoints: &[MusterCli],
         history: &Recorder,
     ) -> anyhow::Result<()> {
         let muster = &endpoints[self.rng.random_range(0..endpoints.len())];
         let (service, write) = self.draw();
         let call = history.invoke(&service, &write)?;
-        let answer = muster.write(&service, &write).await?;
-        self.learn(service, &write, &answer);
-        history.record(&match answer {
+        let response = muster.write(&service, &write).await?;
+        self.learn(service, &write, &response);
+        history.record(&match response {
             CommandOutcome::Done(_) => Event::Ok { call },
-            CommandOutcome::Refused(refusal, text) => Event::Refused {
+            CommandOutcome::Rejected(rejection, text) => Event::Rejected {
                 call,
-                refusal,
+                rejection,
                 text,
             },
             CommandOutcome::Unknown(text) => Event::Unknown { call, text },
@@ -70,7 +70,7 @@ impl Client {
         match self.pick(dice) {
             Some(service) if full || (80..95).contains(&dice) => (service, Write::Remove),
             Some(service) if dice < 40 => (service, self.set_env()),
-            // Deliberately wrong writes. A refused write must have no effect.
+            // Deliberately wrong writes. A rejected write must have no effect.
             Some(service) if dice == 98 => (service, Write::Create),
             Some(service) if dice == 99 => (service, self.set_env()),
             Some(_) | None => {
@@ -91,7 +91,7 @@ impl Client {
         (!from.is_empty()).then(|| from[self.rng.random_range(0..from.len())].clone())
     }
 
-    /// Never uses a value twice, so that every update can be told from every other.
+    /// Never uses a value twice, so all updates are distinguishable.
     fn set_env(&mut self) -> Write {
         self.values += 1;
         let key = format!("K{}", self.rng.random_range(0..4));
@@ -102,8 +102,8 @@ impl Client {
     }
 
     /// Keeps a service whose fate is unknown, because later writes to it reveal the fate.
-    fn learn(&mut self, service: String, write: &Write, answer: &CommandOutcome) {
-        match (write, answer) {
+    fn learn(&mut self, service: String, write: &Write, response: &CommandOutcome) {
+        match (write, response) {
             (Write::Create, CommandOutcome::Done(_) | CommandOutcome::Unknown(_)) => {
                 self.services.push(service)
             }
@@ -113,16 +113,16 @@ impl Client {
             }
             (
                 Write::SetEnv { .. } | Write::Remove,
-                CommandOutcome::Refused(WriteError::Missing, _),
+                CommandOutcome::Rejected(WriteError::Missing, _),
             ) => {
                 self.services.retain(|known| *known != service);
             }
-            (Write::Create, CommandOutcome::Refused(..))
+            (Write::Create, CommandOutcome::Rejected(..))
             | (
                 Write::SetEnv { .. },
-                CommandOutcome::Done(_) | CommandOutcome::Refused(..) | CommandOutcome::Unknown(_),
+                CommandOutcome::Done(_) | CommandOutcome::Rejected(..) | CommandOutcome::Unknown(_),
             )
-            | (Write::Remove, CommandOutcome::Refused(..) | CommandOutcome::Unknown(_)) => {}
+            | (Write::Remove, CommandOutcome::Rejected(..) | CommandOutcome::Unknown(_)) => {}
         }
     }
 }

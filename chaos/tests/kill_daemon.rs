@@ -61,18 +61,18 @@ case "$1 ${2:-}" in
 esac
 "#;
 
-fn chaos(folder: &Path, fault: &str, args: &[&str]) -> Output {
+fn chaos(dir: &Path, fault: &str, args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_muster-chaos"));
     command
         .args(args)
-        .env("TMPDIR", folder)
+        .env("TMPDIR", dir)
         .env("FAULT", fault)
         .output()
         .expect("muster-chaos runs")
 }
 
-fn kill_daemon(folder: &Path, fault: &str) -> (Output, String) {
-    let stand_in = folder.join("muster");
+fn kill_daemon(dir: &Path, fault: &str) -> (Output, String) {
+    let stand_in = dir.join("muster");
     fs::write(&stand_in, STAND_IN).expect("written");
     fs::set_permissions(&stand_in, fs::Permissions::from_mode(0o755)).expect("made executable");
     let stand_in = stand_in.to_str().expect("temporary paths are text");
@@ -86,7 +86,7 @@ fn kill_daemon(folder: &Path, fault: &str) -> (Output, String) {
         "--muster",
         stand_in,
     ];
-    let output = chaos(folder, fault, &args);
+    let output = chaos(dir, fault, &args);
     let said = format!(
         "{}{}",
         String::from_utf8_lossy(&output.stdout),
@@ -99,7 +99,7 @@ fn kept(said: &str) -> PathBuf {
     let line = said
         .lines()
         .find_map(|line| line.strip_prefix("kept "))
-        .expect("the report names the folder");
+        .expect("the report names the directory");
     PathBuf::from(line.trim())
 }
 
@@ -115,8 +115,8 @@ fn assert_daemon_is_gone(kept: &Path) {
 
 #[test]
 fn a_daemon_that_loses_no_write_passes() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let (output, said) = kill_daemon(folder.path(), "");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (output, said) = kill_daemon(dir.path(), "");
     assert!(output.status.success(), "{said}");
     assert!(
         said.contains("verdict   0 violations") && said.ends_with("passed\n"),
@@ -128,8 +128,8 @@ fn a_daemon_that_loses_no_write_passes() {
 
 #[test]
 fn a_panic_fails_the_run_even_if_the_daemon_continues() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let (output, said) = kill_daemon(folder.path(), "panic");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (output, said) = kill_daemon(dir.path(), "panic");
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(
         said.contains(
@@ -145,8 +145,8 @@ fn a_panic_fails_the_run_even_if_the_daemon_continues() {
 
 #[test]
 fn lost_writes_fail_the_run_and_a_later_check_of_its_history() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let (output, said) = kill_daemon(folder.path(), "forget");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (output, said) = kill_daemon(dir.path(), "forget");
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("but it must be present with K"), "{said}");
     assert!(
@@ -159,7 +159,7 @@ fn lost_writes_fail_the_run_and_a_later_check_of_its_history() {
 
     let history = kept(&said).join("history.jsonl");
     let again = chaos(
-        folder.path(),
+        dir.path(),
         "",
         &["check", history.to_str().expect("temporary paths are text")],
     );

@@ -3,7 +3,7 @@
 # shellcheck disable=SC2016 # The hosts expand the variables in their commands.
 set -euo pipefail
 
-all_steps=(install upgrade limits reload ufw doctor reboot power package)
+all_steps=(install upgrade limits reload ufw doctor reboot power volumes package)
 
 usage() {
     cat <<TEXT
@@ -58,6 +58,11 @@ fi
 if is_chosen install || is_chosen upgrade; then
     [ "$fresh" = yes ] || misused "the steps install and upgrade need new hosts; leave --continue out, or name other steps"
 fi
+if is_chosen volumes; then
+    PATH=$PATH:$repository/target/backup-tools/bin
+    command -v minio >/dev/null || misused "the step volumes needs minio"
+    [ -e "$repository/target/shop/postgres.tar" ] || misused "the step volumes needs \`deploy/examples/shop/images.sh target/shop\`"
+fi
 [ "$(id -u)" -eq 0 ] || fail "this needs root"
 for tool in qemu-system-x86_64 qemu-img mmdebstrap ssh curl xz; do
     command -v "$tool" >/dev/null || fail "there is no $tool; see $here/README.md"
@@ -80,17 +85,17 @@ try() {
 }
 run() { try "$@" || fail "the command exited with $?"; }
 
-# refused HOST PATTERN COMMAND
-refused() {
+# rejected HOST PATTERN COMMAND
+rejected() {
     ! try "$1" "${@:3}" || fail "the command succeeded"
     grep -q -- "$2" <<<"$output" || fail "the output lacks \"$2\""
 }
 
 # await WHAT COMMAND...
 await() {
-    local end=$((SECONDS + ${VM_WAIT:-600}))
+    local deadline=$((SECONDS + ${VM_WAIT:-600}))
     until "${@:2}" >"$scratch/last" 2>&1; do
-        [ "$SECONDS" -lt "$end" ] || fail "timed out waiting until $1: $(cat "$scratch/last")"
+        [ "$SECONDS" -lt "$deadline" ] || fail "timed out waiting until $1: $(cat "$scratch/last")"
         sleep 3
     done
     say "ok: $1"
@@ -149,7 +154,7 @@ stop_lossless_load() {
 
 # The cluster: host1 is the manager, and host2 a worker
 
-# An image of busybox with the programs in image/, in the format of `docker save`.
+# An image of busybox with the scripts in image/, in the format of `docker save`.
 make_image() {
     local tree=$scratch/image/tree digest tool
     mkdir -p "$tree"/{bin,etc,tmp,data}
@@ -247,7 +252,7 @@ step_upgrade() {
     await "job1 runs" has_started 1 job1
     before=$(containers 1)
     start_load 1
-    refused 1 'would hide' dpkg -i muster.deb
+    rejected 1 'would hide' dpkg -i muster.deb
     run 1 "$(grep -o 'rm /[^`]*' <<<"$output")"
     install_package 1
     await "the new version serves" responds 1
@@ -318,7 +323,7 @@ step_ufw() {
 step_doctor() {
     run 1 muster doctor
     run 2 muster doctor
-    refused 2 nftables 'mv /usr/sbin/nft /root; muster doctor; status=$?; mv /root/nft /usr/sbin; exit $status'
+    rejected 2 nftables 'mv /usr/sbin/nft /root; muster doctor; status=$?; mv /root/nft /usr/sbin; exit $status'
 }
 
 # since HOST SERVICE LINES: the log after its first LINES lines, up to the next start.
@@ -360,6 +365,51 @@ step_power() {
     run 1 muster config rm "before-the-cut-$$"
 }
 
+# sql STATEMENT
+sql() { on 1 "muster exec db psql -h127.0.0.1 -Ushop -qAtc '$1'"; }
+# check_rows WHAT: the database has every acknowledged row.
+check_rows() {
+    local acknowledged
+    acknowledged=$(sort "$scratch/rows")
+    expect "$1: all $(wc -l <<<"$acknowledged") acknowledged rows" '' "$(comm -23 - <(sql 'select * from orders' | sort) <<<"$acknowledged")"
+}
+load_postgres() { vm ssh "$1" muster image load - <"$repository/target/shop/postgres.tar"; }
+
+step_volumes() {
+    local host client
+    both load_postgres
+    mkdir -p "$scratch/s3/bucket"
+    MINIO_ROOT_USER=muster MINIO_ROOT_PASSWORD=not-a-secret MINIO_UPDATE=off MINIO_CI_CD=on HOME=$scratch \
+        ip netns exec "${VM_NET:-muster-vm}" timeout 1h minio server --quiet --address 10.0.0.254:9000 "$scratch/s3" >/dev/null 2>&1 &
+    minio=$!
+    run 1 "muster service create -q --name db -e POSTGRES_USER=shop -e POSTGRES_DB=shop -e POSTGRES_PASSWORD=shop --stop-grace-period 2m" \
+        "--health-cmd 'pg_isready -h127.0.0.1' --health-start-period 9m --mount source=db,target=/var/lib/postgresql/data shop/postgres:1.0.0"
+    run 1 "printf 'AWS_ACCESS_KEY_ID=muster\nAWS_SECRET_ACCESS_KEY=not-a-secret' | muster secret create s3 -"
+    run 1 "muster backup-store add offsite s3+http://10.0.0.254:9000/bucket --credentials s3 >password"
+    sql 'create table orders (id int)'
+    touch "$scratch/writing"
+    for ((row = 1; row < 2000; row++)); do
+        [ -e "$scratch/writing" ] || break
+        ! sql "insert into orders values ($row)" 2>/dev/null || echo "$row" >>"$scratch/rows"
+        sleep 2
+    done &
+    client=$!
+    for _ in 1 2; do
+        run 1 muster volume backup -q db
+        run 1 muster volume move -q db
+        check_rows "a backup and a move"
+    done
+    rm "$scratch/writing"
+    wait "$client"
+    run 1 muster volume backup -q db
+    for host in 1 2; do
+        sql 'delete from orders'
+        run 1 muster volume restore -q --node "host$host" db
+        check_rows "a restore on host$host"
+    done
+    run 1 'muster service rm db && muster volume rm db && muster backup-store rm offsite && muster secret rm s3'
+}
+
 # variant NAME SED_SCRIPT [BINARY]: the package with another control file, and with another binary or no files.
 variant() {
     local tree=$scratch/$1
@@ -381,22 +431,23 @@ step_package() {
     # dpkg treats the same version as an upgrade, and replaces every file.
     install_package 1
     install_package 2
-    refused 1 'does not match' dpkg -i foreign.deb
-    refused 2 'make room' 'fallocate -l $(($(df --output=avail /usr | tail -1) - 10240))K full; dpkg -i muster.deb; status=$?; rm full; exit $status'
+    rejected 1 'does not match' dpkg -i foreign.deb
+    rejected 2 'make room' 'fallocate -l $(($(df --output=avail /usr | tail -1) - 10240))K full; dpkg -i muster.deb; status=$?; rm full; exit $status'
     run 2 dpkg --purge muster
     run 2 test -e /var/lib/muster/member/node.json -a ! -e /usr/bin/muster
     install_package 2
     # The released version cannot take its port from the ingress process, and does not read pinned volumes.
-    refused 1 'cannot listen.*install version' dpkg -i older.deb
-    refused 1 'format.*install version' 'pkill -x muster-ingress; dpkg --configure muster'
+    rejected 1 'cannot listen.*install version' dpkg -i older.deb
+    rejected 1 'format.*install version' 'pkill -x muster-ingress; dpkg --configure muster'
     install_package 1
     await_services
-    stop_lossless_load "upgrades, removal and refused packages"
+    stop_lossless_load "upgrades, removal and rejected packages"
     expect "the containers kept running" "$before1 $before2" "$(containers 1) $(containers 2)"
 }
 
 finish() {
     local status=$? host
+    [ -z "${minio:-}" ] || kill "$minio" || true
     rm -rf -- "$scratch"
     if [ "$status" -ne 0 ]; then
         for host in 1 2; do

@@ -10,10 +10,10 @@ usage: vm.sh COMMAND
 
   build             make the image, from the Debian sources that this machine's apt uses
   up N              switch host N (1 to 9, address 10.0.0.N) on, and wait for it; its disks are made at first use
-  wait N            wait until host N answers
+  wait N            wait until host N responds
   ssh N [COMMAND]   a shell or a command on host N, as root
   put N FILE...     copy files and directories to /tmp on host N
-  client COMMAND    run a program of this machine in the hosts' network, as 10.0.0.254
+  client COMMAND    run a command of this machine in the hosts' network, as 10.0.0.254
   reboot N          reboot host N in order, and wait for the new system
   cut N             cut the power of host N
   down N            shut host N down in order
@@ -46,7 +46,7 @@ configure() {
         printf '[Match]\nMACAddress=52:54:00:00:00:0%s\n[Network]\nAddress=10.0.0.%s/24\nGateway=10.0.0.254\nDNS=10.0.0.254\n' \
             "$n" "$n" >"/etc/systemd/network/host$n.network"
     done
-    # Cheap to compute for an emulated processor.
+    # Cheap to compute for an emulated CPU.
     echo 'KexAlgorithms curve25519-sha256' >/etc/ssh/sshd_config.d/fast.conf
     systemctl enable systemd-networkd systemd-resolved
     systemctl disable docker.service docker.socket containerd.service
@@ -85,7 +85,7 @@ make_network() {
     inside ip link set switch up
 }
 
-# qemu removes the file when it ends. After a kill the id may be another program's, so its arguments are compared.
+# qemu removes the file when it exits. After a kill the id may be another process's, so its arguments are compared.
 running() {
     pid=$(cat "$dir/host$1.pid" 2>/dev/null) && grep -qsaF "$dir/host$1.pid" "/proc/$pid/cmdline"
 }
@@ -112,7 +112,7 @@ up() {
 }
 
 # One connection per host is shared by all commands, because a login takes seconds.
-login() {
+remote() {
     local n=$1
     shift
     inside ssh -F none -i "$dir/key" -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null \
@@ -121,18 +121,18 @@ login() {
 }
 
 await() {
-    local end=$((SECONDS + ${VM_WAIT:-600}))
-    until login "$1" true </dev/null 2>/dev/null; do
+    local deadline=$((SECONDS + ${VM_WAIT:-600}))
+    until remote "$1" true </dev/null 2>/dev/null; do
         running "$1" || fail "host$1 is off; see $dir/host$1.console"
-        [ "$SECONDS" -lt "$end" ] || fail "host$1 does not answer; see $dir/host$1.console"
+        [ "$SECONDS" -lt "$deadline" ] || fail "host$1 does not respond; see $dir/host$1.console"
         sleep 2
     done
 }
 
 await_off() {
-    local end=$((SECONDS + ${VM_WAIT:-600}))
+    local deadline=$((SECONDS + ${VM_WAIT:-600}))
     while running "$1"; do
-        [ "$SECONDS" -lt "$end" ] || fail "host$1 still runs; see $dir/host$1.console"
+        [ "$SECONDS" -lt "$deadline" ] || fail "host$1 still runs; see $dir/host$1.console"
         sleep 1
     done
     disconnect "$1"
@@ -144,11 +144,11 @@ disconnect() {
 
 # The old system may still respond for a while, so the id of the boot is compared.
 reboot_host() {
-    local boot_id=/proc/sys/kernel/random/boot_id old new end=$((SECONDS + ${VM_WAIT:-600}))
-    old=$(login "$1" cat "$boot_id" </dev/null)
-    login "$1" systemctl reboot </dev/null || true
-    until new=$(login "$1" cat "$boot_id" </dev/null 2>/dev/null) && [ "$new" != "$old" ]; do
-        [ "$SECONDS" -lt "$end" ] || fail "host$1 has not rebooted; see $dir/host$1.console"
+    local boot_id=/proc/sys/kernel/random/boot_id old new deadline=$((SECONDS + ${VM_WAIT:-600}))
+    old=$(remote "$1" cat "$boot_id" </dev/null)
+    remote "$1" systemctl reboot </dev/null || true
+    until new=$(remote "$1" cat "$boot_id" </dev/null 2>/dev/null) && [ "$new" != "$old" ]; do
+        [ "$SECONDS" -lt "$deadline" ] || fail "host$1 has not rebooted; see $dir/host$1.console"
         disconnect "$1"
         sleep 5
     done
@@ -171,12 +171,12 @@ case $command in
     build) build ;;
     up) up "$n" ;;
     wait) await "$n" ;;
-    ssh) login "$n" "$@" ;;
-    put) for file; do tar -C "$(dirname "$file")" -ch "$(basename "$file")" | login "$n" tar -C /tmp -x; done ;;
+    ssh) remote "$n" "$@" ;;
+    put) for file; do tar -C "$(dirname "$file")" -ch "$(basename "$file")" | remote "$n" tar -C /tmp -x; done ;;
     client) make_network; inside "$@" ;;
     reboot) reboot_host "$n" ;;
     cut) cut_power "$n" ;;
-    down) login "$n" systemctl poweroff || true; await_off "$n" ;;
+    down) remote "$n" systemctl poweroff || true; await_off "$n" ;;
     reset) cut_power "$n"; rm -f "$dir/host$n".* ;;
     clean)
         for n in 1 2 3 4 5 6 7 8 9; do cut_power "$n"; rm -f "$dir/host$n".*; done

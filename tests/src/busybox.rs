@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
 use crate::{
-    daemon::Printed,
-    site::{self, Site},
+    daemon::CommandOutput,
+    site::{self, HostCluster},
     wait,
 };
 
@@ -26,15 +26,15 @@ pub fn present() -> Result<(), String> {
 }
 
 /// The files of an image: busybox with the users root and app (1000), and what a test adds.
-pub struct Files(Builder<Vec<u8>>);
+pub struct ImageFiles(Builder<Vec<u8>>);
 
-impl std::fmt::Debug for Files {
+impl std::fmt::Debug for ImageFiles {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str("Files")
+        out.write_str("ImageFiles")
     }
 }
 
-impl Default for Files {
+impl Default for ImageFiles {
     fn default() -> Self {
         let mut files = Self(Builder::new(Vec::new()))
             .directory("bin", 0)
@@ -65,7 +65,7 @@ impl Default for Files {
     }
 }
 
-impl Files {
+impl ImageFiles {
     #[must_use]
     pub fn file(self, path: &str, mode: u32, content: &[u8]) -> Self {
         self.entry(EntryType::Regular, path, mode, 0, content)
@@ -82,6 +82,25 @@ impl Files {
             .append_link(&mut header(EntryType::Symlink, 0o777, 0, 0), path, target)
             .expect("memory");
         self
+    }
+
+    /// Makes an image of these files. `config` has the fields that differ from the plain one.
+    #[must_use]
+    pub fn into_image(self, name: &str, config: &Value) -> Image {
+        let layer = self.0.into_inner().expect("memory");
+        let mut settings =
+            json!({"Env": ["PATH=/bin"], "Cmd": ["serve"], "Labels": {"name": name}});
+        for (field, value) in config.as_object().into_iter().flatten() {
+            settings[field] = value.clone();
+        }
+        let mut config: Value =
+            serde_json::from_slice(&Image::new(name).expect("an image").config).expect("JSON");
+        config["config"] = settings;
+        config["rootfs"]["diff_ids"] = json!([digest_of(&layer)]);
+        Image {
+            config: config.to_string().into_bytes(),
+            layer,
+        }
     }
 
     fn entry(mut self, kind: EntryType, path: &str, mode: u32, owner: u64, content: &[u8]) -> Self {
@@ -105,50 +124,34 @@ fn header(kind: EntryType, mode: u32, owner: u64, size: usize) -> Header {
 
 /// A cluster whose first host is its manager.
 #[derive(Debug)]
-pub struct Lab {
-    site: Site,
+pub struct BusyboxCluster {
+    site: HostCluster,
     /// Name of the plain image.
     pub image: String,
 }
 
-impl Lab {
+impl BusyboxCluster {
     #[must_use]
-    pub fn make(program: &str, hosts: usize) -> Self {
+    pub fn make(binary: &str, hosts: usize) -> Self {
         let mut lab = Self {
-            site: Site::make(program, hosts, 1),
+            site: HostCluster::make(binary, hosts, 1),
             image: String::new(),
         };
-        lab.image = lab.load(Files::default(), &json!({}));
+        lab.image = lab.load(ImageFiles::default(), &json!({}));
         lab
     }
 
     /// Loads an image on all hosts, and returns its name. `config` has the fields that differ from the plain one.
     #[must_use]
-    pub fn load(&self, files: Files, config: &Value) -> String {
+    pub fn load(&self, files: ImageFiles, config: &Value) -> String {
         let name = format!("muster-test-{:08x}:1", rand::random::<u32>());
-        let layer = files.0.into_inner().expect("memory");
-        let mut settings =
-            json!({"Env": ["PATH=/bin"], "Cmd": ["serve"], "Labels": {"name": name}});
-        for (field, value) in config.as_object().into_iter().flatten() {
-            settings[field] = value.clone();
-        }
-        let mut config: Value =
-            serde_json::from_slice(&Image::new(&name).expect("an image").config).expect("JSON");
-        config["config"] = settings;
-        config["rootfs"]["diff_ids"] = json!([digest_of(&layer)]);
-        self.load_as(
-            &Image {
-                config: config.to_string().into_bytes(),
-                layer,
-            },
-            &name,
-        );
+        self.load_as(&files.into_image(&name, config), &name);
         name
     }
 
     /// Loads an image on all hosts under this name.
     pub fn load_as(&self, image: &Image, name: &str) {
-        let file = self.hosts.folder().join("image.tar");
+        let file = self.hosts.dir().join("image.tar");
         fs::write(&file, image.archive(name).expect("an archive")).expect("a file");
         for node in self.cluster.nodes() {
             node.ok(&["image", "load", &file.to_string_lossy()]);
@@ -166,7 +169,7 @@ impl Lab {
         self.create_with(name, rest, &[]);
     }
 
-    /// Like [`Lab::create`], with further arguments that may have spaces.
+    /// Like [`BusyboxCluster::create`], with further arguments that may have spaces.
     pub fn create_with(&self, name: &str, rest: &str, arguments: &[&str]) {
         let mut rest = rest.replace("IMAGE", &self.image);
         for (host, node) in self.cluster.nodes().iter().enumerate() {
@@ -182,7 +185,7 @@ impl Lab {
 
     /// Runs a script in a task of the service.
     #[must_use]
-    pub fn try_shell(&self, service: &str, script: &str) -> Printed {
+    pub fn try_shell(&self, service: &str, script: &str) -> CommandOutput {
         self.cluster[0].run(&["exec", service, "sh", "-c", script])
     }
 
@@ -217,16 +220,16 @@ impl Lab {
     }
 }
 
-impl Deref for Lab {
-    type Target = Site;
+impl Deref for BusyboxCluster {
+    type Target = HostCluster;
 
-    fn deref(&self) -> &Site {
+    fn deref(&self) -> &HostCluster {
         &self.site
     }
 }
 
-impl DerefMut for Lab {
-    fn deref_mut(&mut self) -> &mut Site {
+impl DerefMut for BusyboxCluster {
+    fn deref_mut(&mut self) -> &mut HostCluster {
         &mut self.site
     }
 }

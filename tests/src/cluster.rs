@@ -18,21 +18,21 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a cluster of managers on this machine, without containers.
     #[must_use]
-    pub fn of(program: &str, managers: usize) -> Self {
-        Self::local(program, &Engine::Sim, managers, 0)
+    pub fn of(binary: &str, managers: usize) -> Self {
+        Self::local(binary, &Engine::Sim, managers, 0)
     }
 
     #[must_use]
-    pub fn local(program: &str, engine: &Engine, managers: usize, workers: usize) -> Self {
+    pub fn local(binary: &str, engine: &Engine, managers: usize, workers: usize) -> Self {
         let network = Loopback::random();
-        let start = |number| Daemon::start_at(program, engine.clone(), network.place(number));
+        let start = |number| Daemon::start_at(binary, engine.clone(), network.place(number));
         Self::form((0..managers + workers).map(start).collect(), managers)
     }
 
     /// Starts a node on each host. `engine` is the engine of all nodes.
     #[must_use]
-    pub fn on(program: &str, hosts: &Hosts, engine: &Engine, managers: usize) -> Self {
-        let start = |number| Daemon::start_at(program, engine.clone(), hosts.place(number));
+    pub fn on(binary: &str, hosts: &Hosts, engine: &Engine, managers: usize) -> Self {
+        let start = |number| Daemon::start_at(binary, engine.clone(), hosts.place(number));
         Self::form((0..hosts.count()).map(start).collect(), managers)
     }
 
@@ -63,10 +63,10 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until node `ask` reports that all nodes are ready.
-    pub fn wait_ready(&self, ask: usize) {
+    /// Waits until node `via` reports that all nodes are ready.
+    pub fn wait_ready(&self, via: usize) {
         wait::until("all nodes to be ready", || {
-            let shown = self[ask].run(&["node", "ls", "--format", "{{.Status}}"]);
+            let shown = self[via].run(&["node", "ls", "--format", "{{.Status}}"]);
             let ready = shown.stdout.lines().filter(|line| *line == "Ready").count();
             if shown.status.success() && ready == self.nodes.len() {
                 Ok(())
@@ -85,12 +85,12 @@ impl Cluster {
         self.nodes.push(node);
     }
 
-    /// Waits until node `ask` reports `managers` reachable managers, including a leader.
-    pub fn wait_managers(&self, ask: usize, managers: usize) {
+    /// Waits until node `via` reports `managers` reachable managers, including a leader.
+    pub fn wait_managers(&self, via: usize, managers: usize) {
         wait::until(
             "all managers to be reachable, one of them the leader",
             || {
-                let shown = self[ask].run(&["node", "ls", "--format", "{{.ManagerStatus}}"]);
+                let shown = self[via].run(&["node", "ls", "--format", "{{.ManagerStatus}}"]);
                 let count =
                     |status: &str| shown.stdout.lines().filter(|line| *line == status).count();
                 let reachable =
@@ -104,11 +104,11 @@ impl Cluster {
         );
     }
 
-    /// Waits until node `ask` reports a leader, and returns that leader.
+    /// Waits until node `via` reports a leader, and returns that leader.
     #[must_use]
-    pub fn leader_by(&self, ask: usize) -> usize {
+    pub fn leader_by(&self, via: usize) -> usize {
         wait::until("a leader", || {
-            let shown = self[ask].run(&["node", "ls", "--format", "{{.ID}} {{.ManagerStatus}}"]);
+            let shown = self[via].run(&["node", "ls", "--format", "{{.ID}} {{.ManagerStatus}}"]);
             let leader = shown
                 .stdout
                 .lines()

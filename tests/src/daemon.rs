@@ -1,4 +1,4 @@
-//! A daemon as a real process with its own folder, address and socket, and the command line for it.
+//! A daemon as a real process with its own directory, address and socket, and the command line for it.
 
 use std::{
     io::Write as _,
@@ -12,11 +12,11 @@ pub use muster_processes::{DaemonAddress, PORT};
 use nix::sys::signal::Signal;
 
 use crate::{
-    engine::{docker, embedded::EngineFolder},
+    engine::{docker, embedded::EngineDir},
     wait,
 };
 
-/// Number of characters of a node's id in the names of its packet rules.
+/// Number of characters of a node's id in the names of its nftables rules.
 const TABLE_CHARS: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub enum Engine {
 
 /// Output and exit status of a command.
 #[derive(Clone, Debug)]
-pub struct Printed {
+pub struct CommandOutput {
     pub status: ExitStatus,
     pub stdout: String,
     pub stderr: String,
@@ -43,8 +43,8 @@ pub struct Daemon {
     process: muster_processes::Daemon,
     engine: Engine,
     cluster: Option<String>,
-    embedded: Option<EngineFolder>,
-    _folder: tempfile::TempDir,
+    embedded: Option<EngineDir>,
+    _dir: tempfile::TempDir,
 }
 
 /// Returns a TCP port that is currently free.
@@ -57,38 +57,38 @@ pub fn free_port() -> u16 {
         .port()
 }
 
-/// Copies a program. A child of another thread could inherit a descriptor that this process writes to, and
+/// Copies a binary. A child of another thread could inherit a descriptor that this process writes to, and
 /// running the copy would then fail with ETXTBSY.
-pub fn copy_program(from: &str, to: &Path) {
+pub fn copy_binary(from: &str, to: &Path) {
     let status = Command::new("cp").arg(from).arg(to).status();
     assert!(status.expect("cp runs").success(), "a copy of {from}");
 }
 
 impl Daemon {
-    /// Starts a daemon and waits until it answers on its socket.
+    /// Starts a daemon and waits until it responds on its socket.
     #[must_use]
-    pub fn start(program: &str, engine: Engine) -> Self {
+    pub fn start(binary: &str, engine: Engine) -> Self {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-        Self::start_at(program, engine, address.into())
+        Self::start_at(binary, engine, address.into())
     }
 
     /// Like [`Daemon::start`], but at the given place.
     #[must_use]
-    pub fn start_at(program: &str, engine: Engine, place: DaemonAddress) -> Self {
-        let mut daemon = Self::prepare(program, engine, place);
+    pub fn start_at(binary: &str, engine: Engine, place: DaemonAddress) -> Self {
+        let mut daemon = Self::prepare(binary, engine, place);
         daemon.restart();
         daemon
     }
 
     /// Prepares a daemon without starting it.
     #[must_use]
-    pub fn prepare(program: &str, engine: Engine, place: DaemonAddress) -> Self {
+    pub fn prepare(binary: &str, engine: Engine, place: DaemonAddress) -> Self {
         crate::machine::share();
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("muster-test-")
             .tempdir()
-            .expect("a temporary folder");
-        let mut process = muster_processes::Daemon::new(program.as_ref(), folder.path(), place);
+            .expect("a temporary directory");
+        let mut process = muster_processes::Daemon::new(binary.as_ref(), dir.path(), place);
         process.flags = match &engine {
             Engine::Docker => vec!["--engine=docker".into()],
             Engine::DockerAt(socket) => vec![
@@ -101,11 +101,11 @@ impl Daemon {
         };
         let is_embedded = engine == Engine::Embedded;
         Self {
-            embedded: is_embedded.then(|| EngineFolder::prepare(&process.data_dir())),
+            embedded: is_embedded.then(|| EngineDir::prepare(&process.data_dir())),
             process,
             engine,
             cluster: None,
-            _folder: folder,
+            _dir: dir,
         }
     }
 
@@ -117,8 +117,8 @@ impl Daemon {
 
     /// Like [`Daemon::start`], and initializes a cluster.
     #[must_use]
-    pub fn cluster(program: &str, engine: Engine) -> Self {
-        let mut daemon = Self::start(program, engine);
+    pub fn cluster(binary: &str, engine: Engine) -> Self {
+        let mut daemon = Self::start(binary, engine);
         daemon.init();
         daemon
     }
@@ -135,7 +135,7 @@ impl Daemon {
         self.note_cluster();
     }
 
-    /// Records the cluster, so that its containers are found even if the daemon fails.
+    /// Records the cluster, so its containers are found even if the daemon fails.
     pub fn note_cluster(&mut self) {
         self.cluster = self.record("cluster_id");
     }
@@ -169,9 +169,9 @@ impl Daemon {
         self.cluster.clone().expect("the daemon was in a cluster")
     }
 
-    /// Runs another version of the program from the next start on.
-    pub fn install(&mut self, program: &Path) {
-        program.clone_into(&mut self.process.program);
+    /// Runs another version of the binary from the next start on.
+    pub fn install(&mut self, binary: &Path) {
+        binary.clone_into(&mut self.process.program);
     }
 
     /// Gives the next starts of the daemon another flag.
@@ -182,21 +182,22 @@ impl Daemon {
     pub fn restart(&mut self) {
         let before = self.begin();
         wait::until("the daemon to be ready", || {
-            if let Some(status) = self.process.ended().ok().flatten() {
-                panic!("the daemon ended ({status}): {}", self.log());
+            if let Some(status) = self.process.exited().ok().flatten() {
+                panic!("the daemon exited ({status}): {}", self.log());
             }
-            // The daemon opens its socket before it has read its data folder.
-            match self.log()[before..].contains("ready") {
-                true => Ok(()),
-                false => Err(self.log()),
+            // The daemon opens its socket before it has read its data directory.
+            if self.log()[before..].contains("ready") {
+                Ok(())
+            } else {
+                Err(self.log())
             }
         });
     }
 
-    /// Starts a daemon that is expected to refuse, and returns its message.
-    pub fn refuses_to_start(&mut self) -> String {
+    /// Starts a daemon that is expected to fail at startup, and returns its message.
+    pub fn rejects_to_start(&mut self) -> String {
         let before = self.begin();
-        let status = self.wait_ended();
+        let status = self.wait_exited();
         assert_eq!(status.code(), Some(1), "{}", self.log());
         self.log()[before..].to_owned()
     }
@@ -209,9 +210,9 @@ impl Daemon {
         before
     }
 
-    fn wait_ended(&mut self) -> ExitStatus {
-        wait::until("the daemon to end", || {
-            self.process.ended().ok().flatten().ok_or("still runs")
+    fn wait_exited(&mut self) -> ExitStatus {
+        wait::until("the daemon to exit", || {
+            self.process.exited().ok().flatten().ok_or("still runs")
         })
     }
 
@@ -236,18 +237,18 @@ impl Daemon {
         self.signal(Signal::SIGCONT).expect("the daemon runs");
     }
 
-    /// Stops the daemon with SIGTERM and waits for its end.
+    /// Stops the daemon with SIGTERM and waits for it to exit.
     pub fn stop(&mut self) {
         self.signal(Signal::SIGTERM).expect("the daemon runs");
-        let status = self.wait_ended();
+        let status = self.wait_exited();
         let log = self.log();
-        assert!(status.success(), "the daemon ended with {status}: {log}");
+        assert!(status.success(), "the daemon exited with {status}: {log}");
     }
 
     #[must_use]
-    pub fn run(&self, args: &[&str]) -> Printed {
+    pub fn run(&self, args: &[&str]) -> CommandOutput {
         let output = self.muster(args).output().expect("muster runs");
-        Printed {
+        CommandOutput {
             status: output.status,
             stdout: String::from_utf8(output.stdout).expect("muster prints text"),
             stderr: String::from_utf8(output.stderr).expect("muster prints text"),
@@ -266,7 +267,7 @@ impl Daemon {
     }
 
     /// Runs a command with this standard input.
-    pub fn feed(&self, args: &[&str], input: &str) -> Printed {
+    pub fn feed(&self, args: &[&str], input: &str) -> CommandOutput {
         let mut command = self.muster(args);
         command
             .stdin(Stdio::piped())
@@ -277,7 +278,7 @@ impl Daemon {
         stdin.write_all(input.as_bytes()).expect("muster reads");
         drop(stdin);
         let output = child.wait_with_output().expect("muster runs");
-        Printed {
+        CommandOutput {
             status: output.status,
             stdout: String::from_utf8(output.stdout).expect("muster prints text"),
             stderr: String::from_utf8(output.stderr).expect("muster prints text"),
@@ -285,7 +286,7 @@ impl Daemon {
     }
 
     /// Runs a command that must fail with exit code 1, and returns its error message.
-    pub fn refused(&self, args: &[&str]) -> String {
+    pub fn rejected(&self, args: &[&str]) -> String {
         let printed = self.run(args);
         assert_eq!(
             printed.status.code(),
@@ -386,11 +387,11 @@ impl Drop for Daemon {
         for process in self.processes("ingress-process") {
             let _ = nix::sys::signal::kill(process, nix::sys::signal::Signal::SIGKILL);
         }
-        // A killed daemon leaves the secrets of its tasks in memory, and its packet rules.
+        // A killed daemon leaves the secrets of its tasks in memory, and its nftables rules.
         if let Some(node) = self.record("node_id") {
             drop(std::fs::remove_dir_all(format!("/dev/shm/muster-{node}")));
-            let end = &node[node.len().saturating_sub(TABLE_CHARS)..];
-            for table in ["muster-clients-", "muster-"].map(|begin| format!("{begin}{end}")) {
+            let suffix = &node[node.len().saturating_sub(TABLE_CHARS)..];
+            for table in ["muster-clients-", "muster-"].map(|begin| format!("{begin}{suffix}")) {
                 let arguments = ["delete", "table", "ip", &table];
                 drop(Command::new("nft").args(arguments).output());
             }
@@ -405,7 +406,7 @@ impl Drop for Daemon {
         if std::thread::panicking() {
             eprintln!(
                 "--- log of the daemon in {}:\n{}",
-                self.folder.display(),
+                self.dir.display(),
                 self.log()
             );
         }

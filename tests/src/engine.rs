@@ -1,6 +1,6 @@
 //! The engine of a test's real containers: its images of the demo app, and its containers by cluster.
 //!
-//! The same tests run on each engine. There is a test program for each, whose name says which one.
+//! The same tests run on each engine. There is a test binary for each, whose name says which one.
 
 pub(crate) mod docker;
 pub(crate) mod embedded;
@@ -12,7 +12,7 @@ pub use docker::SOCKET;
 
 use crate::daemon::Engine;
 
-/// Beginning of the name of the test program for the embedded engine.
+/// Name prefix of the test binary for the embedded engine.
 const EMBEDDED: &str = "embedded-";
 
 pub fn block_on<T>(work: impl Future<Output = T>) -> T {
@@ -23,14 +23,15 @@ pub fn block_on<T>(work: impl Future<Output = T>) -> T {
         .block_on(work)
 }
 
-/// Returns the engine for real containers in this program.
+/// Returns the engine for real containers in this test binary.
 #[must_use]
 pub fn real() -> Engine {
-    let program = env::current_exe().expect("a running program has a file");
-    let name = program.file_name().unwrap_or_default().to_string_lossy();
-    match name.starts_with(EMBEDDED) {
-        true => Engine::Embedded,
-        false => Engine::Docker,
+    let binary = env::current_exe().expect("a process has an executable");
+    let name = binary.file_name().unwrap_or_default().to_string_lossy();
+    if name.starts_with(EMBEDDED) {
+        Engine::Embedded
+    } else {
+        Engine::Docker
     }
 }
 
@@ -41,9 +42,9 @@ fn is_embedded() -> bool {
 /// Checks that the engine can run here.
 pub fn present() -> Result<(), String> {
     if is_embedded() {
-        embedded::answers()
+        embedded::available()
     } else {
-        docker::answers()
+        docker::available()
     }
 }
 
@@ -52,8 +53,8 @@ pub fn present() -> Result<(), String> {
 pub struct Images {
     repository: String,
     versions: Vec<&'static str>,
-    /// Keeps the folder of the embedded engine's images.
-    _folder: Option<Arc<embedded::ImageFolder>>,
+    /// Keeps the directory of the embedded engine's images.
+    _dir: Option<Arc<embedded::ImageDir>>,
 }
 
 impl Images {
@@ -62,12 +63,13 @@ impl Images {
         let images = Self {
             repository: format!("muster-test-{:08x}", rand::random::<u32>()),
             versions: versions.to_vec(),
-            _folder: is_embedded().then(embedded::images),
+            _dir: is_embedded().then(embedded::images),
         };
         for version in versions {
-            match is_embedded() {
-                true => embedded::make_image(&images.name(version)),
-                false => docker::make_image(&images.name(version)),
+            if is_embedded() {
+                embedded::make_image(&images.name(version));
+            } else {
+                docker::make_image(&images.name(version));
             }
         }
         images
@@ -78,16 +80,17 @@ impl Images {
         format!("{}:{version}", self.repository)
     }
 
-    /// Removes an image, so that nodes have to get it from elsewhere.
+    /// Removes an image, so nodes have to get it from elsewhere.
     pub fn remove(&self, version: &str) {
         remove_image(&self.name(version)).expect("the engine removes an image");
     }
 }
 
 fn remove_image(name: &str) -> Result<(), String> {
-    match is_embedded() {
-        true => embedded::remove_image(name),
-        false => docker::remove_image(name),
+    if is_embedded() {
+        embedded::remove_image(name)
+    } else {
+        docker::remove_image(name)
     }
 }
 
@@ -106,7 +109,7 @@ pub struct Volumes(pub Vec<String>);
 
 impl Drop for Volumes {
     fn drop(&mut self) {
-        // Volumes of the embedded engine are in the daemon's folder.
+        // Volumes of the embedded engine are in the daemon's directory.
         if !is_embedded() {
             self.0.iter().for_each(|name| docker::remove_volume(name));
         }
@@ -127,15 +130,16 @@ pub struct Container {
 /// Returns all containers of a cluster, in any state.
 #[must_use]
 pub fn containers(cluster: &str) -> Vec<Container> {
-    match is_embedded() {
-        true => embedded::containers(cluster),
-        false => docker::containers(cluster),
+    if is_embedded() {
+        embedded::containers(cluster)
+    } else {
+        docker::containers(cluster)
     }
 }
 
-/// Run time of a container, as texts that sort by time.
+/// Run time of a container, as strings that sort by time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ran {
+pub struct RunInterval {
     pub from: String,
     /// `None` while the container runs.
     pub until: Option<String>,
@@ -143,26 +147,28 @@ pub struct Ran {
 
 /// Returns `None` if the container has not run yet, or is gone.
 #[must_use]
-pub fn ran(container: &str) -> Option<Ran> {
-    match is_embedded() {
-        true => embedded::ran(container),
-        false => docker::ran(container),
+pub fn ran(container: &str) -> Option<RunInterval> {
+    if is_embedded() {
+        embedded::ran(container)
+    } else {
+        docker::ran(container)
     }
 }
 
 /// Returns everything that the engine has noted about a container, as JSON.
 #[must_use]
 pub fn notes(container: &str) -> String {
-    let notes = match is_embedded() {
-        true => embedded::notes(container),
-        false => docker::describe(container).map(|notes| notes.to_string()),
+    let notes = if is_embedded() {
+        embedded::notes(container)
+    } else {
+        docker::describe(container).map(|notes| notes.to_string())
     };
     notes.expect("the container exists")
 }
 
 /// Removes all images of a name, with any tag or digest.
 pub(crate) fn remove_repository(repository: &str) {
-    // The folder with images of the embedded engine disappears as a whole.
+    // The directory with images of the embedded engine disappears as a whole.
     if !is_embedded() {
         docker::remove_repository(repository);
     }
@@ -172,8 +178,9 @@ pub(crate) fn remove_repository(repository: &str) {
 /// not have the image.
 #[must_use]
 pub fn image_id(name: &str) -> Option<String> {
-    match is_embedded() {
-        true => embedded::image_id(name),
-        false => docker::image_id(name),
+    if is_embedded() {
+        embedded::image_id(name)
+    } else {
+        docker::image_id(name)
     }
 }

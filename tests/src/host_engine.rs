@@ -1,5 +1,5 @@
 //! Docker Engine of one test host. It runs in the host's network namespace, with its own bridge,
-//! data and images. It also has its own mount namespace, so that its mounts end with its processes.
+//! data and images. It also has its own mount namespace, so its mounts disappear with its processes.
 
 use std::{
     fs::{self, File},
@@ -24,7 +24,7 @@ use crate::{
 
 #[derive(Debug)]
 pub struct HostEngine {
-    folder: PathBuf,
+    dir: PathBuf,
     child: Child,
 }
 
@@ -38,19 +38,19 @@ impl HostEngine {
     /// Starts the engine with the content of its `daemon.json`.
     #[must_use]
     pub fn start_with(hosts: &Hosts, host: usize, settings: &str) -> Self {
-        let folder = hosts.folder().join(hosts.namespace(host));
-        fs::create_dir_all(&folder).expect("a folder for the engine");
+        let dir = hosts.dir().join(hosts.namespace(host));
+        fs::create_dir_all(&dir).expect("a directory for the engine");
         // Keeps the engine from reading the machine's settings.
-        fs::write(folder.join("engine.json"), settings).expect("a settings file");
+        fs::write(dir.join("engine.json"), settings).expect("a settings file");
         // Files that a killed engine leaves behind.
         for left in ["engine.pid", "docker.sock"] {
-            drop(fs::remove_file(folder.join(left)));
+            drop(fs::remove_file(dir.join(left)));
         }
-        drop(fs::remove_dir_all(folder.join("exec")));
+        drop(fs::remove_dir_all(dir.join("exec")));
         let mut unshare = hosts.command(host, "unshare");
         unshare.args(["--mount", "--propagation", "private"]);
-        let child = spawn(unshare, hosts.namespace(host), &folder);
-        let mut engine = Self { folder, child };
+        let child = spawn(unshare, hosts.namespace(host), &dir);
+        let mut engine = Self { dir, child };
         engine.wait_ready();
         engine
     }
@@ -69,14 +69,14 @@ impl HostEngine {
         let mut enter = hosts.command(host, "nsenter");
         let held = format!("/proc/{}/fd/{}", std::process::id(), mounts.as_raw_fd());
         enter.arg(format!("--mount={held}"));
-        self.child = spawn(enter, hosts.namespace(host), &self.folder);
+        self.child = spawn(enter, hosts.namespace(host), &self.dir);
         self.wait_ready();
     }
 
     fn wait_ready(&mut self) {
-        wait::until("the engine of a host to answer", || {
+        wait::until("the engine of a host to respond", || {
             if let Some(status) = self.child.try_wait().ok().flatten() {
-                panic!("dockerd ended ({status}): {}", self.log());
+                panic!("dockerd exited ({status}): {}", self.log());
             }
             block_on(image::connect(&self.socket()))
                 .map(drop)
@@ -86,12 +86,12 @@ impl HostEngine {
 
     #[must_use]
     pub fn socket(&self) -> PathBuf {
-        self.folder.join("docker.sock")
+        self.dir.join("docker.sock")
     }
 
     #[must_use]
     pub fn log(&self) -> String {
-        fs::read_to_string(self.folder.join("engine.log")).unwrap_or_default()
+        fs::read_to_string(self.dir.join("engine.log")).unwrap_or_default()
     }
 
     /// Copies an image from the machine's engine. It keeps its id.
@@ -123,36 +123,36 @@ impl HostEngine {
 
 impl Drop for HostEngine {
     fn drop(&mut self) {
-        // The containers end with the host. Only the child process is ended here.
+        // The containers stop with the host. Only the child process is stopped here.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// Starts `dockerd` through a program that enters its namespaces.
-fn spawn(mut through: Command, cgroup: &str, folder: &Path) -> Child {
+/// Starts `dockerd` through a command that enters its namespaces.
+fn spawn(mut through: Command, cgroup: &str, dir: &Path) -> Child {
     let log = File::options()
         .create(true)
         .append(true)
-        .open(folder.join("engine.log"))
+        .open(dir.join("engine.log"))
         .expect("a log file");
     // Swarm would otherwise pull an image that the host has for each task, and wait for a registry that no test
     // host reaches.
     through
         .env("DOCKER_SERVICE_PREFER_OFFLINE_IMAGE", "1")
         .args(["dockerd", "--config-file"])
-        .arg(folder.join("engine.json"))
+        .arg(dir.join("engine.json"))
         .arg("--data-root")
-        .arg(folder.join("data"))
+        .arg(dir.join("data"))
         .arg("--exec-root")
-        .arg(folder.join("exec"))
+        .arg(dir.join("exec"))
         .arg("--pidfile")
-        .arg(folder.join("engine.pid"))
+        .arg(dir.join("engine.pid"))
         .args([
             "-H",
-            &format!("unix://{}", folder.join("docker.sock").display()),
+            &format!("unix://{}", dir.join("docker.sock").display()),
         ])
-        // The test hosts look for processes of containers in this cgroup.
+        // The test hosts search for processes of containers in this cgroup.
         .args([
             "--storage-driver",
             &docker::storage_driver(),

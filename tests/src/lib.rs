@@ -3,6 +3,7 @@
 //!
 //! All resources are removed by the id that they were created with, even if a test fails.
 
+pub mod backup_store;
 pub mod busybox;
 pub mod cluster;
 pub mod daemon;
@@ -12,6 +13,7 @@ pub mod machine;
 pub mod private_engine;
 pub mod registry;
 pub mod released;
+pub mod routes;
 pub mod settings;
 pub mod shop;
 pub mod site;

@@ -19,7 +19,7 @@ use crate::wait;
 
 #[derive(Debug)]
 pub struct PrivateEngine {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     child: Option<Child>,
 }
 
@@ -32,26 +32,23 @@ pub fn present() -> Result<(), String> {
 impl PrivateEngine {
     #[must_use]
     pub fn start() -> Self {
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("muster-engine-")
             .tempdir()
-            .expect("a temporary folder");
-        let mut engine = Self {
-            folder,
-            child: None,
-        };
+            .expect("a temporary directory");
+        let mut engine = Self { dir, child: None };
         engine.restart();
         engine
     }
 
     #[must_use]
     pub fn socket(&self) -> PathBuf {
-        self.folder.path().join("docker.sock")
+        self.dir.path().join("docker.sock")
     }
 
     pub fn restart(&mut self) {
         assert!(self.child.is_none(), "the engine still runs");
-        let path = |name: &str| self.folder.path().join(name);
+        let path = |name: &str| self.dir.path().join(name);
         let log = File::options()
             .create(true)
             .append(true)
@@ -79,20 +76,20 @@ impl PrivateEngine {
             .spawn()
             .expect("dockerd starts");
         self.child = Some(child);
-        wait::until("the private engine to answer", || {
+        wait::until("the private engine to respond", || {
             let log = || fs::read_to_string(path("engine.log")).unwrap_or_default();
             if let Some(status) = self
                 .child
                 .as_mut()
                 .and_then(|child| child.try_wait().ok().flatten())
             {
-                panic!("dockerd ended ({status}): {}", log());
+                panic!("dockerd exited ({status}): {}", log());
             }
             UnixStream::connect(path("docker.sock")).map(drop)
         });
     }
 
-    /// Stops the engine with SIGTERM, which also ends its containers.
+    /// Stops the engine with SIGTERM, which also stops its containers.
     pub fn stop(&mut self) {
         let mut child = self.child.take().expect("the engine runs");
         kill(
@@ -110,19 +107,19 @@ impl Drop for PrivateEngine {
     fn drop(&mut self) {
         if let Some(mut child) = self.child.take() {
             let pid = Pid::from_raw(i32::try_from(child.id()).unwrap_or_default());
-            // The engine may have ended by itself. It is waited for in any case, so that its mounts
+            // The engine may have exited by itself. It is waited for in any case so that its mounts
             // can be removed.
             if kill(pid, Signal::SIGTERM).is_ok() {
                 drop(child.wait());
             }
         }
         // An engine that is interrupted may leave mounts behind. Only mounts below this test's
-        // folder are removed.
+        // directory are removed.
         let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
         let ours = mounts
             .lines()
             .filter_map(|line| line.split(' ').nth(1))
-            .filter(|at| at.starts_with(&*self.folder.path().to_string_lossy()));
+            .filter(|at| at.starts_with(&*self.dir.path().to_string_lossy()));
         for mount in ours.collect::<Vec<_>>().into_iter().rev() {
             drop(Command::new("umount").args(["-l", mount]).status());
         }

@@ -17,10 +17,10 @@ use crate::{
     wait,
 };
 
-const PROGRAM: &str = "docker-registry";
+const BINARY: &str = "docker-registry";
 
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
-/// The only user of registries that need a login.
+/// The only user of registries that need credentials.
 pub const USER: &str = "anna";
 /// The question marks make the two alphabets of Base64 differ.
 pub const PASSWORD: &str = "correct-password-9b27f04e???";
@@ -29,9 +29,9 @@ const PASSWORD_HASH: &str = "$2y$05$abcdefghijklmnopqrstuu6iESm4WU4uxdXfBpPLFYbn
 
 #[derive(Debug)]
 pub struct Registry {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     port: u16,
-    needs_login: bool,
+    needs_credentials: bool,
     child: Option<Child>,
     /// Names without tags that were pushed here. The engine's images of these names are removed
     /// with the registry.
@@ -40,7 +40,7 @@ pub struct Registry {
 
 /// Ids of a pushed image in the engine and in the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pushed {
+pub struct PushedImage {
     /// Equal on every host that has the image.
     pub id: String,
     pub digest: String,
@@ -48,7 +48,7 @@ pub struct Pushed {
 
 /// Checks that a registry is installed.
 pub fn present() -> Result<(), String> {
-    muster_require::command(&[PROGRAM, "--version"])
+    muster_require::command(&[BINARY, "--version"])
 }
 
 impl Registry {
@@ -63,15 +63,15 @@ impl Registry {
         Self::start_with(true)
     }
 
-    fn start_with(needs_login: bool) -> Self {
-        let folder = tempfile::Builder::new()
+    fn start_with(needs_credentials: bool) -> Self {
+        let dir = tempfile::Builder::new()
             .prefix("muster-registry-")
             .tempdir()
-            .expect("a temporary folder");
+            .expect("a temporary directory");
         let mut registry = Self {
-            folder,
+            dir,
             port: free_port(),
-            needs_login,
+            needs_credentials,
             child: None,
             pushed: Vec::new(),
         };
@@ -81,20 +81,20 @@ impl Registry {
     }
 
     fn write_config(&self) {
-        let store = self.folder.path().join("store");
+        let store = self.dir.path().join("store");
         let mut config = format!(
             "version: 0.1\nlog: {{level: warn}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: \
              '127.0.0.1:{}', secret: test}}\n",
             store.display(),
             self.port
         );
-        if self.needs_login {
-            let users = self.folder.path().join("users");
+        if self.needs_credentials {
+            let users = self.dir.path().join("users");
             fs::write(&users, format!("{USER}:{PASSWORD_HASH}\n")).expect("the registry's users");
             let path = users.display();
             config += &format!("auth: {{htpasswd: {{realm: test, path: {path}}}}}\n");
         }
-        fs::write(self.folder.path().join("config.yml"), config).expect("the registry's settings");
+        fs::write(self.dir.path().join("config.yml"), config).expect("the registry's settings");
     }
 
     /// Returns the address of the registry.
@@ -114,10 +114,10 @@ impl Registry {
         let log = File::options()
             .create(true)
             .append(true)
-            .open(self.folder.path().join("registry.log"));
-        let child = Command::new(PROGRAM)
+            .open(self.dir.path().join("registry.log"));
+        let child = Command::new(BINARY)
             .arg("serve")
-            .arg(self.folder.path().join("config.yml"))
+            .arg(self.dir.path().join("config.yml"))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log.expect("a log file"))
@@ -137,7 +137,7 @@ impl Registry {
     }
 
     /// Pushes a new image of the demo app as `path:tag`. No engine has it.
-    pub fn push(&mut self, version: &str, path: &str, tag: &str) -> Pushed {
+    pub fn push(&mut self, version: &str, path: &str, tag: &str) -> PushedImage {
         // Fails if this process has a provider already, which is as good.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let image =
@@ -176,7 +176,7 @@ impl Registry {
         if !self.pushed.contains(&repository) {
             self.pushed.push(repository);
         }
-        Pushed { id, digest }
+        PushedImage { id, digest }
     }
 }
 
@@ -191,8 +191,7 @@ impl Drop for Registry {
             engine::remove_repository(repository);
         }
         if std::thread::panicking() {
-            let log =
-                fs::read_to_string(self.folder.path().join("registry.log")).unwrap_or_default();
+            let log = fs::read_to_string(self.dir.path().join("registry.log")).unwrap_or_default();
             eprintln!("--- log of the registry on port {}:\n{log}", self.port);
         }
     }

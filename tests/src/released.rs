@@ -1,4 +1,4 @@
-//! Released versions of Muster: their data, which later versions must open, and their programs,
+//! Released versions of Muster: their data, which later versions must open, and their binaries,
 //! which run beside later versions during an upgrade.
 
 use std::{
@@ -19,7 +19,7 @@ pub const BEFORE_SECRETS: &str = "2e02eab";
 pub const BEFORE_SECURITY_OPTIONS: &str = "e5a6e303";
 
 /// Returns the directory with data that a released version wrote. Data with images is kept beside the
-/// repository, with the release's program.
+/// repository, with the release's binary.
 #[must_use]
 pub fn data(release: &str) -> PathBuf {
     let place = if release == BEFORE_SECURITY_OPTIONS {
@@ -32,14 +32,14 @@ pub fn data(release: &str) -> PathBuf {
         .join(release)
 }
 
-/// The program of a release, unpacked.
+/// The binary of a release, unpacked.
 #[derive(Debug)]
-pub struct Program {
-    folder: TempDir,
+pub struct ReleasedBinary {
+    dir: TempDir,
 }
 
-impl Program {
-    /// Returns the program of a release, which is kept beside the repository.
+impl ReleasedBinary {
+    /// Returns the binary of a release, which is kept beside the repository.
     pub fn of(release: &str) -> Result<Self, String> {
         let packed = format!("../shared/released/{release}/muster.xz");
         let packed = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -47,26 +47,26 @@ impl Program {
             .join(&packed)
             .canonicalize()
             .map_err(|_| format!("it needs {packed}"))?;
-        let program = Self {
-            folder: tempfile::tempdir().expect("a temporary folder"),
+        let binary = Self {
+            dir: tempfile::tempdir().expect("a temporary directory"),
         };
-        // Only xz opens the program for writing. A child of another thread could inherit such a descriptor
-        // from this process, and running the program would then fail with ETXTBSY.
-        let copy = program.path().with_extension("xz");
-        fs::copy(&packed, &copy).expect("a copy of the packed program");
+        // Only xz opens the binary for writing. A child of another thread could inherit such a descriptor
+        // from this process, and running the binary would then fail with ETXTBSY.
+        let copy = binary.path().with_extension("xz");
+        fs::copy(&packed, &copy).expect("a copy of the packed binary");
         let unpacked = Command::new("xz")
             .arg("-d")
             .arg(&copy)
             .output()
             .expect("xz runs");
         assert!(unpacked.status.success(), "{unpacked:?}");
-        fs::set_permissions(program.path(), fs::Permissions::from_mode(0o755))
-            .expect("the program is executable");
-        Ok(program)
+        fs::set_permissions(binary.path(), fs::Permissions::from_mode(0o755))
+            .expect("the binary is executable");
+        Ok(binary)
     }
 
     #[must_use]
     pub fn path(&self) -> PathBuf {
-        self.folder.path().join("muster")
+        self.dir.path().join("muster")
     }
 }

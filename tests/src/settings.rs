@@ -16,7 +16,7 @@ pub fn change(daemon: &Daemon, change: impl FnOnce(&mut v1::ClusterSpec)) {
             .expect("the path of a socket");
         let mut control = connect::Daemon::connect(&host)
             .await
-            .expect("the daemon answers")
+            .expect("the daemon responds")
             .control();
         let cluster = control
             .get_cluster(v1::GetClusterRequest {})

@@ -20,7 +20,8 @@ use serde_json::Value;
 
 pub use self::sessions::Sessions;
 use crate::{
-    site::{self, Site},
+    routes::HttpsClient,
+    site::{self, HostCluster},
     wait,
 };
 
@@ -41,12 +42,14 @@ const REQUEST_MAX: Duration = Duration::from_secs(15);
 const THINKING: Duration = Duration::from_millis(50);
 
 /// Port, `Host` header and path of each route to the application: nginx, nginx with `resolver 127.0.0.11`,
-/// Traefik before nginx, and Traefik before the tasks of `api`.
-const ROUTES: [Route; 4] = [
+/// and Traefik and Muster's routes before nginx and before the tasks of `api`.
+const ROUTES: [Route; 6] = [
     (8080, "shop.test", "/orders"),
     (8080, "shop.test", "/late/orders"),
-    (80, "shop.test", "/orders"),
-    (80, "api.shop.test", "/orders"),
+    (8081, "shop.test", "/orders"),
+    (8081, "api.shop.test", "/orders"),
+    (443, "shop.test", "/orders"),
+    (443, "api.shop.test", "/orders"),
 ];
 
 type Route = (u16, &'static str, &'static str);
@@ -72,17 +75,19 @@ pub fn present() -> Result<(), String> {
 
 #[derive(Debug)]
 pub struct Shop {
-    pub site: Site,
+    pub site: HostCluster,
     /// A copy of the example, with its secrets.
     directory: PathBuf,
+    /// The root of the local authority.
+    root: String,
 }
 
 impl Shop {
     /// Prepares three managers. Nothing is deployed yet.
     #[must_use]
-    pub fn prepare(program: &str) -> Self {
-        let site = Site::make(program, HOSTS, HOSTS);
-        let directory = site.hosts.folder().join("shop");
+    pub fn prepare(binary: &str) -> Self {
+        let site = HostCluster::make(binary, HOSTS, HOSTS);
+        let directory = site.hosts.dir().join("shop");
         let copied = Command::new("cp")
             .arg("-r")
             .arg(repository().join("deploy/examples/shop"))
@@ -97,7 +102,11 @@ impl Shop {
                 node.ok(&["image", "load", &archive(image).to_string_lossy()]);
             }
         }
-        let shop = Self { site, directory };
+        let shop = Self {
+            root: site.cluster[0].ok(&["cert", "root"]),
+            site,
+            directory,
+        };
         shop.write_password("first");
         shop.write_certificate();
         shop
@@ -118,8 +127,15 @@ impl Shop {
 
     #[must_use]
     pub fn deploy(&self, version: &str) -> Output {
-        let mut deploy =
-            self.site.cluster[0].muster(&["stack", "deploy", "-c", "compose.yml", "shop"]);
+        let mut deploy = self.site.cluster[0].muster(&[
+            "stack",
+            "deploy",
+            "-c",
+            "compose.yml",
+            "-c",
+            "traefik.yml",
+            "shop",
+        ]);
         deploy.current_dir(&self.directory).env("VERSION", version);
         deploy.output().expect("muster runs")
     }
@@ -131,7 +147,8 @@ impl Shop {
             let mut orders = 0;
             for host in (0..HOSTS).flat_map(|host| [host; 6]) {
                 for route in ROUTES {
-                    let response = request(self.site.hosts.address(host), route, "GET")?;
+                    let response =
+                        request(self.site.hosts.address(host), route, "GET", &self.root)?;
                     if response["version"] != version {
                         return Err(format!("host {host}, {route:?}: {response}"));
                     }
@@ -150,13 +167,13 @@ impl Shop {
             Arc::new(AtomicBool::new(false)),
         );
         let start = |route| {
-            let stop = Arc::clone(&stop);
+            let (stop, root) = (Arc::clone(&stop), self.root.clone());
             thread::spawn(move || {
                 let mut tally = Tally::default();
                 while !stop.load(Ordering::Relaxed)
                     || tally.orders == 0 && tally.failures.is_empty()
                 {
-                    match request(address, route, "POST") {
+                    match request(address, route, "POST", &root) {
                         Ok(_) => tally.orders += 1,
                         Err(error) => tally.failures.push(error),
                     }
@@ -172,9 +189,15 @@ impl Shop {
     }
 }
 
-fn request(host: Ipv4Addr, route: Route, method: &str) -> Result<Value, String> {
+fn request(host: Ipv4Addr, route: Route, method: &str, root: &str) -> Result<Value, String> {
     let (port, name, path) = route;
     let exchange = || -> io::Result<String> {
+        if port == 443 {
+            let body = HttpsClient::new(root, name, host).send(method, path);
+            return body
+                .map(|body| format!("\r\n\r\n{body}"))
+                .map_err(io::Error::other);
+        }
         let mut stream = TcpStream::connect_timeout(&SocketAddr::from((host, port)), REQUEST_MAX)?;
         stream.set_read_timeout(Some(REQUEST_MAX))?;
         let request =

@@ -14,7 +14,7 @@ use crate::{
 const SETTINGS: &str = r#"{"live-restore": true}"#;
 
 #[derive(Debug)]
-pub struct Site {
+pub struct HostCluster {
     // Fields are dropped in this order.
     pub cluster: Cluster,
     /// Docker Engine of each host. Empty for the embedded engine, which is part of the daemons.
@@ -33,10 +33,10 @@ pub fn present() -> Result<(), String> {
     }
 }
 
-impl Site {
+impl HostCluster {
     /// The nodes on the first hosts become managers.
     #[must_use]
-    pub fn make(program: &str, count: usize, managers: usize) -> Self {
+    pub fn make(binary: &str, count: usize, managers: usize) -> Self {
         crate::machine::share();
         let images = Images::make(&["1.0.0"]);
         let hosts = Hosts::make(count);
@@ -52,7 +52,7 @@ impl Site {
                     Engine::DockerAt(socket)
                 }
             };
-            nodes.push(Daemon::start_at(program, engine, hosts.place(host)));
+            nodes.push(Daemon::start_at(binary, engine, hosts.place(host)));
         }
         let cluster = Cluster::form(nodes, managers);
         cluster.wait_ready(0);
@@ -73,17 +73,17 @@ impl Site {
         self.cluster[0].ok(&words);
     }
 
-    /// Returns the host that a volume is pinned to, according to the manager on the host `ask`.
+    /// Returns the host that a volume is pinned to, according to the manager on the host `via`.
     #[must_use]
-    pub fn host_of_volume(&self, ask: usize, name: &str) -> usize {
-        let node = self.cluster[ask].ok(&["volume", "inspect", "--format", "{{.NodeID}}", name]);
+    pub fn host_of_volume(&self, via: usize, name: &str) -> usize {
+        let node = self.cluster[via].ok(&["volume", "inspect", "--format", "{{.NodeID}}", name]);
         let mut nodes = self.cluster.nodes().iter();
         nodes
             .position(|daemon| daemon.node_id() == node.trim())
             .expect("the volume is on a node")
     }
 
-    /// Starts a host again after [`Site::power_off`].
+    /// Starts a host again after [`HostCluster::power_off`].
     pub fn power_on(&mut self, host: usize) {
         self.hosts.heal(host);
         if engine::real() != Engine::Embedded {

@@ -24,14 +24,14 @@ pub fn present() -> Result<(), String> {
 }
 
 fn can_mount() -> bool {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let at = folder.path().join("disk");
-    fs::create_dir(&at).expect("a folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let at = dir.path().join("disk");
+    fs::create_dir(&at).expect("a directory");
     SmallDisk::mount(&at, 8).is_ok()
 }
 
-fn run(program: &str, args: &[&str], path: &Path, more: &[&Path]) -> io::Result<()> {
-    let output = Command::new(program)
+fn run(binary: &str, args: &[&str], path: &Path, more: &[&Path]) -> io::Result<()> {
+    let output = Command::new(binary)
         .args(args)
         .arg(path)
         .args(more)
@@ -40,13 +40,13 @@ fn run(program: &str, args: &[&str], path: &Path, more: &[&Path]) -> io::Result<
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "{program}: {}",
+        "{binary}: {}",
         String::from_utf8_lossy(&output.stderr)
     )))
 }
 
 impl SmallDisk {
-    /// Mounts the file system on an empty folder.
+    /// Mounts the file system on an empty directory.
     pub fn mount(at: &Path, mebibytes: u64) -> io::Result<Self> {
         let image = tempfile::Builder::new().prefix("muster-disk-").tempfile()?;
         image.as_file().set_len(mebibytes << 20)?;
@@ -89,8 +89,8 @@ impl Drop for SmallDisk {
         // uses the file system releases it later.
         drop(run("umount", &["-l"], &self.mounted, &[]));
         drop(fs::remove_dir(&self.mounted));
-        if let Some(folder) = self.mounted.parent() {
-            drop(fs::remove_dir_all(folder));
+        if let Some(dir) = self.mounted.parent() {
+            drop(fs::remove_dir_all(dir));
         }
     }
 }

@@ -11,11 +11,11 @@ pub const DEADLINE: Duration = Duration::from_secs(90);
 const POLL_MIN: Duration = Duration::from_millis(25);
 const POLL_MAX: Duration = Duration::from_millis(250);
 
-/// Calls `look` until it returns a value. Panics at the deadline with the last error.
-pub fn until<T, S: Debug>(what: &str, mut look: impl FnMut() -> Result<T, S>) -> T {
+/// Calls `poll` until it returns a value. Panics at the deadline with the last error.
+pub fn until<T, S: Debug>(what: &str, mut poll: impl FnMut() -> Result<T, S>) -> T {
     let began = Instant::now();
     loop {
-        match look() {
+        match poll() {
             Ok(found) => return found,
             Err(seen) => {
                 assert!(

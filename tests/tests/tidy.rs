@@ -1,10 +1,9 @@
-//! Checks of the house style that only need the sources. Rules that do not hold everywhere yet have
-//! a ratchet. After TigerBeetle's `tidy.zig`.
+//! Checks of the house style that only need the sources. After TigerBeetle's `tidy.zig`.
 //!
 //! The sources are formatted, so a block ends at the first closing brace in the column of its first line.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
 };
@@ -12,19 +11,29 @@ use std::{
 /// Longer files hold more than one concept. Clippy limits the length of functions.
 const FILE_LINES_MAX: usize = 600;
 
-/// Everyday words in comments and documents, the field's term for each, and the number of uses that are left.
-/// The numbers may only decrease.
-const EVERYDAY_WORDS: &[(&str, &str, usize)] = &[
-    ("folder", "directory", 328),
-    (", so that", "\"so\" for a result", 274),
-    ("patience", "timeout", 4),
-    ("surroundings", "environment", 5),
-    ("trouble", "error", 8),
-    ("packet rules", "nftables rules", 62),
-    ("processor time", "CPU time", 17),
-    ("name server", "DNS server", 60),
-    ("a look", "a pass, or a check", 5),
-    ("a text", "a string, or a message", 35),
+/// Everyday words that are banned from comments and documents outside of code spans, and the field's
+/// term for each.
+const EVERYDAY_WORDS: &[(&str, &str)] = &[
+    ("folder", "directory"),
+    ("folders", "directories"),
+    ("surroundings", "environment"),
+    ("patience", "timeout"),
+    ("trouble", "error"),
+    ("told", "sent, reported or notified"),
+    ("tells", "sends, reports or notifies"),
+    ("hear", "receive"),
+    ("hears", "receives"),
+    ("heard", "received"),
+    ("packet rules", "nftables rules"),
+    ("processor time", "CPU time"),
+    ("name server", "DNS server"),
+    ("name servers", "DNS servers"),
+    ("a look", "a pass, or a check"),
+    ("a text", "a string, or a message"),
+    (
+        ", so that",
+        "\", so\" for a result, and no comma for a purpose",
+    ),
 ];
 
 /// Tests whose delay is the subject of the test, with the reason.
@@ -89,7 +98,7 @@ const BANNED_IN_MANAGER: &[(&str, &str)] = &[
     ("Command::new(", "a value that the daemon passes in"),
 ];
 
-/// Folder or file, the text that is allowed there in spite of the ban, and the reason. The list may
+/// Directory or file, the text that is allowed there in spite of the ban, and the reason. The list may
 /// only get shorter.
 const OUTSIDE_OF_MANAGER: &[(&str, &[&str], &str)] = &[
     (
@@ -98,7 +107,7 @@ const OUTSIDE_OF_MANAGER: &[(&str, &[&str], &str)] = &[
         "the host's clock itself",
     ),
     (
-        "manager/src/platform.rs",
+        "manager/src/manager/host.rs",
         &["WallClock"],
         "puts the host's together",
     ),
@@ -116,7 +125,7 @@ const OUTSIDE_OF_MANAGER: &[(&str, &[&str], &str)] = &[
     (
         "manager/src/membership/recovery.rs",
         &["fs::"],
-        "changes a folder that no manager is open on",
+        "changes a directory that no manager is open on",
     ),
     (
         "manager/src/ca/authority.rs",
@@ -139,7 +148,14 @@ const OUTSIDE_OF_MANAGER: &[(&str, &[&str], &str)] = &[
 const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "proto/types",
-        &["muster-proto", "tokio", "tonic", "prost", "rand"],
+        &[
+            "muster-proto",
+            "muster-docker",
+            "tokio",
+            "tonic",
+            "prost",
+            "rand",
+        ],
     ),
     (
         "proto",
@@ -147,7 +163,14 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "manager/core",
-        &["muster-proto", "tokio", "tonic", "rand", "openraft"],
+        &[
+            "muster-proto",
+            "muster-docker",
+            "tokio",
+            "tonic",
+            "rand",
+            "openraft",
+        ],
     ),
     (
         "manager",
@@ -164,6 +187,15 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "agent/ingress",
+        &[
+            "muster-agent",
+            "muster-core",
+            "muster-manager",
+            "muster-proto",
+        ],
+    ),
+    (
         "cli",
         &[
             "muster-core",
@@ -174,14 +206,50 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "cli/compose",
+        "proto/compose",
         &["muster-proto", "muster-cli", "tokio", "tonic"],
+    ),
+    (
+        "proto/docker",
+        &[
+            "muster-proto",
+            "muster-core",
+            "muster-cli",
+            "muster-docker-api",
+            "tokio",
+            "tonic",
+            "http",
+        ],
     ),
     ("cli/daemon", &["muster-cli", "openraft"]),
     (
         "cli/client",
         &["muster-program", "muster-daemon", "muster-agent"],
     ),
+];
+
+/// The modules of `manager/src`. Outside of its tests, each may only use those before it.
+const MANAGER_LAYERS: &[&str] = &[
+    "failure",
+    "changes",
+    "names",
+    "platform",
+    "ca",
+    "raft_types",
+    "storage",
+    "events",
+    "raft",
+    "replica",
+    "raft_group",
+    "membership",
+    "status",
+    "streams",
+    "leases",
+    "dispatcher",
+    "leader",
+    "handle",
+    "api",
+    "manager",
 ];
 
 fn root() -> PathBuf {
@@ -191,8 +259,8 @@ fn root() -> PathBuf {
         .to_owned()
 }
 
-fn walk(folder: &Path, ending: &str, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).expect("a folder of the repository") {
+fn walk(dir: &Path, ending: &str, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).expect("a directory of the repository") {
         let path = entry.expect("an entry of it").path();
         let name = path
             .file_name()
@@ -299,25 +367,76 @@ fn every_file_says_what_it_is_for() {
     );
 }
 
-#[test]
-fn prose_has_the_words_of_the_field() {
-    let mut prose = String::new();
-    for (path, text) in files(".rs").into_iter().chain(files(".md")) {
-        let lines = text.lines().map(str::trim_start);
-        for line in lines.filter(|line| path.ends_with(".md") || line.starts_with("//")) {
-            prose.push_str(&line.trim_start_matches(['/', '!']).trim().to_lowercase());
-            prose.push(' ');
+/// Returns the words and punctuation of a file's prose in lower case, each with its line number. Prose
+/// is a Markdown document or the comment lines of a Rust file, without code spans and code blocks.
+fn prose(path: &str, text: &str) -> Vec<(usize, String)> {
+    let mut prose = Vec::new();
+    let (mut in_block, mut in_span) = (false, false);
+    for (number, line) in (1..).zip(text.lines().map(str::trim_start)) {
+        let line = if path.ends_with(".md") {
+            line
+        } else {
+            let comment = line.strip_prefix("//").unwrap_or_default();
+            comment.trim_start_matches(['/', '!']).trim_start()
+        };
+        let is_fence = line.starts_with("```");
+        in_block ^= is_fence;
+        if in_block || is_fence || line.is_empty() {
+            // Neither a code span nor a phrase continues in the next paragraph.
+            in_span = false;
+            prose.push((number, String::new()));
+            continue;
+        }
+        for token in tokens(line) {
+            in_span ^= token == "`";
+            if !in_span {
+                prose.push((number, token.to_lowercase()));
+            }
         }
     }
-    let problems = EVERYDAY_WORDS
-        .iter()
-        .filter_map(|(word, instead, allowed)| {
-            let uses = prose.matches(word).count();
-            (uses > *allowed).then(|| {
-                format!("{word:?} is used {uses} times, {allowed} are allowed: write {instead}")
-            })
-        });
-    verdict(problems.collect());
+    prose
+}
+
+fn everyday_words(path: &str, text: &str) -> Vec<String> {
+    let prose = prose(path, text);
+    let mut problems = Vec::new();
+    for (banned, instead) in EVERYDAY_WORDS {
+        let phrase = tokens(banned);
+        for window in prose.windows(phrase.len()) {
+            if window.iter().map(|(_, token)| token).eq(&phrase) {
+                let line = window[0].0;
+                problems.push(format!("{path}:{line}: {banned:?}: write {instead}"));
+            }
+        }
+    }
+    problems
+}
+
+#[test]
+fn everyday_words_are_found_as_whole_words_outside_of_code() {
+    assert_eq!(
+        everyday_words("a.rs", "let folder = 1;\n/// The Folder."),
+        ["a.rs:2: \"folder\": write directory"]
+    );
+    let count = |path, text| everyday_words(path, text).len();
+    assert_eq!(count("a.rs", "//! It waits, so\n//! that it ends."), 1);
+    assert_eq!(count("a.rs", "// It waits so that it ends."), 0);
+    assert_eq!(count("a.rs", "// The name\nfn a() {}\n// Server."), 0);
+    assert_eq!(
+        count("a.md", "A heartbeat, a lookup and troubleshooting."),
+        0
+    );
+    assert_eq!(count("a.md", "A `folder` or `one\nfolder` look."), 0);
+    assert_eq!(count("a.md", "```sh\nls folder\n```\nA folder."), 1);
+}
+
+#[test]
+fn prose_has_the_words_of_the_field() {
+    let all = files(".rs").into_iter().chain(files(".md"));
+    verdict(
+        all.flat_map(|(path, text)| everyday_words(&path, &text))
+            .collect(),
+    );
 }
 
 #[test]
@@ -422,9 +541,8 @@ fn the_manager_reaches_the_outside_world_only_through_its_traits() {
 #[test]
 fn dependencies_point_one_way() {
     let mut problems = Vec::new();
-    for (folder, forbidden) in FORBIDDEN_DEPENDENCIES {
-        let manifest =
-            fs::read_to_string(root().join(folder).join("Cargo.toml")).expect("a manifest");
+    for (dir, forbidden) in FORBIDDEN_DEPENDENCIES {
+        let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).expect("a manifest");
         let dependencies = manifest
             .split("[dev-dependencies]")
             .next()
@@ -434,7 +552,134 @@ fn dependencies_point_one_way() {
                 .lines()
                 .any(|line| line.starts_with(&format!("{name}.")))
         }) {
-            problems.push(format!("{folder}/Cargo.toml depends on {name}"));
+            problems.push(format!("{dir}/Cargo.toml depends on {name}"));
+        }
+    }
+    verdict(problems);
+}
+
+/// Splits code into words, `::` and other single characters. Drops the lines that are comments.
+fn tokens(code: &str) -> Vec<&str> {
+    let is_word = |c: char| c.is_alphanumeric() || c == '_';
+    let mut tokens = Vec::new();
+    for line in code.lines() {
+        let mut rest = line.trim_start();
+        if rest.starts_with("//") {
+            continue;
+        }
+        while let Some(first) = rest.chars().next() {
+            let length = if is_word(first) {
+                rest.find(|c| !is_word(c)).unwrap_or(rest.len())
+            } else if rest.starts_with("::") {
+                2
+            } else {
+                first.len_utf8()
+            };
+            tokens.push(&rest[..length]);
+            rest = rest[length..].trim_start();
+        }
+    }
+    tokens
+}
+
+/// Returns the items of the crate's root that code names, through `crate::` or through `super::`.
+/// `depth` is the number of modules from the root down to the code.
+fn root_items(code: &str, depth: usize) -> BTreeSet<&str> {
+    let tokens = tokens(code);
+    let to_root = ["super", "::"].repeat(depth);
+    let mut items = BTreeSet::new();
+    for start in 0..tokens.len() {
+        let rest = &tokens[start..];
+        let path = (rest.strip_prefix(&["crate", "::"])).or(rest.strip_prefix(&to_root[..]));
+        let Some(path) = path else { continue };
+        let mut braces = 0;
+        let mut previous = "::";
+        for token in path {
+            match *token {
+                "{" => braces += 1,
+                "}" => braces -= 1,
+                item if braces == 0 || braces == 1 && matches!(previous, "{" | ",") => {
+                    items.insert(item);
+                }
+                _ => {}
+            }
+            if braces == 0 {
+                break;
+            }
+            previous = token;
+        }
+    }
+    items
+}
+
+/// Checks one file against the order of the layers. `path` is relative to the crate's `src`.
+fn layer_violations(layers: &[&str], path: &str, text: &str) -> Vec<String> {
+    let module = path.split(['/', '.']).next().unwrap_or_default();
+    let Some(own) = layers.iter().position(|layer| *layer == module) else {
+        return vec![format!("{path}: add `{module}` to the order of the layers")];
+    };
+    let code = product(text).join("\n");
+    let depth = path.trim_end_matches("/mod.rs").split('/').count();
+    let items = root_items(&code, depth).into_iter();
+    items
+        .filter(|item| !layers[..=own].contains(item))
+        .map(|item| format!("{path}: `crate::{item}` is not a layer below `{module}`"))
+        .collect()
+}
+
+#[test]
+fn paths_from_the_root_are_found_in_groups_and_inline() {
+    let found = |code, depth| Vec::from_iter(root_items(code, depth));
+    assert_eq!(found("use crate::a::{b, c};", 1), ["a"]);
+    assert_eq!(
+        found(
+            "use crate::{\n    a::{self, x::{y, z}},\n    b as w,\n    c::v,\n};\nf(g, h);",
+            1
+        ),
+        ["a", "b", "c"]
+    );
+    assert_eq!(found("let x: crate::a::X = crate::b::f(c);", 1), ["a", "b"]);
+    assert_eq!(found("use super::a;", 1), ["a"]);
+    assert_eq!(
+        found("use super::a;\nuse super::super::{b, c};", 2),
+        ["b", "c"]
+    );
+    assert!(found("/// See [`crate::a`].\npub(crate) use my_crate::b;", 1).is_empty());
+}
+
+#[test]
+fn a_layer_may_only_use_itself_and_those_below() {
+    let found = |path, text| layer_violations(&["low", "high"], path, text);
+    assert!(found("high/a.rs", "use crate::{high::b, low::c};").is_empty());
+    assert!(
+        found(
+            "low.rs",
+            "#[cfg(test)]\nmod tests {\n    use crate::high;\n}"
+        )
+        .is_empty()
+    );
+    assert_eq!(
+        found("low/a.rs", "use crate::{Reexported, high::b, low::c};"),
+        [
+            "low/a.rs: `crate::Reexported` is not a layer below `low`",
+            "low/a.rs: `crate::high` is not a layer below `low`",
+        ]
+    );
+    assert_eq!(
+        found("new.rs", ""),
+        ["new.rs: add `new` to the order of the layers"]
+    );
+}
+
+#[test]
+fn the_modules_of_the_manager_depend_one_way() {
+    let mut problems = Vec::new();
+    for (path, text) in files(".rs").iter().filter(|(path, _)| !is_test(path)) {
+        if let Some(path) = path
+            .strip_prefix("manager/src/")
+            .filter(|path| *path != "lib.rs")
+        {
+            problems.extend(layer_violations(MANAGER_LAYERS, path, text));
         }
     }
     verdict(problems);

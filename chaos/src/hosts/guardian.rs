@@ -1,4 +1,4 @@
-//! A separate process that waits for the end of this process and removes the hosts of the run, even
+//! A separate process that waits for this process to exit and removes the hosts of the run, even
 //! if the tests are interrupted or killed. This module also finds and kills all processes of a
 //! host.
 
@@ -16,43 +16,43 @@ use nix::{
     unistd::Pid,
 };
 
-/// Maximum time for killed processes to end. Only the kernel can hold a process for longer.
-const ENDED_WITHIN: Duration = Duration::from_secs(60);
-const LOOKED_EVERY: Duration = Duration::from_millis(5);
+/// Maximum time for killed processes to exit. Only the kernel can hold a process for longer.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const SCRIPT: &str = include_str!("remove.sh");
 
 #[derive(Debug)]
 pub(super) struct Guardian {
-    folder: PathBuf,
+    dir: PathBuf,
     process: Child,
 }
 
 impl Guardian {
     pub(super) fn watch(run: &str, bridge: &str) -> Self {
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("muster-hosts-")
             .tempdir()
-            .expect("a temporary folder")
+            .expect("a temporary directory")
             .keep();
         let process = Command::new("setsid")
             .args(["sh", "-c", SCRIPT, "remove", run, bridge])
-            .arg(&folder)
+            .arg(&dir)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
             .expect("a process that removes the hosts");
-        Self { folder, process }
+        Self { dir, process }
     }
 
-    pub(super) fn folder(&self) -> &Path {
-        &self.folder
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
     }
 }
 
 impl Drop for Guardian {
     fn drop(&mut self) {
-        // The guardian process waits for the end of its input.
+        // The guardian process waits for EOF on its input.
         drop(self.process.stdin.take());
         drop(self.process.wait());
     }
@@ -67,14 +67,14 @@ pub(super) fn kill_all(namespace: &str) {
             return;
         }
         assert!(
-            begun.elapsed() < ENDED_WITHIN,
+            begun.elapsed() < EXIT_TIMEOUT,
             "processes of {namespace} cannot be killed: {processes:?}"
         );
         for process in processes {
-            // A process that has ended in the meantime cannot be killed and does not need to be.
-            let _ended = kill(Pid::from_raw(process), Signal::SIGKILL);
+            // A process that has exited in the meantime cannot be killed and does not need to be.
+            let _exited = kill(Pid::from_raw(process), Signal::SIGKILL);
         }
-        thread::sleep(LOOKED_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -86,18 +86,18 @@ fn processes(namespace: &str) -> BTreeSet<i32> {
         .output()
         .expect("ip runs");
     let mut found = numbers(&String::from_utf8_lossy(&output.stdout));
-    let mut folders = vec![PathBuf::from("/sys/fs/cgroup")];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {
-            let (path, within) = (entry.path(), folder.to_string_lossy().contains(namespace));
+    let mut dirs = vec![PathBuf::from("/sys/fs/cgroup")];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            let (path, within) = (entry.path(), dir.to_string_lossy().contains(namespace));
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                folders.push(path);
+                dirs.push(path);
             } else if within && entry.file_name() == "cgroup.procs" {
                 found.extend(numbers(&fs::read_to_string(path).unwrap_or_default()));
             }
         }
     }
-    found.retain(|process| !ended(*process));
+    found.retain(|process| !has_exited(*process));
     found
 }
 
@@ -107,7 +107,7 @@ fn numbers(text: &str) -> BTreeSet<i32> {
         .collect()
 }
 
-fn ended(process: i32) -> bool {
+fn has_exited(process: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     stat.rsplit_once(") ")
         .is_none_or(|(_, rest)| rest.starts_with('Z'))

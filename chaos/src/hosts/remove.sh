@@ -1,9 +1,9 @@
-# Removes the hosts of one run, whatever state they are in: on its standard input it waits for the end of the process
-# that made them. Arguments: the run's name, its bridge, its folder.
-# Whoever interrupts the tests from a terminal must not end this.
+# Removes the hosts of one run, whatever state they are in: on its standard input it waits for the exit of the process
+# that made them. Arguments: the run's name, its bridge, its directory.
+# Whoever interrupts the tests from a terminal must not stop this script.
 trap '' INT TERM HUP
 cat >/dev/null
-run=$1 bridge=$2 folder=$3
+run=$1 bridge=$2 dir=$3
 
 # A process of a host is in its namespace or, in a container, below its cgroup. The loop meets those that were being
 # started.
@@ -21,5 +21,5 @@ for host in $(ip netns list | awk '{print $1}' | grep "^$run-"); do ip netns del
 ip link del "$bridge" 2>/dev/null
 iptables -w -D FORWARD -i "$bridge" -o "$bridge" -j ACCEPT 2>/dev/null
 find /sys/fs/cgroup -depth -type d -path "*/$run-*" -exec rmdir {} + 2>/dev/null
-# Only what lies in the run's own folder.
-case $folder in */muster-hosts-*) rm -rf "$folder" ;; esac
+# Only what lies in the run's own directory.
+case $dir in */muster-hosts-*) rm -rf "$dir" ;; esac

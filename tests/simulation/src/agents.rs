@@ -14,24 +14,29 @@ use muster_types::{
 };
 use tokio::time::{Instant, timeout};
 
-use crate::{chance::Chance, cluster::WORKERS, invariants::Invariants};
+use crate::{chance::SeededRng, cluster::WORKERS, invariants::Invariants};
 
 /// Maximum time for a heartbeat or a round of reports. Reports that are not confirmed by then are
 /// sent again.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handles a heartbeat as a session does.
 async fn heartbeat(node: NodeId, leader: Handle, invariants: Invariants) {
     let sent = Instant::now();
     leader.leases().renew(node, Duration::ZERO);
-    if timeout(PATIENCE, leader.led_at(sent)).await.is_ok() {
+    if timeout(TIMEOUT, leader.led_at(sent)).await.is_ok() {
         invariants.renewed(node, leader.config().raft_id, sent);
     }
 }
 
 /// Sends the heartbeats of all nodes, except for an occasional one, and reports the tasks that
 /// changed.
-pub async fn serve(leader: &Handle, chance: &Chance, volumes: &Volumes, invariants: &Invariants) {
+pub async fn serve(
+    leader: &Handle,
+    chance: &SeededRng,
+    volumes: &Volumes,
+    invariants: &Invariants,
+) {
     for node in WORKERS {
         if !chance.permille(50) {
             tokio::spawn(heartbeat(node, leader.clone(), invariants.clone()));
@@ -56,7 +61,10 @@ pub async fn serve(leader: &Handle, chance: &Chance, volumes: &Volumes, invarian
                     }
                     DesiredState::Running => TaskState::Running,
                     DesiredState::Ready => TaskState::Ready,
-                    DesiredState::Shutdown | DesiredState::Remove => TaskState::Shutdown,
+                    DesiredState::Shutdown | DesiredState::Remove => {
+                        volumes.stop(task.id, invariants);
+                        TaskState::Shutdown
+                    }
                 };
                 let status = TaskStatus::new(next, Timestamp::EPOCH, "");
                 (task.status.state < next).then_some(TaskReport {
@@ -69,7 +77,8 @@ pub async fn serve(leader: &Handle, chance: &Chance, volumes: &Volumes, invarian
         });
         if !reports.is_empty() {
             // The next round repeats failed reports.
-            let _ = timeout(PATIENCE, leader.reports().submit(node, reports)).await;
+            let _ = timeout(TIMEOUT, leader.reports().submit(node, reports)).await;
         }
     }
+    let _ = timeout(TIMEOUT, volumes.run_jobs(leader, chance)).await;
 }

@@ -13,7 +13,7 @@ use muster_manager::platform::Random;
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 #[derive(Debug)]
-pub struct Chance(AtomicU64);
+pub struct SeededRng(AtomicU64);
 
 fn mix(mut bits: u64) -> u64 {
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -21,7 +21,7 @@ fn mix(mut bits: u64) -> u64 {
     bits ^ (bits >> 31)
 }
 
-impl Chance {
+impl SeededRng {
     #[must_use]
     pub fn new(seed: u64, name: &str) -> Self {
         let named = name
@@ -58,7 +58,7 @@ impl Chance {
     }
 }
 
-impl Random for Chance {
+impl Random for SeededRng {
     fn bits(&self) -> u64 {
         self.draw()
     }

@@ -1,31 +1,32 @@
 //! Simulated users. They create, remove and read services through any manager, and remember the
-//! answers.
+//! responses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
-use muster_core::command::{Command, Outcome};
+use muster_core::command::{Command, CommandOutcome};
 use muster_manager::{Handle, replica::ProposeError};
 use muster_types::{
     as_written::AsWritten,
     container::ContainerSpec,
     endpoint::EndpointSpec,
     id::ServiceId,
+    lock::MutexExt,
     restart::RestartCondition,
     rollout::UpdateConfig,
     service::{Mode, ServiceSpec},
     task::TaskSpec,
 };
 
-use crate::{chance::Chance, trace::Trace};
+use crate::{chance::SeededRng, trace::Trace};
 
 /// The last request for a service and its outcome, as far as known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Known {
+pub enum RequestState {
     /// Its creation was requested but not acknowledged, so it may exist.
-    Asked,
+    Requested,
     Created,
     /// Its removal was requested but not acknowledged, so it may be gone.
     Leaving,
@@ -37,8 +38,8 @@ pub struct Ledger(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    services: BTreeMap<ServiceId, Known>,
-    asked: u64,
+    services: BTreeMap<ServiceId, RequestState>,
+    requested: u64,
     acknowledged: u64,
     reads: u64,
 }
@@ -51,22 +52,22 @@ impl Default for Ledger {
 
 impl Ledger {
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     #[must_use]
-    pub fn known(&self) -> BTreeMap<ServiceId, Known> {
+    pub fn known(&self) -> BTreeMap<ServiceId, RequestState> {
         self.inner().services.clone()
     }
 
-    /// Returns the number of writes requested, writes acknowledged and reads answered.
+    /// Returns the number of writes requested, writes acknowledged and reads served.
     #[must_use]
     pub fn counts(&self) -> (u64, u64, u64) {
         let inner = self.inner();
-        (inner.asked, inner.acknowledged, inner.reads)
+        (inner.requested, inner.acknowledged, inner.reads)
     }
 
-    fn those(&self, known: Known) -> BTreeSet<ServiceId> {
+    fn those(&self, known: RequestState) -> BTreeSet<ServiceId> {
         self.inner()
             .services
             .iter()
@@ -75,13 +76,13 @@ impl Ledger {
             .collect()
     }
 
-    fn ask(&self, id: ServiceId, known: Known) {
+    fn note_request(&self, id: ServiceId, known: RequestState) {
         let mut inner = self.inner();
-        inner.asked += 1;
+        inner.requested += 1;
         inner.services.insert(id, known);
     }
 
-    fn answered(&self, id: ServiceId, known: Known) {
+    fn note_response(&self, id: ServiceId, known: RequestState) {
         let mut inner = self.inner();
         inner.acknowledged += 1;
         inner.services.insert(id, known);
@@ -89,43 +90,43 @@ impl Ledger {
 }
 
 /// Sends one write through this manager.
-pub async fn write(manager: &Handle, ledger: &Ledger, chance: &Chance, trace: &Trace) {
-    let there: Vec<ServiceId> = ledger.those(Known::Created).into_iter().collect();
+pub async fn write(manager: &Handle, ledger: &Ledger, chance: &SeededRng, trace: &Trace) {
+    let there: Vec<ServiceId> = ledger.those(RequestState::Created).into_iter().collect();
     let (id, command, done) = match chance
         .pick(&there)
         .copied()
         .filter(|_| chance.permille(300))
     {
         Some(id) => {
-            ledger.ask(id, Known::Leaving);
-            (id, Command::RemoveService { id }, Known::Removed)
+            ledger.note_request(id, RequestState::Leaving);
+            (id, Command::RemoveService { id }, RequestState::Removed)
         }
         None => {
             let id = ServiceId::from_bits(u128::from(chance.draw()));
-            ledger.ask(id, Known::Asked);
+            ledger.note_request(id, RequestState::Requested);
             (
                 id,
                 Command::CreateService {
                     id,
                     spec: Box::new(spec(id, chance)),
                 },
-                Known::Created,
+                RequestState::Created,
             )
         }
     };
     let raft_id = manager.config().raft_id;
     match manager.replica().propose(command).await {
-        Ok(Outcome::Done { version }) => {
+        Ok(CommandOutcome::Done { version }) => {
             trace.detail(format_args!(
                 "client: {done:?} {id} through {raft_id} at {version}"
             ));
-            ledger.answered(id, done);
+            ledger.note_response(id, done);
         }
-        // A refusal is final, because no request is sent twice.
-        Ok(Outcome::Rejected(why)) => trace.detail(format_args!(
-            "client: {id} through {raft_id} refused: {why}"
+        // A rejection is final, because no request is sent twice.
+        Ok(CommandOutcome::Rejected(why)) => trace.detail(format_args!(
+            "client: {id} through {raft_id} rejected: {why}"
         )),
-        Ok(Outcome::Partly { .. }) => {}
+        Ok(CommandOutcome::Partly { .. }) => {}
         Err(ProposeError::NotLeader { .. }) => {
             trace.detail(format_args!("client: {raft_id} does not lead"))
         }
@@ -137,13 +138,13 @@ pub async fn write(manager: &Handle, ledger: &Ledger, chance: &Chance, trace: &T
 
 /// Reads once through this manager. Returns an error if the read misses a service that it must see.
 pub async fn read(manager: &Handle, ledger: &Ledger) -> Result<(), String> {
-    let before = ledger.those(Known::Created);
+    let before = ledger.those(RequestState::Created);
     if manager.replica().barrier().await.is_err() {
         return Ok(());
     }
     ledger.inner().reads += 1;
     // Services whose removal was requested in the meantime may be gone.
-    let still = ledger.those(Known::Created);
+    let still = ledger.those(RequestState::Created);
     let missing = manager.replica().read(|state| {
         before
             .intersection(&still)
@@ -159,7 +160,7 @@ pub async fn read(manager: &Handle, ledger: &Ledger) -> Result<(), String> {
     }
 }
 
-fn spec(id: ServiceId, chance: &Chance) -> ServiceSpec {
+fn spec(id: ServiceId, chance: &SeededRng) -> ServiceSpec {
     let mut task = TaskSpec::new(ContainerSpec::new("myapp:1.0.0"));
     let mut mode = Mode::Replicated {
         replicas: u32::try_from(chance.below(3)).unwrap_or(0),

@@ -2,27 +2,27 @@
 
 use std::time::Duration;
 
-use muster_core::command::{Command, Outcome};
+use muster_core::command::{Command, CommandOutcome};
 use muster_manager::{Bootstrap, Handle, Start};
 use muster_types::{
     cluster::ClusterSpec,
     id::NodeId,
     node::{EngineHealth, NodeDescription, NodeSpec, Role},
     resources::Resources,
-    task::Settings,
+    task::SettingsLevel,
     version::Term,
 };
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     clock::SkewedClock,
-    host::{Host, Stage, World, address, node_id},
+    host::{Host, ProcessStage, World, address, node_id},
 };
 
 /// Time between two checks of a condition.
-pub const LOOK: Duration = Duration::from_millis(20);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum time for steps that must succeed because there are no faults.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Nodes that run tasks. They have no manager process.
 pub const WORKERS: [NodeId; 3] = [
@@ -42,23 +42,23 @@ pub struct Cluster {
     pub world: World,
 }
 
-/// Repeats `look` until it returns a value, for at most `patience`.
+/// Repeats `poll` until it returns a value, for at most `time_limit`.
 pub async fn until<T>(
     what: &str,
-    patience: Duration,
-    mut look: impl AsyncFnMut() -> Option<T>,
+    time_limit: Duration,
+    mut poll: impl AsyncFnMut() -> Option<T>,
 ) -> Result<T, String> {
-    let found = timeout(patience, async {
+    let found = timeout(time_limit, async {
         loop {
-            if let Some(found) = look().await {
+            if let Some(found) = poll().await {
                 return found;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     });
     found
         .await
-        .map_err(|_elapsed| format!("waited {} s in vain: {what}", patience.as_secs()))
+        .map_err(|_elapsed| format!("waited {} s in vain: {what}", time_limit.as_secs()))
 }
 
 impl Cluster {
@@ -78,7 +78,7 @@ impl Cluster {
         for host in &mut cluster.hosts[1..] {
             host.start(Start::Member);
         }
-        until("the processes open", PATIENCE, async || {
+        until("the processes open", TIMEOUT, async || {
             cluster
                 .hosts
                 .iter()
@@ -97,7 +97,7 @@ impl Cluster {
                 .join(node_id(raft_id), &address(raft_id), Role::Manager)
                 .await?;
         }
-        until("all managers are voters", PATIENCE, async || {
+        until("all managers are voters", TIMEOUT, async || {
             let group = cluster.leader()?.members().now();
             (group.voters.len() as u64 == managers && !group.changing).then_some(())
         })
@@ -121,7 +121,7 @@ impl Cluster {
     async fn propose(&self, command: Command) -> Result<(), String> {
         let leader = self.leader().ok_or("nobody leads")?;
         match leader.replica().propose(command).await {
-            Ok(Outcome::Done { .. }) => Ok(()),
+            Ok(CommandOutcome::Done { .. }) => Ok(()),
             other => Err(format!("the cluster could not be set up: {other:?}")),
         }
     }
@@ -150,12 +150,12 @@ impl Cluster {
         leading.collect()
     }
 
-    /// Cleans up processes that lost power in the middle of a write or ended by themselves.
+    /// Cleans up processes that lost power in the middle of a write or exited by themselves.
     pub fn bury(&mut self) {
         for host in &mut self.hosts {
             let dead = match host.life() {
                 None => false,
-                Some(life) => matches!(life.stage(), Stage::Ended(_)),
+                Some(life) => matches!(life.stage(), ProcessStage::Exited(_)),
             };
             if dead || host.has_died() {
                 host.kill();
@@ -190,7 +190,7 @@ fn describe(id: NodeId) -> Command {
         problems: Vec::new(),
         muster_version: "0.1.0".into(),
         takes_files: true,
-        settings: Settings::NEWEST,
+        settings: SettingsLevel::NEWEST,
         networking: Default::default(),
     };
     Command::DescribeNode {

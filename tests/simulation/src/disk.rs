@@ -8,7 +8,7 @@ use std::{
     io,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -17,12 +17,13 @@ use std::{
 use futures_util::future::BoxFuture;
 use muster_manager::{
     StorageError,
-    platform::{self, Commits, Disk, Durable, Files, Missing, SnapshotEvery, Space, Store},
+    platform::{self, Commits, Disk, Durable, Files, IfMissing, SnapshotEvery, Space, Store},
 };
+use muster_types::lock::MutexExt;
 use tokio::{sync::mpsc, time::sleep};
 
 use crate::{
-    chance::Chance,
+    chance::SeededRng,
     disk::{
         files::{FilesImage, SimFiles},
         store::{SimStore, StoreImage},
@@ -31,7 +32,7 @@ use crate::{
     trace::Trace,
 };
 
-/// Small limits, so that a run of a few hundred entries takes several snapshots.
+/// Small limits so that a run of a few hundred entries takes several snapshots.
 const SNAPSHOT_EVERY: SnapshotEvery = SnapshotEvery {
     entries: 60,
     bytes: 64 << 10,
@@ -39,13 +40,13 @@ const SNAPSHOT_EVERY: SnapshotEvery = SnapshotEvery {
 
 /// The data that stays when the host goes down.
 #[derive(Debug, Default)]
-pub struct Platter {
+pub struct DurableStorage {
     pub(crate) store: StoreImage,
     pub(crate) files: FilesImage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
+pub enum DiskHealth {
     Good,
     /// Each access to the disk takes up to this much longer.
     Slow(Duration),
@@ -62,10 +63,10 @@ pub struct SimDisk(Arc<Inner>);
 #[derive(Debug)]
 pub(crate) struct Inner {
     name: String,
-    platter: Arc<Mutex<Platter>>,
+    platter: Arc<Mutex<DurableStorage>>,
     process: Arc<Process>,
-    chance: Chance,
-    health: Mutex<Health>,
+    chance: SeededRng,
+    health: Mutex<DiskHealth>,
     /// Number of writes and syncs until the host loses power in the middle of one. Zero means
     /// never.
     power_for: AtomicU64,
@@ -73,8 +74,8 @@ pub(crate) struct Inner {
 }
 
 impl Inner {
-    pub(crate) fn platter(&self) -> MutexGuard<'_, Platter> {
-        self.platter.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn platter(&self) -> MutexGuard<'_, DurableStorage> {
+        self.platter.locked()
     }
 
     /// Runs before each write and sync. A dead process has no effect on the disk, and neither has
@@ -96,11 +97,11 @@ impl Inner {
 
     pub(crate) fn sync(&self, what: &str) -> io::Result<()> {
         self.step(what)?;
-        let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut health = self.health.locked();
         match *health {
-            Health::Good | Health::Slow(_) | Health::Full => Ok(()),
-            Health::Failing => {
-                *health = Health::Good;
+            DiskHealth::Good | DiskHealth::Slow(_) | DiskHealth::Full => Ok(()),
+            DiskHealth::Failing => {
+                *health = DiskHealth::Good;
                 self.trace
                     .event(format_args!("{}: {what} fails", self.name));
                 Err(io::Error::other("input/output error"))
@@ -110,9 +111,11 @@ impl Inner {
 
     fn delay(&self) -> Duration {
         let micros = self.chance.within(100..3_000);
-        match *self.health.lock().unwrap_or_else(PoisonError::into_inner) {
-            Health::Good | Health::Failing | Health::Full => Duration::from_micros(micros),
-            Health::Slow(most) => {
+        match *self.health.locked() {
+            DiskHealth::Good | DiskHealth::Failing | DiskHealth::Full => {
+                Duration::from_micros(micros)
+            }
+            DiskHealth::Slow(most) => {
                 Duration::from_micros(micros) + self.chance.millis(0..most.as_millis() as u64)
             }
         }
@@ -123,12 +126,12 @@ impl SimDisk {
     #[must_use]
     pub fn new(
         name: String,
-        platter: Arc<Mutex<Platter>>,
+        platter: Arc<Mutex<DurableStorage>>,
         process: Arc<Process>,
-        chance: Chance,
+        chance: SeededRng,
         trace: Trace,
     ) -> Self {
-        let health = Mutex::new(Health::Good);
+        let health = Mutex::new(DiskHealth::Good);
         Self(Arc::new(Inner {
             name,
             platter,
@@ -140,13 +143,13 @@ impl SimDisk {
         }))
     }
 
-    pub fn set_health(&self, health: Health) {
-        *self.0.health.lock().unwrap_or_else(PoisonError::into_inner) = health;
+    pub fn set_health(&self, health: DiskHealth) {
+        *self.0.health.locked() = health;
     }
 
     #[must_use]
     pub fn is_good(&self) -> bool {
-        *self.0.health.lock().unwrap_or_else(PoisonError::into_inner) == Health::Good
+        *self.0.health.locked() == DiskHealth::Good
     }
 
     #[must_use]
@@ -161,23 +164,23 @@ impl SimDisk {
 }
 
 /// Reduces the data to what a loss of power leaves.
-pub fn crash(platter: &Mutex<Platter>, chance: &Chance) {
-    let mut platter = platter.lock().unwrap_or_else(PoisonError::into_inner);
+pub fn crash(platter: &Mutex<DurableStorage>, chance: &SeededRng) {
+    let mut platter = platter.locked();
     platter.store.crash(chance);
     platter.files.crash(chance);
 }
 
 impl Disk for SimDisk {
-    fn look(&self, dir: &Path, missing: Missing) -> Result<Arc<dyn Store>, StorageError> {
+    fn inspect(&self, dir: &Path, missing: IfMissing) -> Result<Arc<dyn Store>, StorageError> {
         let mut platter = self.0.platter();
         match (platter.store.made, missing) {
-            (true, Missing::Create | Missing::Refuse) => {}
-            (false, Missing::Refuse) => {
+            (true, IfMissing::Create | IfMissing::Fail) => {}
+            (false, IfMissing::Fail) => {
                 return Err(StorageError::Missing {
                     path: dir.to_owned(),
                 });
             }
-            (false, Missing::Create) => platter.store.made = true,
+            (false, IfMissing::Create) => platter.store.made = true,
         }
         drop(platter);
         self.open(dir)
@@ -203,10 +206,10 @@ impl Disk for SimDisk {
 
     fn space(&self, _dir: &Path) -> io::Result<Space> {
         let total_bytes = 1 << 30;
-        let health = *self.0.health.lock().unwrap_or_else(PoisonError::into_inner);
+        let health = *self.0.health.locked();
         let free_bytes = match health {
-            Health::Full => 0,
-            Health::Good | Health::Slow(_) | Health::Failing => total_bytes,
+            DiskHealth::Full => 0,
+            DiskHealth::Good | DiskHealth::Slow(_) | DiskHealth::Failing => total_bytes,
         };
         Ok(Space {
             free_bytes,
@@ -233,8 +236,8 @@ impl std::fmt::Debug for SimCommits {
 
 impl Commits for SimCommits {
     fn commit(&self, durable: Durable) {
-        if let Err(refused) = self.0.send(durable) {
-            (refused.0)(Err(io::Error::other("the log's task has ended")));
+        if let Err(rejected) = self.0.send(durable) {
+            (rejected.0)(Err(io::Error::other("the log's task has exited")));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Controls the randomness that no trait reaches. Tokio draws the branch at which a `select!`
 //! begins and the order in which the watchers of a channel wake. It seeds these draws from the
-//! process's hash maps, which ask the kernel. Tokio's own way to set a seed is not part of its
-//! stable interface. This program therefore answers for the kernel: the function below replaces
+//! process's hash maps, which query the kernel. Tokio's own way to set a seed is not part of its
+//! stable interface. This binary therefore stands in for the kernel: the function below replaces
 //! that of the C library.
 //!
 //! Tokio also mixes in a number that counts the runtimes of the process. Each process therefore has

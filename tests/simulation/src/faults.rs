@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{chance::Chance, cluster::Cluster, disk::Health, network::Weather};
+use crate::{chance::SeededRng, cluster::Cluster, disk::DiskHealth, network::NetworkConditions};
 
 /// Maximum error of a host's clock in either direction, in milliseconds.
 const SKEW_MS_MAX: u64 = 40_000;
@@ -25,21 +25,21 @@ pub enum Fault {
     /// The network loses all messages from the first host to the second.
     CutOneWay(usize, usize),
     Mend,
-    Weather(Weather),
-    Disk(usize, Health),
+    SetNetwork(NetworkConditions),
+    Disk(usize, DiskHealth),
     /// All disks fill up together, because they hold the same data.
     AllFull,
     Skew(usize, i64),
-    /// Power fails, and some durable data is damaged. The host cannot start until the faults end.
+    /// Power fails, and some durable data is damaged. The host cannot start until the faults stop.
     Damage(usize),
-    /// The leader is asked to hand leadership over to this host.
+    /// The leader is requested to hand leadership over to this host.
     HandOver(usize),
 }
 
 /// Returns the next fault and the time until the one after it.
 #[must_use]
-pub fn draw(chance: &Chance, hosts: usize) -> (Fault, Duration) {
-    let pause = if chance.permille(300) {
+pub fn draw(chance: &SeededRng, hosts: usize) -> (Fault, Duration) {
+    let delay = if chance.permille(300) {
         chance.millis(0..50)
     } else {
         chance.millis(50..900)
@@ -57,25 +57,25 @@ pub fn draw(chance: &Chance, hosts: usize) -> (Fault, Duration) {
         57..64 => Fault::Split(chance.within(1..1 << hosts)),
         64..70 => Fault::CutOneWay(host(), host()),
         70..79 => Fault::Mend,
-        79..84 => Fault::Weather(Weather {
+        79..84 => Fault::SetNetwork(NetworkConditions {
             loss_permille: chance.within(0..200),
             twice_permille: chance.within(0..100),
             delay_ms_max: chance.within(1..120),
         }),
-        84..86 => Fault::Weather(Weather::FAIR),
-        86..88 => Fault::Disk(host(), Health::Slow(chance.millis(10..400))),
-        88..89 => Fault::Disk(host(), Health::Failing),
-        89..90 => Fault::Disk(host(), Health::Full),
+        84..86 => Fault::SetNetwork(NetworkConditions::FAIR),
+        86..88 => Fault::Disk(host(), DiskHealth::Slow(chance.millis(10..400))),
+        88..89 => Fault::Disk(host(), DiskHealth::Failing),
+        89..90 => Fault::Disk(host(), DiskHealth::Full),
         90..91 => Fault::AllFull,
-        91..92 => Fault::Disk(host(), Health::Good),
+        91..92 => Fault::Disk(host(), DiskHealth::Good),
         92..94 => Fault::Skew(host(), skew(chance)),
         94..96 => Fault::Damage(host()),
         _ => Fault::HandOver(host()),
     };
-    (fault, pause)
+    (fault, delay)
 }
 
-fn skew(chance: &Chance) -> i64 {
+fn skew(chance: &SeededRng) -> i64 {
     let skew = i64::try_from(chance.below(2 * SKEW_MS_MAX)).unwrap_or(0);
     skew - i64::try_from(SKEW_MS_MAX).unwrap_or(0)
 }
@@ -118,7 +118,7 @@ impl Cluster {
                 .network
                 .cut(self.hosts[from].raft_id, self.hosts[to].raft_id),
             Fault::Mend => self.world.network.mend(),
-            Fault::Weather(weather) => self.world.network.set_weather(weather),
+            Fault::SetNetwork(conditions) => self.world.network.set_conditions(conditions),
             Fault::Disk(host, health) => {
                 self.hosts[host]
                     .life()
@@ -127,7 +127,7 @@ impl Cluster {
             }
             Fault::AllFull => {
                 for life in self.hosts.iter().filter_map(crate::host::Host::life) {
-                    life.disk.set_health(Health::Full);
+                    life.disk.set_health(DiskHealth::Full);
                 }
             }
             Fault::Skew(host, skew_ms) => self.hosts[host].clock.set(skew_ms),
@@ -156,24 +156,26 @@ impl Cluster {
         let (raft_id, trace) = (self.hosts[host].raft_id, self.world.trace.clone());
         if let Some(leader) = self.leader() {
             tokio::spawn(async move {
-                let asked = leader
+                let requested = leader
                     .members()
                     .hand_over(raft_id)
                     .await
                     .map_err(|why| why.to_string());
-                trace.event(format_args!("{raft_id}: asked to take over: {asked:?}"));
+                trace.event(format_args!(
+                    "{raft_id}: requested to take over: {requested:?}"
+                ));
             });
         }
     }
 
-    /// Ends all faults, repairs damaged logs and starts every host.
-    pub fn end_faults(&mut self) {
-        self.world.trace.event(format_args!("the faults end"));
+    /// Clears all faults, repairs damaged logs and starts every host.
+    pub fn clear_faults(&mut self) {
+        self.world.trace.event(format_args!("the faults stop"));
         self.world.network.mend();
-        self.world.network.set_weather(Weather::FAIR);
+        self.world.network.set_conditions(NetworkConditions::FAIR);
         for host in &self.hosts {
             if let Some(life) = host.life() {
-                life.disk.set_health(Health::Good);
+                life.disk.set_health(DiskHealth::Good);
                 life.disk.lose_power_after(0);
                 life.process.live_on_after_vote();
                 life.process.resume();

@@ -3,13 +3,14 @@
 
 use std::{
     sync::{
-        Mutex, PoisonError,
+        Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll, Waker},
 };
 
 use muster_manager::platform::TaskGate;
+use muster_types::lock::MutexExt;
 
 #[derive(Debug, Default)]
 pub struct Process {
@@ -30,7 +31,7 @@ enum Inner {
 
 impl Process {
     pub fn pause(&self) {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.locked();
         if let Inner::Running = *inner {
             self.pauses.fetch_add(1, Ordering::Relaxed);
             *inner = Inner::Paused(Vec::new());
@@ -43,7 +44,7 @@ impl Process {
     }
 
     pub fn resume(&self) {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.locked();
         if let Inner::Paused(waiting) = &mut *inner {
             let waiting = std::mem::take(waiting);
             *inner = Inner::Running;
@@ -53,7 +54,7 @@ impl Process {
     }
 
     pub fn kill(&self) {
-        *self.inner.lock().unwrap_or_else(PoisonError::into_inner) = Inner::Dead;
+        *self.inner.locked() = Inner::Dead;
     }
 
     /// Makes the process die once it has given its next vote, before it does anything else.
@@ -75,23 +76,17 @@ impl Process {
     }
 
     pub fn is_paused(&self) -> bool {
-        matches!(
-            *self.inner.lock().unwrap_or_else(PoisonError::into_inner),
-            Inner::Paused(_)
-        )
+        matches!(*self.inner.locked(), Inner::Paused(_))
     }
 
     pub fn is_dead(&self) -> bool {
-        matches!(
-            *self.inner.lock().unwrap_or_else(PoisonError::into_inner),
-            Inner::Dead
-        )
+        matches!(*self.inner.locked(), Inner::Dead)
     }
 }
 
 impl TaskGate for Process {
     fn poll_open(&self, task: &mut Context<'_>) -> Poll<()> {
-        match &mut *self.inner.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &mut *self.inner.locked() {
             Inner::Running => Poll::Ready(()),
             Inner::Paused(waiting) => {
                 waiting.push(task.waker().clone());

@@ -1,10 +1,10 @@
-//! A host. Its disk stays, while the manager's process on it starts and ends.
+//! A host. Its disk stays, while the manager's process on it starts and exits.
 
 use std::{
     collections::BTreeMap,
     io,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use async_trait::async_trait;
@@ -17,18 +17,19 @@ use muster_manager::{
 use muster_types::{
     endpoint::Protocol,
     id::{ClusterId, NodeId},
-    pin::{Resolution, Unresolved},
-    registry::{Login, Unconfirmed},
+    lock::MutexExt,
+    pin::{Resolution, ResolveError},
+    registry::{CredentialsError, RegistryCredentials},
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    chance::Chance,
+    chance::SeededRng,
     clock::SkewedClock,
-    disk::{self, Platter, SimDisk},
+    disk::{self, DurableStorage, SimDisk},
     gate::Process,
     invariants::{Invariants, damage, stopping},
-    network::{Network, Port},
+    network::{HostEndpoint, Network},
     trace::Trace,
 };
 
@@ -61,48 +62,45 @@ pub struct World {
 pub struct Host {
     pub raft_id: u64,
     pub clock: Arc<SkewedClock>,
-    pub platter: Arc<Mutex<Platter>>,
+    pub platter: Arc<Mutex<DurableStorage>>,
     world: World,
-    chance: Chance,
+    chance: SeededRng,
     lives: u64,
-    life: Option<Life>,
+    life: Option<ProcessInstance>,
 }
 
-/// One process, from its start to its end.
+/// One process, from its start to its exit.
 #[derive(Clone, Debug)]
-pub struct Life {
+pub struct ProcessInstance {
     pub process: Arc<Process>,
     pub disk: SimDisk,
     stop: CancellationToken,
-    stage: Arc<Mutex<Stage>>,
+    stage: Arc<Mutex<ProcessStage>>,
 }
 
 #[derive(Clone, Debug)]
-pub enum Stage {
+pub enum ProcessStage {
     Opening,
     Open(Box<Handle>),
-    /// Ended by itself or on request. Holds the result.
-    Ended(Result<(), String>),
+    /// Exited by itself or on request. Holds the result.
+    Exited(Result<(), String>),
 }
 
-impl Life {
+impl ProcessInstance {
     #[must_use]
-    pub fn stage(&self) -> Stage {
-        self.stage
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+    pub fn stage(&self) -> ProcessStage {
+        self.stage.locked().clone()
     }
 
-    fn set(&self, stage: Stage) {
-        *self.stage.lock().unwrap_or_else(PoisonError::into_inner) = stage;
+    fn set(&self, stage: ProcessStage) {
+        *self.stage.locked() = stage;
     }
 }
 
 impl Host {
     #[must_use]
     pub fn new(world: World, raft_id: u64, clock: SkewedClock) -> Self {
-        let chance = Chance::new(world.seed, &format!("host {raft_id}"));
+        let chance = SeededRng::new(world.seed, &format!("host {raft_id}"));
         let (clock, platter) = (Arc::new(clock), Arc::default());
         Self {
             raft_id,
@@ -116,7 +114,7 @@ impl Host {
     }
 
     #[must_use]
-    pub fn life(&self) -> Option<&Life> {
+    pub fn life(&self) -> Option<&ProcessInstance> {
         self.life.as_ref().filter(|life| !life.process.is_dead())
     }
 
@@ -132,8 +130,8 @@ impl Host {
     #[must_use]
     pub fn handle(&self) -> Option<Handle> {
         match self.life()?.stage() {
-            Stage::Open(handle) => Some(*handle),
-            Stage::Opening | Stage::Ended(_) => None,
+            ProcessStage::Open(handle) => Some(*handle),
+            ProcessStage::Opening | ProcessStage::Exited(_) => None,
         }
     }
 
@@ -151,8 +149,8 @@ impl Host {
             .collect()
     }
 
-    fn platter(&self) -> MutexGuard<'_, Platter> {
-        self.platter.lock().unwrap_or_else(PoisonError::into_inner)
+    fn platter(&self) -> MutexGuard<'_, DurableStorage> {
+        self.platter.locked()
     }
 
     #[must_use]
@@ -184,7 +182,7 @@ impl Host {
         } = self.world.clone();
         let (raft_id, lives) = (self.raft_id, self.lives);
         trace.event(format_args!("{raft_id}: starts"));
-        let chance = |what: &str| Chance::new(seed, &format!("{what} {raft_id} {lives}"));
+        let chance = |what: &str| SeededRng::new(seed, &format!("{what} {raft_id} {lives}"));
         let process = Arc::new(Process::default());
         let disk = SimDisk::new(
             raft_id.to_string(),
@@ -206,19 +204,19 @@ impl Host {
             gate: Some(process.clone()),
         };
         let stop = CancellationToken::new();
-        let life = Life {
+        let life = ProcessInstance {
             process,
             disk,
             stop: stop.clone(),
-            stage: Arc::new(Mutex::new(Stage::Opening)),
+            stage: Arc::new(Mutex::new(ProcessStage::Opening)),
         };
         self.life = Some(life.clone());
         let work = async move {
-            let ended = match Manager::open(config(raft_id), platform.clone(), begin).await {
+            let exit = match Manager::open(config(raft_id), platform.clone(), begin).await {
                 Ok(manager) => {
                     invariants.check(damage::opened(raft_id, is_damaged));
                     let handle = manager.handle();
-                    network.attach(Port {
+                    network.attach(HostEndpoint {
                         raft_id,
                         life: lives,
                         inbox: handle.inbox().clone(),
@@ -227,15 +225,15 @@ impl Host {
                         invariants: invariants.clone(),
                     });
                     tokio::spawn(invariants.clone().watch(raft_id, handle.clone()));
-                    life.set(Stage::Open(Box::new(handle)));
-                    let ended = platform.run(manager.run(stop)).await;
+                    life.set(ProcessStage::Open(Box::new(handle)));
+                    let exit = platform.run(manager.run(stop)).await;
                     network.detach(raft_id);
-                    ended.map_err(|why| why.to_string())
+                    exit.map_err(|why| why.to_string())
                 }
                 Err(why) => Err(why.to_string()),
             };
-            trace.event(format_args!("{raft_id}: ended: {ended:?}"));
-            life.set(Stage::Ended(ended));
+            trace.event(format_args!("{raft_id}: exited: {exit:?}"));
+            life.set(ProcessStage::Exited(exit));
         };
         tokio::spawn(work);
     }
@@ -252,12 +250,12 @@ impl Host {
         disk::crash(&self.platter, &self.chance);
     }
 
-    /// Tells the process to stop, as a signal does.
+    /// Requests a shutdown of the process, as a signal does.
     pub fn stop(&mut self) {
         if let Some(life) = &self.life {
             self.world
                 .trace
-                .event(format_args!("{}: told to stop", self.raft_id));
+                .event(format_args!("{}: shutdown requested", self.raft_id));
             tokio::spawn(stopping::in_time(
                 self.raft_id,
                 life.clone(),
@@ -290,12 +288,15 @@ impl Preflight for NoHost {
     async fn resolve_image(
         &self,
         image: &str,
-        _login: Option<&Login>,
-    ) -> Result<Resolution, Unresolved> {
-        Err(Unresolved::Unknown(format!("nobody here knows {image}")))
+        _login: Option<&RegistryCredentials>,
+    ) -> Result<Resolution, ResolveError> {
+        Err(ResolveError::Unknown(format!("nobody here knows {image}")))
     }
 
-    async fn check_login(&self, _login: &Login) -> Result<Option<String>, Unconfirmed> {
+    async fn check_login(
+        &self,
+        _login: &RegistryCredentials,
+    ) -> Result<Option<String>, CredentialsError> {
         Ok(None)
     }
 

@@ -12,28 +12,28 @@ pub mod stamps;
 pub mod stopping;
 pub mod volumes;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use muster_manager::{
     Handle,
     platform::Store,
     raft::promise::{self, Promise},
 };
-use muster_types::id::NodeId;
+use muster_types::{id::NodeId, lock::MutexExt};
 use tokio::{sync::watch, time::Instant};
 
 use crate::trace::Trace;
 
 /// Observations so far, and the violations found in them.
 #[derive(Clone, Debug)]
-pub struct Invariants(Arc<Mutex<Seen>>, Trace);
+pub struct Invariants(Arc<Mutex<Observations>>, Trace);
 
 #[derive(Debug, Default)]
-struct Seen {
-    election: election::Seen,
-    agreement: agreement::Seen,
-    stamps: stamps::Seen,
-    lease: lease::Seen,
+struct Observations {
+    election: election::ElectionObservations,
+    agreement: agreement::AgreementObservations,
+    stamps: stamps::StampObservations,
+    lease: lease::LeaseObservations,
     broken: Vec<String>,
 }
 
@@ -55,8 +55,8 @@ impl Invariants {
         }
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn seen(&self) -> MutexGuard<'_, Observations> {
+        self.0.locked()
     }
 
     /// Records that the cluster has formed and that this many managers vote.
@@ -70,7 +70,7 @@ impl Invariants {
         self.check(result);
     }
 
-    /// Checks a heartbeat of which the node knows that it was answered.
+    /// Checks a heartbeat of which the node knows that it was acknowledged.
     pub fn renewed(&self, node: NodeId, raft_id: u64, sent: Instant) {
         let result = self.seen().lease.renewed(node, raft_id, sent);
         self.check(result);
@@ -84,7 +84,7 @@ impl Invariants {
         self.check(result);
     }
 
-    /// Observes one process until it ends.
+    /// Observes one process until it exits.
     pub async fn watch(self, raft_id: u64, handle: Handle) {
         tokio::join!(
             self.watch_leadership(raft_id, &handle),

@@ -1,7 +1,7 @@
 //! Does one run in this process: `muster-simulation --seed 17`. Prints the violations and exits
 //! with 1, or with 0 if there are none.
 
-use muster_simulation::volumes::Bug;
+use muster_simulation::volumes::PlantedBug;
 use std::{thread, time::Duration};
 
 use clap::{Parser, ValueEnum};
@@ -12,28 +12,28 @@ struct Args {
     #[arg(long)]
     seed: u64,
     #[arg(long, value_enum, default_value = "nothing")]
-    print: Print,
+    print: Verbosity,
     /// Also print the managers' log lines that match this filter of `tracing`, for example `info`
     #[arg(long)]
     log: Option<String>,
     /// Plant a bug, which an invariant should find
     #[arg(long, value_enum)]
-    plant: Option<Bug>,
+    plant: Option<PlantedBug>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Print {
+enum Verbosity {
     Nothing,
     Events,
     Everything,
 }
 
-impl From<Print> for trace::Print {
-    fn from(print: Print) -> Self {
+impl From<Verbosity> for trace::Verbosity {
+    fn from(print: Verbosity) -> Self {
         match print {
-            Print::Nothing => trace::Print::Nothing,
-            Print::Events => trace::Print::Events,
-            Print::Everything => trace::Print::Everything,
+            Verbosity::Nothing => trace::Verbosity::Nothing,
+            Verbosity::Events => trace::Verbosity::Events,
+            Verbosity::Everything => trace::Verbosity::Everything,
         }
     }
 }
@@ -42,7 +42,7 @@ impl From<Print> for trace::Print {
 /// ever if simulated time stood still.
 const RUN_MAX: Duration = Duration::from_secs(300);
 
-/// Ends the process if the run takes too long.
+/// Terminates the process if the run takes too long.
 fn limit() {
     thread::spawn(|| {
         thread::park_timeout(RUN_MAX);
@@ -71,10 +71,10 @@ fn main() -> anyhow::Result<()> {
         .start_paused(true)
         .build()?;
     let report = runtime.block_on(run(args.seed, args.print.into(), args.plant));
-    let (asked, acknowledged, reads) = report.counts;
+    let (requested, acknowledged, reads) = report.counts;
     let (hash, lines) = report.trace;
     println!(
-        "seed {}: trace {hash:016x} of {lines} lines, {acknowledged} of {asked} writes acknowledged, {reads} reads",
+        "seed {}: trace {hash:016x} of {lines} lines, {acknowledged} of {requested} writes acknowledged, {reads} reads",
         args.seed
     );
     for broken in &report.broken {

@@ -4,27 +4,28 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::pending,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use futures_util::future::BoxFuture;
 use muster_manager::{
     Platform,
+    platform::transport::{Call, Chunks, Target, Transport, TransportError},
     raft::{
         inbox::{Inbox, InboxError},
         promise::{self, Promise},
-        transport::{Call, Chunks, Target, Transport, TransportError},
     },
 };
+use muster_types::lock::MutexExt;
 use tokio::{
     sync::oneshot,
     time::{sleep, timeout},
 };
 
-use crate::{chance::Chance, gate::Process, invariants::Invariants, trace::Trace};
+use crate::{chance::SeededRng, gate::Process, invariants::Invariants, trace::Trace};
 
-/// Time without an answer after which a connection is given up.
+/// Time without a response after which a connection is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
@@ -32,22 +33,22 @@ pub struct Network(Arc<Mutex<Inner>>);
 
 #[derive(Debug)]
 struct Inner {
-    chance: Chance,
+    chance: SeededRng,
     trace: Trace,
-    hosts: BTreeMap<u64, Port>,
+    hosts: BTreeMap<u64, HostEndpoint>,
     /// Pairs of sender and receiver. Messages in this direction are lost.
     cut: BTreeSet<(u64, u64)>,
-    weather: Weather,
+    conditions: NetworkConditions,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Weather {
+pub struct NetworkConditions {
     pub loss_permille: u64,
     pub twice_permille: u64,
     pub delay_ms_max: u64,
 }
 
-impl Weather {
+impl NetworkConditions {
     pub const FAIR: Self = Self {
         loss_permille: 0,
         twice_permille: 0,
@@ -57,7 +58,7 @@ impl Weather {
 
 /// The receiving end of a host.
 #[derive(Clone, Debug)]
-pub struct Port {
+pub struct HostEndpoint {
     pub raft_id: u64,
     pub life: u64,
     pub inbox: Inbox,
@@ -67,7 +68,7 @@ pub struct Port {
 }
 
 /// The fate of a message.
-enum Fate {
+enum Delivery {
     Arrives {
         after: Duration,
         again: Option<Duration>,
@@ -79,18 +80,18 @@ type CallResult = Result<Vec<u8>, TransportError>;
 
 impl Network {
     #[must_use]
-    pub fn new(chance: Chance, trace: Trace) -> Self {
+    pub fn new(chance: SeededRng, trace: Trace) -> Self {
         let inner = Inner {
             chance,
             trace,
             hosts: BTreeMap::new(),
             cut: BTreeSet::new(),
-            weather: Weather::FAIR,
+            conditions: NetworkConditions::FAIR,
         };
         Self(Arc::new(Mutex::new(inner)))
     }
 
-    pub fn attach(&self, port: Port) {
+    pub fn attach(&self, port: HostEndpoint) {
         self.inner().hosts.insert(port.raft_id, port);
     }
 
@@ -98,8 +99,8 @@ impl Network {
         self.inner().hosts.remove(&raft_id);
     }
 
-    pub fn set_weather(&self, weather: Weather) {
-        self.inner().weather = weather;
+    pub fn set_conditions(&self, conditions: NetworkConditions) {
+        self.inner().conditions = conditions;
     }
 
     pub fn cut(&self, from: u64, to: u64) {
@@ -112,33 +113,33 @@ impl Network {
 
     #[must_use]
     pub fn transport(&self, from: u64) -> Arc<dyn Transport> {
-        Arc::new(Wire {
+        Arc::new(SimTransport {
             network: self.clone(),
             from,
         })
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     fn trace(&self) -> Trace {
         self.inner().trace.clone()
     }
 
-    fn fate(&self) -> Fate {
+    fn fate(&self) -> Delivery {
         let Inner {
-            chance, weather, ..
+            chance, conditions, ..
         } = &*self.inner();
-        if chance.permille(weather.loss_permille) {
-            return Fate::Lost;
+        if chance.permille(conditions.loss_permille) {
+            return Delivery::Lost;
         }
         let late =
-            || Duration::from_micros(chance.within(200..1_000 * weather.delay_ms_max.max(1)));
+            || Duration::from_micros(chance.within(200..1_000 * conditions.delay_ms_max.max(1)));
         let again = chance
-            .permille(weather.twice_permille)
+            .permille(conditions.twice_permille)
             .then(|| late() + late());
-        Fate::Arrives {
+        Delivery::Arrives {
             after: late(),
             again,
         }
@@ -146,7 +147,12 @@ impl Network {
 
     /// Returns the receiver as it is when the message arrives. `None` means that the message is
     /// lost on the way.
-    fn reach(&self, from: u64, to: u64, what: &str) -> Option<Result<Port, TransportError>> {
+    fn reach(
+        &self,
+        from: u64,
+        to: u64,
+        what: &str,
+    ) -> Option<Result<HostEndpoint, TransportError>> {
         let inner = self.inner();
         if inner.cut.contains(&(from, to)) {
             inner
@@ -164,27 +170,27 @@ impl Network {
 }
 
 #[derive(Debug)]
-struct Wire {
+struct SimTransport {
     network: Network,
     from: u64,
 }
 
-fn refused(why: &InboxError) -> TransportError {
+fn rejected(why: &InboxError) -> TransportError {
     match why {
         InboxError::Stopped => TransportError::Unreachable(why.to_string()),
         InboxError::Unreadable(_)
-        | InboxError::Refused(_)
+        | InboxError::Rejected(_)
         | InboxError::NotLeader
         | InboxError::Damaged(_)
         | InboxError::DiskFull
-        | InboxError::Disk(_) => TransportError::Refused(why.to_string()),
+        | InboxError::Disk(_) => TransportError::Rejected(why.to_string()),
     }
 }
 
-impl Port {
-    /// Handles the message at the receiver, even if the sender stops waiting for the answer.
+impl HostEndpoint {
+    /// Handles the message at the receiver, even if the sender stops waiting for the response.
     async fn take(self, call: Call, message: Vec<u8>, trace: Trace) -> CallResult {
-        let (tell, told) = oneshot::channel();
+        let (response_tx, response_rx) = oneshot::channel();
         let Self {
             raft_id,
             inbox,
@@ -193,11 +199,11 @@ impl Port {
             ..
         } = self;
         tokio::spawn(self.platform.run(async move {
-            let answer = inbox.take(call, &message, None).await;
-            let promise = answer
+            let response = inbox.take(call, &message, None).await;
+            let promise = response
                 .as_ref()
                 .ok()
-                .and_then(|answer| promise::given(call, &message, answer));
+                .and_then(|response| promise::given(call, &message, response));
             promise
                 .into_iter()
                 .for_each(|promise| invariants.promises(raft_id, promise));
@@ -209,21 +215,21 @@ impl Port {
                 ));
             }
             // The sender may have given up.
-            let _ = tell.send(answer);
+            let _ = response_tx.send(response);
         }));
-        match told.await {
-            Ok(answer) => answer.map_err(|why| refused(&why)),
+        match response_rx.await {
+            Ok(response) => response.map_err(|why| rejected(&why)),
             Err(_dropped) => Err(TransportError::Broken("connection reset".into())),
         }
     }
 }
 
-impl Wire {
+impl SimTransport {
     async fn carry(&self, to: u64, call: Call, message: Vec<u8>) -> CallResult {
         let what = format!("{call:?} {}", message.len());
         let (after, again) = match self.network.fate() {
-            Fate::Arrives { after, again } => (after, again),
-            Fate::Lost => pending().await,
+            Delivery::Arrives { after, again } => (after, again),
+            Delivery::Lost => pending().await,
         };
         if let Some(after) = again {
             let (network, from, message, what) = (
@@ -235,7 +241,7 @@ impl Wire {
             tokio::spawn(async move {
                 sleep(after).await;
                 if let Some(Ok(port)) = network.reach(from, to, &what) {
-                    // The sender has the answer to the first copy.
+                    // The sender has the response to the first copy.
                     drop(port.take(call, message, network.trace()).await);
                 }
             });
@@ -245,16 +251,16 @@ impl Wire {
             Some(port) => port?,
             None => pending().await,
         };
-        let answer = port.take(call, message, self.network.trace()).await?;
-        self.back(to, "answer").await;
-        Ok(answer)
+        let response = port.take(call, message, self.network.trace()).await?;
+        self.back(to, "response").await;
+        Ok(response)
     }
 
-    /// Carries an answer back.
+    /// Carries a response back.
     async fn back(&self, to: u64, what: &str) {
         match self.network.fate() {
-            Fate::Arrives { after, .. } => sleep(after).await,
-            Fate::Lost => pending().await,
+            Delivery::Arrives { after, .. } => sleep(after).await,
+            Delivery::Lost => pending().await,
         }
         if self.network.reach(to, self.from, what).is_none() {
             pending::<()>().await;
@@ -270,7 +276,7 @@ impl Wire {
         let mut receiving = port
             .inbox
             .receive_snapshot(&offer, None)
-            .map_err(|why| refused(&why))?;
+            .map_err(|why| rejected(&why))?;
         while let Some(chunk) = chunks.next().await.map_err(broken)? {
             let port = self
                 .hop(to, life, &format!("Chunk {}", chunk.len()))
@@ -278,24 +284,29 @@ impl Wire {
             port.platform
                 .run(receiving.write(chunk))
                 .await
-                .map_err(|why| refused(&why))?;
+                .map_err(|why| rejected(&why))?;
         }
         let port = self.hop(to, life, "End").await?;
-        let answer = port
+        let response = port
             .platform
             .run(receiving.finish())
             .await
-            .map_err(|why| refused(&why))?;
-        self.back(to, "answer").await;
-        Ok(answer)
+            .map_err(|why| rejected(&why))?;
+        self.back(to, "response").await;
+        Ok(response)
     }
 
     /// Carries one message of a longer connection. The connection breaks when the process that it
-    /// was made to, `life`, has ended.
-    async fn hop(&self, to: u64, life: Option<u64>, what: &str) -> Result<Port, TransportError> {
+    /// was made to, `life`, has exited.
+    async fn hop(
+        &self,
+        to: u64,
+        life: Option<u64>,
+        what: &str,
+    ) -> Result<HostEndpoint, TransportError> {
         match self.network.fate() {
-            Fate::Arrives { after, .. } => sleep(after).await,
-            Fate::Lost => pending().await,
+            Delivery::Arrives { after, .. } => sleep(after).await,
+            Delivery::Lost => pending().await,
         }
         let port = match self.network.reach(self.from, to, what) {
             Some(port) => port?,
@@ -314,7 +325,7 @@ fn silent(_elapsed: tokio::time::error::Elapsed) -> TransportError {
     TransportError::Broken("nothing came back".into())
 }
 
-impl Transport for Wire {
+impl Transport for SimTransport {
     fn call<'a>(
         &'a self,
         target: &'a Target,

@@ -1,23 +1,23 @@
-//! One run. A cluster forms, clients work during faults, the faults end, the cluster heals, and all
+//! One run. A cluster forms, clients work during faults, the faults stop, the cluster heals, and all
 //! invariants are checked.
 
-use crate::volumes::{Bug, Volumes};
+use crate::volumes::{PlantedBug, Volumes};
 use std::time::Duration;
 
-use muster_core::command::{Command, Outcome};
+use muster_core::command::{Command, CommandOutcome};
 use muster_types::id::ServiceId;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
     agents,
-    chance::Chance,
+    chance::SeededRng,
     clients::{self, Ledger},
     cluster::{Cluster, until},
     faults,
     host::{Host, World},
     invariants::{Invariants, acknowledged, log_matching},
     network::Network,
-    trace::{Print, Trace},
+    trace::{Trace, Verbosity},
 };
 
 /// Duration of the phase with faults, in simulated time.
@@ -28,25 +28,25 @@ const HEAL_MAX: Duration = Duration::from_secs(30);
 const CLIENTS: u64 = 3;
 
 #[derive(Debug)]
-pub struct Report {
+pub struct RunReport {
     pub broken: Vec<String>,
     pub trace: (u64, u64),
-    /// Number of writes requested, writes acknowledged and reads answered.
+    /// Number of writes requested, writes acknowledged and reads served.
     pub counts: (u64, u64, u64),
 }
 
 /// Does the whole run for this seed on the current runtime.
-pub async fn run(seed: u64, print: Print, bug: Option<Bug>) -> Report {
+pub async fn run(seed: u64, print: Verbosity, bug: Option<PlantedBug>) -> RunReport {
     let trace = Trace::new(print);
     let (invariants, ledger) = (Invariants::new(trace.clone()), Ledger::default());
-    let network = Network::new(Chance::new(seed, "network"), trace.clone());
+    let network = Network::new(SeededRng::new(seed, "network"), trace.clone());
     let world = World {
         seed,
         network,
         trace: trace.clone(),
         invariants: invariants.clone(),
     };
-    let managers = if Chance::new(seed, "managers").permille(700) {
+    let managers = if SeededRng::new(seed, "managers").permille(700) {
         3
     } else {
         5
@@ -60,7 +60,7 @@ pub async fn run(seed: u64, print: Print, bug: Option<Bug>) -> Report {
         }
         Err(why) => invariants.check(Err(format!("the cluster does not form: {why}"))),
     }
-    Report {
+    RunReport {
         broken: invariants.broken(),
         trace: trace.hash(),
         counts: ledger.counts(),
@@ -68,16 +68,16 @@ pub async fn run(seed: u64, print: Print, bug: Option<Bug>) -> Report {
 }
 
 async fn live_through_faults(cluster: &mut Cluster, ledger: &Ledger, volumes: &Volumes, seed: u64) {
-    let faults = Chance::new(seed, "faults");
+    let faults = SeededRng::new(seed, "faults");
     let end = Instant::now() + FAULTS;
     let mut clients = Vec::new();
     for number in 0..CLIENTS {
         clients.push((
-            Chance::new(seed, &format!("client {number}")),
+            SeededRng::new(seed, &format!("client {number}")),
             Instant::now(),
         ));
     }
-    let (agents, mut agents_at) = (Chance::new(seed, "agents"), Instant::now());
+    let (agents, mut agents_at) = (SeededRng::new(seed, "agents"), Instant::now());
     let mut fault_at = Instant::now() + faults.millis(0..300);
     while Instant::now() < end {
         let next = clients
@@ -91,16 +91,16 @@ async fn live_through_faults(cluster: &mut Cluster, ledger: &Ledger, volumes: &V
         sleep_until(next).await;
         cluster.bury();
         if next == fault_at {
-            let (fault, pause) = faults::draw(&faults, cluster.hosts.len());
+            let (fault, delay) = faults::draw(&faults, cluster.hosts.len());
             cluster.inject(fault);
             invariants_of_logs(cluster);
-            fault_at = next + pause;
+            fault_at = next + delay;
         }
         if next == agents_at {
             // A session stays with its manager even if another manager leads by this time.
             for (_term, leader) in cluster.believing() {
                 let (chance, invariants) = (
-                    Chance::new(agents.draw(), "round"),
+                    SeededRng::new(agents.draw(), "round"),
                     cluster.world.invariants.clone(),
                 );
                 let volumes = volumes.clone();
@@ -118,7 +118,7 @@ async fn live_through_faults(cluster: &mut Cluster, ledger: &Ledger, volumes: &V
 }
 
 /// Starts a client's next step, which runs in the background for as long as it takes.
-fn act(cluster: &Cluster, ledger: &Ledger, volumes: &Volumes, chance: &Chance) {
+fn act(cluster: &Cluster, ledger: &Ledger, volumes: &Volumes, chance: &SeededRng) {
     let anyone = usize::try_from(chance.below(cluster.hosts.len() as u64)).unwrap_or(0);
     let leader = if chance.permille(800) {
         cluster.leader()
@@ -133,7 +133,7 @@ fn act(cluster: &Cluster, ledger: &Ledger, volumes: &Volumes, chance: &Chance) {
         cluster.world.trace.clone(),
         cluster.world.invariants.clone(),
     );
-    let (step, volumes) = (Chance::new(chance.draw(), "step"), volumes.clone());
+    let (step, volumes) = (SeededRng::new(chance.draw(), "step"), volumes.clone());
     tokio::spawn(async move {
         if step.permille(250) {
             let seen = clients::read(&manager, &ledger).await;
@@ -147,9 +147,9 @@ fn act(cluster: &Cluster, ledger: &Ledger, volumes: &Volumes, chance: &Chance) {
 }
 
 async fn heal(cluster: &mut Cluster, ledger: &Ledger) -> Result<(), String> {
-    cluster.end_faults();
+    cluster.clear_faults();
     let healing = Instant::now() + HEAL_MAX;
-    // This also starts processes that were still shutting down when the faults ended.
+    // This also starts processes that were still shutting down when the faults stopped.
     while !cluster.hosts.iter().all(|host| host.handle().is_some()) {
         if Instant::now() >= healing {
             return Err(format!(
@@ -157,7 +157,7 @@ async fn heal(cluster: &mut Cluster, ledger: &Ledger) -> Result<(), String> {
                 stages(cluster)
             ));
         }
-        sleep(crate::cluster::LOOK).await;
+        sleep(crate::cluster::POLL_INTERVAL).await;
         cluster.start_all();
     }
     until("a write after the faults", HEAL_MAX, async || {
@@ -169,7 +169,11 @@ async fn heal(cluster: &mut Cluster, ledger: &Ledger) -> Result<(), String> {
                 id: ServiceId::from_bits(u128::MAX),
             })
             .await;
-        matches!(probe, Ok(Outcome::Done { .. } | Outcome::Rejected(_))).then_some(())
+        matches!(
+            probe,
+            Ok(CommandOutcome::Done { .. } | CommandOutcome::Rejected(_))
+        )
+        .then_some(())
     })
     .await?;
     until("all managers with the same state", HEAL_MAX, async || {
@@ -198,7 +202,7 @@ async fn heal(cluster: &mut Cluster, ledger: &Ledger) -> Result<(), String> {
     .await?;
     let known = ledger.known();
     for host in &cluster.hosts {
-        let handle = host.handle().ok_or("a manager ended after the faults")?;
+        let handle = host.handle().ok_or("a manager exited after the faults")?;
         handle
             .replica()
             .read(|state| acknowledged::found(host.raft_id, state, &known))?;

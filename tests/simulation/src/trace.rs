@@ -3,14 +3,15 @@
 use std::{
     fmt,
     hash::{DefaultHasher, Hasher},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
+use muster_types::lock::MutexExt;
 use tokio::time::Instant;
 
 /// Selects the lines that are also printed as they happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Print {
+pub enum Verbosity {
     Nothing,
     /// Decisions and findings, without the messages.
     Events,
@@ -23,14 +24,14 @@ pub struct Trace(Arc<Mutex<Inner>>);
 #[derive(Debug)]
 struct Inner {
     began: Instant,
-    print: Print,
+    print: Verbosity,
     hasher: DefaultHasher,
     lines: u64,
 }
 
 impl Trace {
     #[must_use]
-    pub fn new(print: Print) -> Self {
+    pub fn new(print: Verbosity) -> Self {
         let inner = Inner {
             began: Instant::now(),
             print,
@@ -41,21 +42,21 @@ impl Trace {
     }
 
     pub fn event(&self, line: fmt::Arguments<'_>) {
-        self.note(line, Print::Events);
+        self.note(line, Verbosity::Events);
     }
 
     /// Records a message on its way or another of the thousands of small events.
     pub fn detail(&self, line: fmt::Arguments<'_>) {
-        self.note(line, Print::Everything);
+        self.note(line, Verbosity::Everything);
     }
 
-    fn note(&self, line: fmt::Arguments<'_>, from: Print) {
+    fn note(&self, line: fmt::Arguments<'_>, from: Verbosity) {
         let mut inner = self.inner();
         let line = format!("{:>10.3} {line}", inner.began.elapsed().as_secs_f64());
         let printed = match inner.print {
-            Print::Nothing => false,
-            Print::Events => from == Print::Events,
-            Print::Everything => true,
+            Verbosity::Nothing => false,
+            Verbosity::Events => from == Verbosity::Events,
+            Verbosity::Everything => true,
         };
         if printed {
             println!("{line}");
@@ -72,6 +73,6 @@ impl Trace {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }

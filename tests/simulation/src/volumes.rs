@@ -1,32 +1,37 @@
 //! Users of two volumes, and the disks of the nodes that hold them. The users update their services, drain nodes,
-//! deploy again and reset the volumes. The disks know nothing of the replicated state but their assignments.
+//! deploy again, and move, restore and reset the volumes. The disks know nothing of the replicated state but their
+//! assignments and jobs.
+
+mod jobs;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use clap::ValueEnum;
 use muster_core::{
-    command::{Command, Outcome, VolumeCommand},
+    command::{Command, CommandOutcome, OperationCommand, VolumeCommand},
     state::State,
 };
 use muster_manager::Handle;
 use muster_types::{
     assignment::Assignment,
-    id::{NodeId, ServiceId, TaskId, VolumeId},
+    id::{NodeId, ServiceId, TaskId, UploadId, VolumeId},
+    lock::MutexExt,
     mount::{Mount, MountSource, VolumeOptions},
     node::{Availability, NodeSpec},
     service::ServiceSpec,
-    volume::{Content, Marker, SCOPE_LABEL, SCOPE_NODE},
+    version::Fence,
+    volume::{ExpectedContent, Marker, SCOPE_LABEL, SCOPE_NODE},
 };
 
 use crate::{
-    chance::Chance,
+    chance::SeededRng,
     cluster::WORKERS,
     invariants::{
         Invariants,
-        volumes::{Data, History},
+        volumes::{VolumeData, VolumeHistory},
     },
 };
 
@@ -34,30 +39,36 @@ const NAMES: [&str; 2] = ["orders", "users"];
 
 /// A defect that a run can be given, to show that the invariants find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Bug {
+pub enum PlantedBug {
     /// The planner does not keep tasks with their volumes.
     Unpinned,
     /// A node mounts the data that it has, although the volume was reset.
     KeepsFormerData,
+    /// A move leaves out the changes since its first copy.
+    SkipsFinalCopy,
 }
 
 #[derive(Clone, Debug)]
 pub struct Volumes {
     inner: Arc<Mutex<Inner>>,
-    bug: Option<Bug>,
+    bug: Option<PlantedBug>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    disks: BTreeMap<(NodeId, String), (Data, Option<Marker>)>,
-    histories: BTreeMap<String, History>,
+    disks: BTreeMap<(NodeId, String), (VolumeData, Option<Marker>)>,
+    /// What moves and restores have written at their targets.
+    uploads: BTreeMap<UploadId, jobs::StagedCopy>,
+    /// The tasks that write, with their volumes.
+    writers: BTreeMap<TaskId, ((NodeId, String), Fence)>,
+    histories: BTreeMap<String, VolumeHistory>,
     /// Whether the node has accepted each task.
     started: BTreeMap<TaskId, bool>,
 }
 
 impl Volumes {
     #[must_use]
-    pub fn new(bug: Option<Bug>) -> Self {
+    pub fn new(bug: Option<PlantedBug>) -> Self {
         Self {
             inner: Arc::default(),
             bug,
@@ -65,11 +76,11 @@ impl Volumes {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.locked()
     }
 
     /// Sends one request of a user through this manager.
-    pub async fn act(&self, manager: &Handle, chance: &Chance) {
+    pub async fn act(&self, manager: &Handle, chance: &SeededRng) {
         let name = *chance.pick(&NAMES).expect("there are names");
         let Some(command) = manager
             .replica()
@@ -77,7 +88,7 @@ impl Volumes {
         else {
             return;
         };
-        let is_reset = matches!(command, Command::Volumes(_));
+        let is_reset = matches!(command, Command::Volumes(VolumeCommand::Replace { .. }));
         if is_reset {
             self.inner()
                 .histories
@@ -85,7 +96,7 @@ impl Volumes {
                 .or_default()
                 .reset_requested();
         }
-        if let Ok(Outcome::Done { version }) = manager.replica().propose(command).await
+        if let Ok(CommandOutcome::Done { version }) = manager.replica().propose(command).await
             && is_reset
         {
             self.inner()
@@ -96,7 +107,7 @@ impl Volumes {
         }
     }
 
-    fn command(&self, state: &State, name: &str, chance: &Chance) -> Option<Command> {
+    fn command(&self, state: &State, name: &str, chance: &SeededRng) -> Option<Command> {
         let Some(service) = state.service_named(name) else {
             let id = ServiceId::from_bits(u128::from(chance.draw()));
             return Some(Command::CreateService {
@@ -104,7 +115,8 @@ impl Volumes {
                 spec: Box::new(self.spec(name)),
             });
         };
-        Some(match chance.below(10) {
+        Some(match chance.below(16) {
+            10.. => jobs::request(state, name, chance)?.into(),
             0..4 => {
                 let mut spec = Box::new(service.spec.clone());
                 spec.task.force_update += 1;
@@ -123,23 +135,26 @@ impl Volumes {
                 } else {
                     Availability::Active
                 };
-                Command::UpdateNode {
+                let spec = NodeSpec {
+                    availability,
+                    ..node.spec.clone()
+                };
+                OperationCommand::Drain {
                     id: node.id,
                     version: node.version,
-                    spec: NodeSpec {
-                        availability,
-                        ..node.spec.clone()
-                    },
+                    spec,
+                    keeps_volumes: chance.permille(300),
                 }
+                .into()
             }
             7..9 => Command::RemoveService { id: service.id },
-            _ => {
+            9 => {
                 let id = VolumeId::from_bits(u128::from(chance.draw()));
                 Command::Volumes(VolumeCommand::Replace {
                     id,
                     name: name.to_owned(),
                     node: None,
-                    content: Content::Reset,
+                    content: ExpectedContent::Reset,
                 })
             }
         })
@@ -147,7 +162,7 @@ impl Volumes {
 
     fn spec(&self, name: &str) -> ServiceSpec {
         let mut options = VolumeOptions::default();
-        if self.bug == Some(Bug::Unpinned) {
+        if self.bug == Some(PlantedBug::Unpinned) {
             options
                 .labels
                 .insert(SCOPE_LABEL.to_owned(), SCOPE_NODE.to_owned());
@@ -165,6 +180,20 @@ impl Volumes {
         spec
     }
 
+    /// A task writes for the last time when it stops.
+    pub fn stop(&self, task: TaskId, invariants: &Invariants) {
+        let inner = &mut *self.inner();
+        inner.started.entry(task).or_insert(false);
+        if let Some((place, created_by)) = inner.writers.remove(&task)
+            && let Some((data, _)) = inner
+                .disks
+                .get_mut(&place)
+                .filter(|(data, _)| data.created_by == created_by)
+        {
+            invariants.check(inner.histories.entry(place.1).or_default().write(data));
+        }
+    }
+
     /// Starts a task on its node's disk, once. Returns false if the node rejects it.
     pub fn start(&self, node: NodeId, assignment: &Assignment, invariants: &Invariants) -> bool {
         let name = &assignment.service_name;
@@ -176,8 +205,15 @@ impl Volumes {
             return *is_accepted;
         }
         let (place, claim) = ((node, name.clone()), assignment.volumes.first());
+        let staged = claim.and_then(|claim| inner.staged(&place, claim));
+        let history = inner.histories.entry(name.clone()).or_default();
         // The rules of the agent's `VolumeDirectory`. `None` rejects the task, and `Some(None)` starts it empty.
         let found = match (inner.disks.get(&place).copied(), claim) {
+            (_, _) if staged.is_some() => staged.map(|staged| match staged {
+                jobs::StagedCopy::Empty => None,
+                jobs::StagedCopy::Restored => Some(history.starts_restored(assignment)),
+                jobs::StagedCopy::Of(data) => Some(data),
+            }),
             (there, None) => Some(there.map(|(data, _)| data)),
             (None, Some(claim)) => (!claim.content.has_data()).then_some(None),
             (Some((data, Some(marker))), Some(claim))
@@ -186,21 +222,28 @@ impl Volumes {
                 (marker == claim.marker).then_some(Some(data))
             }
             (Some((data, _)), Some(claim)) => match claim.content {
-                Content::Reset if self.bug != Some(Bug::KeepsFormerData) => Some(None),
-                Content::New | Content::Reset | Content::Existing => Some(Some(data)),
-                Content::Imported(_) | Content::Marked => None,
+                ExpectedContent::Reset if self.bug != Some(PlantedBug::KeepsFormerData) => {
+                    Some(None)
+                }
+                ExpectedContent::New | ExpectedContent::Reset | ExpectedContent::Existing => {
+                    Some(Some(data))
+                }
+                ExpectedContent::Imported(_) | ExpectedContent::Marked => None,
             },
         };
         inner.started.insert(assignment.task_id, found.is_some());
         let Some(found) = found else { return false };
-        let history = inner.histories.entry(name.clone()).or_default();
         invariants.check(match found {
             Some(data) => history.starts_on(assignment, data),
             None => history.starts_empty(assignment),
         });
-        let data = found.unwrap_or(Data {
+        let data = found.unwrap_or(VolumeData {
             created_by: assignment.fence,
+            writes: 0,
         });
+        inner
+            .writers
+            .insert(assignment.task_id, (place.clone(), data.created_by));
         inner
             .disks
             .insert(place, (data, claim.map(|claim| claim.marker)));

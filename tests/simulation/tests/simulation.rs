@@ -114,6 +114,7 @@ fn the_invariants_of_volumes_find_planted_bugs() {
     for (bug, violation) in [
         ("unpinned", "starts empty without a reset"),
         ("keeps-former-data", "starts on an older generation"),
+        ("skips-final-copy", "a copy that lacks writes"),
     ] {
         let found = (SEEDS.0..=SEEDS.1)
             .find(|seed| said(&run(*seed, &["--plant", bug])).contains(violation));

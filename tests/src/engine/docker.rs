@@ -11,7 +11,7 @@ use bollard::{
 };
 use muster::demo::image;
 
-use super::{Container, Ran, block_on};
+use super::{Container, RunInterval, block_on};
 
 pub const SOCKET: &str = "/var/run/docker.sock";
 /// Removes an image with all its names.
@@ -27,9 +27,9 @@ async fn docker() -> Docker {
         .expect("a client for the engine")
 }
 
-pub(super) fn answers() -> Result<(), String> {
-    let answer = block_on(image::connect(Path::new(SOCKET)));
-    answer.map(drop).map_err(|error| error.to_string())
+pub(super) fn available() -> Result<(), String> {
+    let response = block_on(image::connect(Path::new(SOCKET)));
+    response.map(drop).map_err(|error| error.to_string())
 }
 
 /// Returns the storage driver of this machine's engine. Other engines on this machine can use it,
@@ -101,20 +101,21 @@ pub(super) fn process(id: &str) -> Option<u32> {
     u32::try_from(process).ok().filter(|process| *process > 0)
 }
 
-pub(super) fn ran(id: &str) -> Option<Ran> {
+pub(super) fn ran(id: &str) -> Option<RunInterval> {
     let state = &describe(id)?["State"];
     let time = |field: &str| {
         let at = state[field].as_str()?;
         (!at.starts_with("0001")).then(|| sortable(at))
     };
-    let until = match state["Running"] == true {
-        true => None,
-        false => time("FinishedAt"),
+    let until = if state["Running"] == true {
+        None
+    } else {
+        time("FinishedAt")
     };
-    time("StartedAt").map(|from| Ran { from, until })
+    time("StartedAt").map(|from| RunInterval { from, until })
 }
 
-/// Pads the fraction of a second, because the engine omits zeros at its end.
+/// Pads the fraction of a second, because the engine omits trailing zeros.
 fn sortable(at: &str) -> String {
     let at = at.trim_end_matches('Z');
     let (second, fraction) = at.split_once('.').unwrap_or((at, ""));

@@ -1,5 +1,5 @@
-//! The embedded engine, which is in the daemons of this test program. Each daemon has its own
-//! containers, and all of them share one folder of images.
+//! The embedded engine, which is in the daemons of this test binary. Each daemon has its own
+//! containers, and all of them share one directory of images.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,70 +7,67 @@ use std::{
     io::{Seek, Write},
     os::unix::fs::symlink,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::SystemTime,
 };
 
 use muster::demo::image::Image;
 use muster_engine::{Containers, State};
-use muster_images::{Program, Store};
+use muster_images::{Store, UnpackCommand};
 use muster_network::plumbing;
-use muster_types::id::NodeId;
+use muster_types::{id::NodeId, lock::MutexExt};
 use nix::unistd::geteuid;
 
-use super::{Container, Ran, block_on};
+use super::{Container, RunInterval, block_on};
 
-/// Content of the file that marks a data folder.
+/// Content of the file that marks a data directory.
 const FORMAT: &str = "muster data folder, format 1\n";
 
 /// Containers of all daemons that exist now.
 static CONTAINERS: Mutex<BTreeMap<PathBuf, Containers>> = Mutex::new(BTreeMap::new());
-static IMAGES: Mutex<Weak<ImageFolder>> = Mutex::new(Weak::new());
+static IMAGES: Mutex<Weak<ImageDir>> = Mutex::new(Weak::new());
 
-/// The shared images. The folder disappears with the last daemon and the last image.
+/// The shared images. The directory disappears with the last daemon and the last image.
 #[derive(Debug)]
-pub(crate) struct ImageFolder {
+pub(crate) struct ImageDir {
     store: Store,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
-/// The part of a daemon's data folder that belongs to its engine.
+/// The part of a daemon's data directory that belongs to its engine.
 #[derive(Debug)]
-pub(crate) struct EngineFolder {
+pub(crate) struct EngineDir {
     path: PathBuf,
-    _images: Arc<ImageFolder>,
+    _images: Arc<ImageDir>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-pub(super) fn answers() -> Result<(), String> {
-    match geteuid().is_root() {
-        true => Ok(()),
-        false => Err("it needs root".to_owned()),
+pub(super) fn available() -> Result<(), String> {
+    if geteuid().is_root() {
+        Ok(())
+    } else {
+        Err("it needs root".to_owned())
     }
 }
 
-pub(super) fn images() -> Arc<ImageFolder> {
-    let mut known = locked(&IMAGES);
+pub(super) fn images() -> Arc<ImageDir> {
+    let mut known = IMAGES.locked();
     if let Some(images) = known.upgrade() {
         return images;
     }
-    let folder = tempfile::Builder::new().prefix("muster-images-").tempdir();
-    let folder = folder.expect("a temporary folder");
-    // Cargo puts the programs of a package beside the folder with its tests.
-    let tests = env::current_exe().expect("a running program has a file");
+    let dir = tempfile::Builder::new().prefix("muster-images-").tempdir();
+    let dir = dir.expect("a temporary directory");
+    // Cargo puts the binaries of a package beside the directory with its tests.
+    let tests = env::current_exe().expect("a process has an executable");
     let program = tests
         .ancestors()
         .nth(2)
-        .expect("the folder of all programs");
-    let unpacker = Program {
+        .expect("the directory of all binaries");
+    let unpacker = UnpackCommand {
         program: program.join("muster-under-test"),
         args: vec![muster_images::PROCESS.into()],
     };
-    let store = Store::open(folder.path().join("images"), unpacker).expect("a store");
-    let images = Arc::new(ImageFolder { store, folder });
+    let store = Store::open(dir.path().join("images"), unpacker).expect("a store");
+    let images = Arc::new(ImageDir { store, dir });
     *known = Arc::downgrade(&images);
     images
 }
@@ -95,9 +92,9 @@ pub(super) fn image_id(name: &str) -> Option<String> {
     images().store.find(name).map(|image| image.id)
 }
 
-/// Returns the containers of all daemons that this test program has.
+/// Returns the containers of all daemons that this test binary has.
 fn all() -> Vec<(Containers, String)> {
-    let all = locked(&CONTAINERS).values().cloned().collect::<Vec<_>>();
+    let all = CONTAINERS.locked().values().cloned().collect::<Vec<_>>();
     let ids = |containers: &Containers| containers.ids().unwrap_or_default();
     let each = |containers: Containers| {
         let ids = ids(&containers).into_iter();
@@ -136,33 +133,33 @@ pub(super) fn process(id: &str) -> Option<u32> {
 
 pub(super) fn notes(id: &str) -> Option<String> {
     let (containers, id) = all().into_iter().find(|(_, known)| known == id)?;
-    fs::read_to_string(containers.folder(&id).join("definition.json")).ok()
+    fs::read_to_string(containers.dir(&id).join("definition.json")).ok()
 }
 
-/// The container's shim takes its lock before it starts the program, and writes a file after its end.
-pub(super) fn ran(id: &str) -> Option<Ran> {
+/// The container's shim takes its lock before it starts the process, and writes a file after its exit.
+pub(super) fn ran(id: &str) -> Option<RunInterval> {
     let (containers, id) = all().into_iter().find(|(_, known)| known == id)?;
-    let folder = containers.folder(&id);
+    let dir = containers.dir(&id);
     let time = |file: &str| {
-        let written = fs::metadata(folder.join(file)).ok()?.modified().ok()?;
+        let written = fs::metadata(dir.join(file)).ok()?.modified().ok()?;
         let since_epoch = written.duration_since(SystemTime::UNIX_EPOCH).ok()?;
         Some(format!("{:020}", since_epoch.as_nanos()))
     };
     let from = time("lock")?;
     let until = time("exit.json");
-    Some(Ran { from, until })
+    Some(RunInterval { from, until })
 }
 
-impl EngineFolder {
-    /// Prepares the data folder of a daemon that has not been started yet.
+impl EngineDir {
+    /// Prepares the data directory of a daemon that has not been started yet.
     pub(crate) fn prepare(data_dir: &Path) -> Self {
         let path = data_dir.join("engine");
-        fs::create_dir_all(&path).expect("a folder for the engine");
-        fs::write(data_dir.join("FORMAT"), FORMAT).expect("a data folder");
+        fs::create_dir_all(&path).expect("a directory for the engine");
+        fs::write(data_dir.join("FORMAT"), FORMAT).expect("a data directory");
         let images = images();
-        symlink(images.folder.path().join("images"), path.join("images")).expect("a link");
-        let containers = Containers::open(path.join("containers")).expect("a folder");
-        locked(&CONTAINERS).insert(path.clone(), containers);
+        symlink(images.dir.path().join("images"), path.join("images")).expect("a link");
+        let containers = Containers::open(path.join("containers")).expect("a directory");
+        CONTAINERS.locked().insert(path.clone(), containers);
         Self {
             path,
             _images: images,
@@ -170,7 +167,7 @@ impl EngineFolder {
     }
 
     fn containers(&self) -> Option<Containers> {
-        locked(&CONTAINERS).get(&self.path).cloned()
+        CONTAINERS.locked().get(&self.path).cloned()
     }
 
     pub(crate) fn kill_containers(&self) {
@@ -197,8 +194,8 @@ impl EngineFolder {
     }
 }
 
-impl Drop for EngineFolder {
+impl Drop for EngineDir {
     fn drop(&mut self) {
-        locked(&CONTAINERS).remove(&self.path);
+        CONTAINERS.locked().remove(&self.path);
     }
 }

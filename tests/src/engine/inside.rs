@@ -9,15 +9,16 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 
 /// The first process of a container that runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Inside(u32);
+pub struct ContainerProcess(u32);
 
-impl Inside {
+impl ContainerProcess {
     /// Returns `None` if the container does not run.
     #[must_use]
     pub fn of(container: &str) -> Option<Self> {
-        let process = match is_embedded() {
-            true => embedded::process(container),
-            false => docker::process(container),
+        let process = if is_embedded() {
+            embedded::process(container)
+        } else {
+            docker::process(container)
         };
         process.map(Self)
     }

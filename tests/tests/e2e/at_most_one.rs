@@ -1,4 +1,4 @@
-//! `--on-isolation stop` with real containers. The task's container ends before the next one
+//! `--on-isolation stop` with real containers. The task's container exits before the next one
 //! starts, whatever happens to its node. The tests compare the times that the engine recorded, and
 //! no reports of nodes.
 
@@ -9,7 +9,7 @@ use muster_chaos::hosts::{self, Hosts};
 use muster_tests::{
     cluster::Cluster,
     daemon::Daemon,
-    engine::{self, Images, Ran},
+    engine::{self, Images, RunInterval},
     wait,
 };
 
@@ -20,15 +20,15 @@ const HOSTS: usize = 4;
 const WORKER: usize = 3;
 
 /// Run times of a cluster's containers, from their engines.
-struct Witness {
+struct RunRecorder {
     cluster: String,
-    ran: BTreeMap<String, Ran>,
+    ran: BTreeMap<String, RunInterval>,
 }
 
-impl Witness {
+impl RunRecorder {
     /// Returns the tasks of all present containers. Removed containers keep their last recorded
     /// times.
-    fn look(&mut self) -> BTreeSet<String> {
+    fn poll(&mut self) -> BTreeSet<String> {
         let mut there = BTreeSet::new();
         for container in engine::containers(&self.cluster) {
             if let Some(ran) = engine::ran(&container.id) {
@@ -40,7 +40,7 @@ impl Witness {
     }
 
     fn running(&mut self) -> BTreeSet<String> {
-        let there = self.look();
+        let there = self.poll();
         there
             .into_iter()
             .filter(|task| self.ran[task].until.is_none())
@@ -59,19 +59,19 @@ impl Witness {
     }
 
     fn assert_never_two(&mut self, what: &str) {
-        self.look();
-        let mut ran: Vec<&Ran> = self.ran.values().collect();
+        self.poll();
+        let mut ran: Vec<&RunInterval> = self.ran.values().collect();
         ran.sort();
         for pair in ran.windows(2) {
             let [earlier, later] = pair else {
                 unreachable!("windows of two")
             };
-            let ended = earlier
+            let stopped = earlier
                 .until
                 .as_ref()
                 .is_some_and(|until| *until <= later.from);
             assert!(
-                ended,
+                stopped,
                 "{what}: two tasks ran at once: {earlier:?} and {later:?}"
             );
         }
@@ -79,7 +79,7 @@ impl Witness {
 }
 
 /// Returns the node that runs the service's only task.
-fn host_of(cluster: &Cluster, ask: usize, service: &str) -> usize {
+fn host_of(cluster: &Cluster, via: usize, service: &str) -> usize {
     wait::until("the task to run somewhere", || {
         for number in 0..HOSTS {
             let id = cluster[number].node_id();
@@ -89,7 +89,7 @@ fn host_of(cluster: &Cluster, ask: usize, service: &str) -> usize {
                 "--format",
                 "{{.Name}} {{.CurrentState}}",
             ];
-            let shown = cluster[ask].ok(&[&["node", "ps"], &format[..], &[&id]].concat());
+            let shown = cluster[via].ok(&[&["node", "ps"], &format[..], &[&id]].concat());
             if shown
                 .lines()
                 .any(|line| line.starts_with(service) && line.contains(" Running"))
@@ -101,8 +101,8 @@ fn host_of(cluster: &Cluster, ask: usize, service: &str) -> usize {
     })
 }
 
-fn set_availability(cluster: &Cluster, ask: usize, host: usize, availability: &str) {
-    cluster[ask].ok(&[
+fn set_availability(cluster: &Cluster, via: usize, host: usize, availability: &str) {
+    cluster[via].ok(&[
         "node",
         "update",
         "--availability",
@@ -114,16 +114,16 @@ fn set_availability(cluster: &Cluster, ask: usize, host: usize, availability: &s
 /// Creates a service whose only task runs on `host`, and returns the task.
 fn place_on(
     cluster: &Cluster,
-    witness: &mut Witness,
+    witness: &mut RunRecorder,
     service: &str,
     image: &str,
     host: usize,
 ) -> String {
-    let ask = (host + 1) % 3;
+    let via = (host + 1) % 3;
     let others = (0..HOSTS).filter(|other| *other != host);
     others
         .clone()
-        .for_each(|other| set_availability(cluster, ask, other, "pause"));
+        .for_each(|other| set_availability(cluster, via, other, "pause"));
     let create = [
         "service",
         "create",
@@ -134,9 +134,9 @@ fn place_on(
         "stop",
         "--stop-grace-period",
     ];
-    cluster[ask].ok(&[&create[..], &["2s", image]].concat());
-    others.for_each(|other| set_availability(cluster, ask, other, "active"));
-    assert_eq!(host_of(cluster, ask, service), host);
+    cluster[via].ok(&[&create[..], &["2s", image]].concat());
+    others.for_each(|other| set_availability(cluster, via, other, "active"));
+    assert_eq!(host_of(cluster, via, service), host);
     let running = witness.running();
     assert_eq!(running.len(), 1, "{running:?}");
     running.into_iter().next().expect("one")
@@ -147,28 +147,28 @@ fn place_on(
 /// running.
 fn check(
     cluster: &mut Cluster,
-    witness: &mut Witness,
+    witness: &mut RunRecorder,
     what: &str,
     image: &str,
     host: usize,
     (happen, mend): (impl FnOnce(&mut Daemon), impl FnOnce(&mut Daemon)),
 ) {
-    let ask = (host + 1) % 3;
+    let via = (host + 1) % 3;
     let name = format!("single-{}", what.replace(' ', "-"));
     let before = place_on(cluster, witness, &name, image, host);
     happen(&mut cluster[host]);
     let after = witness.wait_other(&before);
     witness.assert_never_two(what);
     mend(&mut cluster[host]);
-    cluster.wait_ready(ask);
-    cluster[ask].wait_running(&name, 1);
+    cluster.wait_ready(via);
+    cluster[via].wait_running(&name, 1);
     assert_eq!(
         witness.running(),
         [after].into(),
         "{what}: the replacement keeps running"
     );
     witness.assert_never_two(what);
-    cluster[ask].ok(&["service", "rm", &name]);
+    cluster[via].ok(&["service", "rm", &name]);
     wait::until("the containers of the removed service to be gone", || {
         let left = engine::containers(&witness.cluster);
         if left.is_empty() { Ok(()) } else { Err(left) }
@@ -185,7 +185,7 @@ fn never_two_at_once() {
     let hosts = Hosts::make(HOSTS);
     let mut cluster = Cluster::on(MUSTER, &hosts, &engine::real(), 3);
     cluster.wait_ready(0);
-    let mut witness = Witness {
+    let mut witness = RunRecorder {
         cluster: cluster[0].cluster_id(),
         ran: BTreeMap::new(),
     };
@@ -257,7 +257,7 @@ fn never_two_at_once() {
     );
 }
 
-/// Checks services that keep running in isolation. Surplus tasks and tasks of removed services end
+/// Checks services that keep running in isolation. Surplus tasks and tasks of removed services stop
 /// when their node is back.
 #[test]
 fn a_returning_node_stops_its_surplus_tasks() {
@@ -268,7 +268,7 @@ fn a_returning_node_stops_its_surplus_tasks() {
     let hosts = Hosts::make(HOSTS);
     let cluster = Cluster::on(MUSTER, &hosts, &engine::real(), 3);
     cluster.wait_ready(0);
-    let mut witness = Witness {
+    let mut witness = RunRecorder {
         cluster: cluster[0].cluster_id(),
         ran: BTreeMap::new(),
     };
@@ -326,7 +326,7 @@ fn a_returning_node_stops_its_surplus_tasks() {
     );
     hosts.heal(WORKER);
     wait::until(
-        "the surplus tasks and those of the removed service to end",
+        "the surplus tasks and those of the removed service to stop",
         || {
             let running = witness.running();
             if running == wanted {

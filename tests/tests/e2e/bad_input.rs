@@ -39,8 +39,8 @@ fn usage(daemon: &Daemon, args: &[&str], words: &str) {
     );
 }
 
-fn refused(daemon: &Daemon, args: &[&str], words: &[&str]) {
-    let said = daemon.refused(args);
+fn rejected(daemon: &Daemon, args: &[&str], words: &[&str]) {
+    let said = daemon.rejected(args);
     is_a_sentence(&said);
     for word in words {
         assert!(
@@ -70,11 +70,11 @@ fn without_a_daemon() {
 fn with_a_daemon_that_hangs() {
     let daemon = Daemon::start(MUSTER, Engine::Sim);
     daemon.pause();
-    refused(
+    rejected(
         &daemon,
         &["info"],
         &[
-            "does not answer",
+            "does not respond",
             "is stopped",
             &format!("kill -CONT {}", daemon.pid().unwrap()),
         ],
@@ -86,15 +86,15 @@ fn with_a_daemon_that_hangs() {
 #[test]
 fn without_a_cluster_and_with_one_already() {
     let mut daemon = Daemon::start(MUSTER, Engine::Sim);
-    refused(
+    rejected(
         &daemon,
         &["service", "ls"],
         &["in no cluster", "muster init"],
     );
-    refused(&daemon, &["node", "ls"], &["in no cluster", "muster init"]);
-    refused(&daemon, &["leave"], &["in no cluster"]);
+    rejected(&daemon, &["node", "ls"], &["in no cluster", "muster init"]);
+    rejected(&daemon, &["leave"], &["in no cluster"]);
     daemon.init();
-    refused(&daemon, &["init"], &["already", "muster leave"]);
+    rejected(&daemon, &["init"], &["already", "muster leave"]);
 }
 
 #[test]
@@ -110,20 +110,20 @@ fn names() {
         "0",
         "sim:1",
     ]);
-    refused(
+    rejected(
         &daemon,
         &["service", "create", "--name", "web", "sim:1"],
         &["web", "exists already"],
     );
     for command in ["ps", "inspect", "rm", "logs", "rollback", "update"] {
-        refused(
+        rejected(
             &daemon,
             &["service", command, "wbe"],
             &["wbe", "muster service ls"],
         );
     }
-    refused(&daemon, &["service", "scale", "wbe=2"], &["wbe"]);
-    refused(
+    rejected(&daemon, &["service", "scale", "wbe=2"], &["wbe"]);
+    rejected(
         &daemon,
         &["service", "rollback", "web"],
         &["no previous spec"],
@@ -160,7 +160,7 @@ fn an_ambiguous_prefix() {
         .map(first)
         .find(|c| ids.iter().filter(|id| first(id) == *c).count() > 1)
         .unwrap();
-    refused(
+    rejected(
         &daemon,
         &["service", "inspect", &shared.to_string()],
         &["can mean", "write more of the id"],
@@ -175,7 +175,7 @@ fn ports() {
     daemon.ok(&[
         "service", "create", "--quiet", "--name", "web", "-p", &publish, "sim:1",
     ]);
-    refused(
+    rejected(
         &daemon,
         &[
             "service", "create", "--name", "other", "-p", &publish, "sim:1",
@@ -184,7 +184,7 @@ fn ports() {
     );
     let held = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let taken = held.local_addr().unwrap().port();
-    refused(
+    rejected(
         &daemon,
         &[
             "service",
@@ -200,7 +200,7 @@ fn ports() {
     assert_eq!(
         daemon.ok(&["service", "ls", "--format", "{{.Name}}"]),
         "web",
-        "a refused command left a service"
+        "a rejected command left a service"
     );
 }
 

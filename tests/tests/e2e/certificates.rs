@@ -19,18 +19,18 @@ fn shorten(daemon: &Daemon) {
 }
 
 /// Returns the expiry of each node's certificate according to the cluster.
-fn ends(daemon: &Daemon) -> Vec<String> {
+fn expiries(daemon: &Daemon) -> Vec<String> {
     let ids = daemon.ok(&["node", "ls", "-q"]);
-    let end = |id: &str| {
+    let expiry = |id: &str| {
         let format = "{{.CertificateExpiresAt}}";
-        // A busy machine can miss the time for a renewal. The node then asks to try again.
+        // A busy machine can miss the time for a renewal. The node then returns a temporary error.
         wait::until("the node's certificate to be valid", || {
             let shown = daemon.run(&["node", "inspect", "--format", format, id]);
             let is_shown = shown.status.success();
             is_shown.then(|| shown.stdout.clone()).ok_or(shown)
         })
     };
-    ids.lines().map(end).collect()
+    ids.lines().map(expiry).collect()
 }
 
 #[test]
@@ -49,17 +49,17 @@ fn certificates_are_renewed_while_everything_runs() {
     cluster[0].wait_running("web", 4);
     shorten(&cluster[0]);
     cluster[0].ok(&["ca", "rotate"]);
-    let mut before = ends(&cluster[0]);
+    let mut before = expiries(&cluster[0]);
     for _ in 0..2 {
         wait::until("every certificate to be renewed", || {
-            let now = ends(&cluster[1]);
+            let now = expiries(&cluster[1]);
             if now.iter().zip(&before).all(|(now, before)| now != before) {
                 Ok(())
             } else {
                 Err(now)
             }
         });
-        before = ends(&cluster[1]);
+        before = expiries(&cluster[1]);
     }
     cluster.wait_managers(2, 3);
     cluster.wait_ready(2);
@@ -91,7 +91,7 @@ fn a_node_that_was_off_too_long_heals_itself() {
         .collect();
     wait::until("the certificates of the stopped nodes to expire", || {
         let now = muster_types::time::Timestamp::from_millis(millis()).to_string();
-        if at_rest.iter().all(|end| *end < now) {
+        if at_rest.iter().all(|expiry| *expiry < now) {
             Ok(())
         } else {
             Err((now, at_rest.clone()))
@@ -115,7 +115,7 @@ fn place_managers(daemon: &Daemon, address: &str) {
     let mut record: serde_json::Value =
         serde_json::from_slice(&fs::read(&path).expect("a record")).expect("JSON");
     record["managers"] = serde_json::json!([address]);
-    fs::write(&path, record.to_string()).expect("a folder of this test");
+    fs::write(&path, record.to_string()).expect("a directory of this test");
 }
 
 /// No other manager could sign the next certificate.
@@ -124,21 +124,23 @@ fn a_single_manager_that_was_paused_too_long_heals_itself() {
     let cluster = Cluster::of(MUSTER, 1);
     shorten(&cluster[0]);
     cluster[0].ok(&["ca", "rotate"]);
-    let end = ends(&cluster[0]).remove(0);
+    let expiry = expiries(&cluster[0]).remove(0);
     cluster[0].pause();
     wait::until("the certificate to expire", || {
         let now = muster_types::time::Timestamp::from_millis(millis()).to_string();
-        if end < now {
+        if expiry < now {
             Ok(())
         } else {
-            Err((now, end.clone()))
+            Err((now, expiry.clone()))
         }
     });
     cluster[0].resume();
     wait::until("a valid certificate", || {
         let shown = cluster[0].run(&["node", "ls", "--format", "{{.Status}}"]);
         let is_ready = shown.stdout.trim() == "Ready"
-            && ends(&cluster[0]).first().is_some_and(|next| *next > end);
+            && expiries(&cluster[0])
+                .first()
+                .is_some_and(|next| *next > expiry);
         if is_ready {
             Ok(())
         } else {
@@ -180,7 +182,7 @@ fn the_root_is_rotated_and_nothing_is_interrupted() {
 
     let address = cluster[0].address().to_string();
     let mut late = Daemon::start_at(MUSTER, Engine::Sim, Loopback::random().place(0));
-    late.refused(&["join", "--token", &old_token, &address]);
+    late.rejected(&["join", "--token", &old_token, &address]);
     late.join(&cluster[0], "worker");
     // After a restart, all nodes still know each other by the new root.
     for number in 0..4 {
@@ -212,7 +214,7 @@ fn nodes_that_were_down_during_a_rotation_come_back() {
             }
         });
         cluster[away].restart();
-        wait::until("the rotation to end", || {
+        wait::until("the rotation to complete", || {
             let shown = cluster[awake].ok(&["ca", "--format", "{{.Rotating}} {{.WaitingFor}}"]);
             if shown.starts_with("false") {
                 Ok(())

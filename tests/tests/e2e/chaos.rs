@@ -1,8 +1,8 @@
-//! Short runs of the chaos program against real daemons. Longer runs are started by hand.
+//! Short runs of the chaos tool against real daemons. Longer runs are started by hand.
 
 use muster_chaos::{
     Options, hosts, kill_daemon,
-    managers::{self, Kind},
+    managers::{self, FaultKind},
 };
 use muster_require::require;
 
@@ -33,7 +33,7 @@ fn a_daemon_killed_while_clients_write_loses_no_acknowledged_write() {
     assert!(kept_its_word, "see the report above");
 }
 
-fn managers_keep_their_word(kind: Kind, rounds: u32) {
+fn managers_stay_consistent(kind: FaultKind, rounds: u32) {
     let kept_their_word = runtime()
         .block_on(managers::run(kind, &options(rounds)))
         .expect("the run completes");
@@ -42,16 +42,16 @@ fn managers_keep_their_word(kind: Kind, rounds: u32) {
 
 #[test]
 fn managers_killed_while_clients_write_lose_no_acknowledged_write() {
-    managers_keep_their_word(Kind::Kill, 4);
+    managers_stay_consistent(FaultKind::Kill, 4);
 }
 
 #[test]
 fn managers_paused_while_clients_write_lose_no_acknowledged_write() {
-    managers_keep_their_word(Kind::Pause, 2);
+    managers_stay_consistent(FaultKind::Pause, 2);
 }
 
 #[test]
 fn managers_cut_off_while_clients_write_lose_no_acknowledged_write() {
     require!(hosts::present());
-    managers_keep_their_word(Kind::Partition, 4);
+    managers_stay_consistent(FaultKind::Partition, 4);
 }

@@ -30,10 +30,10 @@ fn a_clean_up_keeps_what_specs_need_and_what_cannot_be_pulled() {
     for image in &pulled[..3] {
         muster(format!("service update --quiet --image {image} web"));
     }
-    wait::until("the earlier tasks to end", || {
+    wait::until("the earlier tasks to stop", || {
         let states = muster("service ps --format {{.CurrentState}} web".to_owned());
-        let ended = states.lines().filter(|state| state.starts_with("Shutdown"));
-        (ended.count() == 3).then_some(()).ok_or(states.clone())
+        let stopped = states.lines().filter(|state| state.starts_with("Shutdown"));
+        (stopped.count() == 3).then_some(()).ok_or(states.clone())
     });
     let held = || {
         let pulled = pushed.iter().map(|image| image.id.clone());

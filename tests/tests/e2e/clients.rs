@@ -1,4 +1,4 @@
-//! Programs that people use with Docker Swarm, against a cluster of three test hosts. They speak
+//! Clients that people use with Docker Swarm, against a cluster of three test hosts. They speak
 //! Docker's API at the socket of a manager and know nothing about Muster.
 
 mod ansible;
@@ -28,10 +28,10 @@ use crate::MUSTER;
 /// Sets the name of the host before the daemon starts. Network namespaces share the machine's name.
 const NAMED: &str = r#"hostname "$0" && exec "$@""#;
 
-/// Checks that this machine can make test hosts, and has the programs.
-fn present(programs: &[&[&str]]) -> Result<(), String> {
+/// Checks that this machine can make test hosts, and has the commands.
+fn present(commands: &[&[&str]]) -> Result<(), String> {
     hosts::present()?;
-    programs
+    commands
         .iter()
         .try_for_each(|words| muster_require::command(words))
 }
@@ -79,10 +79,10 @@ fn docker_socket(daemon: &Daemon) -> PathBuf {
     daemon.socket().with_file_name("docker.sock")
 }
 
-/// Prepares a program that finds the daemon as it finds Docker Engine. It keeps its own files in
+/// Prepares a client that finds the daemon as it finds Docker Engine. It keeps its own files in
 /// `home`.
-fn client(program: &str, daemon: &Daemon, home: &Path) -> Command {
-    let mut command = Command::new(program);
+fn client(binary: &str, daemon: &Daemon, home: &Path) -> Command {
+    let mut command = Command::new(binary);
     for name in [
         "DOCKER_CONTEXT",
         "DOCKER_TLS_VERIFY",

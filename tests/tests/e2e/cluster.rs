@@ -178,7 +178,7 @@ fn all_managers_killed_at_once_come_back_with_everything() {
     assert_eq!(names(&cluster[2]), ["kept"]);
 }
 
-/// The leader's side of a network cut refuses writes, and the other side accepts them. After the
+/// The leader's side of a network cut rejects writes, and the other side accepts them. After the
 /// cut, all managers have the same state.
 #[test]
 fn a_leader_that_is_cut_off_takes_no_writes_and_catches_up() {
@@ -190,7 +190,7 @@ fn a_leader_that_is_cut_off_takes_no_writes_and_catches_up() {
     let other = cluster.after(leader);
     hosts.cut(leader);
     let said =
-        cluster[leader].refused(&["service", "create", "--detach", "--name", "lost", "sim:1"]);
+        cluster[leader].rejected(&["service", "create", "--detach", "--name", "lost", "sim:1"]);
     assert!(
         said.contains("leader") || said.contains("majority"),
         "{said}"
@@ -208,7 +208,7 @@ fn a_leader_that_is_cut_off_takes_no_writes_and_catches_up() {
     }
     let [a, b, c] = [0, 1, 2].map(|number| names(&cluster[number]));
     assert!(a == b && b == c, "{a:?} {b:?} {c:?}");
-    // The write that the isolated leader refused must not have happened.
+    // The write that the isolated leader rejected must not have happened.
     assert!(!a.contains(&"lost".to_owned()), "{a:?}");
 }
 

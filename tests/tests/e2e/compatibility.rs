@@ -5,7 +5,7 @@ use std::{fs, process::Stdio};
 use muster::demo::image::Image;
 use muster_require::require;
 use muster_tests::{
-    busybox::{self, Files, Lab},
+    busybox::{self, BusyboxCluster, ImageFiles},
     daemon::Engine,
     engine,
 };
@@ -20,7 +20,7 @@ fn is_embedded() -> bool {
 #[test]
 fn no_new_privileges_follows_the_service_and_then_the_cluster() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(MUSTER, 1);
     let flag = |name: &str, flags: &str| {
         lab.create(name, &format!("{flags} --user app --health-cmd true IMAGE"));
         lab.shell(
@@ -43,15 +43,15 @@ fn no_new_privileges_follows_the_service_and_then_the_cluster() {
 }
 
 #[test]
-fn programs_find_their_home_and_the_files_of_docker() {
+fn processes_find_their_home_and_the_files_of_docker() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(MUSTER, 1);
     // glibc would load this module of the image to look up the user, before the container is confined.
     let module = format!(
         "lib/{}-linux-gnu/libnss_compat.so.2",
         std::env::consts::ARCH
     );
-    let files = Files::default().file("etc/nsswitch.conf", 0o644, b"passwd: compat\n");
+    let files = ImageFiles::default().file("etc/nsswitch.conf", 0o644, b"passwd: compat\n");
     let files = files.file(&module, 0o755, &require!(fs::read(format!("/{module}"))));
     let image = lab.load(files, &json!({}));
     for (user, home) in [("root", "/root"), ("app", "/home/app"), ("4711", "/")] {
@@ -74,10 +74,10 @@ fn programs_find_their_home_and_the_files_of_docker() {
 #[test]
 fn an_empty_entrypoint_removes_that_of_the_image() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
-    let cleared = lab.load(Files::default(), &json!({"Entrypoint": [""]}));
+    let lab = BusyboxCluster::make(MUSTER, 1);
+    let cleared = lab.load(ImageFiles::default(), &json!({"Entrypoint": [""]}));
     lab.create("of-image", &cleared);
-    let failing = lab.load(Files::default(), &json!({"Entrypoint": ["false"]}));
+    let failing = lab.load(ImageFiles::default(), &json!({"Entrypoint": ["false"]}));
     lab.create("of-flag", &format!("--entrypoint= {failing} serve"));
     for name in ["of-image", "of-flag"] {
         assert!(lab.shell(name, "cat /proc/1/cmdline").contains("serve"));
@@ -87,8 +87,8 @@ fn an_empty_entrypoint_removes_that_of_the_image() {
 #[test]
 fn empty_volumes_get_the_files_and_the_owner_of_the_image() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
-    let files = Files::default()
+    let lab = BusyboxCluster::make(MUSTER, 1);
+    let files = ImageFiles::default()
         .directory("data", 1000)
         .file("data/seed", 0o644, b"seed");
     let image = lab.load(
@@ -97,7 +97,7 @@ fn empty_volumes_get_the_files_and_the_owner_of_the_image() {
             .file("bound/seed", 0o644, b"seed"),
         &json!({"User": "app"}),
     );
-    let bound = lab.hosts.folder().join("bound");
+    let bound = lab.hosts.dir().join("bound");
     fs::create_dir(&bound).expect("a directory");
     let options = format!(
         "volume-opt=type=none,volume-opt=o=bind,volume-opt=device={}",
@@ -121,12 +121,12 @@ fn empty_volumes_get_the_files_and_the_owner_of_the_image() {
 #[test]
 fn mounts_follow_dangling_links_and_keep_their_options() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
-    let files = Files::default()
+    let lab = BusyboxCluster::make(MUSTER, 1);
+    let files = ImageFiles::default()
         .link("etc/localtime", "../usr/share/zoneinfo/UTC")
         .link("data", "/config/data");
     let image = lab.load(files, &json!({}));
-    let directory = lab.hosts.folder().join("files");
+    let directory = lab.hosts.dir().join("files");
     fs::create_dir(&directory).expect("a directory");
     fs::write(directory.join("zone"), "zone").expect("a file");
     let directory = directory.display();
@@ -182,9 +182,9 @@ fn mounts_follow_dangling_links_and_keep_their_options() {
 #[test]
 fn a_task_that_cannot_start_names_the_cause() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(MUSTER, 1);
     let image = lab.load(
-        Files::default()
+        ImageFiles::default()
             .directory("www", 0)
             .file("bin/dos", 0o755, b"#!/bin/sh\r\necho\r\n"),
         &json!({}),
@@ -205,8 +205,11 @@ fn a_task_that_cannot_start_names_the_cause() {
 #[test]
 fn data_in_a_volume_of_the_image_alone_gets_a_note() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
-    let image = lab.load(Files::default(), &json!({"Volumes": {"/var/lib/db": {}}}));
+    let lab = BusyboxCluster::make(MUSTER, 1);
+    let image = lab.load(
+        ImageFiles::default(),
+        &json!({"Volumes": {"/var/lib/db": {}}}),
+    );
     lab.create(
         "typo",
         &format!("--health-cmd true --mount source=data,target=/var/lib/dbb {image}"),
@@ -227,7 +230,7 @@ fn data_in_a_volume_of_the_image_alone_gets_a_note() {
 #[test]
 fn commands_and_probes_leave_no_process_to_the_first_one() {
     require!(busybox::present());
-    let mut lab = Lab::make(MUSTER, 1);
+    let mut lab = BusyboxCluster::make(MUSTER, 1);
     lab.create("db", "--stop-grace-period 1s IMAGE sleep 1000");
     let none_left = "! ps -o ppid,comm | grep -E '^ +1 ' && ! ps | grep '[s]leep 600'";
     for is_restart in [false, true] {
@@ -282,7 +285,7 @@ fn commands_and_probes_leave_no_process_to_the_first_one() {
 #[test]
 fn another_tag_of_the_same_image_keeps_the_containers() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(MUSTER, 1);
     let [first, same] = ["1", "same"].map(|tag| {
         format!(
             "{}:{tag}",
@@ -307,11 +310,11 @@ fn another_tag_of_the_same_image_keeps_the_containers() {
 #[test]
 fn a_followed_log_continues_after_a_restart_of_its_node() {
     require!(busybox::present());
-    let mut lab = Lab::make(MUSTER, 2);
+    let mut lab = BusyboxCluster::make(MUSTER, 2);
     lab.muster("cluster update --lease 30s");
     let count = "trap exit TERM; i=0; while :; do i=$((i + 1)); echo $i; sleep 0.05; done";
     lab.create_with("web", "HOST1 --health-cmd true IMAGE sh -c", &[count]);
-    let file = lab.hosts.folder().join("followed");
+    let file = lab.hosts.dir().join("followed");
     let mut follow = lab.cluster[0].muster(&["service", "logs", "--raw", "--follow", "web"]);
     let mut follow = follow
         .stdout(fs::File::create(&file).expect("a file"))
@@ -350,7 +353,7 @@ fn a_followed_log_continues_after_a_restart_of_its_node() {
 #[test]
 fn a_global_service_counts_the_nodes_whose_tasks_are_rejected() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 2);
+    let lab = BusyboxCluster::make(MUSTER, 2);
     lab.create("web", "--detach --mode global --restart-delay 1h --mount type=bind,source=/missing,target=/a IMAGE");
     muster_tests::wait::until("both tasks to be rejected", || {
         let shown = lab.muster("service ps --format {{.Error}} web");
@@ -366,8 +369,8 @@ fn a_global_service_counts_the_nodes_whose_tasks_are_rejected() {
 #[test]
 fn dead_tasks_hold_no_image_and_the_log_driver_none_writes_nothing() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
-    let old = lab.load(Files::default(), &json!({}));
+    let lab = BusyboxCluster::make(MUSTER, 1);
+    let old = lab.load(ImageFiles::default(), &json!({}));
     lab.create(
         "web",
         &format!(
@@ -382,7 +385,7 @@ fn dead_tasks_hold_no_image_and_the_log_driver_none_writes_nothing() {
         lab.muster("service ls --format {{.Ports}}"),
         "*:8001->80/tcp"
     );
-    // Docker Engine keeps the image of a container that has exited, and refuses options for this driver.
+    // Docker Engine keeps the image of a container that has exited, and rejects options for this driver.
     if is_embedded() {
         lab.muster(&format!("image rm {old}"));
         lab.create_with(

@@ -8,7 +8,7 @@ use std::{
 
 use muster_require::require;
 use muster_tests::{
-    busybox::{self, Lab},
+    busybox::{self, BusyboxCluster},
     wait,
 };
 
@@ -28,7 +28,7 @@ fn get(address: SocketAddr) -> std::io::Result<String> {
 #[test]
 fn a_port_in_host_mode_leads_to_the_present_container() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(MUSTER, 1);
     lab.muster("network create --internal back");
     lab.muster("network create front");
     for (name, port, networks) in [
@@ -51,9 +51,9 @@ fn a_port_in_host_mode_leads_to_the_present_container() {
 
 /// A wait for the idle connections would outlast the test's deadline.
 #[test]
-fn idle_connections_delay_no_stop_and_the_program_gets_its_grace_period() {
+fn idle_connections_delay_no_stop_and_the_process_gets_its_grace_period() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(MUSTER, 1);
     lab.muster("network create app");
     let slow = |seconds: u32| {
         format!(
@@ -89,7 +89,7 @@ fn idle_connections_delay_no_stop_and_the_program_gets_its_grace_period() {
 #[test]
 fn connections_to_a_task_on_a_lost_host_are_reset() {
     require!(busybox::present());
-    let mut lab = Lab::make(MUSTER, 2);
+    let mut lab = BusyboxCluster::make(MUSTER, 2);
     lab.muster("network create app");
     lab.create(
         "db",
@@ -101,9 +101,9 @@ fn connections_to_a_task_on_a_lost_host_are_reset() {
         ("direct", "tasks.db", "sleep 0.2"),
         ("waiting", "db", "sleep 1000"),
     ];
-    for (name, server, pause) in clients {
+    for (name, server, delay) in clients {
         let script = format!(
-            "mkfifo /tmp/in; while echo ping; do {pause}; done >/tmp/in & nc {server} 7 </tmp/in; echo closed; sleep 1000"
+            "mkfifo /tmp/in; while echo ping; do {delay}; done >/tmp/in & nc {server} 7 </tmp/in; echo closed; sleep 1000"
         );
         lab.create_with(
             name,
@@ -125,7 +125,7 @@ fn connections_to_a_task_on_a_lost_host_are_reset() {
 #[test]
 fn the_address_of_a_replaced_task_leads_to_a_ready_one() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 2);
+    let lab = BusyboxCluster::make(MUSTER, 2);
     lab.muster("network create app");
     lab.create(
         "web",

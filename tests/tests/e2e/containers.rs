@@ -1,11 +1,11 @@
-//! Real containers: limits, health checks and all ways to end.
+//! Real containers: limits, health checks and all ways to exit.
 
 use muster_require::require;
 use std::collections::BTreeSet;
 
 use muster_tests::{
     daemon::{Daemon, free_port},
-    engine::{self, Images, inside::Inside},
+    engine::{self, Images, inside::ContainerProcess},
     wait,
 };
 
@@ -28,7 +28,7 @@ fn wait_shown(daemon: &Daemon, service: &str, words: &[&str]) {
 }
 
 #[test]
-fn a_published_service_answers_from_every_replica() {
+fn a_published_service_responds_from_every_replica() {
     require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(MUSTER, engine::real());
@@ -50,11 +50,11 @@ fn a_published_service_answers_from_every_replica() {
         .build()
         .unwrap();
     let mut seen = BTreeSet::new();
-    wait::until("answers from three replicas", || {
-        let answer = runtime.block_on(muster::demo::load::get(
+    wait::until("responses from three replicas", || {
+        let response = runtime.block_on(muster::demo::load::get(
             (std::net::Ipv4Addr::LOCALHOST, port).into(),
         ));
-        seen.extend(answer);
+        seen.extend(response);
         if seen.len() == 3 {
             Ok(())
         } else {
@@ -109,7 +109,7 @@ fn limits_and_settings_reach_the_engine() {
     ]);
     daemon.ok(&create);
     let container = engine::containers(&daemon.cluster_id()).remove(0);
-    let inside = Inside::of(&container.id).expect("the container runs");
+    let inside = ContainerProcess::of(&container.id).expect("the container runs");
     assert_eq!(
         inside.limit("memory", ("memory.limit_in_bytes", "memory.max")),
         (64 << 20).to_string()
@@ -159,7 +159,7 @@ fn a_task_over_its_memory_limit_is_reported_as_out_of_memory() {
 }
 
 #[test]
-fn ends_of_every_kind_are_told_apart() {
+fn exits_of_every_kind_are_distinguished() {
     require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(MUSTER, engine::real());
@@ -204,7 +204,7 @@ fn ends_of_every_kind_are_told_apart() {
 fn a_missing_image_is_retried_and_reported() {
     require!(engine::present());
     let daemon = Daemon::cluster(MUSTER, engine::real());
-    // The registry refuses connections immediately, so that no name has to be resolved.
+    // The registry refuses connections immediately, so no name has to be resolved.
     let printed = daemon.run(&[
         "service",
         "create",

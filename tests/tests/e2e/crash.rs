@@ -34,8 +34,8 @@ fn no_orphan_and_no_double(daemon: &Daemon, service: &str, count: usize) {
             .iter()
             .map(|container| container.task.clone())
             .collect();
-        let as_asked = wanted.len() == count && running.len() == count && tasks == wanted;
-        if as_asked {
+        let is_converged = wanted.len() == count && running.len() == count && tasks == wanted;
+        if is_converged {
             Ok(())
         } else {
             Err((wanted, running))

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use muster_tests::{
     daemon::Daemon,
-    site::{self, Site},
+    site::{self, HostCluster},
 };
 
 use crate::MUSTER;
@@ -26,19 +26,19 @@ const ROUNDS: usize = 3;
 /// One service that keeps running in isolation, and one that stops.
 const SERVICES: [(&str, &str); 2] = [("ordinary", "keep"), ("single", "stop")];
 
-struct Field(Site);
+struct CutTestbed(HostCluster);
 
-impl Field {
+impl CutTestbed {
     /// Starts a cluster with a task of each service on every host.
     fn make() -> Self {
-        let field = Self(Site::make(MUSTER, HOSTS, MANAGERS));
+        let testbed = Self(HostCluster::make(MUSTER, HOSTS, MANAGERS));
         for (name, isolation) in SERVICES {
-            field.create(0, name, isolation);
+            testbed.create(0, name, isolation);
         }
-        field
+        testbed
     }
 
-    fn create(&self, ask: usize, name: &str, isolation: &str) {
+    fn create(&self, via: usize, name: &str, isolation: &str) {
         let create = [
             "service",
             "create",
@@ -51,16 +51,16 @@ impl Field {
             isolation,
         ];
         let image = self.0.images.name("1.0.0");
-        self.0.cluster[ask].ok(&[&create[..], &[&image]].concat());
-        self.0.cluster[ask].wait_running(name, HOSTS);
+        self.0.cluster[via].ok(&[&create[..], &[&image]].concat());
+        self.0.cluster[via].wait_running(name, HOSTS);
     }
 
     /// Returns every task in the history, with its desired and its current state but without the
     /// age.
-    fn tasks(&self, ask: usize) -> BTreeSet<String> {
+    fn tasks(&self, via: usize) -> BTreeSet<String> {
         let format = "{{.ID}} {{.DesiredState}} {{.CurrentState}}";
         let shown = SERVICES.map(|(name, _)| {
-            self.0.cluster[ask].ok(&["service", "ps", "--no-trunc", "--format", format, name])
+            self.0.cluster[via].ok(&["service", "ps", "--no-trunc", "--format", format, name])
         });
         let lines = shown.iter().flat_map(|shown| shown.lines());
         lines
@@ -85,34 +85,34 @@ impl Field {
 fn a_cut_shorter_than_the_lease_restarts_nothing() {
     require!(site::present());
     muster_tests::machine::use_alone();
-    let field = Field::make();
-    let before = field.tasks(0);
+    let testbed = CutTestbed::make();
+    let before = testbed.tasks(0);
     assert_eq!(before.len(), SERVICES.len() * HOSTS);
-    let over = field.leases_over();
+    let over = testbed.leases_over();
     for round in 0..ROUNDS {
         for kind in ["worker", "follower", "leader"] {
-            let leader = field.0.cluster.leader();
+            let leader = testbed.0.cluster.leader();
             let host = match kind {
                 "worker" => WORKER,
                 "follower" => (leader + 1) % MANAGERS,
                 _ => leader,
             };
-            let ask = (0..MANAGERS)
+            let via = (0..MANAGERS)
                 .find(|manager| *manager != host)
                 .expect("another manager");
             if round == 0 {
-                field.0.hosts.cut_for(host, LINK_DOWN);
+                testbed.0.hosts.cut_for(host, LINK_DOWN);
             } else {
-                field.0.hosts.drop_frames_for(host, CUT);
+                testbed.0.hosts.drop_frames_for(host, CUT);
             }
             // A new service gets a task on that host. By then the node has a session again and has
             // sent its reports.
             let probe = format!("probe-{round}-{kind}");
-            field.create(ask, &probe, "keep");
+            testbed.create(via, &probe, "keep");
             let context = format!("the {kind}'s host was cut off in round {round}");
-            assert_eq!(field.tasks(ask), before, "{context}");
-            assert_eq!(field.leases_over(), over, "{context}");
-            field.0.cluster[ask].ok(&["service", "rm", &probe]);
+            assert_eq!(testbed.tasks(via), before, "{context}");
+            assert_eq!(testbed.leases_over(), over, "{context}");
+            testbed.0.cluster[via].ok(&["service", "rm", &probe]);
         }
     }
 }

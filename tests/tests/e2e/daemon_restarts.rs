@@ -12,7 +12,7 @@ use std::{
 
 use muster_require::require;
 use muster_tests::{
-    busybox::{self, Lab},
+    busybox::{self, BusyboxCluster},
     daemon::Daemon,
     wait,
 };
@@ -56,7 +56,7 @@ fn wait_for_processes(daemon: &Daemon, count: usize) -> Vec<Pid> {
 }
 
 /// Sets the flag when it is dropped, also by a failed assertion.
-struct SetOnDrop<'a>(&'a AtomicBool);
+pub(crate) struct SetOnDrop<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
@@ -83,7 +83,7 @@ fn under_load(addresses: [SocketAddr; 2], step: impl FnOnce()) -> usize {
 #[test]
 fn connections_outlive_a_stop_a_crash_and_two_upgrades_of_each_daemon() {
     require!(busybox::present());
-    let mut lab = Lab::make(MUSTER, 2);
+    let mut lab = BusyboxCluster::make(MUSTER, 2);
     lab.muster("cluster update --lease 5m");
     assert_eq!(
         lab.cluster[1].processes(PROCESS),
@@ -97,15 +97,15 @@ fn connections_outlive_a_stop_a_crash_and_two_upgrades_of_each_daemon() {
     let mut sessions = addresses.map(connect);
 
     let count = under_load(addresses, || {
-        for end in [Daemon::stop, Daemon::kill] {
-            (0..2).for_each(|host| end(&mut lab.cluster[host]));
+        for terminate in [Daemon::stop, Daemon::kill] {
+            (0..2).for_each(|host| terminate(&mut lab.cluster[host]));
             drop(addresses.map(connect));
             sessions.iter_mut().for_each(echo);
             (0..2).for_each(|host| lab.cluster[host].restart());
         }
         for name in ["muster-next", "muster-last"] {
-            let next = lab.hosts.folder().join(name);
-            muster_tests::daemon::copy_program(MUSTER, &next);
+            let next = lab.hosts.dir().join(name);
+            muster_tests::daemon::copy_binary(MUSTER, &next);
             for host in 0..2 {
                 let node = &mut lab.cluster[host];
                 let before = node.processes(PROCESS);
@@ -146,7 +146,7 @@ fn connections_outlive_a_stop_a_crash_and_two_upgrades_of_each_daemon() {
 #[test]
 fn a_mounted_socket_outlives_the_daemon() {
     require!(busybox::present());
-    let mut lab = Lab::make(MUSTER, 1);
+    let mut lab = BusyboxCluster::make(MUSTER, 1);
     let mount = "type=bind,source=/var/run/docker.sock,target=/docker.sock";
     lab.create(
         "tool",
@@ -171,8 +171,8 @@ fn a_mounted_socket_outlives_the_daemon() {
     });
     let container = muster_tests::daemon::processes_with(&["sleep", "987654"])[0];
     let socket = format!("/proc/{container}/root/docker.sock");
-    for end in [Daemon::stop, Daemon::kill] {
-        end(node);
+    for terminate in [Daemon::stop, Daemon::kill] {
+        terminate(node);
         let mut stream = UnixStream::connect(&socket).expect("the socket accepts connections");
         stream
             .write_all(b"GET /_ping HTTP/1.0\r\n\r\n")

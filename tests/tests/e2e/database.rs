@@ -14,7 +14,7 @@ use std::{
 };
 
 use muster_require::require;
-use muster_tests::{daemon::Daemon, engine, shop, site::Site, wait};
+use muster_tests::{daemon::Daemon, engine, shop, site::HostCluster, wait};
 
 use crate::MUSTER;
 
@@ -26,11 +26,12 @@ services:
     image: shop/postgres:1.0.0
     environment: {POSTGRES_USER: shop, POSTGRES_DB: shop, POSTGRES_PASSWORD: shop}
     volumes: ["db:/var/lib/postgresql/data"]
+    stop_grace_period: 2m
     healthcheck: {test: pg_isready -h 127.0.0.1 -U shop, interval: 2s, start_period: 90s}
 volumes: {db: {}}
 "#;
 
-fn psql(statement: &str) -> [&str; 8] {
+pub(crate) fn psql(statement: &str) -> [&str; 8] {
     [
         "exec",
         "shop_db",
@@ -44,14 +45,14 @@ fn psql(statement: &str) -> [&str; 8] {
 }
 
 /// Inserts rows through each manager in turn until it is dropped.
-struct Client {
-    acknowledged: Arc<Mutex<BTreeSet<u64>>>,
+pub(crate) struct Client {
+    pub(crate) acknowledged: Arc<Mutex<BTreeSet<u64>>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Client {
-    fn start(site: &Site) -> Self {
+    fn start(site: &HostCluster, managers: usize) -> Self {
         let (acknowledged, stop) = (
             Arc::<Mutex<BTreeSet<u64>>>::default(),
             Arc::<AtomicBool>::default(),
@@ -60,6 +61,7 @@ impl Client {
             .cluster
             .nodes()
             .iter()
+            .take(managers)
             .map(|node| node.host())
             .collect();
         let (noted, stopped) = (Arc::clone(&acknowledged), Arc::clone(&stop));
@@ -67,8 +69,8 @@ impl Client {
             let mut attempts = (1..).zip(sockets.iter().cycle());
             while !stopped.load(Ordering::Relaxed) {
                 wait::until("a row to be acknowledged", || {
-                    let (row, socket) = attempts.next().expect("there is no end");
-                    // The pause leaves the processor to the cluster.
+                    let (row, socket) = attempts.next().expect("the iterator is infinite");
+                    // The delay leaves the CPU to the cluster.
                     let insert = format!("insert into orders select {row} from pg_sleep(0.2)");
                     let output = Command::new(MUSTER)
                         .env("MUSTER_HOST", socket)
@@ -93,7 +95,7 @@ impl Client {
         }
     }
 
-    fn acknowledged(&self) -> BTreeSet<u64> {
+    pub(crate) fn acknowledged(&self) -> BTreeSet<u64> {
         self.acknowledged.lock().expect("no panic").clone()
     }
 }
@@ -105,18 +107,19 @@ impl Drop for Client {
     }
 }
 
-struct Database {
-    client: Client,
-    site: Site,
+pub(crate) struct Database {
+    pub(crate) client: Client,
+    pub(crate) site: HostCluster,
     file: PathBuf,
+    managers: usize,
     /// The host of the volume, and its name in messages.
     home: usize,
     name: String,
 }
 
 impl Database {
-    fn deploy() -> Self {
-        let site = Site::make(MUSTER, HOSTS, HOSTS);
+    pub(crate) fn deploy(managers: usize) -> Self {
+        let site = HostCluster::make(MUSTER, HOSTS, managers);
         for node in &site.cluster.nodes()[..site.engines.len().max(1)] {
             node.ok(&[
                 "image",
@@ -124,7 +127,7 @@ impl Database {
                 &shop::archive("postgres").to_string_lossy(),
             ]);
         }
-        let file = site.hosts.folder().join("compose.yml");
+        let file = site.hosts.dir().join("compose.yml");
         fs::write(&file, COMPOSE).expect("a file");
         site.cluster[0].ok(&[
             "stack",
@@ -141,7 +144,8 @@ impl Database {
             .trim()
             .to_owned();
         Self {
-            client: Client::start(&site),
+            client: Client::start(&site, managers),
+            managers,
             site,
             file,
             home,
@@ -150,10 +154,10 @@ impl Database {
     }
 
     fn other(&self) -> &Daemon {
-        &self.site.cluster[(self.home + 1) % HOSTS]
+        &self.site.cluster[(self.home + 1) % self.managers]
     }
 
-    fn muster(&self, line: &str) -> String {
+    pub(crate) fn muster(&self, line: &str) -> String {
         let line = line
             .replace("HOME", &self.name)
             .replace("FILE", &self.file.to_string_lossy());
@@ -180,7 +184,7 @@ impl Database {
     }
 
     /// Waits until the database takes rows again, and checks that it has all earlier ones.
-    fn check(&self, step: &str) {
+    pub(crate) fn check(&self, step: &str) {
         let before = self.client.acknowledged().len();
         let acknowledged = wait::until(&format!("a new row after: {step}"), || {
             let now = self.client.acknowledged();
@@ -219,7 +223,7 @@ impl Database {
 #[test]
 fn postgresql_keeps_every_acknowledged_row() {
     require!(shop::present());
-    let mut database = Database::deploy();
+    let mut database = Database::deploy(HOSTS);
     let home = database.home;
     database.check("start");
 
@@ -232,20 +236,11 @@ fn postgresql_keeps_every_acknowledged_row() {
     database.muster("rebalance");
     database.muster("service rm fill");
 
-    let drain = database.muster("node update --availability drain HOME");
-    assert!(
-        drain.contains(&format!(
-            "volume shop_db is on node {}, which is drained",
-            database.name
-        )),
-        "{drain}"
-    );
+    database.muster("node update --availability drain --keep-volumes --wait HOME");
     database.until_explained("service ps --no-trunc shop_db", "is drained");
     database.until_explained("events --since 1h --until 0s", "is drained");
-    database.check("drain");
     database.muster("node update --availability active HOME");
-    database.muster("service update --quiet --force shop_db");
-    database.check("forced update after the drain");
+    database.check("drain that keeps the volume");
 
     database.site.cluster[home].stop();
     database.until_explained("service ps --no-trunc shop_db", "is down");

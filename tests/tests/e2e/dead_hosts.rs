@@ -1,5 +1,5 @@
 //! Clients of a service with one task on a host that lost its power. The tasks are simulated. On
-//! each host, the demo app answers for its task.
+//! each host, the demo app stands in for its task.
 
 use muster_require::require;
 use std::{
@@ -22,13 +22,13 @@ use crate::MUSTER;
 const PUBLISHED: u16 = 8080;
 const WORKER: usize = 3;
 /// Far longer than any client is held. Only lost requests reach this limit.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct App(Child);
 
 impl App {
     fn start(hosts: &Hosts, host: usize) -> Self {
-        let path = hosts.folder().join("demo-app");
+        let path = hosts.dir().join("demo-app");
         if !path.exists() {
             fs::write(&path, image::program()).expect("the app is written");
             fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("the app may run");
@@ -44,7 +44,7 @@ impl App {
 
 impl Drop for App {
     fn drop(&mut self) {
-        // The process may have ended with its host.
+        // The process may have exited with its host.
         drop(self.0.kill());
         drop(self.0.wait());
     }
@@ -56,12 +56,12 @@ struct Client(BufReader<TcpStream>);
 impl Client {
     fn connect(to: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(to)?;
-        stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-        stream.set_write_timeout(Some(ANSWER_WITHIN))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
         Ok(Self(BufReader::new(stream)))
     }
 
-    /// Sends a request without end, and returns the error that ended it.
+    /// Sends an endless request, and returns the error that aborted it.
     fn upload(mut self, begun: &mpsc::Sender<()>) -> io::Error {
         let stream = self.0.get_mut();
         let head = "POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 1000000000000\r\n\r\n";
@@ -70,11 +70,11 @@ impl Client {
         while sent.is_ok() {
             sent = stream.write_all(&[b'x'; 1 << 16]);
         }
-        sent.expect_err("the upload ends only with an error")
+        sent.expect_err("the upload stops only with an error")
     }
 
-    /// Sends a request and returns the host that answered.
-    fn ask(&mut self, request: &str) -> io::Result<String> {
+    /// Sends a request and returns the host that responded.
+    fn send(&mut self, request: &str) -> io::Result<String> {
         self.0.get_mut().write_all(request.as_bytes())?;
         let (mut length, mut first) = (0, String::new());
         self.0.read_line(&mut first)?;
@@ -131,7 +131,7 @@ fn clients_of_a_host_without_power_are_served_elsewhere() {
     let (mut of_worker, mut of_others) = (Vec::new(), Vec::new());
     let (mut kept, uploading) = wait::until("two clients of the worker's task", || {
         let mut client = Client::connect(ingress).map_err(|error| error.to_string())?;
-        let by = client.ask(GET).map_err(|error| error.to_string())?;
+        let by = client.send(GET).map_err(|error| error.to_string())?;
         if by == dead {
             of_worker.push(client)
         } else {
@@ -168,19 +168,19 @@ fn clients_of_a_host_without_power_are_served_elsewhere() {
     // Sends a request that must not be repeated, over a connection that has not noticed the
     // failure.
     let by = kept
-        .ask(POST)
-        .expect("an answer to the first request after the power failure");
+        .send(POST)
+        .expect("a response to the first request after the power failure");
     assert_ne!(by, dead);
-    let ended = upload.join().expect("no panic");
+    let upload_error = upload.join().expect("no panic");
     assert_ne!(
-        ended.kind(),
+        upload_error.kind(),
         io::ErrorKind::WouldBlock,
-        "the upload to the dead host hung until its timeout: {ended}"
+        "the upload to the dead host hung until its timeout: {upload_error}"
     );
     for _ in 0..20 {
         let by = Client::connect(ingress)
-            .and_then(|mut client| client.ask(GET))
-            .expect("an answer");
+            .and_then(|mut client| client.send(GET))
+            .expect("a response");
         assert_ne!(by, dead);
     }
 }

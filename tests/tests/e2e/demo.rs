@@ -1,4 +1,4 @@
-//! The demo does what the README says and leaves nothing behind, however it ends.
+//! The demo does what the README says and leaves nothing behind, however it exits.
 
 use muster_require::require;
 use std::{
@@ -14,20 +14,20 @@ use nix::{
 
 use crate::MUSTER;
 
-/// Returns the files that a demo with this temporary folder has left behind.
-fn left_over(folder: &Path) -> Vec<String> {
-    std::fs::read_dir(folder)
+/// Returns the files that a demo with this temporary directory has left behind.
+fn left_over(dir: &Path) -> Vec<String> {
+    std::fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().path().display().to_string())
         .collect()
 }
 
-fn demo(folder: &Path) -> Command {
+fn demo(dir: &Path) -> Command {
     let mut command = Command::new(MUSTER);
     // Avoids port 8000, because two demos at once would both find it free.
     command
         .args(["demo", "--port", &free_port().to_string()])
-        .env("TMPDIR", folder)
+        .env("TMPDIR", dir)
         .stdin(Stdio::null());
     command
 }
@@ -44,7 +44,7 @@ fn images(printed: &str) -> Vec<&str> {
 fn cluster_kept(printed: &str) -> &str {
     let (_, rest) = printed
         .split_once("label=muster.cluster=")
-        .expect("the demo prints how to end the cluster");
+        .expect("the demo prints how to stop the cluster");
     rest.split(' ').next().expect("the cluster's id")
 }
 
@@ -63,8 +63,8 @@ fn an_image_of_the_demo_has_the_same_id_whenever_it_is_made() {
 #[test]
 fn the_demo_runs_and_leaves_nothing() {
     require!(engine::present());
-    let folder = tempfile::tempdir().unwrap();
-    let output = demo(folder.path()).output().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let output = demo(dir.path()).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
         output.status.success(),
@@ -79,7 +79,7 @@ fn the_demo_runs_and_leaves_nothing() {
     ] {
         assert!(printed.contains(said), "{said:?} is missing: {printed}");
     }
-    assert_eq!(left_over(folder.path()), Vec::<String>::new());
+    assert_eq!(left_over(dir.path()), Vec::<String>::new());
     assert!(!images(&printed).is_empty());
     for image in images(&printed) {
         assert_eq!(engine::image_id(image), None, "{image} was left behind");
@@ -89,14 +89,14 @@ fn the_demo_runs_and_leaves_nothing() {
 #[test]
 fn the_demo_cleans_up_when_it_is_interrupted() {
     require!(engine::present());
-    let folder = tempfile::tempdir().unwrap();
-    let mut child = demo(folder.path())
+    let dir = tempfile::tempdir().unwrap();
+    let mut child = demo(dir.path())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
     wait::until("the demo's first container", || {
-        let data = std::fs::read_dir(folder.path())
+        let data = std::fs::read_dir(dir.path())
             .unwrap()
             .flatten()
             .next()
@@ -118,34 +118,34 @@ fn the_demo_cleans_up_when_it_is_interrupted() {
         Signal::SIGINT,
     )
     .unwrap();
-    let status = wait::until("the demo to end", || {
+    let status = wait::until("the demo to exit", || {
         child.try_wait().unwrap().ok_or("still runs")
     });
     assert_eq!(status.code(), Some(1));
-    assert_eq!(left_over(folder.path()), Vec::<String>::new());
+    assert_eq!(left_over(dir.path()), Vec::<String>::new());
 }
 
-/// The printed commands for talking to the three nodes and for ending them work as printed.
+/// The printed commands for talking to the three nodes and for stopping them work as printed.
 #[test]
-fn the_demo_keeps_its_cluster_and_says_how_to_end_it() {
+fn the_demo_keeps_its_cluster_and_says_how_to_stop_it() {
     require!(engine::present());
-    let folder = tempfile::tempdir().unwrap();
-    let output = demo(folder.path()).arg("--keep").output().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let output = demo(dir.path()).arg("--keep").output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
         output.status.success(),
         "{printed}\n{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let (used, ended) = printed
-        .split_once("and end it with")
-        .expect("the demo prints how to end the cluster");
+    let (used, stop_commands) = printed
+        .split_once("and stop it with")
+        .expect("the demo prints how to stop the cluster");
     let hosts: Vec<&str> = used
         .lines()
         .filter(|line| line.contains("export MUSTER_HOST="))
         .collect();
-    let kept = Kept {
-        end: ended.to_owned(),
+    let kept = DemoGuard {
+        stop_script: stop_commands.to_owned(),
     };
     assert_eq!(hosts.len(), 3, "{printed}");
     for host in hosts {
@@ -172,20 +172,20 @@ fn the_demo_keeps_its_cluster_and_says_how_to_end_it() {
     drop(kept);
     assert_eq!(engine::containers(cluster), Vec::new());
     assert_eq!(networks(cluster), "");
-    assert_eq!(left_over(folder.path()), Vec::<String>::new());
+    assert_eq!(left_over(dir.path()), Vec::<String>::new());
     for image in images(&printed) {
         assert_eq!(engine::image_id(image), None, "{image} was left behind");
     }
 }
 
-/// Ends the demo's cluster with the printed commands, even if the test fails earlier.
-struct Kept {
-    end: String,
+/// Stops the demo's cluster with the printed commands, even if the test fails earlier.
+struct DemoGuard {
+    stop_script: String,
 }
 
-impl Drop for Kept {
+impl Drop for DemoGuard {
     fn drop(&mut self) {
-        drop(Command::new("sh").args(["-c", &self.end]).output());
+        drop(Command::new("sh").args(["-c", &self.stop_script]).output());
     }
 }
 

@@ -28,7 +28,7 @@ fn install_sh_passes_its_checks() {
 fn install_sh_prepares_the_kernel_for_networks() {
     require!(muster_require::command(&["/bin/sh", "-c", ":"]));
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
-    let tree = tempfile::tempdir().expect("a folder");
+    let tree = tempfile::tempdir().expect("a directory");
     let installed = Command::new("/bin/sh")
         .arg(deploy.join("install.sh"))
         .args(["--binary", "/bin/sh", "--destdir"])
@@ -49,7 +49,7 @@ fn install_sh_prepares_the_kernel_for_networks() {
 fn install_sh_keeps_the_sandbox_where_docker_engine_is() {
     require!(muster_require::command(&["/bin/sh", "-c", ":"]));
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/install.sh");
-    let tree = tempfile::tempdir().expect("a folder");
+    let tree = tempfile::tempdir().expect("a directory");
     let units = tree.path().join("etc/systemd/system");
     let install = || {
         let installed = Command::new("/bin/sh")
@@ -63,7 +63,7 @@ fn install_sh_keeps_the_sandbox_where_docker_engine_is() {
         units.join("muster.service.d/engine.conf").exists()
     };
     let run = tree.path().join("var/run");
-    fs::create_dir_all(&run).expect("a folder");
+    fs::create_dir_all(&run).expect("a directory");
     let socket = run.join("docker.sock");
     let docker = UnixListener::bind(&socket).expect("a socket");
     assert!(!install(), "Docker Engine runs the containers");

@@ -42,7 +42,7 @@ fn names(daemon: &Daemon) -> Vec<String> {
     names
 }
 
-/// Starts a daemon with its data folder on a small disk.
+/// Starts a daemon with its data directory on a small disk.
 fn on_a_small_disk(network: Loopback) -> (SmallDisk, Daemon) {
     let mut daemon = Daemon::prepare(MUSTER, Engine::Sim, network.place(0));
     fs::create_dir(daemon.data_dir()).unwrap();
@@ -51,8 +51,8 @@ fn on_a_small_disk(network: Loopback) -> (SmallDisk, Daemon) {
     (disk, daemon)
 }
 
-fn unfinished(folder: &Path) -> usize {
-    let entries = fs::read_dir(folder.join("manager/snapshots")).unwrap();
+fn unfinished(dir: &Path) -> usize {
+    let entries = fs::read_dir(dir.join("manager/snapshots")).unwrap();
     entries
         .filter(|entry| {
             entry
@@ -114,7 +114,7 @@ fn a_single_manager_on_a_full_disk_acknowledges_nothing_keeps_everything_and_hea
     disk.fill();
     // The last writes that still found room count, too.
     let mut acknowledged = vec!["before".to_owned()];
-    let refused = wait::until("a refusal", || {
+    let rejected = wait::until("a rejection", || {
         let name = format!("late-{}", acknowledged.len());
         let printed = daemon.run(&[create(&name).as_slice(), &["sim:1"]].concat());
         if printed.status.success() {
@@ -124,8 +124,8 @@ fn a_single_manager_on_a_full_disk_acknowledges_nothing_keeps_everything_and_hea
         Ok(printed.stderr)
     });
     assert!(
-        refused.contains("nearly full") && refused.contains("make room"),
-        "{refused}"
+        rejected.contains("nearly full") && rejected.contains("make room"),
+        "{rejected}"
     );
     assert_eq!(names(&daemon), acknowledged);
 
@@ -145,7 +145,7 @@ fn a_single_manager_on_a_full_disk_acknowledges_nothing_keeps_everything_and_hea
     // A daemon on a full disk reports this at its start, and loses no data.
     daemon.kill();
     disk.fill();
-    let said = daemon.refuses_to_start();
+    let said = daemon.rejects_to_start();
     assert!(
         said.contains("make room") || said.contains("No space left"),
         "{said}"

@@ -27,12 +27,12 @@ use crate::MUSTER;
 
 const IMAGE: &str = "muster-test-docker-api:1.0.0";
 
-struct Site {
+struct ApiFixture {
     daemon: Daemon,
     _engine: Option<PrivateEngine>,
 }
 
-impl Site {
+impl ApiFixture {
     /// Starts a cluster with the app as service `web`. The image comes through the API.
     fn start() -> Result<Self, String> {
         let (daemon, engine) = match engine::real() {
@@ -85,7 +85,7 @@ async fn text<E: std::fmt::Debug>(output: impl Stream<Item = Result<LogOutput, E
 
 #[test]
 fn a_docker_client_reads_containers_and_runs_commands() {
-    let site = require!(Site::start());
+    let site = require!(ApiFixture::start());
     engine::block_on(async {
         let client = site.client().await;
         let id = container(&client, "web").await;
@@ -120,8 +120,8 @@ fn a_docker_client_reads_containers_and_runs_commands() {
         input.write_all(b"hello\nexit 7\n").await.expect("input");
         input.shutdown().await.expect("the end of the input");
         assert_eq!(text(output).await, "no terminal\nhello\n");
-        let ended = client.inspect_exec(&command).await.expect("a command");
-        assert_eq!((ended.running, ended.exit_code), (Some(false), Some(7)));
+        let exited = client.inspect_exec(&command).await.expect("a command");
+        assert_eq!((exited.running, exited.exit_code), (Some(false), Some(7)));
 
         let noted = [
             "events",
@@ -161,9 +161,9 @@ fn a_docker_client_reads_containers_and_runs_commands() {
 
 #[test]
 fn a_docker_client_types_into_a_service() {
-    let site = require!(Site::start());
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("stack.yaml");
+    let site = require!(ApiFixture::start());
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("stack.yaml");
     let stack =
         format!("services: {{echo: {{image: '{IMAGE}', command: [echo], stdin_open: true}}}}");
     fs::write(&file, stack).expect("a file");
@@ -190,8 +190,11 @@ fn a_docker_client_types_into_a_service() {
         assert_eq!(line.to_string(), "hello\n");
     });
     let logs = || site.daemon.ok(&["service", "logs", "--raw", "app_echo"]);
-    wait::until("the line in the log", || match logs().contains("hello") {
-        true => Ok(()),
-        false => Err(logs()),
+    wait::until("the line in the log", || {
+        if logs().contains("hello") {
+            Ok(())
+        } else {
+            Err(logs())
+        }
     });
 }

@@ -9,7 +9,7 @@ use std::{
 use muster_require::require;
 use muster_tests::{
     cluster::Cluster,
-    engine::{self, Images, inside::Inside},
+    engine::{self, Images, inside::ContainerProcess},
 };
 
 use crate::MUSTER;
@@ -44,7 +44,7 @@ fn a_mount_of_dockers_socket_is_the_api_of_the_tasks_node() {
 
     let mut services = Vec::new();
     for container in engine::containers(&manager.cluster_id()) {
-        let inside = Inside::of(&container.id).expect("the container runs");
+        let inside = ContainerProcess::of(&container.id).expect("the container runs");
         let (full, reading) = (inside.file("/docker.sock"), inside.file("/reading.sock"));
         let itself = format!("GET /containers/{}/json", container.id);
         for line in [itself.as_str(), "GET /networks", "GET /events?until=1"] {

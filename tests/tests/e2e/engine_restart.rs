@@ -40,7 +40,7 @@ fn services_come_back_with_the_engine() {
     ]);
 
     engine.stop();
-    // `info` asks the engine itself. The managers hear of it a moment later.
+    // `info` queries the engine itself. The managers are notified a moment later.
     wait::until("the managers to know that the engine does not work", || {
         let node = daemon.ok(&["node", "inspect", "self"]);
         if node.contains("Docker Engine's socket") {
@@ -87,7 +87,7 @@ fn running(daemon: &Daemon, service: &str) -> Option<String> {
         .map(|(id, _)| id)
 }
 
-/// The app exits with 0 when it is told to stop, like a job that has finished.
+/// The app exits with 0 on the stop signal, like a job that has finished.
 #[test]
 fn tasks_that_the_engine_stopped_run_again_and_a_finished_job_does_not() {
     require!(private_engine::present());

@@ -1,5 +1,5 @@
 //! Commands in the containers of tasks, and the resources that tasks use, on other nodes than the one
-//! that is asked.
+//! that gets the request.
 
 use muster_require::require;
 use std::{
@@ -11,7 +11,7 @@ use std::{
 use muster_tests::{
     cluster::Cluster,
     daemon::Daemon,
-    engine::{self, Images, inside::Inside},
+    engine::{self, Images, inside::ContainerProcess},
     wait,
 };
 use nix::{
@@ -43,8 +43,10 @@ fn exec(daemon: &Daemon, flags: &[&str], input: Stdio) -> Child {
 /// Returns the number of processes of the command in this cluster's container.
 fn running(cluster: &Cluster) -> usize {
     let containers = engine::containers(&cluster[0].cluster_id());
-    let inside = containers.iter().filter_map(|one| Inside::of(&one.id));
-    let commands = inside.flat_map(Inside::commands);
+    let inside = containers
+        .iter()
+        .filter_map(|one| ContainerProcess::of(&one.id));
+    let commands = inside.flat_map(ContainerProcess::commands);
     commands
         .filter(|line| line.starts_with("/demo-app echo"))
         .count()
@@ -59,7 +61,7 @@ fn a_command_on_another_node_has_input_output_and_an_exit_code() {
     let mut input = child.stdin.take().expect("a pipe");
     let typed = format!("env COLOUR\n{long}\n");
     let writer = std::thread::spawn(move || input.write_all(typed.as_bytes()));
-    let output = child.wait_with_output().expect("muster ends");
+    let output = child.wait_with_output().expect("muster exits");
     writer
         .join()
         .expect("no panic")
@@ -77,12 +79,12 @@ fn a_command_on_another_node_has_input_output_and_an_exit_code() {
         (failed.status.code(), failed.stdout.as_str()),
         (Some(7), "exiting with code 7\n")
     );
-    let refused = cluster[0].run(&["exec", "web", "/missing"]);
+    let rejected = cluster[0].run(&["exec", "web", "/missing"]);
     assert!(
-        matches!(refused.status.code(), Some(126 | 127)),
-        "{refused:?}"
+        matches!(rejected.status.code(), Some(126 | 127)),
+        "{rejected:?}"
     );
-    let said = refused.stdout + &refused.stderr;
+    let said = rejected.stdout + &rejected.stderr;
     assert!(said.contains("/missing"), "{said}");
 }
 
@@ -112,9 +114,10 @@ fn a_terminal_has_a_size_and_its_command_ends_with_it() {
             let mut piece = [0; 4096];
             let length = keyboard.read(&mut piece).unwrap_or_default();
             screen.push_str(&String::from_utf8_lossy(&piece[..length]));
-            match screen.matches(text).count() >= times {
-                true => Ok(()),
-                false => Err(screen.clone()),
+            if screen.matches(text).count() >= times {
+                Ok(())
+            } else {
+                Err(screen.clone())
             }
         });
     };
@@ -132,8 +135,8 @@ fn a_terminal_has_a_size_and_its_command_ends_with_it() {
     assert_eq!(running(&cluster), 1);
     // The command in the container must not outlast its terminal.
     child.kill().expect("muster can be killed");
-    child.wait().expect("muster ends");
-    wait::until("the command to end", || match running(&cluster) {
+    child.wait().expect("muster exits");
+    wait::until("the command to exit", || match running(&cluster) {
         0 => Ok(()),
         left => Err(left),
     });

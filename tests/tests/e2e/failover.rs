@@ -98,7 +98,7 @@ fn clients_are_sent_to_no_node_that_is_down() {
     wait_listed(&cluster, "all tasks to be listed again", &all);
 }
 
-/// The managers run no tasks, so that their own failures do not affect the result.
+/// The managers run no tasks, so their own failures do not affect the result.
 #[test]
 fn leaders_that_die_or_sleep_restart_no_task() {
     let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 2);
@@ -125,7 +125,7 @@ fn leaders_that_die_or_sleep_restart_no_task() {
     assert_eq!(placed(&cluster, leader), before);
 }
 
-/// Starts a cluster with eight tasks on two workers. Managers can be killed without ending tasks.
+/// Starts a cluster with eight tasks on two workers. Managers can be killed without stopping tasks.
 fn on_workers() -> Cluster {
     let cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 2);
     for number in 0..3 {
@@ -144,9 +144,9 @@ fn kill_leader_after(cluster: &mut Cluster, command: &[&str]) -> usize {
     (leader + 1) % 3
 }
 
-fn wait_rollout(cluster: &Cluster, ask: usize, state: &str) {
-    wait::until("the rollout to end", || {
-        let now = cluster[ask].run(&[
+fn wait_rollout(cluster: &Cluster, via: usize, state: &str) {
+    wait::until("the rollout to finish", || {
+        let now = cluster[via].run(&[
             "service",
             "inspect",
             "--format",
@@ -159,7 +159,7 @@ fn wait_rollout(cluster: &Cluster, ask: usize, state: &str) {
             Err(now)
         }
     });
-    cluster[ask].wait_running("web", 8);
+    cluster[via].wait_running("web", 8);
 }
 
 /// The progress of a rollout belongs to the replicated state, and not to the leader.

@@ -13,13 +13,13 @@ use muster::demo::image;
 use muster_tests::{
     engine::block_on,
     host_engine::HostEngine,
-    site::{self, Site},
+    site::{self, HostCluster},
     wait,
 };
 
 use crate::{
     MUSTER,
-    networks::{WEB, answers, ask, failures, get},
+    networks::{WEB, call_service, failures, get, responses},
 };
 
 /// Host of the container. It runs no manager.
@@ -74,12 +74,12 @@ fn remove(engine: &HostEngine, name: &str) {
     });
 }
 
-/// Makes the container ask a service until all answers arrive.
-fn asks(site: &Site, name: &str) {
+/// Makes the container call a service until all responses arrive.
+fn wait_reachable(site: &HostCluster, name: &str) {
     let container = SocketAddr::from((site.hosts.address(HOST), PORT));
     wait::until("the container to reach the service", || {
         let path = format!("/ask?name={name}&count=20");
-        let found = std::panic::catch_unwind(|| answers(&get(container, &path)));
+        let found = std::panic::catch_unwind(|| responses(&get(container, &path)));
         match found {
             Ok(found) if failures(&found).is_empty() => Ok(()),
             other => Err(format!("{other:?}")),
@@ -87,9 +87,9 @@ fn asks(site: &Site, name: &str) {
     });
 }
 
-fn is_answered(site: &Site, name: &str) {
+fn has_responded(site: &HostCluster, name: &str) {
     wait::until("the service to reach the container", || {
-        let found = ask(site, name, 20);
+        let found = call_service(site, name, 20);
         if failures(&found).is_empty() {
             Ok(())
         } else {
@@ -98,7 +98,7 @@ fn is_answered(site: &Site, name: &str) {
     });
 }
 
-fn refusals(site: &Site) {
+fn rejections(site: &HostCluster) {
     let (node, engine) = (&site.cluster[HOST], &site.engines[HOST]);
     let image_name = site.images.name("1.0.0");
     run(engine, &image_name, "hosts-own", "host");
@@ -121,8 +121,8 @@ fn refusals(site: &Site) {
         ("plain", "shell", "network create --attachable"),
         ("nowhere", "shell", "nowhere"),
     ] {
-        let refused = node.refused(&["network", "connect", network, container]);
-        assert!(refused.contains(said), "{refused}");
+        let rejected = node.rejected(&["network", "connect", network, container]);
+        assert!(rejected.contains(said), "{rejected}");
     }
     remove(engine, "hosts-own");
 }
@@ -130,7 +130,7 @@ fn refusals(site: &Site) {
 #[test]
 fn containers_started_with_docker_join_a_network() {
     require!(site::present());
-    let mut site = Site::make(MUSTER, 2, 1);
+    let mut site = HostCluster::make(MUSTER, 2, 1);
     let leader = &site.cluster[0];
     leader.ok(&["network", "create", "--attachable", "app"]);
     leader.ok(&["network", "create", "plain"]);
@@ -144,20 +144,20 @@ fn containers_started_with_docker_join_a_network() {
         "shell",
         "default",
     );
-    refusals(&site);
+    rejections(&site);
 
     let connect = ["network", "connect", "--alias", "tools", "app", "shell"];
     let address = site.cluster[HOST].ok(&connect);
     assert_eq!(site.cluster[HOST].ok(&connect), address, "a repetition");
-    asks(&site, "db");
-    is_answered(&site, "tools");
-    is_answered(&site, "shell");
+    wait_reachable(&site, "db");
+    has_responded(&site, "tools");
+    has_responded(&site, "shell");
     let shown = site.cluster[0].ok(&["network", "inspect", "--pretty", "app"]);
     assert!(
         shown.contains("shell") && shown.contains(address.trim()),
         "{shown}"
     );
-    let refused = site.cluster[0].refused(&[
+    let rejected = site.cluster[0].rejected(&[
         "service",
         "create",
         "--name",
@@ -166,21 +166,24 @@ fn containers_started_with_docker_join_a_network() {
         "app",
         "a:1",
     ]);
-    assert!(refused.contains("belongs to container shell"), "{refused}");
+    assert!(
+        rejected.contains("belongs to container shell"),
+        "{rejected}"
+    );
 
     // The container keeps its address and its names over restarts.
     restart(&site.engines[HOST], "shell");
-    asks(&site, "db");
+    wait_reachable(&site, "db");
     site.cluster[HOST].kill();
     restart(&site.engines[HOST], "shell");
     site.cluster[HOST].restart();
-    asks(&site, "db");
+    wait_reachable(&site, "db");
     site.engines[HOST].restart(&site.hosts, HOST);
-    asks(&site, "db");
-    is_answered(&site, "tools");
+    wait_reachable(&site, "db");
+    has_responded(&site, "tools");
 
     site.cluster[HOST].ok(&["network", "disconnect", "app", "shell"]);
-    assert_ne!(failures(&ask(&site, "tools", 1)), []);
+    assert_ne!(failures(&call_service(&site, "tools", 1)), []);
     site.cluster[HOST].ok(&connect);
     remove(&site.engines[HOST], "shell");
     wait::until("the address to be free", || {

@@ -22,7 +22,7 @@ use muster_tests::{
 use crate::MUSTER;
 
 /// Long enough for a connection between two namespaces of one machine. A disconnected host never
-/// answers.
+/// responds.
 const CONNECT_WITHIN: Duration = Duration::from_millis(500);
 
 fn reaches(address: SocketAddr) -> bool {
@@ -36,7 +36,7 @@ fn hosts_can_be_cut_off_and_leave_nothing_behind() {
     let daemon = Daemon::start_at(MUSTER, Engine::Sim, hosts.place(0));
     daemon.ok(&["init"]);
     let address = daemon.address();
-    wait::until("the port to answer", || {
+    wait::until("the port to respond", || {
         if reaches(address) { Ok(()) } else { Err(()) }
     });
 
@@ -54,7 +54,7 @@ fn hosts_can_be_cut_off_and_leave_nothing_behind() {
         !from_the_other() && reaches(address),
         "the host must be deaf to the other host only"
     );
-    hosts.hear(0);
+    hosts.undeafen(0);
     assert!(from_the_other());
     hosts.cut(0);
     assert!(!from_the_other() && !reaches(address));
@@ -63,7 +63,7 @@ fn hosts_can_be_cut_off_and_leave_nothing_behind() {
         if from_the_other() { Ok(()) } else { Err(()) }
     });
 
-    let (name, folder) = (hosts.namespace(0).to_owned(), hosts.folder().to_owned());
+    let (name, dir) = (hosts.namespace(0).to_owned(), hosts.dir().to_owned());
     drop(daemon);
     drop(hosts);
     let left = Command::new("ip")
@@ -74,7 +74,7 @@ fn hosts_can_be_cut_off_and_leave_nothing_behind() {
         !String::from_utf8_lossy(&left.stdout).contains(&name),
         "{left:?}"
     );
-    assert!(!folder.exists());
+    assert!(!dir.exists());
 }
 
 fn block_on<T>(work: impl Future<Output = T>) -> T {
@@ -85,7 +85,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
         .block_on(work)
 }
 
-/// Starts a container of the image. Returns its id and the /proc folder of its first process.
+/// Starts a container of the image. Returns its id and the /proc directory of its first process.
 fn run(engine: &HostEngine, image: &str) -> (String, PathBuf) {
     block_on(async {
         let docker = muster::demo::image::connect(&engine.socket())
@@ -110,7 +110,7 @@ fn run(engine: &HostEngine, image: &str) -> (String, PathBuf) {
     })
 }
 
-/// Returns whether the process runs. A process that has ended may remain as a zombie, because its
+/// Returns whether the process runs. A process that has exited may remain as a zombie, because its
 /// parent may be gone.
 fn lives(process: &Path) -> bool {
     let stat = fs::read_to_string(process.join("stat")).unwrap_or_default();
@@ -149,6 +149,6 @@ fn a_host_without_power_runs_nothing_and_its_engine_keeps_its_data() {
     assert_eq!(
         runs(&engine, &id),
         Some(false),
-        "the container still exists and has ended"
+        "the container still exists and has exited"
     );
 }

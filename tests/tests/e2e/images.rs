@@ -14,17 +14,17 @@ use tempfile::TempDir;
 use crate::MUSTER;
 
 /// A daemon, and an archive with an image that its engine does not have.
-struct Site {
+struct ArchiveFixture {
     daemon: Daemon,
-    folder: TempDir,
+    dir: TempDir,
     name: String,
 }
 
-impl Site {
+impl ArchiveFixture {
     fn start() -> Self {
         let site = Self {
             daemon: Daemon::start(MUSTER, engine::real()),
-            folder: tempfile::tempdir().unwrap(),
+            dir: tempfile::tempdir().unwrap(),
             name: format!("muster-test-{:08x}:1.0.0", rand::random::<u32>()),
         };
         let archive = Image::new(&site.name).unwrap().archive(&site.name).unwrap();
@@ -33,7 +33,7 @@ impl Site {
     }
 
     fn archive(&self) -> PathBuf {
-        self.folder.path().join("image.tar")
+        self.dir.path().join("image.tar")
     }
 
     /// Returns the short id of the image, or nothing if the host does not have it.
@@ -46,7 +46,7 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for ArchiveFixture {
     fn drop(&mut self) {
         drop(self.daemon.run(&["image", "rm", &self.name]));
     }
@@ -55,7 +55,7 @@ impl Drop for Site {
 #[test]
 fn an_image_is_loaded_used_and_removed() {
     require!(engine::present());
-    let mut site = Site::start();
+    let mut site = ArchiveFixture::start();
     assert_eq!(site.id(), "");
     let archive = site.archive().display().to_string();
     assert_eq!(site.daemon.ok(&["image", "load", &archive]), site.name);
@@ -80,25 +80,26 @@ fn an_image_is_loaded_used_and_removed() {
         id,
         "the image outlives the beginning of a cluster"
     );
-    let refused = site.daemon.refused(&["image", "rm", &id]);
-    assert!(refused.contains("container"), "{refused}");
+    let rejected = site.daemon.rejected(&["image", "rm", &id]);
+    assert!(rejected.contains("container"), "{rejected}");
     site.daemon.ok(&["service", "rm", "web"]);
     wait::until("the image to be removed", || {
         let removed = site.daemon.run(&["image", "rm", &id]);
-        match removed.status.success() {
-            true => Ok(()),
-            false => Err(removed.stderr),
+        if removed.status.success() {
+            Ok(())
+        } else {
+            Err(removed.stderr)
         }
     });
     assert_eq!(site.id(), "");
 }
 
 #[test]
-fn what_is_no_image_is_refused() {
+fn what_is_no_image_is_rejected() {
     require!(engine::present());
-    let site = Site::start();
+    let site = ArchiveFixture::start();
     let file = |name: &str, content: &[u8]| {
-        let path = site.folder.path().join(name);
+        let path = site.dir.path().join(name);
         fs::write(&path, content).unwrap();
         path.display().to_string()
     };
@@ -112,27 +113,24 @@ fn what_is_no_image_is_refused() {
     for (path, words) in [
         (file("empty", b""), "the archive is empty"),
         (file("text", b"hello"), "this is no archive of images"),
-        // The daemon refuses it while the rest is still on its way.
+        // The daemon rejects it while the rest is still on its way.
         (
             file("noise", &[7; 20_000_000]),
             "this is no archive of images",
         ),
         (file("other", &other.into_inner().unwrap()), "; "),
         (file("cut", &archive[..600]), "; "),
-        (
-            site.folder.path().display().to_string(),
-            "name a file in it",
-        ),
+        (site.dir.path().display().to_string(), "name a file in it"),
         (
             "/nowhere/image.tar".to_owned(),
             "cannot read /nowhere/image.tar",
         ),
     ] {
-        let refused = site.daemon.refused(&["image", "load", &path]);
-        assert!(refused.contains(words), "{path}: {refused}");
+        let rejected = site.daemon.rejected(&["image", "load", &path]);
+        assert!(rejected.contains(words), "{path}: {rejected}");
     }
     assert_eq!(site.id(), "");
-    let missing = site.daemon.refused(&["image", "rm", &site.name]);
+    let missing = site.daemon.rejected(&["image", "rm", &site.name]);
     assert!(missing.contains("this host has no image"), "{missing}");
     let left = fs::read_dir(site.daemon.data_dir()).unwrap();
     let left = left.map(|entry| entry.unwrap().file_name());

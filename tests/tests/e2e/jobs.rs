@@ -76,7 +76,7 @@ fn the_loss_of_the_leader_repeats_no_finished_task() {
     complete(&cluster);
     cluster[leader].restart();
     cluster.wait_ready(other);
-    // The daemon reports how its last tasks ended. None of them is repeated either.
+    // The daemon reports how its last tasks exited. None of them is repeated either.
     complete(&cluster);
     let after = tasks(&cluster[other]);
     for (slot, tasks) in finished {

@@ -26,10 +26,10 @@ fn a_locked_manager_starts_with_the_key_of_the_others() {
     let mut nodes: Vec<Daemon> = (0..3)
         .map(|number| Daemon::start_at(MUSTER, Engine::Sim, network.place(number)))
         .collect();
-    let told = nodes[0].ok(&["init", "--autolock"]);
+    let printed = nodes[0].ok(&["init", "--autolock"]);
     nodes[0].note_cluster();
     let key = nodes[0].ok(&["unlock-key", "--quiet"]);
-    assert!(told.contains(&key), "{told}");
+    assert!(printed.contains(&key), "{printed}");
     let (first, others) = nodes.split_at_mut(1);
     for node in others {
         node.join(&first[0], "manager");
@@ -39,8 +39,8 @@ fn a_locked_manager_starts_with_the_key_of_the_others() {
 
     cluster[1].kill();
     cluster[1].restart();
-    let refused = cluster[1].refused(&["node", "ls"]);
-    assert!(refused.contains("run `muster unlock`"), "{refused}");
+    let rejected = cluster[1].rejected(&["node", "ls"]);
+    assert!(rejected.contains("run `muster unlock`"), "{rejected}");
     let locked = cluster[1].ok(&["info", "--format", "{{.Membership.Locked}}"]);
     assert_eq!(locked, "true");
     cluster[0].ok(&["service", "create", "--quiet", "--name", "web", "sim:1"]);

@@ -1,11 +1,11 @@
-//! Membership: accepted and refused joins with their messages, roles, leaving, removal, and nodes
+//! Membership: accepted and rejected joins with their messages, roles, leaving, removal, and nodes
 //! that return at another address.
 
 use muster_require::require;
 use std::{fs, net::TcpListener, path::Path};
 
 use muster_chaos::hosts::{self, Hosts};
-use muster_manager::ca::{Credentials, Expect, Keeper};
+use muster_manager::ca::{Credentials, ExpectedPeer, IdentityKeeper};
 use muster_proto::v1::dispatcher_client::DispatcherClient;
 use muster_tests::{
     cluster::{Cluster, Loopback},
@@ -16,9 +16,9 @@ use tonic::Code;
 
 use crate::MUSTER;
 
-/// Checks that a join is refused in a few lines without debug output, and leaves nothing behind.
-fn is_refused(host: &Daemon, args: &[&str], words: &[&str]) {
-    let said = host.refused(args);
+/// Checks that a join is rejected in a few lines without debug output, and leaves nothing behind.
+fn is_rejected(host: &Daemon, args: &[&str], words: &[&str]) {
+    let said = host.rejected(args);
     assert!(said.lines().count() <= 4, "{said}");
     for sign in ["panicked", "Status {", "Some(", "Err(", "Error {"] {
         assert!(!said.contains(sign), "{said}");
@@ -53,13 +53,13 @@ fn nodes(daemon: &Daemon) -> usize {
 }
 
 #[test]
-fn joins_with_invalid_tokens_are_refused() {
+fn joins_with_invalid_tokens_are_rejected() {
     let cluster = Cluster::of(MUSTER, 1);
     let foreign = Cluster::of(MUSTER, 1);
     let host = newcomer();
     let address = cluster[0].address().to_string();
     let join = |token: &str, words: &[&str]| {
-        is_refused(&host, &["join", "--token", token, &address], words)
+        is_rejected(&host, &["join", "--token", token, &address], words)
     };
 
     let good = token(&cluster[0], &[]);
@@ -96,17 +96,17 @@ fn joins_with_invalid_tokens_are_refused() {
 }
 
 #[test]
-fn joins_through_addresses_without_a_manager_are_refused() {
+fn joins_through_addresses_without_a_manager_are_rejected() {
     let cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 1);
     let host = newcomer();
     let token = token(&cluster[0], &[]);
     let join = |address: &str, words: &[&str]| {
-        is_refused(&host, &["join", "--token", &token, address], words)
+        is_rejected(&host, &["join", "--token", &token, address], words)
     };
     let nobody = format!("{}:{PORT}", Loopback::random().address(1));
     join(&nobody, &[&nobody]);
 
-    // Another program listens there and does not speak TLS.
+    // Another process listens there and does not speak TLS.
     let other = TcpListener::bind((Loopback::random().address(2), 0)).unwrap();
     let address = other.local_addr().unwrap().to_string();
     let server = std::thread::spawn(move || {
@@ -131,7 +131,7 @@ fn advertised_addresses_are_checked() {
     let host = newcomer();
     let (token, address) = (token(&cluster[0], &[]), cluster[0].address().to_string());
     let unreachable = format!("{}:{PORT}", Loopback::random().address(3));
-    is_refused(
+    is_rejected(
         &host,
         &[
             "join",
@@ -144,7 +144,7 @@ fn advertised_addresses_are_checked() {
         &[&unreachable],
     );
     // The address of an existing node.
-    is_refused(
+    is_rejected(
         &host,
         &[
             "join",
@@ -162,23 +162,23 @@ fn advertised_addresses_are_checked() {
 #[test]
 fn a_cluster_is_not_initialized_with_an_unusable_address() {
     let host = newcomer();
-    is_refused(
+    is_rejected(
         &host,
         &["init", "--advertise-addr", "0.0.0.0"],
         &["0.0.0.0", "--advertise-addr"],
     );
-    // No program listens there.
+    // No process listens there.
     let nobody = format!("{}:{PORT}", Loopback::random().address(3));
     let said: &[&str] = &[
         &format!("{nobody} does not lead to this host"),
         "--advertise-addr",
     ];
-    is_refused(&host, &["init", "--advertise-addr", &nobody], said);
+    is_rejected(&host, &["init", "--advertise-addr", &nobody], said);
     host.ok(&["init"]);
 }
 
 #[test]
-fn a_daemon_refuses_to_advertise_an_address_that_does_not_lead_to_it() {
+fn a_daemon_rejects_to_advertise_an_address_that_does_not_lead_to_it() {
     let mut cluster = Cluster::of(MUSTER, 1);
     let (here, there) = (cluster[0].place.clone(), Loopback::random().place(0));
     cluster[0].stop();
@@ -186,7 +186,7 @@ fn a_daemon_refuses_to_advertise_an_address_that_does_not_lead_to_it() {
         address: there.address,
         ..here.clone()
     });
-    let said = cluster[0].refuses_to_start();
+    let said = cluster[0].rejects_to_start();
     assert!(
         said.contains("does not lead to this host") && said.contains("--advertise-addr"),
         "{said}"
@@ -254,10 +254,10 @@ fn a_worker_learns_the_addresses_of_later_managers() {
 }
 
 #[test]
-fn joining_twice_is_refused_and_changes_nothing() {
+fn joining_twice_is_rejected_and_changes_nothing() {
     let cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 1);
     let token = token(&cluster[0], &[]);
-    let said = cluster[1].refused(&["join", "--token", &token, &cluster[0].address().to_string()]);
+    let said = cluster[1].rejected(&["join", "--token", &token, &cluster[0].address().to_string()]);
     assert!(
         said.contains("already") && said.contains("muster leave"),
         "{said}"
@@ -266,16 +266,16 @@ fn joining_twice_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_join_without_a_quorum_is_refused_and_leaves_nothing_behind() {
+fn a_join_without_a_quorum_is_rejected_and_leaves_nothing_behind() {
     let mut cluster = Cluster::of(MUSTER, 3);
     let host = newcomer();
     let (token, address) = (token(&cluster[0], &[]), cluster[0].address().to_string());
     cluster[1].kill();
     cluster[2].kill();
-    is_refused(
+    is_rejected(
         &host,
         &["join", "--token", &token, &address],
-        &["no leader", "not answer"],
+        &["no leader", "not respond"],
     );
 }
 
@@ -284,7 +284,7 @@ fn roles_change_and_quorum_is_guarded() {
     let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 2);
     let ids: Vec<String> = cluster.nodes().iter().map(Daemon::node_id).collect();
     // The only manager cannot be demoted.
-    let said = cluster[0].refused(&["node", "demote", &ids[0]]);
+    let said = cluster[0].rejected(&["node", "demote", &ids[0]]);
     assert!(
         said.contains("muster node promote") || said.contains("only manager"),
         "{said}"
@@ -315,9 +315,9 @@ fn roles_change_and_quorum_is_guarded() {
             Err(shown)
         }
     });
-    let said = cluster[leader].refused(&["node", "demote", &ids[other]]);
+    let said = cluster[leader].rejected(&["node", "demote", &ids[other]]);
     assert!(said.contains("only 1 of 2 managers would be up"), "{said}");
-    let said = cluster[other].refused(&["leave"]);
+    let said = cluster[other].rejected(&["leave"]);
     assert!(said.contains("only 1 of 2 managers would be up"), "{said}");
     let (safe, forced) = (
         said.find("start the others again first"),
@@ -390,7 +390,7 @@ fn a_promotion_that_was_cut_short_is_finished() {
         .map(|number| cluster[*number].data_dir().join("manager"))
         .collect();
     for (number, path) in [1, 2].into_iter().zip(&in_the_way) {
-        fs::write(path, "no folder").unwrap();
+        fs::write(path, "no directory").unwrap();
         cluster[0].ok(&["node", "promote", "--detach", &cluster[number].node_id()]);
         let record = cluster[number].data_dir().join("member/node.json");
         wait::until("the promotion to be recorded", || {
@@ -415,17 +415,17 @@ fn a_promotion_that_was_cut_short_is_finished() {
 fn a_host_that_was_admitted_and_cannot_start_its_manager_can_leave() {
     let cluster = Cluster::of(MUSTER, 1);
     let host = newcomer();
-    fs::write(host.data_dir().join("manager"), "no folder").unwrap();
+    fs::write(host.data_dir().join("manager"), "no directory").unwrap();
     let token = cluster[0].ok(&["join-token", "--quiet", "manager"]);
     let address = cluster[0].address().to_string();
-    let said = host.refused(&["join", "--token", &token, &address]);
+    let said = host.rejected(&["join", "--token", &token, &address]);
     assert!(
         said.contains("has joined the cluster, but its node could not start")
             && said.contains("muster leave"),
         "{said}"
     );
     assert_eq!(nodes(&cluster[0]), 2);
-    let said = host.refused(&["join", "--token", &token, &address]);
+    let said = host.rejected(&["join", "--token", &token, &address]);
     assert!(said.contains("start its daemon again"), "{said}");
     fs::remove_file(host.data_dir().join("manager")).unwrap();
     host.ok(&["leave"]);
@@ -487,7 +487,7 @@ fn a_manager_leaves_and_joins_again() {
 }
 
 #[test]
-fn a_manager_that_removes_itself_gets_an_answer() {
+fn a_manager_that_removes_itself_gets_a_response() {
     let cluster = Cluster::of(MUSTER, 3);
     let leader = cluster.leader();
     let other = cluster.after(leader);
@@ -517,7 +517,7 @@ fn a_removed_node_reports_its_removal_and_joins_again() {
     let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 1);
     let removed = cluster[1].node_id();
     cluster[0].ok(&["node", "rm", "--force", &removed]);
-    let told = |daemon: &Daemon| {
+    let wait_removed = |daemon: &Daemon| {
         wait::until("the removed node to report its removal", || {
             let shown = daemon.run(&["info"]);
             let said = "was removed from this cluster; run `muster leave --force` there";
@@ -528,11 +528,11 @@ fn a_removed_node_reports_its_removal_and_joins_again() {
             }
         });
     };
-    told(&cluster[1]);
+    wait_removed(&cluster[1]);
     // The node stays removed after a restart.
     cluster[1].stop();
     cluster[1].restart();
-    told(&cluster[1]);
+    wait_removed(&cluster[1]);
     assert_eq!(nodes(&cluster[0]), 1);
     cluster[1].ok(&["leave", "--force"]);
     let token = token(&cluster[0], &[]);
@@ -575,23 +575,23 @@ fn nodes_that_come_back_with_another_address_are_found() {
 }
 
 #[test]
-fn a_manager_with_an_empty_folder_does_not_vote_as_its_former_self() {
+fn a_manager_with_an_empty_directory_does_not_vote_as_its_former_self() {
     let mut cluster = Cluster::of(MUSTER, 3);
     let leader = cluster.leader();
     let (wiped, other) = (cluster.after(leader), cluster.after(cluster.after(leader)));
     cluster[wiped].kill();
     fs::remove_dir_all(cluster[wiped].data_dir().join("manager")).unwrap();
-    let said = cluster[wiped].refuses_to_start();
+    let said = cluster[wiped].rejects_to_start();
     assert!(
         said.contains("muster") && said.contains("missing"),
         "{said}"
     );
-    // A manager with an empty data folder is a stranger to the cluster and has no vote.
+    // A manager with an empty data directory is a stranger to the cluster and has no vote.
     empty(&cluster[wiped].data_dir());
     cluster[wiped].restart();
     assert!(cluster[wiped].ok(&["info"]).contains("muster init"));
     cluster[leader].kill();
-    let said = cluster[other].refused(&["service", "create", "--detach", "--name", "a", "sim:1"]);
+    let said = cluster[other].rejected(&["service", "create", "--detach", "--name", "a", "sim:1"]);
     assert!(
         said.contains("leader") || said.contains("majority"),
         "{said}"
@@ -610,8 +610,8 @@ fn a_manager_with_an_empty_folder_does_not_vote_as_its_former_self() {
     ]);
 }
 
-fn empty(folder: &Path) {
-    for entry in fs::read_dir(folder).unwrap().flatten() {
+fn empty(dir: &Path) {
+    for entry in fs::read_dir(dir).unwrap().flatten() {
         if entry.path().is_dir() {
             fs::remove_dir_all(entry.path()).unwrap();
         } else {
@@ -639,18 +639,18 @@ fn a_host_finds_its_own_address() {
     assert_eq!(shown, second.address().to_string());
 }
 
-/// Returns the credentials with which the node in this folder authenticates.
-fn identity(of: &Daemon) -> Keeper {
+/// Returns the credentials with which the node in this directory authenticates.
+fn identity(of: &Daemon) -> IdentityKeeper {
     let record = fs::read(of.data_dir().join("member/node.json")).expect("a member");
     let record: serde_json::Value = serde_json::from_slice(&record).expect("JSON");
     let part = |name| record["identity"][name].as_str().expect("PEM").to_owned();
     let credentials = Credentials::from_pem(part("roots"), part("certificate"), part("key"));
-    Keeper::new(credentials.expect("credentials")).expect("a keeper")
+    IdentityKeeper::new(credentials.expect("credentials")).expect("a keeper")
 }
 
-/// Workers have no copy of the state. The managers tell them which nodes were removed.
+/// Workers have no copy of the state. The managers notify them of removed nodes.
 #[test]
-fn workers_refuse_a_removed_node() {
+fn workers_reject_a_removed_node() {
     let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 2);
     cluster.wait_ready(0);
     let (keeper, removed) = (identity(&cluster[2]), cluster[2].node_id());
@@ -658,14 +658,14 @@ fn workers_refuse_a_removed_node() {
         .enable_all()
         .build()
         .expect("a runtime");
-    let ask = |worker: &Daemon| {
+    let call_worker = |worker: &Daemon| {
         let (address, node) = (
             worker.address().to_string(),
             worker.node_id().parse().expect("an id"),
         );
         runtime.block_on(async {
             let channel = keeper
-                .channel(&address, Expect::Node(node))
+                .channel(&address, ExpectedPeer::Node(node))
                 .expect("an address");
             let mut client = DispatcherClient::new(channel);
             client
@@ -676,22 +676,23 @@ fn workers_refuse_a_removed_node() {
         })
     };
     assert_eq!(
-        ask(&cluster[1]),
+        call_worker(&cluster[1]),
         Code::FailedPrecondition,
         "a member is directed to a manager"
     );
     cluster[0].ok(&["node", "rm", "--force", &removed]);
-    wait::until("the worker to refuse the removed node", || {
-        match ask(&cluster[1]) {
+    wait::until(
+        "the worker to reject the removed node",
+        || match call_worker(&cluster[1]) {
             Code::PermissionDenied => Ok(()),
             other => Err(other),
-        }
-    });
+        },
+    );
     cluster[1].stop();
     cluster[0].stop();
     cluster[1].restart();
     assert_eq!(
-        ask(&cluster[1]),
+        call_worker(&cluster[1]),
         Code::PermissionDenied,
         "a restarted worker remembers the removal"
     );

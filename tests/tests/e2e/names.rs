@@ -1,11 +1,11 @@
-//! Names that programs expect in a network: those of tasks, Docker's DNS server at 127.0.0.11, and port 53.
+//! Names that applications expect in a network: those of tasks, Docker's DNS server at 127.0.0.11, and port 53.
 
 use std::fs;
 
 use muster_chaos::hosts::Hosts;
 use muster_require::require;
 use muster_tests::{
-    busybox::{self, Lab},
+    busybox::{self, BusyboxCluster},
     daemon::{Daemon, Engine},
     wait,
 };
@@ -15,7 +15,7 @@ use crate::MUSTER;
 #[test]
 fn tasks_resolve_by_every_name_that_they_have() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 2);
+    let lab = BusyboxCluster::make(MUSTER, 2);
     lab.muster("network create app");
     lab.create(
         "db",
@@ -73,7 +73,7 @@ fn tasks_resolve_by_every_name_that_they_have() {
 fn port_53_can_be_published_beside_a_network() {
     require!(busybox::present());
     for (mode, is_first) in [("ingress", true), ("ingress", false), ("host", false)] {
-        let lab = Lab::make(MUSTER, 1);
+        let lab = BusyboxCluster::make(MUSTER, 1);
         lab.muster("network create app");
         let publish = || {
             let ports = ["udp", "tcp"].map(|protocol| {
@@ -108,7 +108,7 @@ fn port_53_can_be_published_beside_a_network() {
 fn a_network_does_not_take_the_address_of_the_hosts_dns_server() {
     require!(busybox::present());
     let hosts = Hosts::make(1);
-    let file = hosts.folder().join("resolv.conf");
+    let file = hosts.dir().join("resolv.conf");
     fs::write(&file, "nameserver 10.64.0.53\n").expect("a file");
     let mut place = hosts.place(0);
     let script = r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#;
@@ -134,8 +134,8 @@ fn a_network_does_not_take_the_address_of_the_hosts_dns_server() {
             Err(printed)
         }
     });
-    let refusal = daemon.refused(&["network", "create", "--subnet", "10.64.0.0/24", "chosen"]);
-    assert!(refusal.contains("10.64.0.53"), "{refusal}");
+    let rejection = daemon.rejected(&["network", "create", "--subnet", "10.64.0.0/24", "chosen"]);
+    assert!(rejection.contains("10.64.0.53"), "{rejection}");
     daemon.ok(&["network", "create", "app"]);
     assert!(
         !daemon
@@ -147,7 +147,7 @@ fn a_network_does_not_take_the_address_of_the_hosts_dns_server() {
 #[test]
 fn a_task_leaves_a_host_that_has_got_a_route_into_its_network() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 2);
+    let lab = BusyboxCluster::make(MUSTER, 2);
     lab.muster("network create --subnet 10.70.0.0/24 app");
     let added = lab
         .hosts

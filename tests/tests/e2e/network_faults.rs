@@ -2,22 +2,22 @@
 
 use muster_require::require;
 use muster_tests::{
-    site::{self, Site},
+    site::{self, HostCluster},
     wait,
 };
 
 use crate::{
     MUSTER,
-    networks::{SOME, WEB, ask, ask_during, create_services, failures, published},
+    networks::{SOME, WEB, call_during, call_service, create_services, failures, published},
 };
 
 /// Host that is cut off. It has no manager and not the published service.
 const CUT: usize = 2;
 
-/// Waits until this many tasks of the database answer the other service, and nobody fails to.
-fn wait_answers(site: &Site, tasks: usize) {
-    wait::until("the tasks to answer", || {
-        let found = ask(site, "db", 60);
+/// Waits until this many tasks of the database respond to the other service, and nobody fails to.
+fn wait_responses(site: &HostCluster, tasks: usize) {
+    wait::until("the tasks to respond", || {
+        let found = call_service(site, "db", 60);
         if failures(&found).is_empty() && found.len() == tasks {
             Ok(())
         } else {
@@ -29,31 +29,31 @@ fn wait_answers(site: &Site, tasks: usize) {
 #[test]
 fn services_find_each_other_again_after_a_partition() {
     require!(site::present());
-    let mut site = Site::make(MUSTER, 3, 1);
+    let mut site = HostCluster::make(MUSTER, 3, 1);
     create_services(&site);
-    wait_answers(&site, 3);
+    wait_responses(&site, 3);
     site.hosts.cut(CUT);
-    wait_answers(&site, 2);
+    wait_responses(&site, 2);
     site.hosts.heal(CUT);
-    wait_answers(&site, 3);
-    let found = ask(&site, "db", SOME);
+    wait_responses(&site, 3);
+    let found = call_service(&site, "db", SOME);
     assert_eq!(failures(&found), [], "{found:?}");
 
     // Containers keep running while their engine restarts, and so does their traffic. The embedded
     // engine restarts with the daemon.
     for host in (0..site.engines.len()).take(2) {
         let web = published(&site);
-        ask_during(web, "db", SOME, || {
+        call_during(web, "db", SOME, || {
             site.engines[host].restart(&site.hosts, host);
         });
     }
-    wait_answers(&site, 3);
+    wait_responses(&site, 3);
     flush_rules(&mut site);
     shrink_interface(&site);
 }
 
 /// Makes the interface of a host too small for the packets of the network that is not encrypted.
-fn shrink_interface(site: &Site) {
+fn shrink_interface(site: &HostCluster) {
     for (mtu, is_expected) in [("1480", true), ("1500", false)] {
         let mut set = site.hosts.command(CUT, "ip");
         let set = set.args(["link", "set", "eth0", "mtu", mtu]).status();
@@ -63,28 +63,29 @@ fn shrink_interface(site: &Site) {
 }
 
 /// Waits until the node of this host has, or no longer has, a problem with this text.
-fn wait_problem(site: &Site, host: usize, text: &str, is_expected: bool) {
+fn wait_problem(site: &HostCluster, host: usize, text: &str, is_expected: bool) {
     let node = site.cluster[host].node_id();
     wait::until("the node to describe its problems", || {
         let shown = site.cluster[0].ok(&["node", "inspect", "--pretty", &node]);
-        match shown.contains(text) == is_expected {
-            true => Ok(()),
-            false => Err(shown),
+        if shown.contains(text) == is_expected {
+            Ok(())
+        } else {
+            Err(shown)
         }
     });
 }
 
-/// Removes all packet rules of a host. Muster makes its own again, and says that those of Docker Engine
+/// Removes all nftables rules of a host. Muster makes its own again, and says that those of Docker Engine
 /// are gone.
-fn flush_rules(site: &mut Site) {
+fn flush_rules(site: &mut HostCluster) {
     let mut flush = site.hosts.command(WEB, "nft");
     let flushed = flush.args(["flush", "ruleset"]).status();
     assert!(flushed.expect("nft runs").success());
     if site.engines.is_empty() {
-        return wait_answers(site, 3);
+        return wait_responses(site, 3);
     }
-    wait_problem(site, WEB, "packet rules are gone", true);
-    wait_answers(site, 3);
+    wait_problem(site, WEB, "nftables rules are gone", true);
+    wait_responses(site, 3);
     site.engines[WEB].restart(&site.hosts, WEB);
-    wait_problem(site, WEB, "packet rules are gone", false);
+    wait_problem(site, WEB, "nftables rules are gone", false);
 }

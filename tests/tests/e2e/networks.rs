@@ -13,7 +13,7 @@ use std::{
 
 use muster_tests::{
     daemon::Daemon,
-    site::{self, Site},
+    site::{self, HostCluster},
     wait,
 };
 use nix::{
@@ -29,13 +29,13 @@ pub(crate) const WEB: usize = 1;
 /// Minimum number of requests around a change of tasks or of the leader, and around other events.
 const MANY: u32 = 10_000;
 pub(crate) const SOME: u32 = 1_000;
-/// Number of clients, and of the requests that each makes before it looks whether it is done.
+/// Number of clients, and of the requests that each makes before it checks whether it is done.
 const CLIENTS: usize = 2;
 const BATCH: u32 = 250;
 
-/// Creates a database on all hosts, and a published service that asks it. The published service is on
-/// the host through which the test asks it.
-pub(crate) fn create_services(site: &Site) {
+/// Creates a database on all hosts, and a published service that calls it. The published service is on
+/// the host through which the test calls it.
+pub(crate) fn create_services(site: &HostCluster) {
     let leader = &site.cluster[0];
     leader.ok(&["network", "create", "app"]);
     leader.ok(&["network", "create", "--opt", "encrypted=false", "plain"]);
@@ -48,20 +48,20 @@ pub(crate) fn create_services(site: &Site) {
     site.create("web", &flags);
 }
 
-pub(crate) fn published(site: &Site) -> SocketAddr {
+pub(crate) fn published(site: &HostCluster) -> SocketAddr {
     (site.hosts.address(WEB), PUBLISHED).into()
 }
 
-/// Makes the published service ask another one. Returns the answers with their counts.
-pub(crate) fn ask(site: &Site, name: &str, count: u32) -> BTreeMap<String, u32> {
+/// Makes the published service call another one. Returns the responses with their counts.
+pub(crate) fn call_service(site: &HostCluster, name: &str, count: u32) -> BTreeMap<String, u32> {
     let path = format!("/ask?name={name}&count={count}");
-    answers(&get(published(site), &path))
+    responses(&get(published(site), &path))
 }
 
-pub(crate) fn answers(text: &str) -> BTreeMap<String, u32> {
+pub(crate) fn responses(text: &str) -> BTreeMap<String, u32> {
     let lines = text.lines().filter_map(|line| line.split_once(' '));
     lines
-        .map(|(count, answer)| (answer.to_owned(), count.parse().expect("a count")))
+        .map(|(count, response)| (response.to_owned(), count.parse().expect("a count")))
         .collect()
 }
 
@@ -71,52 +71,52 @@ pub(crate) fn get(to: SocketAddr, path: &str) -> String {
     stream
         .write_all(request.as_bytes())
         .expect("the request is sent");
-    let mut answer = String::new();
+    let mut response = String::new();
     stream
-        .read_to_string(&mut answer)
-        .expect("an answer in text");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("an HTTP answer");
-    assert!(head.contains(" 200 "), "{path}: {answer}");
+        .read_to_string(&mut response)
+        .expect("a response in UTF-8");
+    let (head, body) = response.split_once("\r\n\r\n").expect("an HTTP response");
+    assert!(head.contains(" 200 "), "{path}: {response}");
     body.to_owned()
 }
 
-/// Returns the number of requests that got no answer, with the reasons.
-pub(crate) fn failures(answers: &BTreeMap<String, u32>) -> Vec<(&String, &u32)> {
-    let failed = answers
+/// Returns the number of requests that got no response, with the reasons.
+pub(crate) fn failures(responses: &BTreeMap<String, u32>) -> Vec<(&String, &u32)> {
+    let failed = responses
         .iter()
-        .filter(|(answer, _)| answer.starts_with("failed"));
+        .filter(|(response, _)| response.starts_with("failed"));
     failed.collect()
 }
 
-/// Makes the published service ask another one until the change has ended, and at least `least` times.
+/// Makes the published service call another one until the change is done, and at least `least` times.
 /// No request may fail. Returns the number of requests.
-pub(crate) fn ask_during(web: SocketAddr, name: &str, least: u32, change: impl FnOnce()) -> u32 {
-    let (has_ended, asked) = (AtomicBool::new(false), AtomicU32::new(0));
+pub(crate) fn call_during(web: SocketAddr, name: &str, least: u32, change: impl FnOnce()) -> u32 {
+    let (is_done, request_count) = (AtomicBool::new(false), AtomicU32::new(0));
     let batch = least.min(BATCH);
     let path = format!("/ask?name={name}&count={batch}");
     let client = || {
-        while !has_ended.load(Ordering::Relaxed) || asked.load(Ordering::Relaxed) < least {
-            let found = answers(&get(web, &path));
+        while !is_done.load(Ordering::Relaxed) || request_count.load(Ordering::Relaxed) < least {
+            let found = responses(&get(web, &path));
             assert_eq!(failures(&found), [], "{found:?}");
-            asked.fetch_add(batch, Ordering::Relaxed);
+            request_count.fetch_add(batch, Ordering::Relaxed);
         }
     };
     thread::scope(|scope| {
         for _ in 0..CLIENTS {
             scope.spawn(client);
         }
-        // The clients have to end after a panic, too.
+        // The clients have to stop after a panic, too.
         let changed = panic::catch_unwind(AssertUnwindSafe(change));
-        has_ended.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
         changed.unwrap_or_else(|cause| panic::resume_unwind(cause));
     });
-    asked.into_inner()
+    request_count.into_inner()
 }
 
 #[test]
 fn services_talk_by_name_through_every_change() {
     require!(site::present());
-    let mut site = Site::make(MUSTER, 3, 3);
+    let mut site = HostCluster::make(MUSTER, 3, 3);
     create_services(&site);
     changes_of_tasks(&site);
     failures_of_the_host(&mut site);
@@ -125,24 +125,24 @@ fn services_talk_by_name_through_every_change() {
     leaving_removes_everything(&site);
 }
 
-fn changes_of_tasks(site: &Site) {
+fn changes_of_tasks(site: &HostCluster) {
     let cluster = &site.cluster;
-    let found = ask(site, "db", 300);
+    let found = call_service(site, "db", 300);
     assert_eq!(failures(&found), [], "{found:?}");
-    assert_eq!(found.len(), 3, "all hosts answer: {found:?}");
+    assert_eq!(found.len(), 3, "all hosts respond: {found:?}");
 
     // The database sees the address of the other service's container.
     let shown = cluster[0].ok(&["network", "inspect", "app"]);
     let seen = get(published(site), "/ask?name=db&path=/who&count=20");
-    for address in answers(&seen).keys() {
+    for address in responses(&seen).keys() {
         assert!(shown.contains(&format!("\"{address}\"")), "{seen}{shown}");
         assert!(address.parse::<Ipv4Addr>().is_ok(), "{seen}");
     }
 
-    ask_during(published(site), "db", MANY, || {
+    call_during(published(site), "db", MANY, || {
         cluster[0].ok(&["service", "update", "--force", "db"]);
     });
-    ask_during(published(site), "db", MANY, || {
+    call_during(published(site), "db", MANY, || {
         let node = cluster[2].node_id();
         cluster[0].ok(&["node", "update", "--availability", "drain", &node]);
         wait::until("the drained node to lose its task", || {
@@ -166,10 +166,10 @@ fn network_process(daemon: &Daemon) -> Result<Pid, Vec<Pid>> {
 }
 
 /// Kills and replaces processes, and damages the kernel's part, while requests go on.
-fn failures_of_the_host(site: &mut Site) {
+fn failures_of_the_host(site: &mut HostCluster) {
     let web = published(site);
     let nodes = &site.cluster;
-    ask_during(web, "db", SOME, || {
+    call_during(web, "db", SOME, || {
         // The last host has been drained, so it needs no networks.
         for node in &nodes.nodes()[..2] {
             let process = network_process(node).expect("one process");
@@ -185,7 +185,7 @@ fn failures_of_the_host(site: &mut Site) {
     });
 
     // The kernel releases the containers' interfaces together with the bridge.
-    ask_during(web, "db", SOME, || {
+    call_during(web, "db", SOME, || {
         let listed = site.hosts.command(0, "ip").args(["-br", "link"]).output();
         let listed = String::from_utf8(listed.expect("ip runs").stdout).expect("text");
         let bridges = listed.lines().filter_map(|line| line.split(' ').next());
@@ -205,13 +205,13 @@ fn failures_of_the_host(site: &mut Site) {
         }
     });
 
-    // An upgrade is another program file over the same data folder.
+    // An upgrade is another binary over the same data directory.
     let leader = site.cluster.leader();
-    let next = site.hosts.folder().join("muster-next");
-    muster_tests::daemon::copy_program(MUSTER, &next);
+    let next = site.hosts.dir().join("muster-next");
+    muster_tests::daemon::copy_binary(MUSTER, &next);
     let node = &mut site.cluster[leader];
     let process = network_process(node).expect("one process");
-    ask_during(web, "db", MANY, || {
+    call_during(web, "db", MANY, || {
         node.kill();
         node.install(&next);
         node.restart();
@@ -226,28 +226,28 @@ fn failures_of_the_host(site: &mut Site) {
 }
 
 /// The service belongs to a stack, which gives it further names.
-fn scale_down_in_a_plain_network(site: &Site) {
+fn scale_down_in_a_plain_network(site: &HostCluster) {
     let manager = &site.cluster[0];
     let label = "com.docker.stack.namespace=shop";
     let flags = ["--replicas", "4", "--network", "plain", "--label", label];
     site.create("shop_stock", &flags);
     manager.ok(&["service", "update", "--network-add", "plain", "web"]);
     for name in ["shop_stock", "stock", "stock.shop", "tasks.stock"] {
-        let found = ask(site, name, 1);
+        let found = call_service(site, name, 1);
         assert_eq!(failures(&found), [], "{name}");
     }
-    ask_during(published(site), "stock", MANY, || {
+    call_during(published(site), "stock", MANY, || {
         manager.ok(&["service", "scale", "shop_stock=1"]);
         manager.wait_running("shop_stock", 1);
     });
 }
 
-fn without_managers(site: &Site) {
+fn without_managers(site: &HostCluster) {
     // The published port needs the daemon of its host, whose manager has no majority alone.
     for node in [0, 2] {
         site.cluster[node].pause();
     }
-    let found = ask(site, "db", SOME);
+    let found = call_service(site, "db", SOME);
     for node in [0, 2] {
         site.cluster[node].resume();
     }
@@ -256,7 +256,7 @@ fn without_managers(site: &Site) {
 }
 
 /// A network process that has died must not leave its part behind.
-fn leaving_removes_everything(site: &Site) {
+fn leaving_removes_everything(site: &HostCluster) {
     let node = &site.cluster[WEB];
     let process = network_process(node).expect("one process");
     kill(process, Signal::SIGSTOP).expect("it is ours to stop");
@@ -264,8 +264,8 @@ fn leaving_removes_everything(site: &Site) {
     kill(process, Signal::SIGKILL).expect("it is ours to kill");
     assert!(left.status.success(), "{left:?}");
     let own = ["mu-", "mx-", "muster-"];
-    for (program, arguments) in [("ip", ["-br", "link"]), ("nft", ["list", "tables"])] {
-        let listed = site.hosts.command(WEB, program).args(arguments).output();
+    for (binary, arguments) in [("ip", ["-br", "link"]), ("nft", ["list", "tables"])] {
+        let listed = site.hosts.command(WEB, binary).args(arguments).output();
         let listed = String::from_utf8(listed.expect("it runs").stdout).expect("text");
         assert!(!own.iter().any(|own| listed.contains(own)), "{listed}");
     }

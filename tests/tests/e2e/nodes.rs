@@ -203,7 +203,7 @@ fn wrong_input_changes_nothing() {
             printed.stderr
         );
     }
-    let said = daemon.refused(&["node", "update", "--availability", "pause", "nobody"]);
+    let said = daemon.rejected(&["node", "update", "--availability", "pause", "nobody"]);
     assert!(
         said.contains("nobody") && said.contains("muster node ls") && said.lines().count() == 1,
         "{said}"

@@ -1,4 +1,4 @@
-//! Options that Compose files give to the containers of a stack, as the engine and the programs in the
+//! Options that Compose files give to the containers of a stack, as the engine and the processes in the
 //! containers see them.
 
 use muster_require::require;
@@ -7,7 +7,7 @@ use std::{fs, net::Ipv4Addr};
 use muster::demo::load;
 use muster_tests::{
     daemon::{Daemon, free_port},
-    engine::{self, Images, Volumes, inside::Inside},
+    engine::{self, Images, Volumes, inside::ContainerProcess},
     wait,
 };
 
@@ -44,7 +44,7 @@ struct Shop {
     daemon: Daemon,
     _volumes: Volumes,
     images: Images,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     name: String,
     port: u16,
 }
@@ -57,7 +57,7 @@ impl Shop {
             daemon: Daemon::cluster(MUSTER, engine::real()),
             _volumes: Volumes(vec![format!("{name}_data")]),
             images: Images::make(&["1.0.0"]),
-            folder: tempfile::tempdir().expect("a temporary folder"),
+            dir: tempfile::tempdir().expect("a temporary directory"),
             name,
             port,
         }
@@ -69,7 +69,7 @@ impl Shop {
             .replace("IMAGE", &self.images.name("1.0.0"))
             .replace("PORT", &self.port.to_string())
             .replace(from, to);
-        let file = self.folder.path().join("compose.yml");
+        let file = self.dir.path().join("compose.yml");
         fs::write(&file, text).expect("a file");
         file.display().to_string()
     }
@@ -81,12 +81,12 @@ impl Shop {
             .build()
             .expect("a runtime");
         let target = (Ipv4Addr::LOCALHOST, self.port).into();
-        let answer = runtime.block_on(load::get_path(target, &format!("/file?path={path}")));
-        answer.map_err(|error| error.to_string())
+        let response = runtime.block_on(load::get_path(target, &format!("/file?path={path}")));
+        response.map_err(|error| error.to_string())
     }
 
     fn check_inside(&self) {
-        let read = |path| self.read(path).expect("the program answers");
+        let read = |path| self.read(path).expect("the app responds");
         assert_eq!(read("/proc/sys/net/core/somaxconn").trim(), "777");
         assert_eq!(read("/proc/self/oom_score_adj").trim(), "321");
         let status = read("/proc/self/status");
@@ -109,7 +109,7 @@ impl Shop {
         let [container] = containers.as_slice() else {
             panic!("{containers:?}")
         };
-        let inside = Inside::of(&container.id).expect("the container runs");
+        let inside = ContainerProcess::of(&container.id).expect("the container runs");
         assert!(inside.input().starts_with("/dev/pts/"));
         let mounts = inside.read("mounts");
         assert!(mounts.contains(" /scratch "), "{mounts}");
@@ -132,7 +132,7 @@ fn a_stack_has_its_options_in_the_containers() {
     let file = shop.file("", "");
     shop.daemon
         .ok(&["stack", "deploy", "--quiet", "-c", &file, &shop.name]);
-    wait::until("the program to answer", || shop.read("/etc/site").map(drop));
+    wait::until("the app to respond", || shop.read("/etc/site").map(drop));
     shop.check_inside();
     shop.check_engine();
 
@@ -147,9 +147,10 @@ fn a_stack_has_its_options_in_the_containers() {
     shop.daemon.ok(&deploy);
     wait::until("the reason why the volume cannot be used", || {
         let shown = shop.daemon.ok(&["service", "ps", "--no-trunc", &web]);
-        match shown.contains("exists on this node with other options (o)") {
-            true => Ok(()),
-            false => Err(shown),
+        if shown.contains("exists on this node with other options (o)") {
+            Ok(())
+        } else {
+            Err(shown)
         }
     });
 }
@@ -159,11 +160,11 @@ fn a_volume_that_cannot_be_used_is_explained() {
     require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let name = format!("gone{}", free_port());
-    let _volumes = Volumes(vec![format!("{name}-folder")]);
+    let _volumes = Volumes(vec![format!("{name}-directory")]);
     let daemon = Daemon::cluster(MUSTER, engine::real());
-    let missing = "volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/no/such/folder";
+    let missing = "volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/no/such/directory";
     for (service, options, expected) in [
-        ("folder", missing, "check the options of its driver"),
+        ("directory", missing, "check the options of its driver"),
         ("plugin", "volume-driver=no-such-driver", "no-such-driver"),
     ] {
         let mount = format!("type=volume,source={name}-{service},target=/data,{options}");
@@ -174,9 +175,10 @@ fn a_volume_that_cannot_be_used_is_explained() {
         daemon.ok(&[&create[..], &["--mount", &mount, &image]].concat());
         wait::until("the reason of the failure", || {
             let shown = daemon.ok(&["service", "ps", "--no-trunc", service]);
-            match shown.contains(expected) {
-                true => Ok(()),
-                false => Err(shown),
+            if shown.contains(expected) {
+                Ok(())
+            } else {
+                Err(shown)
             }
         });
         daemon.ok(&["service", "rm", service]);

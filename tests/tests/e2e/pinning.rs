@@ -9,7 +9,7 @@ use muster_proto::v1;
 use muster_tests::{
     daemon::Daemon,
     engine,
-    registry::{self, Pushed, Registry},
+    registry::{self, PushedImage, Registry},
     wait,
 };
 use muster_types::{restart::RestartPolicy, time::Timestamp};
@@ -17,8 +17,8 @@ use muster_types::{restart::RestartPolicy, time::Timestamp};
 use crate::MUSTER;
 
 const DIGEST: &str = "{{.Spec.TaskTemplate.ContainerSpec.ImageDigest}}";
-/// Number of pauses that are compared. More would take longer.
-const PAUSES: usize = 3;
+/// Number of backoff delays that are compared. More would take longer.
+const DELAYS: usize = 3;
 
 fn present() -> Result<(), String> {
     engine::present()?;
@@ -30,7 +30,7 @@ fn digest(daemon: &Daemon) -> String {
 }
 
 /// Waits until exactly `count` containers run, all of this image.
-fn runs_only(daemon: &Daemon, image: &Pushed, count: usize) {
+fn runs_only(daemon: &Daemon, image: &PushedImage, count: usize) {
     daemon.wait_running("web", count);
     wait::until("only containers of that image", || {
         let running = engine::containers(&daemon.cluster_id())
@@ -124,7 +124,7 @@ fn an_update_to_an_image_that_its_registry_does_not_have_says_so_and_rolls_back(
     daemon.ok(&["service", "create", "--quiet", "--name", "web", &stable]);
 
     let missing = registry.name("app:9.9.9");
-    let said = daemon.refused(&["service", "update", "--image", &missing, "web"]);
+    let said = daemon.rejected(&["service", "update", "--image", &missing, "web"]);
     let warning =
         format!("warning: image {missing} is not on this host, and its registry does not have it");
     let cause = format!("image {missing} cannot be pulled: ");
@@ -141,7 +141,7 @@ fn an_update_to_an_image_that_its_registry_does_not_have_says_so_and_rolls_back(
 }
 
 #[test]
-fn pulls_from_an_unreachable_registry_are_retried_with_growing_pauses() {
+fn pulls_from_an_unreachable_registry_are_retried_with_backoff() {
     require!(present());
     let mut registry = Registry::start();
     let pushed = registry.push("1.0.0", "app", "stable");
@@ -163,23 +163,23 @@ fn pulls_from_an_unreachable_registry_are_retried_with_growing_pauses() {
     let service = printed.stdout.trim();
     let mut attempts = BTreeMap::new();
     wait::until("several attempts", || {
-        attempts.extend(ended_attempts(&daemon, service));
-        if attempts.len() > PAUSES {
+        attempts.extend(finished_attempts(&daemon, service));
+        if attempts.len() > DELAYS {
             Ok(())
         } else {
             Err(daemon.ok(&["service", "ps", "--no-trunc", "web"]))
         }
     });
     let begun = attempts.keys().skip(1);
-    let pauses: Vec<Duration> = begun
+    let delays: Vec<Duration> = begun
         .zip(attempts.values())
-        .map(|(next, ended)| next.since(*ended))
+        .map(|(next, finished)| next.since(*finished))
         .collect();
-    assert!(pauses.is_sorted(), "{pauses:?}");
-    for (failures, pause) in (1..).zip(&pauses) {
+    assert!(delays.is_sorted(), "{delays:?}");
+    for (failures, delay) in (1..).zip(&delays) {
         assert!(
-            *pause >= RestartPolicy::backoff(failures),
-            "after failure {failures}: {pauses:?}"
+            *delay >= RestartPolicy::backoff(failures),
+            "after failure {failures}: {delays:?}"
         );
     }
     let shown = daemon.ok(&["service", "ps", "--no-trunc", "web"]);
@@ -196,8 +196,8 @@ fn pulls_from_an_unreachable_registry_are_retried_with_growing_pauses() {
     runs_only(&daemon, &pushed, 1);
 }
 
-/// Returns the start and end of all ended attempts in the service's history.
-fn ended_attempts(daemon: &Daemon, service: &str) -> BTreeMap<Timestamp, Timestamp> {
+/// Returns the start and end of all finished attempts in the service's history.
+fn finished_attempts(daemon: &Daemon, service: &str) -> BTreeMap<Timestamp, Timestamp> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -212,7 +212,7 @@ fn ended_attempts(daemon: &Daemon, service: &str) -> BTreeMap<Timestamp, Timesta
             .expect("the daemon's address");
         let connection = connect::Daemon::connect(&host)
             .await
-            .expect("the daemon answers");
+            .expect("the daemon responds");
         connection
             .control()
             .list_tasks(request)
@@ -222,14 +222,14 @@ fn ended_attempts(daemon: &Daemon, service: &str) -> BTreeMap<Timestamp, Timesta
             .tasks
     });
     let tasks = object::task::all(tasks).expect("tasks that can be read");
-    let ended = tasks.iter().filter(|task| task.status.state.is_final());
-    ended
+    let finished = tasks.iter().filter(|task| task.status.state.is_final());
+    finished
         .map(|task| (task.created_at, task.status.at))
         .collect()
 }
 
 #[test]
-fn an_unavailable_image_is_given_up_after_the_last_attempt_and_not_during_a_pause() {
+fn an_unavailable_image_is_given_up_after_the_last_attempt_and_not_during_backoff() {
     require!(engine::present());
     let daemon = Daemon::cluster(MUSTER, engine::real());
     let mut create = vec![
@@ -243,7 +243,7 @@ fn an_unavailable_image_is_given_up_after_the_last_attempt_and_not_during_a_paus
         "5s",
     ];
     create.push("127.0.0.1:9/muster-test/nowhere:1");
-    let said = daemon.refused(&create);
+    let said = daemon.rejected(&create);
     assert!(said.contains("allows no further attempt"), "{said}");
     let states = daemon.ok(&["service", "ps", "--format", "{{.CurrentState}}", "web"]);
     assert_eq!(states.matches("Rejected").count(), 2, "{said}\n{states}");

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use muster_tests::site::{self, Site};
+use muster_tests::site::{self, HostCluster};
 
 use crate::MUSTER;
 
@@ -18,7 +18,7 @@ const REPEAT: Duration = Duration::from_secs(1);
 const ATTEMPTS: usize = 60;
 
 /// Creates a service of the demo app with one task on the second host.
-fn create(site: &Site, name: &str, flags: &[&str]) {
+fn create(site: &HostCluster, name: &str, flags: &[&str]) {
     let place = format!("node.id=={}", site.cluster[1].node_id());
     site.create(name, &[&["--constraint", &place], flags].concat());
 }
@@ -29,34 +29,34 @@ fn who(server: SocketAddr) -> (String, String) {
     stream
         .write_all(b"GET /who HTTP/1.1\r\nConnection: close\r\n\r\n")
         .expect("the request is sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response");
     let own = stream.local_addr().expect("an address").ip().to_string();
-    (answer.lines().last().unwrap_or_default().to_owned(), own)
+    (response.lines().last().unwrap_or_default().to_owned(), own)
 }
 
 /// The same over UDP.
 fn who_udp(server: SocketAddr) -> (String, String) {
     let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-    // Answers from another address or port are dropped.
+    // Replies from another address or port are dropped.
     socket.connect(server).expect("a route");
     socket.set_read_timeout(Some(REPEAT)).expect("a duration");
     let own = socket.local_addr().expect("an address").ip().to_string();
-    let mut answer = [0; 100];
+    let mut response = [0; 100];
     for _ in 0..ATTEMPTS {
         let _ = socket.send(b"?");
-        if let Ok(length) = socket.recv(&mut answer) {
-            let seen = String::from_utf8_lossy(&answer[..length]);
+        if let Ok(length) = socket.recv(&mut response) {
+            let seen = String::from_utf8_lossy(&response[..length]);
             return (seen.trim().to_owned(), own);
         }
     }
-    panic!("{server} does not answer");
+    panic!("{server} does not respond");
 }
 
 #[test]
 fn applications_see_the_addresses_of_their_clients() {
     require!(site::present());
-    let site = Site::make(MUSTER, 2, 1);
+    let site = HostCluster::make(MUSTER, 2, 1);
     site.cluster[0].ok(&["network", "create", "app"]);
     for (name, flags) in [
         ("plain", &["-p", "8080:8000", "-p", "8080:8000/udp"][..]),

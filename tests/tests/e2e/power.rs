@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Instant};
 
 use muster::demo::load::{self, Connections, Load, Tally};
 use muster_tests::{
-    site::{self, Site},
+    site::{self, HostCluster},
     wait,
 };
 use tokio::runtime::Runtime;
@@ -27,16 +27,16 @@ const REQUESTS_MIN: u64 = 100;
 const COUNTER: &str = "add table ip test; add chain ip test out { type filter hook output priority 0; }; \
                        add rule ip test out ip daddr LOST tcp flags syn counter";
 
-struct Field {
-    site: Site,
+struct PowerTestbed {
+    site: HostCluster,
     runtime: Runtime,
 }
 
-impl Field {
+impl PowerTestbed {
     /// Starts a cluster with a replica on each host. Clients reach the replicas through the other
     /// two nodes.
     fn make() -> Self {
-        let site = Site::make(MUSTER, HOSTS, 1);
+        let site = HostCluster::make(MUSTER, HOSTS, 1);
         let publish = format!("{PORT}:8000");
         let create = ["--replicas", "3", "-p", &publish];
         site.create(
@@ -48,25 +48,25 @@ impl Field {
             .enable_all()
             .build()
             .unwrap();
-        let field = Self { site, runtime };
-        assert_eq!(field.running(LOST), 1, "a replica on each host");
-        for target in field.asked() {
-            let mut answers = BTreeSet::new();
+        let testbed = Self { site, runtime };
+        assert_eq!(testbed.running(LOST), 1, "a replica on each host");
+        for target in testbed.entry_addresses() {
+            let mut responses = BTreeSet::new();
             wait::until("every replica to be known at every node", || {
-                answers.insert(
-                    field
+                responses.insert(
+                    testbed
                         .runtime
                         .block_on(load::get(target))
                         .map_err(|why| why.to_string())?,
                 );
-                if answers.len() == HOSTS {
+                if responses.len() == HOSTS {
                     Ok(())
                 } else {
-                    Err(format!("{answers:?}"))
+                    Err(format!("{responses:?}"))
                 }
             });
         }
-        field
+        testbed
     }
 
     fn running(&self, host: usize) -> usize {
@@ -84,14 +84,14 @@ impl Field {
             .count()
     }
 
-    fn asked(&self) -> Vec<SocketAddr> {
+    fn entry_addresses(&self) -> Vec<SocketAddr> {
         let others = (0..HOSTS).filter(|host| *host != LOST);
         others
             .map(|host| (self.site.hosts.address(host), PORT).into())
             .collect()
     }
 
-    /// Returns the results after all requests in flight have ended. A request that hangs counts as
+    /// Returns the results after all requests in flight have finished. A request that hangs counts as
     /// a failure only then.
     fn finish(&self, loads: Vec<Load>) -> Vec<Tally> {
         loads
@@ -100,11 +100,11 @@ impl Field {
             .collect()
     }
 
-    /// Starts one load for each client, so that each tally shows the replicas that this client
+    /// Starts one load for each client, so each tally shows the replicas that this client
     /// reached.
     fn load(&self, kind: Connections) -> Vec<Load> {
         let targets = self
-            .asked()
+            .entry_addresses()
             .into_iter()
             .flat_map(|target| [target; CLIENTS]);
         self.runtime
@@ -118,7 +118,7 @@ impl Field {
             kept.extend(self.load(Connections::Kept));
             wait_requests(&kept.iter().collect::<Vec<_>>());
             let tallies: Vec<Tally> = kept.iter().map(Load::tally).collect();
-            if total(&tallies).answers.len() == HOSTS {
+            if total(&tallies).responses.len() == HOSTS {
                 return kept;
             }
         }
@@ -192,28 +192,28 @@ fn wait_requests(loads: &[&Load]) {
 #[test]
 fn a_host_without_power_fails_only_requests_sent_to_it_before_it_is_known_as_down() {
     require!(site::present());
-    let mut field = Field::make();
-    let (kept, one_each) = (field.kept_to_each(), field.load(Connections::OneEach));
+    let mut testbed = PowerTestbed::make();
+    let (kept, one_each) = (testbed.kept_to_each(), testbed.load(Connections::OneEach));
     let all: Vec<&Load> = kept.iter().chain(&one_each).collect();
     wait_requests(&all);
     let before: Vec<Tally> = kept.iter().map(Load::tally).collect();
-    let cut = field.power_off();
-    field.known_as_down();
-    // Ends the attempts that began with the previous list.
+    let cut = testbed.power_off();
+    testbed.known_as_down();
+    // Stops the attempts that began with the previous list.
     wait_requests(&all);
     let known = Instant::now();
-    field.nft(&COUNTER.replace("LOST", &field.site.hosts.address(LOST).to_string()));
-    let later = field.load(Connections::OneEach);
+    testbed.nft(&COUNTER.replace("LOST", &testbed.site.hosts.address(LOST).to_string()));
+    let later = testbed.load(Connections::OneEach);
     wait_requests(&later.iter().collect::<Vec<_>>());
     let (kept, one_each, later) = (
-        field.finish(kept),
-        field.finish(one_each),
-        total(&field.finish(later)),
+        testbed.finish(kept),
+        testbed.finish(one_each),
+        total(&testbed.finish(later)),
     );
-    // The replacement of the lost replica usually answers as well.
+    // The replacement of the lost replica usually responds as well.
     assert!(
-        total(&one_each).answers.len() >= HOSTS,
-        "all replicas were asked"
+        total(&one_each).responses.len() >= HOSTS,
+        "all replicas got requests"
     );
     for tally in kept.iter().chain(&one_each) {
         assert!(
@@ -222,7 +222,7 @@ fn a_host_without_power_fails_only_requests_sent_to_it_before_it_is_known_as_dow
         );
     }
     // The ingress repeats a new connection to the dead host elsewhere, so only its packets show the attempt.
-    let attempts = field.nft("list table ip test");
+    let attempts = testbed.nft("list table ip test");
     assert!(
         later.failed == 0 && attempts.contains("packets 0 "),
         "a request was sent to the dead host after it was known to be down: {later:#?} {attempts}"
@@ -231,9 +231,9 @@ fn a_host_without_power_fails_only_requests_sent_to_it_before_it_is_known_as_dow
     // a host that is gone.
     for (before, after) in before.iter().zip(&kept) {
         let led_there = before
-            .answers
+            .responses
             .keys()
-            .any(|replica| !later.answers.contains_key(replica));
+            .any(|replica| !later.responses.contains_key(replica));
         assert!(
             after.failed <= u64::from(led_there),
             "{before:#?} became {after:#?}"
@@ -244,7 +244,7 @@ fn a_host_without_power_fails_only_requests_sent_to_it_before_it_is_known_as_dow
         one_each.failed_last.is_none_or(|began| began <= cut),
         "a request failed that began after the power failure: {one_each:#?}"
     );
-    for target in field.asked() {
-        assert!(field.runtime.block_on(load::get(target)).is_ok());
+    for target in testbed.entry_addresses() {
+        assert!(testbed.runtime.block_on(load::get(target)).is_ok());
     }
 }

@@ -5,7 +5,7 @@ use muster_tests::{cluster::Cluster, daemon::Engine, wait};
 use crate::MUSTER;
 
 /// Returns how many tasks of `web` run on the node.
-fn on(cluster: &Cluster, ask: usize, node: &str) -> usize {
+fn on(cluster: &Cluster, via: usize, node: &str) -> usize {
     let filter = [
         "node",
         "ps",
@@ -15,7 +15,7 @@ fn on(cluster: &Cluster, ask: usize, node: &str) -> usize {
         "{{.Name}} {{.CurrentState}}",
         node,
     ];
-    let shown = cluster[ask].ok(&filter);
+    let shown = cluster[via].ok(&filter);
     shown
         .lines()
         .filter(|line| line.starts_with("web.") && line.contains(" Running "))
@@ -79,7 +79,7 @@ fn a_rebalance_fills_the_node_that_came_back_and_comes_to_rest() {
 }
 
 /// The planned moves belong to the replicated state, and not to the leader. The killed leader's
-/// node runs no task of the service. A task that ends with its host would be replaced in place and
+/// node runs no task of the service. A task that stops with its host would be replaced in place and
 /// not move.
 #[test]
 fn a_rebalance_continues_after_the_leader_is_killed() {
@@ -87,7 +87,7 @@ fn a_rebalance_continues_after_the_leader_is_killed() {
     cluster.wait_ready(0);
     let leader = cluster.leader();
     let (other, id) = ((leader + 1) % 3, cluster[(leader + 2) % 3].node_id());
-    // A daemon that gets no processor time for longer than its lease would have its moves
+    // A daemon that gets no CPU time for longer than its lease would have its moves
     // cancelled.
     cluster[leader].ok(&["cluster", "update", "--lease", "60s"]);
     let elsewhere = format!("node.id!={}", cluster[leader].node_id());

@@ -4,14 +4,14 @@ use std::net::TcpStream;
 
 use muster_require::require;
 use muster_tests::{
-    busybox::{self, Lab},
+    busybox::{self, BusyboxCluster},
     daemon::Engine,
     engine,
-    site::{self, Site},
+    site::{self, HostCluster},
     wait,
 };
 
-use crate::{MUSTER, networks::ask_during};
+use crate::{MUSTER, networks::call_during};
 
 const HOSTS: usize = 3;
 const PUBLISHED: u16 = 8080;
@@ -25,7 +25,7 @@ const CLIENT: &str = "for s in TERM INT; do trap \"echo main got $s; stop=1\" $s
     sleep 1; timeout 5 wget -qO /dev/null http://db/ && echo clean end";
 
 /// Returns the output of the command.
-fn prepare_shutdown(site: &Site, host: usize) -> String {
+pub(crate) fn prepare_shutdown(site: &HostCluster, host: usize) -> String {
     let daemon = &site.cluster[host];
     let mut options = vec![
         format!("--data-dir={}", daemon.data_dir().display()),
@@ -45,7 +45,7 @@ fn prepare_shutdown(site: &Site, host: usize) -> String {
 #[test]
 fn a_reboot_of_each_host_in_turn_drops_no_request() {
     require!(site::present());
-    let mut site = Site::make(MUSTER, HOSTS, HOSTS);
+    let mut site = HostCluster::make(MUSTER, HOSTS, HOSTS);
     site.cluster[0].ok(&["network", "create", "app"]);
     // The only task of `single` serves until its successor runs. The tasks of `global` cannot move.
     let services = [
@@ -63,8 +63,8 @@ fn a_reboot_of_each_host_in_turn_drops_no_request() {
         let other = (host + 1) % HOSTS;
         let web = (site.hosts.address(other), PUBLISHED).into();
         let mut nested = 0;
-        requests += ask_during(web, "single", BATCH, || {
-            nested = ask_during(web, "global", BATCH, || {
+        requests += call_during(web, "single", BATCH, || {
+            nested = call_during(web, "global", BATCH, || {
                 prepare_shutdown(&site, host);
                 wait::until("the host to close its published ports", || {
                     TcpStream::connect((site.hosts.address(host), PUBLISHED)).map_or(Ok(()), Err)
@@ -94,7 +94,7 @@ fn a_reboot_of_each_host_in_turn_drops_no_request() {
 #[test]
 fn containers_get_one_stop_signal_while_their_database_runs_and_return_after_the_reboot() {
     require!(busybox::present());
-    let mut lab = Lab::make(MUSTER, 1);
+    let mut lab = BusyboxCluster::make(MUSTER, 1);
     lab.muster("network create app");
     // All three exit with 0 at their stop signal.
     let common = "--network app --restart-condition on-failure";
@@ -103,7 +103,7 @@ fn containers_get_one_stop_signal_while_their_database_runs_and_return_after_the
     let flags = format!("{common} --stop-signal SIGINT --health-cmd true IMAGE sh -c");
     lab.create_with("client", &flags, &[CLIENT]);
     lab.create("job", "--detach --mode replicated-job IMAGE");
-    let wait_running = |lab: &Lab| {
+    let wait_running = |lab: &BusyboxCluster| {
         lab.until_shell("db", "wget -qO- http://db/");
         lab.until_shell("job", "test -e /tmp/index.html");
         lab.until_shell("client", "pidof sleep");
@@ -128,8 +128,8 @@ fn containers_get_one_stop_signal_while_their_database_runs_and_return_after_the
             let history = lab.muster(&format!(
                 "service ps --format {{{{.CurrentState}}}} {service}"
             ));
-            let has_ended_by_itself = history.contains("Complete") || history.contains("Failed");
-            assert!(!has_ended_by_itself, "{history}");
+            let has_exited_by_itself = history.contains("Complete") || history.contains("Failed");
+            assert!(!has_exited_by_itself, "{history}");
         }
     }
 }

@@ -25,8 +25,8 @@ fn running(cluster: &str) -> BTreeSet<String> {
     running.map(|container| container.id).collect()
 }
 
-pub(crate) fn passphrase(folder: &Path, text: &str) -> PathBuf {
-    let path = folder.join(format!("passphrase-{text}"));
+pub(crate) fn passphrase(dir: &Path, text: &str) -> PathBuf {
+    let path = dir.join(format!("passphrase-{text}"));
     fs::write(&path, text).unwrap();
     path
 }
@@ -56,7 +56,7 @@ fn quorum_lost_and_recovered_with_containers_untouched() {
 
     cluster[1].kill();
     cluster[2].kill();
-    let said = cluster[0].refused(&["service", "create", "--detach", "--name", "lost", "sim:1"]);
+    let said = cluster[0].rejected(&["service", "create", "--detach", "--name", "lost", "sim:1"]);
     assert!(
         said.contains("leader") || said.contains("majority"),
         "{said}"
@@ -91,10 +91,10 @@ fn quorum_lost_and_recovered_with_containers_untouched() {
 #[test]
 fn a_manager_that_was_restored_elsewhere_contacts_the_workers() {
     require!(engine::present());
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (file, secret) = (
-        folder.path().join("cluster.backup"),
-        passphrase(folder.path(), "correct horse battery"),
+        dir.path().join("cluster.backup"),
+        passphrase(dir.path(), "correct horse battery"),
     );
     let (file, secret) = (file.to_str().unwrap(), secret.to_str().unwrap());
     let images = Images::make(&["1.0.0"]);

@@ -1,4 +1,4 @@
-//! Recovery after a loss of quorum, from a backup, and at new addresses, including refused
+//! Recovery after a loss of quorum, from a backup, and at new addresses, including rejected
 //! attempts.
 
 use std::{collections::BTreeSet, fs};
@@ -34,17 +34,17 @@ fn names(daemon: &Daemon) -> BTreeSet<String> {
 }
 
 #[test]
-fn a_recovery_is_refused_while_a_majority_answers() {
+fn a_recovery_is_rejected_while_a_majority_responds() {
     let mut cluster = Cluster::of(MUSTER, 3);
     create(&cluster[0], "kept");
-    let said = cluster[0].refused(&["recover", "--yes"]);
+    let said = cluster[0].rejected(&["recover", "--yes"]);
     assert!(said.contains("--force"), "{said}");
     assert_eq!(names(&cluster[1]), ["kept".to_owned()].into());
-    // `recover` is also refused on a host in no cluster.
+    // `recover` is also rejected on a host in no cluster.
     let alone = Daemon::start(MUSTER, Engine::Sim);
-    assert!(alone.refused(&["recover", "--yes"]).contains("no cluster"));
+    assert!(alone.rejected(&["recover", "--yes"]).contains("no cluster"));
     cluster[2].kill();
-    let said = cluster[0].refused(&["recover", "--yes"]);
+    let said = cluster[0].rejected(&["recover", "--yes"]);
     assert!(
         said.contains("--force"),
         "two of three are a majority: {said}"
@@ -60,14 +60,14 @@ const CERTIFICATE_END: &[&str] = &[
 ];
 
 #[test]
-fn former_managers_that_return_with_a_quorum_of_their_own_are_refused_and_go_on_as_workers() {
+fn former_managers_that_return_with_a_quorum_of_their_own_are_rejected_and_go_on_as_workers() {
     let mut cluster = Cluster::of(MUSTER, 3);
     create(&cluster[0], "kept");
     let before = cluster[0].run(CERTIFICATE_END).stdout;
     cluster[1].kill();
     cluster[2].kill();
     let nobody = format!("{}:{PORT}", Loopback::random().address(0));
-    let said = cluster[0].refused(&["recover", "--yes", "--advertise-addr", &nobody]);
+    let said = cluster[0].rejected(&["recover", "--yes", "--advertise-addr", &nobody]);
     assert!(
         said.contains(&format!("{nobody} does not lead to this host")),
         "{said}"
@@ -121,13 +121,13 @@ fn former_managers_that_return_with_a_quorum_of_their_own_are_refused_and_go_on_
 }
 
 #[test]
-fn a_recovery_is_refused_on_a_demoted_manager() {
+fn a_recovery_is_rejected_on_a_demoted_manager() {
     let cluster = Cluster::of(MUSTER, 3);
     let leader = cluster.leader();
     let demoted = cluster.after(leader);
     cluster[leader].ok(&["node", "demote", &cluster[demoted].node_id()]);
     // The managers have a quorum, whether or not the demoted manager has noticed its demotion.
-    let said = cluster[demoted].refused(&["recover", "--yes"]);
+    let said = cluster[demoted].rejected(&["recover", "--yes"]);
     assert!(
         ["no manager", "has stopped", "have a quorum"]
             .iter()
@@ -138,12 +138,12 @@ fn a_recovery_is_refused_on_a_demoted_manager() {
 }
 
 #[test]
-fn unusable_backups_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+fn unusable_backups_are_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let (right, wrong) = (
-        passphrase(folder.path(), "right passphrase"),
-        passphrase(folder.path(), "wrong passphrase"),
+        passphrase(dir.path(), "right passphrase"),
+        passphrase(dir.path(), "wrong passphrase"),
     );
     let (right, wrong) = (right.to_str().unwrap(), wrong.to_str().unwrap());
     let cluster = Cluster::of(MUSTER, 1);
@@ -152,7 +152,7 @@ fn unusable_backups_are_refused() {
     cluster[0].ok(&["backup", "--passphrase-file", right, &file]);
     assert!(
         cluster[0]
-            .refused(&["backup", "--passphrase-file", right, &file])
+            .rejected(&["backup", "--passphrase-file", right, &file])
             .contains("exists")
     );
 
@@ -171,7 +171,7 @@ fn unusable_backups_are_refused() {
         (damaged("empty", &Vec::clear), right),
         (
             damaged("other", &|bytes| {
-                *bytes = b"no backup at all, but a text".to_vec()
+                *bytes = b"no backup at all, but a string".to_vec()
             }),
             right,
         ),
@@ -180,7 +180,7 @@ fn unusable_backups_are_refused() {
     ];
     let host = Daemon::start(MUSTER, Engine::Sim);
     for (file, secret) in &cases {
-        let said = host.refused(&["restore", "--passphrase-file", secret, file]);
+        let said = host.rejected(&["restore", "--passphrase-file", secret, file]);
         assert!(
             said.contains(file.as_str()) && !said.contains("Err(") && said.lines().count() <= 4,
             "{file}: {said}"
@@ -194,10 +194,10 @@ fn unusable_backups_are_refused() {
 
 #[test]
 fn a_backup_is_restored_on_new_addresses() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (file, secret) = (
-        folder.path().join("cluster.backup"),
-        passphrase(folder.path(), "correct horse battery"),
+        dir.path().join("cluster.backup"),
+        passphrase(dir.path(), "correct horse battery"),
     );
     let (file, secret) = (file.to_str().unwrap(), secret.to_str().unwrap());
     let cluster = Cluster::of(MUSTER, 3);
@@ -212,7 +212,7 @@ fn a_backup_is_restored_on_new_addresses() {
     let network = Loopback::random();
     let mut first = Daemon::start_at(MUSTER, Engine::Sim, network.place(0));
     let nobody = format!("{}:{PORT}", network.address(9));
-    let said = first.refused(&[
+    let said = first.rejected(&[
         "restore",
         "--passphrase-file",
         secret,
@@ -228,7 +228,7 @@ fn a_backup_is_restored_on_new_addresses() {
     first.note_cluster();
     assert_eq!(first.cluster_id(), old);
     assert_eq!(names(&first), ["web".to_owned()].into());
-    let said = first.refused(&["restore", "--passphrase-file", secret, file]);
+    let said = first.rejected(&["restore", "--passphrase-file", secret, file]);
     assert!(
         said.contains("already") || said.contains("muster leave"),
         "{said}"
@@ -241,10 +241,10 @@ fn a_backup_is_restored_on_new_addresses() {
 /// The former managers do not know the present one. Two of three could lead a cluster of their own.
 #[test]
 fn former_managers_that_return_after_a_restore_elsewhere_go_on_as_workers() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (file, secret) = (
-        folder.path().join("cluster.backup"),
-        passphrase(folder.path(), "correct horse battery"),
+        dir.path().join("cluster.backup"),
+        passphrase(dir.path(), "correct horse battery"),
     );
     let (file, secret) = (file.to_str().unwrap(), secret.to_str().unwrap());
     let mut cluster = Cluster::of(MUSTER, 3);
@@ -252,23 +252,23 @@ fn former_managers_that_return_after_a_restore_elsewhere_go_on_as_workers() {
     cluster[0].ok(&["backup", "--passphrase-file", secret, file]);
     let network = Loopback::random();
     let mut now = Daemon::start_at(MUSTER, Engine::Sim, network.place(0));
-    let refused = |now: &Daemon, running: &Daemon| {
-        let said = now.refused(&["restore", "--passphrase-file", secret, file]);
+    let rejected = |now: &Daemon, running: &Daemon| {
+        let said = now.rejected(&["restore", "--passphrase-file", secret, file]);
         assert!(
             said.contains(&running.address().to_string()) && said.contains("--force"),
             "{said}"
         );
         assert!(
             now.ok(&["info"]).contains("muster init"),
-            "a refused restore left something behind"
+            "a rejected restore left something behind"
         );
     };
-    refused(&now, &cluster[2]);
+    rejected(&now, &cluster[2]);
     create(&cluster[0], "later");
     cluster[0].kill();
     cluster[1].kill();
     // Without a quorum, the old cluster could still be recovered.
-    refused(&now, &cluster[2]);
+    rejected(&now, &cluster[2]);
     cluster[2].kill();
     now.ok(&["restore", "--passphrase-file", secret, file]);
     now.note_cluster();

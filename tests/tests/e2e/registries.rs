@@ -1,4 +1,4 @@
-//! Private images with a real registry: the login reaches the nodes that pull, and no disk.
+//! Private images with a real registry: the credentials reach the nodes that pull, and no disk.
 
 use muster_require::require;
 use muster_tests::daemon::Engine;
@@ -36,8 +36,8 @@ fn private_image() -> (Registry, String) {
 
 /// Logs in with a password from standard input.
 fn log_in(daemon: &Daemon, registry: &Registry, password: &str) -> (bool, String) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let file = folder.path().join("password");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = dir.path().join("password");
     fs::write(&file, format!("{password}\n")).expect("a file");
     let address = registry.address();
     let args = [
@@ -61,8 +61,8 @@ fn log_in(daemon: &Daemon, registry: &Registry, password: &str) -> (bool, String
 /// Checks that the password is in no file of the cluster, in no backup, and in no description of a
 /// service or container.
 fn check_disks(cluster: &Cluster) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = |name: &str| folder.path().join(name).display().to_string();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| dir.path().join(name).display().to_string();
     fs::write(path("passphrase"), "for the backup").expect("a file");
     let manager = &cluster[0];
     manager.ok(&[
@@ -71,10 +71,10 @@ fn check_disks(cluster: &Cluster) {
         &path("passphrase"),
         &path("backup"),
     ]);
-    let folders = cluster.nodes().iter().map(|node| node.folder.as_path());
+    let dirs = cluster.nodes().iter().map(|node| node.dir.as_path());
     let none: [PathBuf; 0] = [];
-    for folder in folders.chain([folder.path()]) {
-        assert_eq!(found(folder, PASSWORD), none);
+    for dir in dirs.chain([dir.path()]) {
+        assert_eq!(found(dir, PASSWORD), none);
     }
     let mut shown = manager.ok(&["service", "inspect", "web"]);
     shown += &manager.ok(&["registry", "ls", "--format", "json"]);
@@ -85,7 +85,7 @@ fn check_disks(cluster: &Cluster) {
 }
 
 #[test]
-fn a_private_image_is_pulled_with_the_clusters_login() {
+fn a_private_image_is_pulled_with_the_clusters_credentials() {
     require!(present());
     let (registry, image) = private_image();
     let cluster = Cluster::local(MUSTER, &engine::real(), 1, 1);
@@ -103,14 +103,18 @@ fn a_private_image_is_pulled_with_the_clusters_login() {
     );
     wait::until("the task to say what it lacks", || {
         let shown = manager.ok(&["service", "ps", "--no-trunc", "web"]);
-        match shown.contains(&advice) {
-            true => Ok(()),
-            false => Err(shown),
+        if shown.contains(&advice) {
+            Ok(())
+        } else {
+            Err(shown)
         }
     });
 
     let (is_accepted, said) = log_in(manager, &registry, "wrong-password");
-    assert!(!is_accepted && said.contains("refuses the login"), "{said}");
+    assert!(
+        !is_accepted && said.contains("rejects the credentials"),
+        "{said}"
+    );
     assert_eq!(manager.ok(&["registry", "ls", "--quiet"]), "");
     let (is_accepted, said) = log_in(manager, &registry, PASSWORD);
     assert!(is_accepted && !said.contains("warning"), "{said}");
@@ -125,14 +129,14 @@ fn a_private_image_is_pulled_with_the_clusters_login() {
     assert_eq!(manager.ok(&["registry", "ls", "--quiet"]), "");
 }
 
-/// Sends a request to Docker's API of the daemon, and returns the whole answer.
-fn ask_api(daemon: &Daemon, request: &str, login: &str, body: &str) -> String {
+/// Sends a request to Docker's API of the daemon, and returns the whole response.
+fn call_api(daemon: &Daemon, request: &str, credentials: &str, body: &str) -> String {
     let socket = daemon.socket().with_file_name("docker.sock");
     let mut stream = UnixStream::connect(socket).expect("the daemon listens");
-    let (login, length) = (URL_SAFE.encode(login), body.len());
-    let headers = format!("X-Registry-Auth: {login}\r\nContent-Length: {length}");
+    let (credentials, length) = (URL_SAFE.encode(credentials), body.len());
+    let headers = format!("X-Registry-Auth: {credentials}\r\nContent-Length: {length}");
     write!(stream, "{request} HTTP/1.0\r\n{headers}\r\n\r\n{body}").expect("the daemon reads");
-    io::read_to_string(stream).expect("an answer")
+    io::read_to_string(stream).expect("a response")
 }
 
 #[test]
@@ -140,47 +144,47 @@ fn a_docker_client_logs_in_and_looks_up_an_image() {
     require!(present());
     let (registry, image) = private_image();
     let daemon = Daemon::cluster(MUSTER, engine::real());
-    let login = |password: &str| {
+    let credentials = |password: &str| {
         let address = registry.address();
         json!({"username": USER, "password": password, "serveraddress": address}).to_string()
     };
     let look_up = format!("GET /v1.41/distribution/{image}/json");
     for (password, is_right) in [(PASSWORD, true), ("wrong-password", false)] {
-        let said = ask_api(&daemon, "POST /v1.41/auth", "", &login(password));
+        let said = call_api(&daemon, "POST /v1.41/auth", "", &credentials(password));
         assert_eq!(said.contains("Login Succeeded"), is_right, "{said}");
-        let said = ask_api(&daemon, &look_up, &login(password), "");
+        let said = call_api(&daemon, &look_up, &credentials(password), "");
         assert_eq!(said.contains(r#""digest":"sha256:"#), is_right, "{said}");
     }
 }
 
-/// Writes a configuration of docker whose login a credential program has.
-fn write_config(folder: &Path, registry: &Registry) {
+/// Writes a docker configuration whose credentials are in a credential helper.
+fn write_config(dir: &Path, registry: &Registry) {
     let address = registry.address();
     let config = format!(r#"{{"credHelpers": {{"{address}": "muster-test"}}}}"#);
-    fs::write(folder.join("config.json"), config).expect("a file");
-    let program = folder.join("docker-credential-muster-test");
+    fs::write(dir.join("config.json"), config).expect("a file");
+    let helper = dir.join("docker-credential-muster-test");
     let script = format!(
         "#!/bin/sh\n[ \"$1 $(cat)\" = 'get {address}' ] || exit 1\necho '{{\"Username\": \"{USER}\", \"Secret\": \
          \"{PASSWORD}\"}}'\n"
     );
-    fs::write(&program, script).expect("a file");
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o700)).expect("a program");
+    fs::write(&helper, script).expect("a file");
+    fs::set_permissions(&helper, fs::Permissions::from_mode(0o700)).expect("an executable");
 }
 
 #[test]
-fn a_service_brings_the_login_of_the_docker_command() {
+fn a_service_brings_the_credentials_of_the_docker_command() {
     require!(present());
     let (registry, image) = private_image();
     let daemon = Daemon::cluster(MUSTER, engine::real());
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    write_config(folder.path(), &registry);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    write_config(dir.path(), &registry);
     let path = std::env::var("PATH").unwrap_or_default();
     let mut create = vec!["service", "create", "--quiet", "--name", "web"];
     create.extend(["--with-registry-auth", &image]);
     let output = daemon
         .muster(&create)
-        .env("DOCKER_CONFIG", folder.path())
-        .env("PATH", format!("{}:{path}", folder.path().display()))
+        .env("DOCKER_CONFIG", dir.path())
+        .env("PATH", format!("{}:{path}", dir.path().display()))
         .output()
         .expect("muster runs");
     let said = String::from_utf8_lossy(&output.stderr);
@@ -202,12 +206,12 @@ fn credentials_of_a_deployment_belong_to_its_service() {
     let (mut registry, image) = private_image();
     registry.push("2.0.0", "other", "1");
     let daemon = Daemon::cluster(MUSTER, engine::real());
-    let login = json!({"username": USER, "password": PASSWORD}).to_string();
+    let credentials = json!({"username": USER, "password": PASSWORD}).to_string();
     let spec = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": image}}});
-    let created = ask_api(
+    let created = call_api(
         &daemon,
         "POST /v1.41/services/create",
-        &login,
+        &credentials,
         &spec.to_string(),
     );
     assert!(created.contains(" 201 "), "{created}");
@@ -221,7 +225,7 @@ fn credentials_of_a_deployment_belong_to_its_service() {
         "other",
         &registry.name("other:1"),
     ]);
-    assert!(other.stderr.contains("wants a login"), "{other:?}");
+    assert!(other.stderr.contains("requires credentials"), "{other:?}");
 }
 
 #[test]

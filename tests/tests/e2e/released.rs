@@ -1,4 +1,4 @@
-//! Data that released versions wrote, and their programs beside the present one.
+//! Data that released versions wrote, and their binaries beside the present one.
 
 use muster_chaos::hosts::{self, Hosts};
 use muster_require::require;
@@ -9,7 +9,7 @@ use muster_tests::{
     cluster::{Cluster, Loopback},
     daemon::{Daemon, Engine, free_port},
     engine::{self, Images},
-    released::{self, Program},
+    released::{self, ReleasedBinary},
     wait,
 };
 use serde_json::Value;
@@ -21,8 +21,8 @@ fn objects(daemon: &Daemon, services: &[&str]) -> Vec<Value> {
     serde_json::from_str(&shown).expect("JSON")
 }
 
-/// Runs a command that needs a newer log format than the previous program reads. A manager records its format
-/// in the background after its start, and refuses such commands until then.
+/// Runs a command that needs a newer log format than the previous binary reads. A manager records its format
+/// in the background after its start, and rejects such commands until then.
 fn once_upgraded(daemon: &Daemon, words: &[&str]) {
     wait::until("the manager to record its log format", || {
         let printed = daemon.run(words);
@@ -61,7 +61,7 @@ fn check_specs(daemon: &Daemon, release: &str) {
     }
 }
 
-/// Starts a daemon over the data folder of a release, and checks its services.
+/// Starts a daemon over the data directory of a release, and checks its services.
 fn open(release: &str, labels: &str) -> Daemon {
     let place = Loopback::random().place(0);
     let mut daemon = Daemon::prepare(MUSTER, Engine::Sim, place.clone());
@@ -70,7 +70,7 @@ fn open(release: &str, labels: &str) -> Daemon {
         .args(["--no-same-owner", "-xzf"])
         .arg(released::data(release).join("data.tar.gz"))
         .arg("-C")
-        .arg(&daemon.folder)
+        .arg(&daemon.dir)
         .status();
     assert!(unpacked.expect("tar runs").success());
     daemon.restart();
@@ -96,7 +96,7 @@ fn restored(release: &str) -> Daemon {
 }
 
 #[test]
-fn a_data_folder_of_the_first_release_opens_whole() {
+fn a_data_directory_of_the_first_release_opens_whole() {
     open(released::FIRST, "n=40,zone=a").wait_running("broken", 1);
 }
 
@@ -126,11 +126,11 @@ fn data_from_before_secrets_opens_and_can_have_secrets() {
 
 #[test]
 fn an_update_by_the_first_release_keeps_younger_settings() {
-    let first = require!(Program::of(released::FIRST));
+    let first = require!(ReleasedBinary::of(released::FIRST));
     let mut daemon = Daemon::cluster(MUSTER, Engine::Sim);
     daemon.ok(&["network", "create", "app"]);
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let file = folder.path().join("password");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = dir.path().join("password");
     std::fs::write(&file, "secret").expect("a file");
     daemon.ok(&["secret", "create", "password", &file.display().to_string()]);
     let flags = "--network name=app,alias=www --secret password --add-host db:10.0.0.9 --dns 10.0.0.2 --endpoint-mode dnsrr \
@@ -160,7 +160,7 @@ fn an_update_by_the_first_release_keeps_younger_settings() {
 }
 
 /// A service on four nodes, of which three are managers.
-struct Web {
+struct WebService {
     // Dropped in this order.
     cluster: Cluster,
     images: Images,
@@ -168,11 +168,11 @@ struct Web {
     runtime: tokio::runtime::Runtime,
 }
 
-impl Web {
-    fn start(program: &Path) -> Self {
+impl WebService {
+    fn start(binary: &Path) -> Self {
         let images = Images::make(&["1.0.0", "2.0.0"]);
         let cluster = Cluster::local(
-            program.to_str().expect("a path in UTF-8"),
+            binary.to_str().expect("a path in UTF-8"),
             &Engine::Docker,
             3,
             1,
@@ -219,9 +219,9 @@ impl Web {
         ids
     }
 
-    /// Restarts one node after the other with this program, while clients send requests to the next
+    /// Restarts one node after the other with this binary, while clients send requests to the next
     /// node.
-    fn install_everywhere(&mut self, program: &Path) {
+    fn install_everywhere(&mut self, binary: &Path) {
         let before = self.containers();
         for node in 0..self.cluster.nodes().len() {
             let (other, manager) = (self.cluster.after(node), usize::from(node == 0));
@@ -233,7 +233,7 @@ impl Web {
             self.cluster[node].stop();
             // docs/upgrades.md has this step for the way back to version 0.1.
             self.cluster[node].stop_ingress();
-            self.cluster[node].install(program);
+            self.cluster[node].install(binary);
             self.cluster[node].restart();
             self.cluster.wait_ready(manager);
             self.cluster.wait_managers(manager, 3);
@@ -250,8 +250,8 @@ impl Web {
 #[test]
 fn a_cluster_is_upgraded_one_host_at_a_time_and_back() {
     require!(engine::present());
-    let first = require!(Program::of(released::FIRST));
-    let mut web = Web::start(&first.path());
+    let first = require!(ReleasedBinary::of(released::FIRST));
+    let mut web = WebService::start(&first.path());
     web.install_everywhere(Path::new(MUSTER));
     web.cluster[0].ok(&[
         "service",
@@ -263,20 +263,20 @@ fn a_cluster_is_upgraded_one_host_at_a_time_and_back() {
     ]);
     web.install_everywhere(&first.path());
     web.cluster[0].ok(&["service", "scale", "--quiet", "web=5"]);
-    let answer = web
+    let response = web
         .runtime
         .block_on(load::get(web.target(0)))
-        .expect("an answer");
-    assert!(answer.starts_with("version 2.0.0 "), "{answer}");
+        .expect("a response");
+    assert!(response.starts_with("version 2.0.0 "), "{response}");
 }
 
 #[test]
 fn an_upgraded_cluster_keeps_no_new_privileges_and_can_go_back() {
-    let release = require!(Program::of(released::BEFORE_SECURITY_OPTIONS));
+    let release = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
     let mut daemon = Daemon::cluster(release.path().to_str().expect("UTF-8"), Engine::Sim);
-    let run = |daemon: &mut Daemon, program: &Path| {
+    let run = |daemon: &mut Daemon, binary: &Path| {
         daemon.stop();
-        daemon.install(program);
+        daemon.install(binary);
         daemon.restart();
     };
     let default =
@@ -325,7 +325,7 @@ fn an_upgraded_cluster_keeps_no_new_privileges_and_can_go_back() {
 
 #[test]
 fn data_from_before_security_options_opens_whole() {
-    require!(Program::of(released::BEFORE_SECURITY_OPTIONS));
+    require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
     require!(hosts::present());
     let (release, hosts) = (released::BEFORE_SECURITY_OPTIONS, Hosts::make(1));
     drop(restored(release));
@@ -340,7 +340,7 @@ fn data_from_before_security_options_opens_whole() {
     assert!(
         unpack
             .arg("-C")
-            .arg(&daemon.folder)
+            .arg(&daemon.dir)
             .status()
             .expect("tar runs")
             .success()

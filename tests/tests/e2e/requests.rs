@@ -18,13 +18,13 @@ use crate::MUSTER;
 /// Minimum number of requests to each node.
 const REQUESTS_MIN: u64 = 3_400;
 const CLIENTS: usize = 3;
-/// Minimum number of tasks of a version that answer through each node. It is less than the three
+/// Minimum number of tasks of a version that respond through each node. It is less than the three
 /// that run: a node chooses the task with the fewest connections, and one that only has idle
 /// connections gets no new one while another has none.
-const ANSWERING_MIN: usize = 2;
+const RESPONDING_MIN: usize = 2;
 
-/// A service of three replicas that answers on every node.
-struct Web {
+/// A service of three replicas that responds on every node.
+struct WebService {
     // Fields are dropped in this order.
     cluster: Cluster,
     images: Images,
@@ -32,7 +32,7 @@ struct Web {
     runtime: Runtime,
 }
 
-impl Web {
+impl WebService {
     fn start() -> Self {
         let images = Images::make(&["1.0.0", "2.0.0"]);
         let cluster = Cluster::local(MUSTER, &engine::real(), 3, 0);
@@ -72,7 +72,7 @@ impl Web {
             .build()
             .unwrap();
         for target in &targets {
-            wait::until("every node's port to answer", || {
+            wait::until("every node's port to respond", || {
                 runtime.block_on(load::get(*target))
             });
         }
@@ -113,37 +113,37 @@ impl Web {
             .collect()
     }
 
-    /// Checks that no request failed at any node, and that both versions answered through each.
+    /// Checks that no request failed at any node, and that both versions responded through each.
     fn check(&self, tallies: &[Tally]) {
         for (target, tally) in self.targets.iter().zip(tallies) {
             assert_eq!(tally.failed, 0, "through {target}: {tally:#?}");
             let (first, second) = (of(tally, "version 1.0.0 "), of(tally, "version 2.0.0 "));
             assert!(
-                first >= ANSWERING_MIN && second >= ANSWERING_MIN,
+                first >= RESPONDING_MIN && second >= RESPONDING_MIN,
                 "through {target}: {tally:#?}"
             );
         }
     }
 }
 
-/// Returns the number of tasks that have answered with this version.
+/// Returns the number of tasks that have responded with this version.
 fn of(tally: &Tally, version: &str) -> usize {
-    let answers = tally.answers.keys();
-    answers.filter(|body| body.starts_with(version)).count()
+    let bodies = tally.responses.keys();
+    bodies.filter(|body| body.starts_with(version)).count()
 }
 
-/// Waits until tasks of the second version have answered through each node. On a busy machine the
-/// next change could otherwise come before their first answer.
+/// Waits until tasks of the second version have responded through each node. On a busy machine the
+/// next change could otherwise come before their first response.
 fn wait_second_version(loads: &[Load]) {
-    wait::until("the second version to answer through each node", || {
-        let answered: Vec<usize> = loads
+    wait::until("the second version to respond through each node", || {
+        let responding: Vec<usize> = loads
             .iter()
             .map(|load| of(&load.tally(), "version 2.0.0 "))
             .collect();
-        if answered.iter().all(|tasks| *tasks >= ANSWERING_MIN) {
+        if responding.iter().all(|tasks| *tasks >= RESPONDING_MIN) {
             Ok(())
         } else {
-            Err(answered)
+            Err(responding)
         }
     });
 }
@@ -151,7 +151,7 @@ fn wait_second_version(loads: &[Load]) {
 #[test]
 fn ten_thousand_requests_to_three_nodes_and_none_failed() {
     require!(engine::present());
-    let web = Web::start();
+    let web = WebService::start();
     let cluster = &web.cluster;
     let drained = cluster[1].node_id();
     let tallies = web.under_load(|loads| {
@@ -200,13 +200,13 @@ fn ten_thousand_requests_to_three_nodes_and_none_failed() {
 
 /// One client at each node that is idle for longer than it takes to drain all old tasks, and then
 /// continues over the same connection.
-struct Resting<'a> {
-    web: &'a Web,
+struct IdleClients<'a> {
+    web: &'a WebService,
     clients: Vec<Client>,
 }
 
-impl<'a> Resting<'a> {
-    fn connect(web: &'a Web) -> Self {
+impl<'a> IdleClients<'a> {
+    fn connect(web: &'a WebService) -> Self {
         let clients = web
             .targets
             .iter()
@@ -232,12 +232,12 @@ impl<'a> Resting<'a> {
             }
         });
         for client in &mut self.clients {
-            let answer = self
+            let response = self
                 .web
                 .runtime
                 .block_on(client.get())
-                .expect("an answer over the idle connection");
-            assert!(answer.starts_with(version), "{answer}");
+                .expect("a response over the idle connection");
+            assert!(response.starts_with(version), "{response}");
         }
     }
 }
@@ -245,9 +245,9 @@ impl<'a> Resting<'a> {
 #[test]
 fn no_request_fails_during_stop_first_updates_and_scaling_or_on_idle_connections() {
     require!(engine::present());
-    let web = Web::start();
+    let web = WebService::start();
     let cluster = &web.cluster;
-    let mut resting = Resting::connect(&web);
+    let mut resting = IdleClients::connect(&web);
     let second = web.images.name("2.0.0");
     let tallies = web.under_load(|loads| {
         let stop_first = ["--update-order", "stop-first", "--update-parallelism", "1"];

@@ -1,4 +1,4 @@
-//! Updates of real containers: no request fails, and a bad update ends as requested and shows its
+//! Updates of real containers: no request fails, and a bad update is handled as configured and shows its
 //! evidence.
 
 use muster_require::require;
@@ -68,7 +68,7 @@ fn ten_thousand_requests_none_failed_in_update_scale_and_rollback() {
     let first = images.name("1.0.0");
     create.push(&first);
     daemon.ok(&create);
-    wait::until("the published port to answer", || {
+    wait::until("the published port to respond", || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -92,14 +92,14 @@ fn ten_thousand_requests_none_failed_in_update_scale_and_rollback() {
     assert_eq!(tally.failed, 0, "{tally:#?}");
     let versions = |version: &str| {
         tally
-            .answers
+            .responses
             .keys()
             .filter(|body| body.starts_with(version))
             .count()
     };
     assert!(
         versions("version 1.0.0") >= 3 && versions("version 2.0.0") >= 3,
-        "all replicas answer: {tally:#?}"
+        "all replicas respond: {tally:#?}"
     );
 }
 
@@ -119,7 +119,7 @@ fn an_update_to_an_image_that_does_not_exist_rolls_back() {
         &images.name("1.0.0"),
     ]);
     let missing = format!("127.0.0.1:9/{}", images.name("9.9.9"));
-    let said = daemon.refused(&["service", "update", "--image", &missing, "web"]);
+    let said = daemon.rejected(&["service", "update", "--image", &missing, "web"]);
     assert!(said.contains("rolled back"), "{said}");
     daemon.wait_running("web", 2);
     let image = daemon.ok(&[
@@ -132,7 +132,7 @@ fn an_update_to_an_image_that_does_not_exist_rolls_back() {
     assert!(image.starts_with(&images.name("1.0.0")), "{image}");
 }
 
-/// The tasks of this service are to run forever. An end without an error is a failure, too, and the
+/// The tasks of this service are to run forever. An exit without an error is a failure, too, and the
 /// output is the only trace of its cause.
 #[test]
 fn an_update_whose_tasks_exit_with_zero_rolls_back_and_shows_their_last_output() {
@@ -149,10 +149,10 @@ fn an_update_whose_tasks_exit_with_zero_rolls_back_and_shows_their_last_output()
         "2",
         &images.name("1.0.0"),
     ]);
-    let said = daemon.refused(&["service", "update", "--args", "exit 0", "web"]);
+    let said = daemon.rejected(&["service", "update", "--args", "exit 0", "web"]);
     for words in [
         "rolled back",
-        "ended with exit code 0",
+        "exited with code 0",
         "last output:",
         "| exiting with code 0",
     ] {
@@ -164,7 +164,7 @@ fn an_update_whose_tasks_exit_with_zero_rolls_back_and_shows_their_last_output()
 }
 
 #[test]
-fn an_update_that_never_becomes_healthy_pauses_as_asked_and_keeps_the_evidence() {
+fn an_update_that_never_becomes_healthy_pauses_as_configured_and_keeps_the_evidence() {
     require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(MUSTER, engine::real());
@@ -190,10 +190,10 @@ fn an_update_that_never_becomes_healthy_pauses_as_asked_and_keeps_the_evidence()
         r#"["/demo-app", "check"]"#,
     ];
     update.extend(["--health-interval", "100ms", "--health-retries", "2", "web"]);
-    let said = daemon.refused(&update);
+    let said = daemon.rejected(&update);
     assert!(said.contains("paused"), "{said}");
     assert!(
-        said.contains("told to be unhealthy"),
+        said.contains("set to be unhealthy"),
         "the health check's output is shown: {said}"
     );
     assert_eq!(
@@ -208,7 +208,7 @@ fn an_update_that_never_becomes_healthy_pauses_as_asked_and_keeps_the_evidence()
     );
     let listed = daemon.ok(&["service", "ps", "web"]);
     assert!(
-        listed.contains("unhealthy: ") && listed.contains("told to be unhealthy"),
+        listed.contains("unhealthy: ") && listed.contains("set to be unhealthy"),
         "{listed}"
     );
     assert!(
@@ -217,7 +217,7 @@ fn an_update_that_never_becomes_healthy_pauses_as_asked_and_keeps_the_evidence()
     );
     let inspected = daemon.ok(&["service", "inspect", "--pretty", "web"]);
     assert!(
-        inspected.contains("unhealthy: ") && inspected.contains("told to be unhealthy"),
+        inspected.contains("unhealthy: ") && inspected.contains("set to be unhealthy"),
         "{inspected}"
     );
     assert!(

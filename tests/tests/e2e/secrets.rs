@@ -25,16 +25,16 @@ fn get(target: SocketAddr, path: &str) -> Result<String, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let answer = runtime
+    let response = runtime
         .expect("a runtime")
         .block_on(load::get_path(target, &format!("/file?path={path}")));
-    answer.map_err(|error| error.to_string())
+    response.map_err(|error| error.to_string())
 }
 
-/// Returns the files below a folder that contain the text.
-pub(crate) fn found(folder: &Path, text: &str) -> Vec<PathBuf> {
+/// Returns the files below a directory that contain the string.
+pub(crate) fn found(dir: &Path, text: &str) -> Vec<PathBuf> {
     let mut with_text = Vec::new();
-    for entry in fs::read_dir(folder).expect("a folder") {
+    for entry in fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
         // A file may be replaced while the daemon runs. Sockets cannot be read.
         // Links lead to the images of all tests.
@@ -53,12 +53,12 @@ pub(crate) fn found(folder: &Path, text: &str) -> Vec<PathBuf> {
 
 /// Returns the number of files that the node has in memory for its tasks.
 fn in_memory(node: &Daemon) -> usize {
-    let folder = Path::new("/dev/shm").join(format!("muster-{}", node.node_id()));
-    fs::read_dir(folder).map_or(0, Iterator::count)
+    let dir = Path::new("/dev/shm").join(format!("muster-{}", node.node_id()));
+    fs::read_dir(dir).map_or(0, Iterator::count)
 }
 
 /// A service on the worker of a small cluster, with a secret and a config.
-struct Web {
+struct WebService {
     // Dropped in this order.
     cluster: Cluster,
     images: Images,
@@ -66,7 +66,7 @@ struct Web {
     target: SocketAddr,
 }
 
-impl Web {
+impl WebService {
     fn start() -> Self {
         let images = Images::make(&["1.0.0"]);
         let cluster = Cluster::local(MUSTER, &engine::real(), 1, 1);
@@ -76,7 +76,7 @@ impl Web {
         let web = Self {
             cluster,
             images,
-            content: tempfile::tempdir().expect("a temporary folder"),
+            content: tempfile::tempdir().expect("a temporary directory"),
             target,
         };
         web.store("create", FIRST);
@@ -117,7 +117,7 @@ impl Web {
         for node in self.cluster.nodes() {
             for content in [FIRST, SECOND] {
                 let none: [PathBuf; 0] = [];
-                assert_eq!(found(&node.folder, content), none);
+                assert_eq!(found(&node.dir, content), none);
             }
         }
         for container in engine::containers(&self.cluster[0].cluster_id()) {
@@ -130,7 +130,7 @@ impl Web {
 #[test]
 fn a_secret_reaches_its_tasks_and_no_disk() {
     require!(engine::present());
-    let mut web = Web::start();
+    let mut web = WebService::start();
     web.wait_for(FIRST);
     assert_eq!(get(web.target, "/etc/site").as_deref(), Ok("listen 80"));
     assert_eq!(
@@ -157,8 +157,8 @@ fn a_secret_reaches_its_tasks_and_no_disk() {
     assert_eq!(after.len(), before.len());
 
     let manager = &web.cluster[0];
-    let refused = manager.refused(&["secret", "rm", "db"]);
-    assert!(refused.contains("is used by service web"), "{refused}");
+    let rejected = manager.rejected(&["secret", "rm", "db"]);
+    assert!(rejected.contains("is used by service web"), "{rejected}");
     manager.ok(&["service", "rm", "web"]);
     manager.ok(&["secret", "rm", "db"]);
     wait::until("the files to be removed", || {

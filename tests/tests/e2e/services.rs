@@ -163,10 +163,10 @@ fn a_task_that_cannot_be_placed_says_why() {
 }
 
 #[test]
-fn leaving_ends_the_cluster_and_init_begins_another() {
+fn leaving_dissolves_the_cluster_and_init_creates_another() {
     let mut daemon = Daemon::cluster(MUSTER, Engine::Sim);
     daemon.ok(&["service", "create", "--quiet", "--name", "web", "sim:1"]);
-    let said = daemon.refused(&["leave"]);
+    let said = daemon.rejected(&["leave"]);
     assert!(
         said.contains("only manager") && said.contains("--force"),
         "{said}"
@@ -175,7 +175,7 @@ fn leaving_ends_the_cluster_and_init_begins_another() {
 
     let first = daemon.cluster_id();
     daemon.ok(&["leave", "--force"]);
-    let said = daemon.refused(&["service", "ls"]);
+    let said = daemon.rejected(&["service", "ls"]);
     assert!(said.contains("muster init"), "{said}");
     daemon.init();
     assert_ne!(daemon.cluster_id(), first);
@@ -209,8 +209,11 @@ fn a_scale_is_done_while_an_update_is_held() {
         daemon.wait_running("web", replicas.parse().unwrap());
     };
     scaled("4", "4 tasks running", "muster service promote web");
-    let refused = daemon.refused(&["service", "pause", "web"]);
-    assert!(refused.contains("muster service promote web"), "{refused}");
+    let rejected = daemon.rejected(&["service", "pause", "web"]);
+    assert!(
+        rejected.contains("muster service promote web"),
+        "{rejected}"
+    );
     daemon.ok(&["service", "promote", "--quiet", "web"]);
 
     let begin = [
@@ -228,12 +231,12 @@ fn a_scale_is_done_while_an_update_is_held() {
     daemon.ok(&begin);
     daemon.ok(&["service", "pause", "web"]);
     scaled("5", "5 tasks running", "muster service resume web");
-    let refused = daemon.refused(&["service", "promote", "web"]);
-    assert!(refused.contains("muster service resume web"), "{refused}");
+    let rejected = daemon.rejected(&["service", "promote", "web"]);
+    assert!(rejected.contains("muster service resume web"), "{rejected}");
 }
 
 #[test]
-fn a_cluster_refuses_services_that_break_its_practices() {
+fn a_cluster_rejects_services_that_break_its_practices() {
     let daemon = Daemon::cluster(MUSTER, Engine::Sim);
     let create = |name: &str, more: &[&str]| {
         let create = ["service", "create", "--quiet", "--name", name];
@@ -243,10 +246,10 @@ fn a_cluster_refuses_services_that_break_its_practices() {
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    fn texts(words: &[String]) -> Vec<&str> {
+    fn as_strs(words: &[String]) -> Vec<&str> {
         words.iter().map(String::as_str).collect()
     }
-    daemon.ok(&texts(&create("old", &[])));
+    daemon.ok(&as_strs(&create("old", &[])));
     daemon.ok(&[
         "cluster",
         "update",
@@ -258,23 +261,23 @@ fn a_cluster_refuses_services_that_break_its_practices() {
         settings.contains("pinned-images, memory-limits"),
         "{settings}"
     );
-    let said = daemon.refused(&texts(&create("new", &[])));
+    let said = daemon.rejected(&as_strs(&create("new", &[])));
     assert!(
         said.contains("service new breaks pinned-images") && said.contains("--limit-memory"),
         "{said}"
     );
     daemon.ok(&["service", "scale", "old=2"]);
-    let said = daemon.refused(&["service", "update", "--env-add", "A=1", "old"]);
+    let said = daemon.rejected(&["service", "update", "--env-add", "A=1", "old"]);
     assert!(said.contains("service old breaks memory-limits"), "{said}");
     daemon.ok(&["cluster", "update", "--require", "none"]);
-    daemon.ok(&texts(&create("new", &[])));
+    daemon.ok(&as_strs(&create("new", &[])));
 }
 
 #[test]
 fn a_stack_runs_its_jobs_once() {
     let daemon = Daemon::cluster(MUSTER, Engine::Sim);
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("compose.yml");
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("compose.yml");
     let text = "
 services:
   web: {image: 'sim:1', depends_on: {job: {condition: service_completed_successfully}}}

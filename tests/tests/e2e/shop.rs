@@ -1,5 +1,5 @@
 //! A week of the shop in `deploy/examples/shop`, on three hosts and under load. Without `MUSTER_SHOP=week`, the
-//! test ends after the first release.
+//! test stops after the first release.
 
 use std::{
     collections::BTreeSet,
@@ -17,14 +17,14 @@ use muster_tests::{
 
 use crate::MUSTER;
 
-struct Week {
+struct ShopScenario {
     shop: Shop,
     version: &'static str,
     /// Orders that the shop has confirmed so far.
     orders: u64,
 }
 
-impl Week {
+impl ShopScenario {
     /// Runs a step while customers order at `host`, until the shop serves on all routes again.
     fn step(&mut self, host: usize, step: impl FnOnce(&mut Self)) -> Tally {
         let customers = self.shop.customers(host);
@@ -67,8 +67,8 @@ impl Week {
         tasks.lines().map(str::to_owned).collect()
     }
 
-    /// Restarts each daemon with this program, while customers and sessions use its host.
-    fn restart_each_daemon(&mut self, program: &Path) -> Tally {
+    /// Restarts each daemon with this binary, while customers and sessions use its host.
+    fn restart_each_daemon(&mut self, binary: &Path) -> Tally {
         let (before, mut total) = (self.running(), Tally::default());
         let open = |host| Sessions::open(self.shop.site.hosts.address(host), "first");
         let mut sessions: Vec<_> = (0..HOSTS).map(open).collect();
@@ -76,7 +76,7 @@ impl Week {
             total.add(self.step(host, |week| {
                 let cluster = &mut week.shop.site.cluster;
                 cluster[host].stop();
-                cluster[host].install(program);
+                cluster[host].install(binary);
                 cluster[host].restart();
                 cluster.wait_ready(host);
                 cluster.wait_managers(host, HOSTS);
@@ -91,6 +91,31 @@ impl Week {
             log.stderr
         );
         total
+    }
+
+    /// Requests fail while the only database or the only cache moves.
+    fn drain_each_host(&mut self) {
+        for host in 0..HOSTS {
+            let node = self.shop.site.cluster[host].node_id();
+            let volumes = |week: &Self| {
+                ["shop_db", "shop_cache"]
+                    .into_iter()
+                    .filter(|name| week.shop.site.host_of_volume(0, name) == host)
+                    .collect::<Vec<_>>()
+            };
+            let moved = volumes(self);
+            let tally = self.step((host + 1) % HOSTS, |week| {
+                week.muster(&["node", "update", "--availability", "drain", "--wait", &node]);
+                assert_eq!(volumes(week), Vec::<&str>::new());
+            });
+            report(
+                &format!("drain of a host with the volumes {moved:?}"),
+                &tally,
+            );
+            self.muster(&["node", "update", "--availability", "active", &node]);
+            self.shop.site.cluster[0].wait_running("shop_traefik", HOSTS);
+            self.shop.wait_open(self.version);
+        }
     }
 
     fn lose_the_database(&mut self) -> Tally {
@@ -125,7 +150,7 @@ fn lossless(step: &str, tally: &Tally) {
 #[test]
 fn the_shop_loses_no_order_and_its_releases_drop_no_request() {
     require!(shop::present());
-    let mut week = Week {
+    let mut week = ShopScenario {
         shop: Shop::prepare(MUSTER),
         version: "",
         orders: 0,
@@ -146,16 +171,31 @@ fn the_shop_loses_no_order_and_its_releases_drop_no_request() {
     if env::var("MUSTER_SHOP").as_deref() != Ok("week") {
         return;
     }
+    week.drain_each_host();
 
     let tally = week.step(1, |week| {
         let said = String::from_utf8(week.shop.deploy("3.0.0").stderr).expect("text");
-        assert!(said.contains("rolled back"), "{said}");
+        assert!(
+            said.contains("revision 3 is rolled back")
+                && said.contains("job shop_migrate has completed"),
+            "{said}"
+        );
+        let images = week.muster(&["stack", "services", "--format", "{{.Image}}", "shop"]);
+        assert!(!images.contains("3.0.0"), "{images}");
     });
     lossless("bad release", &tally);
     lossless(
         "return to the good release",
         &week.step(1, |week| week.deploy("2.0.0")),
     );
+    let mut roll_back = |to: &[&str], version| {
+        week.step(0, |week| {
+            week.muster(&[&["stack", "rollback", "--quiet", "shop"], to].concat());
+            week.version = version;
+        })
+    };
+    lossless("rollback of the stack", &roll_back(&["1"], "1.0.0"));
+    lossless("rollback of that rollback", &roll_back(&[], "2.0.0"));
     lossless(
         "update of nginx",
         &week.step(0, |week| {
@@ -174,8 +214,8 @@ fn the_shop_loses_no_order_and_its_releases_drop_no_request() {
     );
     let tally = week.restart_each_daemon(Path::new(MUSTER));
     lossless("restart of each daemon", &tally);
-    let next = week.shop.site.hosts.folder().join("muster-next");
-    muster_tests::daemon::copy_program(MUSTER, &next);
+    let next = week.shop.site.hosts.dir().join("muster-next");
+    muster_tests::daemon::copy_binary(MUSTER, &next);
     lossless("upgrade of each daemon", &week.restart_each_daemon(&next));
     // Traefik finds the new tasks only if its socket has outlived the daemons.
     lossless(

@@ -4,14 +4,14 @@ use std::fs;
 
 use muster_require::require;
 use muster_tests::{
-    busybox::{self, Lab},
-    site::Site,
+    busybox::{self, BusyboxCluster},
+    site::HostCluster,
 };
 
 use crate::MUSTER;
 
-fn deploy(lab: &Lab, stack: &str, text: &str) {
-    let file = lab.hosts.folder().join("compose.yml");
+fn deploy(lab: &BusyboxCluster, stack: &str, text: &str) {
+    let file = lab.hosts.dir().join("compose.yml");
     fs::write(&file, text.replace("IMAGE", &lab.image)).expect("a file");
     lab.muster(&format!(
         "stack deploy --quiet -c {} {stack}",
@@ -22,7 +22,7 @@ fn deploy(lab: &Lab, stack: &str, text: &str) {
 #[test]
 fn two_stacks_share_a_network_and_each_finds_its_own_services() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(MUSTER, 1);
     lab.muster("network create proxy");
     let text = r#"
 services:
@@ -49,7 +49,7 @@ networks: {proxy: {external: true}}
 #[test]
 fn a_stack_of_swarm_deploys_keeps_its_scale_and_is_done_when_the_old_tasks_are() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(MUSTER, 1);
     let text = r#"
 services:
   db:
@@ -83,7 +83,7 @@ configs: {c: {content: text}}
 fn a_cluster_without_faults_logs_no_warning_and_names_its_nodes() {
     require!(busybox::present());
     muster_tests::machine::use_alone();
-    let site = Site::make(MUSTER, 3, 3);
+    let site = HostCluster::make(MUSTER, 3, 3);
     let manager = &site.cluster[0];
     manager.ok(&["network", "create", "app"]);
     site.create(

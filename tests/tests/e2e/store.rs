@@ -1,4 +1,4 @@
-//! The data folder after a kill of the daemon, and damaged or incomplete ones. The daemon refuses
+//! The data directory after a kill of the daemon, and damaged or incomplete ones. The daemon rejects
 //! those with a way out, and never starts with an empty state instead.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
@@ -14,15 +14,15 @@ fn stopped_cluster() -> Daemon {
     daemon
 }
 
-/// Returns the largest file below a folder. It is the log's only segment.
-fn largest_file(folder: &Path) -> std::path::PathBuf {
-    let mut folders = vec![folder.to_owned()];
-    let mut largest = (0, folder.to_owned());
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap()) {
+/// Returns the largest file below a directory. It is the log's only segment.
+fn largest_file(dir: &Path) -> std::path::PathBuf {
+    let mut dirs = vec![dir.to_owned()];
+    let mut largest = (0, dir.to_owned());
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap()) {
             let length = entry.metadata().unwrap().len();
             if entry.path().is_dir() {
-                folders.push(entry.path());
+                dirs.push(entry.path());
             } else if length > largest.0 {
                 largest = (length, entry.path());
             }
@@ -32,7 +32,7 @@ fn largest_file(folder: &Path) -> std::path::PathBuf {
 }
 
 #[test]
-fn a_store_cut_short_is_refused_and_left_alone() {
+fn a_store_cut_short_is_rejected_and_left_alone() {
     let mut daemon = stopped_cluster();
     let file = largest_file(&daemon.data_dir().join("manager/log"));
     fs::File::options()
@@ -41,7 +41,7 @@ fn a_store_cut_short_is_refused_and_left_alone() {
         .unwrap()
         .set_len(0)
         .unwrap();
-    let said = daemon.refuses_to_start();
+    let said = daemon.rejects_to_start();
     assert!(
         said.contains("is damaged") && said.contains("join again with a token"),
         "{said}"
@@ -49,15 +49,15 @@ fn a_store_cut_short_is_refused_and_left_alone() {
     assert_eq!(
         fs::metadata(&file).unwrap().len(),
         0,
-        "the daemon wrote to a store it refused"
+        "the daemon wrote to a store it rejected"
     );
 }
 
 #[test]
-fn a_store_that_is_gone_is_refused() {
+fn a_store_that_is_gone_is_rejected() {
     let mut daemon = stopped_cluster();
     fs::remove_dir_all(daemon.data_dir().join("manager")).unwrap();
-    let said = daemon.refuses_to_start();
+    let said = daemon.rejects_to_start();
     assert!(
         said.contains("missing") && said.contains("join again with a token"),
         "{said}"
@@ -65,50 +65,53 @@ fn a_store_that_is_gone_is_refused() {
 }
 
 #[test]
-fn a_lost_membership_record_is_refused() {
+fn a_lost_membership_record_is_rejected() {
     let mut daemon = stopped_cluster();
     fs::remove_file(daemon.data_dir().join("member/node.json")).unwrap();
-    let said = daemon.refuses_to_start();
+    let said = daemon.rejects_to_start();
     assert!(said.contains("holds the state of a cluster"), "{said}");
 }
 
 #[test]
-fn a_folder_of_another_format_is_refused() {
+fn a_directory_of_another_format_is_rejected() {
     let mut daemon = stopped_cluster();
     fs::write(
         daemon.data_dir().join("FORMAT"),
         "muster data folder, format 99\n",
     )
     .unwrap();
-    let said = daemon.refuses_to_start();
+    let said = daemon.rejects_to_start();
     assert!(said.contains("run the version that wrote it"), "{said}");
 }
 
 #[test]
-fn a_folder_that_is_a_file_is_refused() {
+fn a_directory_that_is_a_file_is_rejected() {
     let mut daemon = stopped_cluster();
     fs::remove_dir_all(daemon.data_dir()).unwrap();
-    fs::write(daemon.data_dir(), "no folder").unwrap();
+    fs::write(daemon.data_dir(), "no directory").unwrap();
     fs::set_permissions(daemon.data_dir(), fs::Permissions::from_mode(0o400)).unwrap();
-    let said = daemon.refuses_to_start();
-    assert!(said.contains("cannot write to the data folder"), "{said}");
+    let said = daemon.rejects_to_start();
+    assert!(
+        said.contains("cannot write to the data directory"),
+        "{said}"
+    );
 }
 
 #[test]
-fn two_daemons_do_not_share_a_folder() {
+fn two_daemons_do_not_share_a_directory() {
     let daemon = Daemon::start(MUSTER, Engine::Sim);
     let output = std::process::Command::new(MUSTER)
         .args(["daemon", "--engine", "sim", "--listen-addr", "127.0.0.1:0"])
         .arg("--data-dir")
         .arg(daemon.data_dir())
         .arg("--socket")
-        .arg(daemon.folder.join("other.sock"))
+        .arg(daemon.dir.join("other.sock"))
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1));
     assert!(
-        said.contains("another daemon uses the data folder"),
+        said.contains("another daemon uses the data directory"),
         "{said}"
     );
 }

@@ -13,8 +13,8 @@ use muster_tests::{
 
 use crate::MUSTER;
 
-/// Returns the running tasks and their nodes according to manager `ask`.
-pub(crate) fn placed(cluster: &Cluster, ask: usize) -> BTreeSet<(String, String)> {
+/// Returns the running tasks and their nodes according to manager `via`.
+pub(crate) fn placed(cluster: &Cluster, via: usize) -> BTreeSet<(String, String)> {
     let mut found = BTreeSet::new();
     for node in cluster.nodes().iter().map(Daemon::node_id) {
         let format = [
@@ -24,7 +24,7 @@ pub(crate) fn placed(cluster: &Cluster, ask: usize) -> BTreeSet<(String, String)
             "--format",
             "{{.ID}} {{.CurrentState}}",
         ];
-        let shown = cluster[ask].ok(&[&["node", "ps"], &format[..], &[&node]].concat());
+        let shown = cluster[via].ok(&[&["node", "ps"], &format[..], &[&node]].concat());
         let running = shown.lines().filter_map(|line| line.split_once(" Running"));
         found.extend(running.map(|(task, _)| (task.to_owned(), node.clone())));
     }

@@ -4,20 +4,20 @@ use std::{fs, path::Path, process::Command};
 
 use muster_require::require;
 use muster_tests::{
-    busybox::{self, Lab},
-    released::{self, Program},
+    busybox::{self, BusyboxCluster},
+    released::{self, ReleasedBinary},
     wait,
 };
 
 use crate::MUSTER;
 
-fn refused(lab: &Lab, line: &str, wanted: &str) {
+fn rejected(lab: &BusyboxCluster, line: &str, wanted: &str) {
     let line = line.replace("IMAGE", &lab.image);
-    let said = lab.cluster[0].refused(&line.split_whitespace().collect::<Vec<_>>());
+    let said = lab.cluster[0].rejected(&line.split_whitespace().collect::<Vec<_>>());
     assert!(said.contains(wanted), "{line}: {said}");
 }
 
-fn field(lab: &Lab, volume: &str, template: &str) -> String {
+fn field(lab: &BusyboxCluster, volume: &str, template: &str) -> String {
     lab.cluster[0]
         .ok(&["volume", "inspect", "--format", template, volume])
         .trim()
@@ -25,7 +25,7 @@ fn field(lab: &Lab, volume: &str, template: &str) -> String {
 }
 
 /// Returns the directory of a volume on one host.
-fn directory(lab: &Lab, volume: &str, host: usize) -> String {
+fn directory(lab: &BusyboxCluster, volume: &str, host: usize) -> String {
     let shown: serde_json::Value =
         serde_json::from_str(&lab.muster(&format!("volume inspect {volume}"))).expect("JSON");
     let mut copies = shown[0]["Copies"].as_array().into_iter().flatten();
@@ -36,7 +36,7 @@ fn directory(lab: &Lab, volume: &str, host: usize) -> String {
 }
 
 /// Waits until a task of the service reads this from its volume.
-fn until_read(lab: &Lab, service: &str, wanted: &str) {
+fn until_read(lab: &BusyboxCluster, service: &str, wanted: &str) {
     lab.until_shell(
         service,
         &format!("test \"$(cat /v/data)\" = '{wanted}' || {{ ls -l /v; cat /v/data; false; }}"),
@@ -46,13 +46,13 @@ fn until_read(lab: &Lab, service: &str, wanted: &str) {
 #[test]
 fn a_volume_moves_through_an_archive_with_everything_that_its_files_have() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 2);
+    let lab = BusyboxCluster::make(MUSTER, 2);
     let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
     lab.muster(&format!(
         "volume create --node {second} --label team=shop files"
     ));
-    refused(&lab, "volume create files", "exists already");
-    refused(&lab, "volume export files -", "has no data yet");
+    rejected(&lab, "volume create files", "exists already");
+    rejected(&lab, "volume export files -", "has no data yet");
     lab.create("app", "--mount source=files,target=/v IMAGE");
     let facts = "cd /v && stat -c '%N %u:%g %a %h %Y' . data twin link own own/pipe";
     let before = lab.shell("app", &format!(
@@ -70,7 +70,7 @@ fn a_volume_moves_through_an_archive_with_everything_that_its_files_have() {
     let listed = lab.until_shown("volume ls --filter label=team=shop --format {{.Name}},{{.Scope}},{{.Size}},{{.Services}},{{.State}}", "9B");
     assert_eq!(listed.trim(), "files,cluster,9B,app,in-use");
 
-    let archive = lab.hosts.folder().join("files.tar").display().to_string();
+    let archive = lab.hosts.dir().join("files.tar").display().to_string();
     lab.muster(&format!("volume export files {archive}"));
     let tar = Command::new("tar")
         .args(["-xOf", &archive, "./data"])
@@ -81,28 +81,28 @@ fn a_volume_moves_through_an_archive_with_everything_that_its_files_have() {
         (&b"rows\n"[..], true),
         "{tar:?}"
     );
-    refused(
+    rejected(
         &lab,
         &format!("volume import --force files {archive}"),
         "muster service scale app=0",
     );
-    refused(&lab, "volume reset files", "muster service scale app=0");
-    refused(&lab, "volume rm files", "is used by service app");
+    rejected(&lab, "volume reset files", "muster service scale app=0");
+    rejected(&lab, "volume rm files", "is used by service app");
     lab.muster("service scale --detach app=0");
-    refused(
+    rejected(
         &lab,
         &format!("volume import files {archive}"),
         "has data already",
     );
 
-    let damaged = lab.hosts.folder().join("damaged.tar");
+    let damaged = lab.hosts.dir().join("damaged.tar");
     fs::write(&damaged, &fs::read(&archive).expect("the archive")[..2048]).expect("a file");
-    refused(
+    rejected(
         &lab,
         &format!("volume import --force files {}", damaged.display()),
         "ends early",
     );
-    refused(
+    rejected(
         &lab,
         &format!("volume import fresh {}", damaged.display()),
         "ends early",
@@ -126,7 +126,7 @@ fn a_volume_moves_through_an_archive_with_everything_that_its_files_have() {
     assert_eq!(&note, b"kept");
 
     let outdated = directory(&lab, "files", 1);
-    refused(
+    rejected(
         &lab,
         &format!("volume rm --node {first} files"),
         "has the current data",
@@ -152,7 +152,7 @@ fn a_volume_moves_through_an_archive_with_everything_that_its_files_have() {
 #[test]
 fn a_task_waits_for_a_volume_that_is_gone_or_has_several_copies() {
     require!(busybox::present());
-    let mut lab = Lab::make(MUSTER, 2);
+    let mut lab = BusyboxCluster::make(MUSTER, 2);
     let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
     // A cache may go anywhere, and leaves data on both nodes.
     for host in [0, 1] {
@@ -168,17 +168,17 @@ fn a_task_waits_for_a_volume_that_is_gone_or_has_several_copies() {
         "service ps --no-trunc app",
         "volume data exists on several nodes",
     );
-    refused(&lab, "volume adopt data", "choose one with --node");
+    rejected(&lab, "volume adopt data", "choose one with --node");
     lab.muster(&format!("volume adopt --node {second} data"));
     until_read(&lab, "app", "host1");
 
     lab.muster(&format!("volume create --node {first} other"));
-    refused(
+    rejected(
         &lab,
         "service update --mount-add source=other,target=/w app",
         "but volume other is on node",
     );
-    refused(
+    rejected(
         &lab,
         &format!("service update --constraint-add node.id=={first} app"),
         "change the constraint",
@@ -188,10 +188,10 @@ fn a_task_waits_for_a_volume_that_is_gone_or_has_several_copies() {
         scaled.stderr.contains("all 2 replicas run on node"),
         "{scaled:?}"
     );
-    refused(&lab, &format!("node rm {second}"), "would lose volume data");
+    rejected(&lab, &format!("node rm {second}"), "would lose volume data");
     assert!(
         lab.cluster[1]
-            .refused(&["leave"])
+            .rejected(&["leave"])
             .contains("would lose volume data")
     );
 
@@ -255,14 +255,14 @@ fn a_task_waits_for_a_volume_that_is_gone_or_has_several_copies() {
 #[test]
 fn a_renamed_service_and_a_scaled_one_keep_their_data() {
     require!(busybox::present());
-    let lab = Lab::make(MUSTER, 1);
-    let file = lab.hosts.folder().join("compose.yml");
+    let lab = BusyboxCluster::make(MUSTER, 1);
+    let file = lab.hosts.dir().join("compose.yml");
     // The lock stays if a task is killed, and a second writer fails at it.
-    let program = "mkdir /v/lock || { touch /v/twice; exit 1; }; trap 'sleep 1; rmdir /v/lock; exit' TERM; sleep 1000 & wait";
+    let script = "mkdir /v/lock || { touch /v/twice; exit 1; }; trap 'sleep 1; rmdir /v/lock; exit' TERM; sleep 1000 & wait";
     for service in ["db", "postgres"] {
         let image = &lab.image;
         let text = format!(
-            "services: {{{service}: {{image: '{image}', command: [sh, -c, \"{program}\"], volumes: ['db:/v']}}}}\nvolumes: {{db: }}"
+            "services: {{{service}: {{image: '{image}', command: [sh, -c, \"{script}\"], volumes: ['db:/v']}}}}\nvolumes: {{db: }}"
         );
         fs::write(&file, text).expect("a file");
         lab.muster(&format!(
@@ -292,13 +292,13 @@ fn a_renamed_service_and_a_scaled_one_keep_their_data() {
 #[test]
 fn after_a_restore_the_newest_generation_on_the_disks_counts() {
     require!(busybox::present());
-    let mut lab = Lab::make(MUSTER, 3);
+    let mut lab = BusyboxCluster::make(MUSTER, 3);
     let [second, third] = [1, 2].map(|host| lab.cluster[host].node_id());
     lab.muster(&format!("volume create --node {second} data"));
     lab.create("app", "--mount source=data,target=/v IMAGE");
     lab.shell("app", "echo older >/v/data");
     let [backup, secret] =
-        ["state.backup", "secret"].map(|name| lab.hosts.folder().join(name).display().to_string());
+        ["state.backup", "secret"].map(|name| lab.hosts.dir().join(name).display().to_string());
     fs::write(&secret, "a passphrase for one test").expect("a file");
     lab.muster(&format!("backup --passphrase-file {secret} {backup}"));
 
@@ -338,12 +338,12 @@ fn after_a_restore_the_newest_generation_on_the_disks_counts() {
 #[test]
 fn an_upgrade_pins_the_volumes_that_tasks_use() {
     require!(busybox::present());
-    let release = require!(Program::of(released::BEFORE_SECURITY_OPTIONS));
-    let mut lab = Lab::make(release.path().to_str().expect("UTF-8"), 2);
+    let release = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
+    let mut lab = BusyboxCluster::make(release.path().to_str().expect("UTF-8"), 2);
     // On a loaded machine, the restart of a daemon can outlast the default lease.
     lab.muster("cluster update --lease 30s");
     let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
-    let drain = |lab: &Lab, node: &str, flags: &str| {
+    let drain = |lab: &BusyboxCluster, node: &str, flags: &str| {
         lab.muster(&format!("node update --availability {flags} {node}"))
     };
     drain(&lab, &second, "drain");
@@ -355,8 +355,9 @@ fn an_upgrade_pins_the_volumes_that_tasks_use() {
     lab.create("once", "--mount source=once,target=/v IMAGE");
     lab.shell("once", "echo only >/v/data");
     drain(&lab, &first, "active");
-    let running =
-        |lab: &Lab| lab.muster("service ps --quiet --filter desired-state=running once twice");
+    let running = |lab: &BusyboxCluster| {
+        lab.muster("service ps --quiet --filter desired-state=running once twice")
+    };
     let before = running(&lab);
 
     for host in [0, 1] {
@@ -374,7 +375,7 @@ fn an_upgrade_pins_the_volumes_that_tasks_use() {
     lab.cluster[0].wait_running("once", 1);
     assert_eq!(running(&lab), before, "no task is replaced");
 
-    drain(&lab, &second, "drain");
+    drain(&lab, &second, "drain --keep-volumes");
     lab.until_shown("service ps --no-trunc twice", "which is drained");
     drain(&lab, &second, "active");
     for (service, data) in [("once", "only"), ("twice", "present")] {

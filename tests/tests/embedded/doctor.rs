@@ -3,13 +3,13 @@
 use muster_chaos::hosts::{self, Hosts};
 use muster_require::require;
 use muster_tests::{
-    site::{self, Site},
+    site::{self, HostCluster},
     wait,
 };
 
 use crate::{
     MUSTER,
-    networks::{WEB, ask, create_services, failures},
+    networks::{WEB, call_service, create_services, failures},
 };
 
 /// The structure of ufw's chains with `default reject incoming`, `default reject routed` and `allow 8080/tcp`.
@@ -42,12 +42,13 @@ fn shell(hosts: &Hosts, host: usize, script: &str) -> String {
 }
 
 /// Waits until the findings on this host contain all these strings. A probe can time out on a busy machine.
-fn wait_findings(site: &Site, host: usize, expected: &[&str]) {
+fn wait_findings(site: &HostCluster, host: usize, expected: &[&str]) {
     wait::until("the findings of doctor", || {
         let printed = site.cluster[host].run(&DOCTOR);
-        match expected.iter().all(|line| printed.stdout.contains(line)) {
-            true => Ok(()),
-            false => Err(printed),
+        if expected.iter().all(|line| printed.stdout.contains(line)) {
+            Ok(())
+        } else {
+            Err(printed)
         }
     });
 }
@@ -55,7 +56,7 @@ fn wait_findings(site: &Site, host: usize, expected: &[&str]) {
 #[test]
 fn ufw_needs_the_port_for_nodes_and_nothing_else() {
     require!(site::present());
-    let site = Site::make(MUSTER, 2, 1);
+    let site = HostCluster::make(MUSTER, 2, 1);
     let restore = format!("printf %s '{UFW}' | iptables-restore --noflush");
     shell(&site.hosts, WEB, &restore);
     let port = site.cluster[WEB].address().port();
@@ -69,19 +70,21 @@ fn ufw_needs_the_port_for_nodes_and_nothing_else() {
     wait_findings(&site, WEB, &["firewall ok", reached]);
     create_services(&site);
     wait::until("both tasks to respond to their name", || {
-        let found = ask(&site, "db", 20);
-        match failures(&found).is_empty() && found.len() == 2 {
-            true => Ok(()),
-            false => Err(found),
+        let found = call_service(&site, "db", 20);
+        if failures(&found).is_empty() && found.len() == 2 {
+            Ok(())
+        } else {
+            Err(found)
         }
     });
 
     site.cluster[WEB].ok(&["leave"]);
     wait::until("Muster's chains to be removed", || {
         let rules = shell(&site.hosts, WEB, "iptables -S");
-        match rules.contains("muster-") {
-            true => Err(rules),
-            false => Ok(()),
+        if rules.contains("muster-") {
+            Err(rules)
+        } else {
+            Ok(())
         }
     });
 }

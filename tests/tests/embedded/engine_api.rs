@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use muster_require::require;
-use muster_tests::busybox::{self, Lab};
+use muster_tests::busybox::{self, BusyboxCluster};
 
 use crate::MUSTER;
 
@@ -26,7 +26,7 @@ def status(call, *arguments, **named):
         "-c",
         "import docker"
     ]));
-    let lab = Lab::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(MUSTER, 1);
     let flags = "--health-interval 1s --health-retries 1 --mount source=data,target=/data --init --health-cmd";
     lab.create_with(
         "web",
@@ -90,7 +90,7 @@ assert event["Actor"]["Attributes"]["exitCode"] == "143" and event["Actor"]["Att
 }
 
 #[test]
-fn logs_end_at_a_time() {
+fn logs_stop_at_a_time() {
     python(
         r#"
 import calendar

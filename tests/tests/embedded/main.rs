@@ -1,8 +1,10 @@
-//! The tests of `e2e` with real containers, on the embedded engine. The name of this program chooses
+//! The tests of `e2e` with real containers, on the embedded engine. The name of this binary chooses
 //! the engine.
 
 #[path = "../e2e/at_most_one.rs"]
 mod at_most_one;
+#[path = "../e2e/backups.rs"]
+mod backups;
 #[path = "../e2e/cleanup.rs"]
 mod cleanup;
 #[path = "../e2e/compatibility.rs"]
@@ -25,6 +27,8 @@ mod docker_socket;
 mod exec;
 #[path = "../e2e/images.rs"]
 mod images;
+#[path = "../e2e/interrupted_operations.rs"]
+mod interrupted_operations;
 #[path = "../e2e/jobs.rs"]
 mod jobs;
 #[path = "../e2e/names.rs"]
@@ -51,6 +55,8 @@ mod registries;
 mod requests;
 #[path = "../e2e/rollout.rs"]
 mod rollout;
+#[path = "../e2e/routes.rs"]
+mod routes;
 #[path = "../e2e/secrets.rs"]
 mod secrets;
 #[path = "../e2e/shop.rs"]
@@ -62,8 +68,12 @@ mod surviving_containers;
 #[path = "../e2e/volumes.rs"]
 mod volumes;
 
+mod acme;
+mod backup_faults;
+mod disaster;
 mod doctor;
 mod engine_api;
+mod readme;
 mod shutdown;
 
 /// The binary under test.

@@ -4,7 +4,7 @@ use std::fs;
 
 use muster_require::require;
 use muster_tests::{
-    busybox::{self, Lab},
+    busybox::{self, BusyboxCluster},
     wait,
 };
 use nix::{
@@ -18,8 +18,8 @@ use crate::MUSTER;
 #[test]
 fn a_task_that_the_shutdown_stops_is_neither_complete_nor_failed() {
     require!(busybox::present());
-    let mut lab = Lab::make(MUSTER, 1);
-    // The image's program exits with 0 at SIGTERM.
+    let mut lab = BusyboxCluster::make(MUSTER, 1);
+    // The image's command exits with 0 at SIGTERM.
     lab.create("app", "--restart-condition on-failure IMAGE");
     lab.create("job", "--detach --mode replicated-job IMAGE");
     lab.until_shell("job", "test -e /tmp/index.html");
@@ -38,7 +38,7 @@ fn a_task_that_the_shutdown_stops_is_neither_complete_nor_failed() {
         let shim =
             i32::try_from(record["shim"].as_u64().expect("a process")).expect("a process id");
         kill(Pid::from_raw(shim), Signal::SIGTERM).expect("the shim runs");
-        wait::until("the container to end", || {
+        wait::until("the container to exit", || {
             if started.exists() {
                 Err(&container)
             } else {

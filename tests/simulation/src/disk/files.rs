@@ -10,46 +10,46 @@ use std::{
 
 use muster_manager::platform::{FileIn, FileOut, Files};
 
-use crate::{chance::Chance, disk::Inner};
+use crate::{chance::SeededRng, disk::Inner};
 
 type Names = BTreeMap<PathBuf, u64>;
 
 #[derive(Debug, Default)]
 pub(crate) struct FilesImage {
     made: u64,
-    bytes: BTreeMap<u64, Bytes>,
+    bytes: BTreeMap<u64, FileContent>,
     now: Names,
     durable: Names,
-    unsynced: Vec<Change>,
+    unsynced: Vec<NameChange>,
 }
 
 #[derive(Debug, Default)]
-struct Bytes {
+struct FileContent {
     now: Vec<u8>,
     durable: Vec<u8>,
 }
 
 #[derive(Clone, Debug)]
-enum Change {
+enum NameChange {
     Name(PathBuf, u64),
     Rename(PathBuf, PathBuf),
     Remove(PathBuf),
 }
 
-fn change(names: &mut Names, change: &Change) {
+fn change(names: &mut Names, change: &NameChange) {
     match change {
-        Change::Name(path, file) => drop(names.insert(path.clone(), *file)),
-        Change::Rename(from, to) => {
+        NameChange::Name(path, file) => drop(names.insert(path.clone(), *file)),
+        NameChange::Rename(from, to) => {
             if let Some(file) = names.remove(from) {
                 names.insert(to.clone(), file);
             }
         }
-        Change::Remove(path) => drop(names.remove(path)),
+        NameChange::Remove(path) => drop(names.remove(path)),
     }
 }
 
 impl FilesImage {
-    fn make(&mut self, more: Change) {
+    fn make(&mut self, more: NameChange) {
         change(&mut self.now, &more);
         self.unsynced.push(more);
     }
@@ -61,7 +61,7 @@ impl FilesImage {
             .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    pub(super) fn crash(&mut self, chance: &Chance) {
+    pub(super) fn crash(&mut self, chance: &SeededRng) {
         for bytes in self
             .bytes
             .values_mut()
@@ -118,9 +118,9 @@ impl Files for SimFiles {
         let files = &mut self.0.platter().files;
         files.made += 1;
         let file = files.made;
-        files.bytes.insert(file, Bytes::default());
-        files.make(Change::Name(path.to_owned(), file));
-        Ok(Box::new(Open {
+        files.bytes.insert(file, FileContent::default());
+        files.make(NameChange::Name(path.to_owned(), file));
+        Ok(Box::new(OpenFile {
             disk: self.0.clone(),
             file,
             place: 0,
@@ -153,7 +153,7 @@ impl Files for SimFiles {
     }
 
     fn make_names_durable(&self, _dir: &Path) -> io::Result<()> {
-        self.0.sync("a sync of the snapshots' folder")?;
+        self.0.sync("a sync of the snapshots' directory")?;
         let files = &mut self.0.platter().files;
         for more in std::mem::take(&mut files.unsynced) {
             change(&mut files.durable, &more);
@@ -165,7 +165,7 @@ impl Files for SimFiles {
         self.0.step("a renaming")?;
         let files = &mut self.0.platter().files;
         files.file(from)?;
-        files.make(Change::Rename(from.to_owned(), to.to_owned()));
+        files.make(NameChange::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
 
@@ -173,19 +173,19 @@ impl Files for SimFiles {
         self.0.step("a removal")?;
         let files = &mut self.0.platter().files;
         files.file(path)?;
-        files.make(Change::Remove(path.to_owned()));
+        files.make(NameChange::Remove(path.to_owned()));
         Ok(())
     }
 }
 
 /// A file that is open for writing.
-struct Open {
+struct OpenFile {
     disk: Arc<Inner>,
     file: u64,
     place: u64,
 }
 
-impl Write for Open {
+impl Write for OpenFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.disk.step("a write to a file")?;
         let files = &mut self.disk.platter().files;
@@ -202,7 +202,7 @@ impl Write for Open {
     }
 }
 
-impl Seek for Open {
+impl Seek for OpenFile {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         self.place = match to {
             SeekFrom::Start(place) => place,

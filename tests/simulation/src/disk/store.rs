@@ -15,7 +15,7 @@ use std::{
 
 use muster_manager::platform::{Pair, Store, Write};
 
-use crate::{chance::Chance, disk::Inner};
+use crate::{chance::SeededRng, disk::Inner};
 
 pub(super) type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -68,7 +68,7 @@ fn checksum(body: &[u8]) -> u64 {
 }
 
 /// Zeroes the parts of the unsynced journal that did not reach the disk.
-fn tear(journal: &mut [u8], chance: &Chance) {
+fn tear(journal: &mut [u8], chance: &SeededRng) {
     if chance.permille(500) {
         // The kernel wrote in order. In some crashes everything reached the disk.
         let bytes = journal.len() as u64;
@@ -105,7 +105,7 @@ impl StoreImage {
         &self.now
     }
 
-    pub(super) fn crash(&mut self, chance: &Chance) {
+    pub(super) fn crash(&mut self, chance: &SeededRng) {
         let mut journal: Vec<u8> = self
             .unsynced
             .iter()
@@ -121,7 +121,7 @@ impl StoreImage {
 
     /// Flips a bit in a synced row, or removes a whole log record, while no process uses the store.
     /// Returns false if there is nothing to damage or something is damaged already.
-    pub(crate) fn damage(&mut self, chance: &Chance) -> bool {
+    pub(crate) fn damage(&mut self, chance: &SeededRng) -> bool {
         // The other rows do not show that the last row is missing. The real store detects this with
         // its watermark.
         let last = self.durable.keys().next_back().cloned();
@@ -241,7 +241,7 @@ mod tests {
     fn a_crash_keeps_synced_data_and_a_prefix_of_whole_unsynced_batches() {
         let mut kept = [0; BATCHES as usize + 1];
         for seed in 0..400 {
-            let chance = Chance::new(seed, "crash");
+            let chance = SeededRng::new(seed, "crash");
             let mut image = StoreImage::default();
             write(&mut image.durable, &[put(0, 10)]);
             image.unsynced = (1..=BATCHES).map(batch).collect();

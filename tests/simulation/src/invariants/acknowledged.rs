@@ -9,28 +9,28 @@ use std::collections::BTreeMap;
 use muster_core::state::State;
 use muster_types::id::ServiceId;
 
-use crate::clients::Known;
+use crate::clients::RequestState;
 
 pub fn found(
     raft_id: u64,
     state: &State,
-    known: &BTreeMap<ServiceId, Known>,
+    known: &BTreeMap<ServiceId, RequestState>,
 ) -> Result<(), String> {
     for (id, known) in known {
         match (known, state.service(*id)) {
-            (Known::Created, None) => {
+            (RequestState::Created, None) => {
                 return Err(format!(
                     "manager {raft_id} has lost service {id}, whose creation was acknowledged"
                 ));
             }
-            (Known::Removed, Some(_)) => {
+            (RequestState::Removed, Some(_)) => {
                 return Err(format!(
                     "manager {raft_id} still has service {id}, whose removal was acknowledged"
                 ));
             }
-            (Known::Created, Some(_))
-            | (Known::Removed, None)
-            | (Known::Asked | Known::Leaving, _) => {}
+            (RequestState::Created, Some(_))
+            | (RequestState::Removed, None)
+            | (RequestState::Requested | RequestState::Leaving, _) => {}
         }
     }
     Ok(())

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use muster_manager::replica::digest::StateDigest;
 
 /// Number of commands from one digest to the next. Digests cost time, and all managers compute them
-/// after the same commands, so that they can be compared.
+/// after the same commands so that they can be compared.
 const EVERY: u64 = 16;
 
 #[derive(Debug, Default)]
-pub struct Seen(BTreeMap<u64, (u64, String)>);
+pub struct AgreementObservations(BTreeMap<u64, (u64, String)>);
 
-impl Seen {
+impl AgreementObservations {
     #[must_use]
     pub fn wants(&self, applied: u64) -> bool {
         applied.is_multiple_of(EVERY)

@@ -3,12 +3,12 @@
 //! A term here is openraft's term together with the candidate's number. A manager may vote twice in
 //! one of openraft's terms, for candidates with rising numbers, and two managers may lead in it one
 //! after the other. This is safe because no manager ever goes back behind a vote that it gave, not
-//! even after a loss of power. The check therefore reads the managers' answers at the moment they
+//! even after a loss of power. The check therefore reads the managers' responses at the moment they
 //! are given, and the managers' disks when they start again.
 //!
-//! Proved with planted bugs: a vote that is answered before it is durable (found on the disk at a
-//! start), a vote for every candidate that asks (found in the answers), and a candidate that leads
-//! with half of the votes (found by counting the voters).
+//! Proved with planted bugs: a vote that is granted before it is durable (found on the disk at a
+//! start), a vote for every candidate that requests one (found in the responses), and a candidate
+//! that leads with half of the votes (found by counting the voters).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use muster_manager::raft::promise::Promise;
 use muster_types::version::Term;
 
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct ElectionObservations {
     /// Latest term that each manager is bound to.
     bound: BTreeMap<u64, Term>,
     votes: BTreeMap<Term, BTreeSet<u64>>,
@@ -25,7 +25,7 @@ pub struct Seen {
     voters: Option<u64>,
 }
 
-impl Seen {
+impl ElectionObservations {
     pub fn formed(&mut self, voters: u64) {
         self.voters = Some(voters);
     }

@@ -12,8 +12,8 @@ pub fn run_once(raft_id: u64, state: &State) -> Result<(), String> {
         };
         for slot in &run.completed {
             let tasks = || state.tasks_of_slot(service.id, *slot);
-            let ended = tasks().filter(|task| task.status.state == TaskState::Complete);
-            let Some(first) = ended.map(|task| task.status.at).min() else {
+            let completed = tasks().filter(|task| task.status.state == TaskState::Complete);
+            let Some(first) = completed.map(|task| task.status.at).min() else {
                 continue;
             };
             if let Some(again) = tasks().find(|task| task.created_at > first) {

@@ -1,9 +1,9 @@
 //! A leader that has been succeeded renews no node's lease. A node counts its lease from the
-//! sending of the last heartbeat that was answered. The next leader counts it from the moment it
+//! sending of the last heartbeat that was acknowledged. The next leader counts it from the moment it
 //! began to lead. A task that stops in isolation runs at most once only if the first moment is
 //! never later than the second.
 //!
-//! Proved with a planted bug: heartbeats that are answered by every manager that believes it leads.
+//! Proved with a planted bug: heartbeats that are acknowledged by every manager that believes it leads.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,14 @@ use muster_types::{id::NodeId, version::Term};
 use tokio::time::Instant;
 
 #[derive(Debug, Default)]
-pub struct Seen(BTreeMap<Term, (u64, Instant)>);
+pub struct LeaseObservations(BTreeMap<Term, (u64, Instant)>);
 
-impl Seen {
+impl LeaseObservations {
     pub fn leads(&mut self, term: Term, raft_id: u64) {
         self.0.entry(term).or_insert((raft_id, Instant::now()));
     }
 
-    /// Checks that the manager may answer the heartbeat that the node sent at this time.
+    /// Checks that the manager may acknowledge the heartbeat that the node sent at this time.
     pub fn renewed(&self, node: NodeId, raft_id: u64, sent: Instant) -> Result<(), String> {
         // A manager that leads again counts every lease anew.
         let own = self

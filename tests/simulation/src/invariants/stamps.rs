@@ -8,9 +8,9 @@ use muster_types::time::Timestamp;
 
 /// Stamp of each applied index, as last reported by any manager.
 #[derive(Debug, Default)]
-pub struct Seen(BTreeMap<u64, Timestamp>);
+pub struct StampObservations(BTreeMap<u64, Timestamp>);
 
-impl Seen {
+impl StampObservations {
     pub fn applied(
         &mut self,
         raft_id: u64,

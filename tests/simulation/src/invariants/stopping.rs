@@ -1,4 +1,4 @@
-//! A manager that is told to stop ends soon, even if it cannot reach the others.
+//! A manager that is signalled to stop exits soon, even if it cannot reach the others.
 //!
 //! Proved with a planted bug: a manager that sleeps before it closes.
 
@@ -7,31 +7,31 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::{
-    host::{Life, Stage},
+    host::{ProcessInstance, ProcessStage},
     invariants::Invariants,
 };
 
 const SOON: Duration = Duration::from_secs(3);
 
-/// Checks after `SOON` that the process has ended. Exempt are processes that were still opening,
+/// Checks after `SOON` that the process has exited. Exempt are processes that were still opening,
 /// that were paused or killed in the meantime, or whose disk has a fault.
-pub async fn in_time(raft_id: u64, life: Life, invariants: Invariants) {
+pub async fn in_time(raft_id: u64, life: ProcessInstance, invariants: Invariants) {
     let pauses = life.process.pauses();
     // A process that is already paused does not count as paused once more.
-    let waits = matches!(life.stage(), Stage::Opening) || life.process.is_paused();
+    let waits = matches!(life.stage(), ProcessStage::Opening) || life.process.is_paused();
     sleep(SOON).await;
     let held_up = waits
         || life.process.is_dead()
         || life.process.pauses() != pauses
         || life.process.is_paused();
     match life.stage() {
-        Stage::Opening | Stage::Open(_) if !held_up && life.disk.is_good() => {
+        ProcessStage::Opening | ProcessStage::Open(_) if !held_up && life.disk.is_good() => {
             let what = format!(
-                "manager {raft_id} was told to stop {} s ago and still runs",
+                "manager {raft_id} was signalled to stop {} s ago and still runs",
                 SOON.as_secs()
             );
             invariants.check(Err(what));
         }
-        Stage::Opening | Stage::Open(_) | Stage::Ended(_) => {}
+        ProcessStage::Opening | ProcessStage::Open(_) | ProcessStage::Exited(_) => {}
     }
 }

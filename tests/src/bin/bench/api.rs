@@ -5,6 +5,7 @@ use anyhow::Context;
 use muster_cli::connect;
 use muster_proto::v1;
 use muster_tests::daemon::Daemon;
+use muster_types::task::SettingsLevel;
 
 pub(crate) type Control = connect::Control;
 
@@ -55,7 +56,7 @@ impl Register {
             .await?
             .into_inner()
             .service;
-        let service = service.context("an answer without a service")?;
+        let service = service.context("a response without a service")?;
         let spec = service.spec.context("a service without a spec")?;
         Ok(Self {
             control,
@@ -76,7 +77,7 @@ impl Register {
             spec: Some(self.spec.clone()),
             resolve_image: false,
             names_files: true,
-            settings: 1,
+            settings: SettingsLevel::NEWEST.number(),
             login: None,
         };
         self.version = self

@@ -1,5 +1,5 @@
 //! Time until a change of a service's tasks reaches every node. The agents simulate their containers,
-//! so the time in which a host changes its packet rules is not included.
+//! so the time in which a host changes its nftables rules is not included.
 
 use std::{
     path::{Path, PathBuf},
@@ -16,20 +16,20 @@ use muster_tests::{
 use crate::{bounded, distribution};
 
 const NETWORK: &str = "app";
-/// The service with a task on every node, so that every node is in the network.
+/// The service with a task on every node, so every node is in the network.
 const EVERYWHERE: &str = "everywhere";
 const CHANGED: &str = "service-0";
 const IMAGE: &str = "web:1.0.0";
 /// The agent's copy of what the managers say about its networks.
 const KNOWN: &str = "agent/networks.json";
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Time without news after which a change counts as over. Agents write their copy at most every
 /// 200 ms.
 const QUIET: Duration = Duration::from_secs(1);
 const REACHED_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct Size {
+pub(crate) struct BackendsOptions {
     /// Number of nodes
     #[arg(long, default_value_t = 50, value_parser = bounded(1, 200))]
     nodes: u64,
@@ -40,9 +40,9 @@ pub(crate) struct Size {
     changes: u64,
 }
 
-pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
+pub(crate) fn run(binary: &str, size: BackendsOptions) -> anyhow::Result<()> {
     let workers = crate::size(size.nodes) - 1;
-    let cluster = Cluster::local(program, &Engine::Sim, 1, workers);
+    let cluster = Cluster::local(binary, &Engine::Sim, 1, workers);
     cluster.wait_ready(0);
     fill(&cluster[0], size.services);
 
@@ -116,7 +116,7 @@ impl Nodes {
             if began.elapsed() > REACHED_WITHIN {
                 bail!("the nodes' networks change all the time");
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -133,7 +133,7 @@ impl Nodes {
             if began.elapsed() > REACHED_WITHIN {
                 bail!("a change did not reach every node within {REACHED_WITHIN:?}");
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }

@@ -11,10 +11,10 @@ use crate::{service, spread};
 const REPLICAS: usize = 20;
 const UPDATE: [&str; 4] = ["--update-parallelism", "5", "--update-monitor", "100ms"];
 
-pub(crate) fn run(program: &str, rounds: usize) {
+pub(crate) fn run(binary: &str, rounds: usize) {
     let images = Images::make(&["1.0.0", "2.0.0"]);
     let (old, new) = (images.name("1.0.0"), images.name("2.0.0"));
-    let daemon = Daemon::cluster(program, Engine::Docker);
+    let daemon = Daemon::cluster(binary, Engine::Docker);
     let (mut one, mut many, mut update) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds {
         one.push(service::create(&daemon, &old, 1));
@@ -23,7 +23,7 @@ pub(crate) fn run(program: &str, rounds: usize) {
         update.push(service::update(&daemon, &new, &UPDATE));
         service::remove(&daemon);
     }
-    println!("commands, from the start to the end of what they ask for");
+    println!("commands, from their start until the requested change is complete");
     println!(
         "  create 1                                   {}",
         spread(&one, "s")

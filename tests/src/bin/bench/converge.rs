@@ -1,5 +1,5 @@
 //! Time until a service runs all its replicas, compared with the engine alone. The engine creates
-//! and starts as many containers of the same image, eight at a time. Both are measured in pairs, so
+//! and starts as many containers of the same image, eight at a time. Both are measured in pairs so
 //! that drift of the machine affects both.
 
 use std::{path::Path, time::Instant};
@@ -21,13 +21,13 @@ use crate::{service, spread};
 
 /// Number of containers that the agent starts at once.
 const AT_ONCE: usize = 8;
-/// A service's default limits, so that both sides create the same containers.
+/// A service's default limits, so both sides create the same containers.
 const MEMORY_BYTES: i64 = 1 << 30;
 const PIDS: i64 = 4096;
 
-pub(crate) fn run(program: &str, replicas: usize, rounds: usize) -> anyhow::Result<()> {
+pub(crate) fn run(binary: &str, replicas: usize, rounds: usize) -> anyhow::Result<()> {
     let images = Images::make(&["1.0.0"]);
-    let daemon = Daemon::cluster(program, Engine::Docker);
+    let daemon = Daemon::cluster(binary, Engine::Docker);
     let (mut alone, mut service, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
     for round in 1..=rounds {
         let engine = engine_alone(&images.name("1.0.0"), replicas)?;

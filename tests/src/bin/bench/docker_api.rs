@@ -21,16 +21,16 @@ use crate::{
 /// Time for all tasks to run after the last service was created.
 const RUNNING_WITHIN: Duration = Duration::from_secs(600);
 const POLL: Duration = Duration::from_secs(1);
-/// Pause of the docker command between two looks at a service that it waits for.
-const CLIENT_PAUSE: Duration = Duration::from_millis(200);
-/// Duration of each measurement of processor time.
+/// Interval at which the docker command polls a service that it waits for.
+const CLIENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Duration of each measurement of CPU time.
 const WINDOW: Duration = Duration::from_secs(20);
 const JIFFIES_PER_SECOND: f64 = 100.0;
 /// Number of times that memory is read during the requests.
 const READINGS: usize = 5;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct Size {
+pub(crate) struct DockerApiOptions {
     #[arg(long, default_value_t = 1_000, value_parser = crate::bounded(1, 5_000))]
     services: u64,
     /// Number of tasks of each service
@@ -44,8 +44,8 @@ pub(crate) struct Size {
     requests: u64,
 }
 
-pub(crate) fn run(program: &str, of: Size) -> anyhow::Result<()> {
-    let daemon = Daemon::cluster(program, Engine::Sim);
+pub(crate) fn run(binary: &str, of: DockerApiOptions) -> anyhow::Result<()> {
+    let daemon = Daemon::cluster(binary, Engine::Sim);
     let api = Api(daemon.socket().with_file_name("docker.sock"));
     println!(
         "one manager with {} services and {} tasks",
@@ -59,11 +59,11 @@ pub(crate) fn run(program: &str, of: Size) -> anyhow::Result<()> {
             "Mode": {"Replicated": {"Replicas": of.tasks}},
             "TaskTemplate": {"ContainerSpec": {"Image": "sim:1", "Env": ["A=1", "B=2"]}},
         });
-        let created = api.ask("POST", "/services/create", &spec.to_string())?;
+        let created = api.send("POST", "/services/create", &spec.to_string())?;
         if number == 0 {
             first = created["ID"]
                 .as_str()
-                .context("an answer without an id")?
+                .context("a response without an id")?
                 .to_owned();
         }
     }
@@ -103,26 +103,26 @@ pub(crate) fn run(program: &str, of: Size) -> anyhow::Result<()> {
 fn read_lists(api: &Api, changed: &str, rounds: u64) -> anyhow::Result<()> {
     for path in ["/services", "/tasks"] {
         for (what, before) in [
-            ("written whole", Before::NewConfig),
-            ("after a change", Before::Change),
-            ("again", Before::Nothing),
+            ("written whole", Precondition::NewConfig),
+            ("after a change", Precondition::Change),
+            ("again", Precondition::Nothing),
         ] {
             let mut times = Vec::new();
             for round in 0..rounds {
                 match before {
                     // Any service may name a config, so the daemon uses nothing that it has kept.
-                    Before::NewConfig => {
+                    Precondition::NewConfig => {
                         let config =
                             json!({"Name": format!("{}-{round}", &path[1..]), "Data": "eA=="});
-                        api.ask("POST", "/configs/create", &config.to_string())?;
+                        api.send("POST", "/configs/create", &config.to_string())?;
                     }
-                    Before::Change => api.change(changed)?,
-                    Before::Nothing => {}
+                    Precondition::Change => api.change(changed)?,
+                    Precondition::Nothing => {}
                 }
                 let began = Instant::now();
-                let answer = api.get(path)?;
+                let response = api.get(path)?;
                 times.push(began.elapsed().as_secs_f64() * 1_000.0);
-                anyhow::ensure!(answer.len() > 1_000, "{path} has a short answer");
+                anyhow::ensure!(response.len() > 1_000, "{path} has a short response");
             }
             let what = format!("GET {path} {what}");
             println!("  {what:<32} {}", spread(&times, "ms"));
@@ -132,10 +132,10 @@ fn read_lists(api: &Api, changed: &str, rounds: u64) -> anyhow::Result<()> {
 }
 
 fn wait_running(api: &Api, wanted: u64) -> anyhow::Result<()> {
-    let end = Instant::now() + RUNNING_WITHIN;
+    let deadline = Instant::now() + RUNNING_WITHIN;
     loop {
         let services: Value = serde_json::from_slice(&api.get("/services?status=true")?)?;
-        let services = services.as_array().context("an answer without a list")?;
+        let services = services.as_array().context("a response without a list")?;
         let running = services
             .iter()
             .filter_map(|service| service["ServiceStatus"]["RunningTasks"].as_u64());
@@ -143,12 +143,15 @@ fn wait_running(api: &Api, wanted: u64) -> anyhow::Result<()> {
         if running == wanted {
             return Ok(());
         }
-        anyhow::ensure!(Instant::now() < end, "only {running} of {wanted} tasks run");
+        anyhow::ensure!(
+            Instant::now() < deadline,
+            "only {running} of {wanted} tasks run"
+        );
         thread::sleep(POLL);
     }
 }
 
-/// Returns the processor time of the daemon while `step` runs at a client's pace.
+/// Returns the CPU time of the daemon while `step` runs at a client's pace.
 fn share_of_core(
     daemon: &Daemon,
     mut step: impl FnMut() -> anyhow::Result<()>,
@@ -156,14 +159,14 @@ fn share_of_core(
     let (before, began) = (jiffies(daemon)?, Instant::now());
     while began.elapsed() < WINDOW {
         step()?;
-        thread::sleep(CLIENT_PAUSE);
+        thread::sleep(CLIENT_POLL_INTERVAL);
     }
     let used = (jiffies(daemon)? - before) / JIFFIES_PER_SECOND;
     Ok(used / began.elapsed().as_secs_f64() * 100.0)
 }
 
 #[derive(Clone, Copy)]
-enum Before {
+enum Precondition {
     NewConfig,
     Change,
     Nothing,
@@ -182,17 +185,17 @@ impl Api {
         let (version, spec) = (read["Version"]["Index"].take(), &mut read["Spec"]);
         spec["Labels"]["version"] = version.to_string().into();
         let path = format!("/services/{service}/update?version={version}");
-        self.ask("POST", &path, &spec.to_string()).map(drop)
+        self.send("POST", &path, &spec.to_string()).map(drop)
     }
 
-    fn ask(&self, method: &str, path: &str, body: &str) -> anyhow::Result<Value> {
+    fn send(&self, method: &str, path: &str, body: &str) -> anyhow::Result<Value> {
         Ok(serde_json::from_slice(&exchange(
             &self.0, method, path, body,
         )?)?)
     }
 }
 
-/// Version 1.0 of the protocol has no chunks, and the server closes the connection after its answer.
+/// Version 1.0 of the protocol has no chunks, and the server closes the connection after its response.
 fn exchange(socket: &Path, method: &str, path: &str, body: &str) -> anyhow::Result<Vec<u8>> {
     let mut connection = UnixStream::connect(socket)?;
     let length = body.len();
@@ -200,15 +203,15 @@ fn exchange(socket: &Path, method: &str, path: &str, body: &str) -> anyhow::Resu
         connection,
         "{method} /v1.41{path} HTTP/1.0\r\nHost: docker\r\nContent-Length: {length}\r\n\r\n{body}"
     )?;
-    let mut answer = Vec::new();
-    connection.read_to_end(&mut answer)?;
-    let is_ok = answer.starts_with(b"HTTP/1.0 20");
-    let head = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n");
-    let head = head.context("an answer without an end of its headers")?;
+    let mut response = Vec::new();
+    connection.read_to_end(&mut response)?;
+    let is_ok = response.starts_with(b"HTTP/1.0 20");
+    let head = response.windows(4).position(|bytes| bytes == b"\r\n\r\n");
+    let head = head.context("a response with unterminated headers")?;
     anyhow::ensure!(
         is_ok,
         "{method} {path}: {}",
-        String::from_utf8_lossy(&answer)
+        String::from_utf8_lossy(&response)
     );
-    Ok(answer.split_off(head + 4))
+    Ok(response.split_off(head + 4))
 }

@@ -8,7 +8,7 @@ mod hosts;
 mod pull;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct Size {
+pub(crate) struct EngineOptions {
     /// Number of containers that each engine starts one after the other
     #[arg(long, default_value_t = 20, value_parser = crate::bounded(1, 1000))]
     singles: u64,
@@ -29,17 +29,17 @@ pub(crate) struct Size {
     alone: bool,
 }
 
-pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
-    alone::run(program, size)?;
-    pull::run(program, size)?;
+pub(crate) fn run(binary: &str, size: EngineOptions) -> anyhow::Result<()> {
+    alone::run(binary, size)?;
+    pull::run(binary, size)?;
     if !size.alone {
-        hosts::run(program, size)?;
+        hosts::run(binary, size)?;
     }
     Ok(())
 }
 
 /// Prints how many times longer the second kind of run takes than the first.
-fn compare(what: &str, unit: &str, (ours, theirs): (&[f64], &[f64]), name: &str) {
+fn compare(what: &str, unit: &str, ours: &[f64], theirs: &[f64], name: &str) {
     let median = |figures: &[f64]| {
         let mut sorted = figures.to_vec();
         sorted.sort_by(f64::total_cmp);

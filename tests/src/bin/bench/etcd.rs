@@ -28,7 +28,7 @@ pub(crate) struct PutResponse {}
 #[derive(Debug)]
 pub(crate) struct Etcd {
     /// Contains the members' data and logs.
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     network: Loopback,
     members: Vec<Child>,
 }
@@ -44,9 +44,9 @@ impl Etcd {
         {
             return Ok(None);
         }
-        let folder = tempfile::Builder::new().prefix("muster-etcd-").tempdir()?;
+        let dir = tempfile::Builder::new().prefix("muster-etcd-").tempdir()?;
         let mut etcd = Self {
-            folder,
+            dir,
             network: Loopback::random(),
             members: Vec::new(),
         };
@@ -81,11 +81,11 @@ impl Etcd {
             .map(|n| format!("m{n}={}", self.url(n, 2380)))
             .collect();
         let name = format!("m{number}");
-        let log = File::create(self.folder.path().join(format!("{name}.log")))?;
+        let log = File::create(self.dir.path().join(format!("{name}.log")))?;
         let mut command = Command::new("etcd");
         command
             .args(["--name", &name, "--data-dir"])
-            .arg(self.folder.path().join(&name));
+            .arg(self.dir.path().join(&name));
         command.args([
             "--listen-client-urls",
             &client,

@@ -19,12 +19,12 @@ const MANAGERS: usize = 3;
 /// Keeps writes that the previous election delays out of the measurement.
 const SETTLE: Duration = Duration::from_millis(500);
 
-pub(crate) fn run(program: &str, kills: usize, hand_overs: usize) -> anyhow::Result<()> {
+pub(crate) fn run(binary: &str, kills: usize, hand_overs: usize) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()?;
-    let mut cluster = Cluster::of(program, MANAGERS);
+    let mut cluster = Cluster::of(binary, MANAGERS);
     for number in 0..MANAGERS {
         Register::create(&cluster[0], &name(number));
     }
@@ -77,7 +77,7 @@ fn kill(runtime: &Runtime, cluster: &mut Cluster, leader: usize) -> anyhow::Resu
         for mut register in registers {
             writes.spawn(async move { register.write("after").await });
         }
-        // Waits for the other write too, so that none of this round is left in the next one.
+        // Waits for the other write too, so none of this round is left in the next one.
         let first = writes.join_next().await.context("a write")?;
         let took = began.elapsed().as_secs_f64() * 1e3;
         first?.context("the first write after the leader's death")?;

@@ -24,7 +24,7 @@ pub(crate) const KINDS: [(Connections, &str); 2] = [
 
 /// Load and duration of the measurement.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Size {
+pub(crate) struct HopOptions {
     pub(crate) clients: usize,
     /// Duration of one turn.
     pub(crate) seconds: u64,
@@ -34,13 +34,13 @@ pub(crate) struct Size {
 
 /// Results of all turns of one way.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct PathResults {
     /// Latency of each request.
     milliseconds: Vec<f64>,
     took: Duration,
 }
 
-impl Seen {
+impl PathResults {
     pub(crate) fn per_second(&self) -> f64 {
         self.milliseconds.len() as f64 / self.took.as_secs_f64()
     }
@@ -52,13 +52,13 @@ impl Seen {
     }
 }
 
-pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
+pub(crate) fn run(binary: &str, size: HopOptions) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()?;
     let images = Images::make(&["1.0.0"]);
-    let cluster = Cluster::local(program, &Engine::Docker, 1, 1);
+    let cluster = Cluster::local(binary, &Engine::Docker, 1, 1);
     cluster.wait_ready(0);
     let port = free_port();
     let place = format!("node.id=={}", cluster[0].node_id());
@@ -81,7 +81,7 @@ pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
     .concat());
     let [here, there] = [0, 1].map(|node| SocketAddr::new(cluster[node].address().ip(), port));
     for target in [here, there] {
-        wait::until("every node's port to answer", || {
+        wait::until("every node's port to respond", || {
             runtime.block_on(muster::demo::load::get(target))
         });
     }
@@ -90,7 +90,7 @@ pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
         size.clients, size.rounds, size.seconds
     );
     for (kind, words) in KINDS {
-        let (mut local, mut hop) = (Seen::default(), Seen::default());
+        let (mut local, mut hop) = (PathResults::default(), PathResults::default());
         for _ in 0..size.rounds {
             turn(&runtime, here, kind, size, &mut local)?;
             turn(&runtime, there, kind, size, &mut hop)?;
@@ -112,22 +112,22 @@ pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Measures one turn. Any failed request ends the measurement.
+/// Measures one turn. Any failed request aborts the measurement.
 pub(crate) fn turn(
     runtime: &Runtime,
     target: SocketAddr,
     kind: Connections,
-    size: Size,
-    seen: &mut Seen,
+    size: HopOptions,
+    seen: &mut PathResults,
 ) -> anyhow::Result<()> {
     let began = Instant::now();
-    let end = began + Duration::from_secs(size.seconds);
-    let answered = runtime.block_on(async {
+    let deadline = began + Duration::from_secs(size.seconds);
+    let latencies = runtime.block_on(async {
         let mut clients = JoinSet::new();
         for _ in 0..size.clients {
             clients.spawn(async move {
                 let (mut client, mut milliseconds) = (Client::new(target, kind), Vec::new());
-                while Instant::now() < end {
+                while Instant::now() < deadline {
                     let sent = Instant::now();
                     client.get().await?;
                     milliseconds.push(sent.elapsed().as_secs_f64() * 1e3);
@@ -135,13 +135,13 @@ pub(crate) fn turn(
                 anyhow::Ok(milliseconds)
             });
         }
-        let mut answered = Vec::new();
+        let mut latencies = Vec::new();
         while let Some(client) = clients.join_next().await {
-            answered.extend(client??);
+            latencies.extend(client??);
         }
-        anyhow::Ok(answered)
+        anyhow::Ok(latencies)
     })?;
-    seen.milliseconds.extend(answered);
+    seen.milliseconds.extend(latencies);
     seen.took += began.elapsed();
     Ok(())
 }

@@ -11,14 +11,14 @@ use muster_tests::{
 use crate::spread;
 
 const WINDOW: Duration = Duration::from_secs(1);
-/// Time for the work of the start to end before the measurement.
+/// Time for the startup work to finish before the measurement.
 const SETTLE: Duration = Duration::from_secs(3);
 /// Unit of the times in /proc/PID/stat. USER_HZ is 100 on every Linux port that Muster is built
 /// for.
 const JIFFIES_PER_SECOND: f64 = 100.0;
 
-pub(crate) fn run(program: &str, windows: u32) -> anyhow::Result<()> {
-    let daemon = Daemon::cluster(program, Engine::Docker);
+pub(crate) fn run(binary: &str, windows: u32) -> anyhow::Result<()> {
+    let daemon = Daemon::cluster(binary, Engine::Docker);
     println!("idle, manager and agent, no service");
     measure(&daemon, windows)?;
     let images = Images::make(&["1.0.0"]);
@@ -49,7 +49,7 @@ fn measure(daemon: &Daemon, windows: u32) -> anyhow::Result<()> {
     let mean = cpu.iter().sum::<f64>() / f64::from(windows.max(1));
     println!("  resident    {}", spread(&memory, "MiB"));
     println!(
-        "  processor   {}  (mean {mean:.2} % of a core)",
+        "  CPU         {}  (mean {mean:.2} % of a core)",
         spread(&cpu, "%")
     );
     Ok(())
@@ -59,7 +59,7 @@ fn measure(daemon: &Daemon, windows: u32) -> anyhow::Result<()> {
 pub(crate) fn jiffies(daemon: &Daemon) -> anyhow::Result<f64> {
     let stat = fs::read_to_string(format!(
         "/proc/{}/stat",
-        daemon.pid().context("the daemon has ended")?
+        daemon.pid().context("the daemon has exited")?
     ))?;
     // The second field can contain spaces and ends at the last parenthesis. utime and stime are
     // fields 14 and 15.
@@ -74,7 +74,7 @@ pub(crate) fn jiffies(daemon: &Daemon) -> anyhow::Result<f64> {
 pub(crate) fn resident_mib(daemon: &Daemon) -> anyhow::Result<f64> {
     let status = fs::read_to_string(format!(
         "/proc/{}/status",
-        daemon.pid().context("the daemon has ended")?
+        daemon.pid().context("the daemon has exited")?
     ))?;
     let line = status
         .lines()

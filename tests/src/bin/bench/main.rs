@@ -2,7 +2,7 @@
 //! the profile of packages with `cargo build --profile dist -p muster-tests --bins`, and run
 //! `target/dist/bench [idle|converge|commands|failover|hop|writes|memory|nodes|networks|backends|engine|docker-api]`.
 //!
-//! The program prints distributions and ratios and does not judge them. The machine must be
+//! The benchmark prints distributions and ratios and does not judge them. The machine must be
 //! otherwise idle. Benchmarks with containers need Docker Engine, `nodes`,
 //! `networks` and `engine` need root, and `writes` needs etcd for a comparison.
 
@@ -20,7 +20,10 @@ mod memory;
 mod networks;
 mod nodes;
 mod ports;
+mod routes;
 mod service;
+mod stacks;
+mod volume_data;
 mod volumes;
 mod writes;
 
@@ -32,12 +35,12 @@ use clap::{Parser, Subcommand};
 #[derive(Debug, Parser)]
 struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<Benchmark>,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
-    /// Memory and processor time of an idle daemon
+enum Benchmark {
+    /// Memory and CPU time of an idle daemon
     Idle {
         /// Number of windows to measure, one second each
         #[arg(long, default_value_t = 20)]
@@ -76,19 +79,9 @@ enum What {
         #[arg(long, default_value_t = 3, value_parser = bounded(1, 50))]
         rounds: u64,
     },
-    /// Three managers: acknowledged writes per second, compared with three members of etcd
-    Writes {
-        #[arg(long, default_value_t = 64, value_parser = bounded(1, 512))]
-        clients: u64,
-        #[arg(long, default_value_t = 256, value_parser = bounded(8, 4096))]
-        value_bytes: u64,
-        /// Duration of one run in seconds
-        #[arg(long, default_value_t = 10, value_parser = bounded(1, 600))]
-        seconds: u64,
-        /// Number of runs of each system, which alternate
-        #[arg(long, default_value_t = 3, value_parser = bounded(1, 50))]
-        rounds: u64,
-    },
+    /// Three managers: acknowledged writes per second, compared with three members of etcd and with
+    /// another version
+    Writes(writes::WritesOptions),
     /// Three managers: resident memory without and with a long history, and time to serve again
     /// after a restart
     Memory {
@@ -119,18 +112,29 @@ enum What {
     },
     /// Two hosts: traffic between containers, compared with Docker Swarm's overlay network on the same
     /// engines, and through virtual addresses and a published port
-    Networks(networks::Size),
+    Networks(networks::NetworksOptions),
     /// The embedded container engine, compared with Docker Engine and Docker Swarm
-    Engine(engine::Size),
+    Engine(engine::EngineOptions),
     /// Many nodes with simulated containers: time until each of them knows a change of a service's
     /// tasks
-    Backends(backends::Size),
+    Backends(backends::BackendsOptions),
     /// Docker's API with many services: large lists, a client that waits, and memory over many requests
-    DockerApi(docker_api::Size),
+    DockerApi(docker_api::DockerApiOptions),
+    /// Plans and unchanged deployments of a stack, and of one ten times as large
+    Stacks {
+        #[arg(long, default_value_t = 100)]
+        services: usize,
+        #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u16).range(1..))]
+        rounds: u16,
+    },
     /// The list of many volumes, and tasks beside the measurement of a large one
-    Volumes(volumes::Size),
+    Volumes(volumes::VolumesOptions),
+    /// Moves beside rsync, backups beside restic, and a move of PostgreSQL under pgbench
+    VolumeData(volume_data::VolumeDataOptions),
+    /// Routes beside nginx, HAProxy, Traefik and Caddy
+    Routes(routes::RoutesOptions),
     /// Two hosts: a published port and an idle worker, compared with another version
-    Ports(ports::Size),
+    Ports(ports::PortsOptions),
 }
 
 fn bounded(least: u64, most: u64) -> clap::builder::RangedU64ValueParser {
@@ -142,49 +146,36 @@ fn size(number: u64) -> usize {
 }
 
 fn main() -> anyhow::Result<()> {
-    let program = program()?;
+    let binary = binary()?;
     match Args::parse().what {
-        Some(What::Idle { windows }) => idle::run(&program, windows)?,
-        Some(What::Converge { replicas, rounds }) => converge::run(&program, replicas, rounds)?,
-        Some(What::Commands { rounds }) => commands::run(&program, rounds),
-        Some(What::Failover { kills, hand_overs }) => {
-            failover::run(&program, size(kills), size(hand_overs))?
+        Some(Benchmark::Idle { windows }) => idle::run(&binary, windows)?,
+        Some(Benchmark::Converge { replicas, rounds }) => converge::run(&binary, replicas, rounds)?,
+        Some(Benchmark::Stacks { services, rounds }) => {
+            stacks::run(&binary, services, rounds.into())?
         }
-        Some(What::Hop {
+        Some(Benchmark::Commands { rounds }) => commands::run(&binary, rounds),
+        Some(Benchmark::Failover { kills, hand_overs }) => {
+            failover::run(&binary, size(kills), size(hand_overs))?
+        }
+        Some(Benchmark::Hop {
             clients,
             seconds,
             rounds,
         }) => {
             hop::run(
-                &program,
-                hop::Size {
+                &binary,
+                hop::HopOptions {
                     clients: size(clients),
                     seconds,
                     rounds: size(rounds),
                 },
             )?;
         }
-        Some(What::Writes {
-            clients,
-            value_bytes,
-            seconds,
-            rounds,
-        }) => {
-            let (clients, value_bytes, rounds) = (size(clients), size(value_bytes), size(rounds));
-            writes::run(
-                &program,
-                writes::Size {
-                    clients,
-                    value_bytes,
-                    seconds,
-                    rounds,
-                },
-            )?;
+        Some(Benchmark::Writes(options)) => writes::run(&binary, &options)?,
+        Some(Benchmark::Memory { services, tasks }) => {
+            memory::run(&binary, size(services), size(tasks))?
         }
-        Some(What::Memory { services, tasks }) => {
-            memory::run(&program, size(services), size(tasks))?
-        }
-        Some(What::Nodes {
+        Some(Benchmark::Nodes {
             rounds,
             cuts,
             cut_ms,
@@ -197,36 +188,38 @@ fn main() -> anyhow::Result<()> {
                 updates: size(updates),
             };
             let cut_spans: Vec<Duration> = cut_ms.into_iter().map(Duration::from_millis).collect();
-            nodes::run(&program, rounds, size(replicas), &cut_spans)?;
+            nodes::run(&binary, rounds, size(replicas), &cut_spans)?;
         }
-        Some(What::Networks(size)) => networks::run(&program, size)?,
-        Some(What::Volumes(size)) => volumes::run(&program, &size)?,
-        Some(What::Ports(size)) => ports::run(&program, &size)?,
-        Some(What::Engine(size)) => engine::run(&program, size)?,
-        Some(What::Backends(size)) => backends::run(&program, size)?,
-        Some(What::DockerApi(size)) => docker_api::run(&program, size)?,
+        Some(Benchmark::Networks(size)) => networks::run(&binary, size)?,
+        Some(Benchmark::Volumes(size)) => volumes::run(&binary, &size)?,
+        Some(Benchmark::VolumeData(size)) => volume_data::run(&binary, &size)?,
+        Some(Benchmark::Routes(size)) => routes::run(&binary, &size)?,
+        Some(Benchmark::Ports(size)) => ports::run(&binary, &size)?,
+        Some(Benchmark::Engine(size)) => engine::run(&binary, size)?,
+        Some(Benchmark::Backends(size)) => backends::run(&binary, size)?,
+        Some(Benchmark::DockerApi(size)) => docker_api::run(&binary, size)?,
         None => {
-            idle::run(&program, 20)?;
-            converge::run(&program, 50, 3)?;
-            commands::run(&program, 3);
+            idle::run(&binary, 20)?;
+            converge::run(&binary, 50, 3)?;
+            commands::run(&binary, 3);
         }
     }
     Ok(())
 }
 
-/// Returns the path of the binary under test. Cargo builds it into the same folder as this one.
-fn program() -> anyhow::Result<String> {
-    let folder = std::env::current_exe()?
+/// Returns the path of the binary under test. Cargo builds it into the same directory as this one.
+fn binary() -> anyhow::Result<String> {
+    let dir = std::env::current_exe()?
         .parent()
-        .context("a program has a folder")?
+        .context("an executable has a directory")?
         .to_owned();
-    let program: PathBuf = folder.join("muster-under-test");
+    let binary: PathBuf = dir.join("muster-under-test");
     anyhow::ensure!(
-        program.exists(),
+        binary.exists(),
         "{} is not built; run `cargo build --profile dist -p muster-tests --bins` first",
-        program.display()
+        binary.display()
     );
-    Ok(program.display().to_string())
+    Ok(binary.display().to_string())
 }
 
 /// Formats some figures as `min / median / max`.

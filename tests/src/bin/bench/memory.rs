@@ -27,18 +27,18 @@ const WORKERS: usize = 2;
 const AT_ONCE: usize = 32;
 const SETTLE: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_secs(1);
-/// Time for all tasks to end after the last service was created.
-const ENDED_WITHIN: Duration = Duration::from_secs(1800);
+/// Time for all tasks to complete after the last service was created.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1800);
 const RESTARTS: usize = 5;
 /// Name of the service that the rest of the history copies.
 const PATTERN: &str = "pattern";
 
-pub(crate) fn run(program: &str, services: usize, tasks: usize) -> anyhow::Result<()> {
+pub(crate) fn run(binary: &str, services: usize, tasks: usize) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()?;
-    let mut cluster = Cluster::local(program, &Engine::Sim, MANAGERS, WORKERS);
+    let mut cluster = Cluster::local(binary, &Engine::Sim, MANAGERS, WORKERS);
     thread::sleep(SETTLE);
     println!("{MANAGERS} managers that also work, and {WORKERS} workers, idle");
     println!(
@@ -80,15 +80,15 @@ pub(crate) fn run(program: &str, services: usize, tasks: usize) -> anyhow::Resul
         cluster[manager].kill();
         let began = Instant::now();
         cluster[manager].restart();
-        // The answer must be current, so the manager has applied the whole log.
+        // The response must be current, so the manager has applied the whole log.
         let shown =
             cluster[manager].ok(&["service", "inspect", "--format", "{{.Spec.Name}}", PATTERN]);
-        anyhow::ensure!(shown == PATTERN, "unexpected answer {shown:?}");
+        anyhow::ensure!(shown == PATTERN, "unexpected response {shown:?}");
         serving.push(began.elapsed().as_secs_f64());
         cluster.wait_managers(manager, MANAGERS);
     }
     println!(
-        "  killed and started, until it answers   {}",
+        "  killed and started, until it responds  {}",
         spread(&serving, "s")
     );
     thread::sleep(SETTLE);
@@ -103,7 +103,7 @@ fn resident(nodes: &[Daemon]) -> anyhow::Result<Vec<f64>> {
     nodes.iter().map(idle::resident_mib).collect()
 }
 
-/// Creates services whose tasks end immediately and are not restarted.
+/// Creates services whose tasks exit immediately and are not restarted.
 fn make_history(
     runtime: &Runtime,
     cluster: &Cluster,
@@ -155,7 +155,7 @@ fn make_history(
         while let Some(created) = creating.join_next().await {
             created??;
         }
-        ended(control, services * tasks).await
+        wait_completed(control, services * tasks).await
     })
 }
 
@@ -169,8 +169,8 @@ async fn create_service(mut control: Control, spec: v1::ServiceSpec) -> anyhow::
     Ok(())
 }
 
-/// Waits until `tasks` tasks have ended.
-async fn ended(mut control: Control, tasks: usize) -> anyhow::Result<()> {
+/// Waits until `tasks` tasks have completed.
+async fn wait_completed(mut control: Control, tasks: usize) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         let request = v1::ListTasksRequest {
@@ -188,8 +188,8 @@ async fn ended(mut control: Control, tasks: usize) -> anyhow::Result<()> {
             return Ok(());
         }
         anyhow::ensure!(
-            began.elapsed() < ENDED_WITHIN,
-            "only {complete} of {tasks} tasks have ended"
+            began.elapsed() < COMPLETION_TIMEOUT,
+            "only {complete} of {tasks} tasks have completed"
         );
         tokio::time::sleep(POLL).await;
     }

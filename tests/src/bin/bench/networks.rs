@@ -1,8 +1,8 @@
 //! Traffic between containers of two hosts: through Muster's networks, through Docker Swarm's
-//! overlay network on the same engines, and through a published port. All ways take turns, so that
+//! overlay network on the same engines, and through a published port. All paths take turns, so
 //! other work on the machine concerns them equally.
 
-mod ends;
+mod endpoints;
 mod swarm;
 
 use std::{
@@ -23,7 +23,7 @@ use muster_tests::{
 };
 use serde_json::Value;
 
-use self::ends::{Measured, Namespace};
+use self::endpoints::{Namespace, TurnMedians};
 pub(crate) use self::swarm::docker;
 use crate::{bounded, spread};
 
@@ -34,7 +34,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(1);
 const CONGESTION_CONTROL: &str = "/proc/sys/net/ipv4/tcp_congestion_control";
 
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Size {
+pub(crate) struct NetworksOptions {
     /// Duration of one TCP stream in seconds
     #[arg(long, default_value_t = 1, value_parser = bounded(1, 60))]
     seconds: u64,
@@ -50,7 +50,7 @@ pub(crate) struct Size {
 }
 
 /// A client, and the address at which it reaches the server.
-struct Way {
+struct NetworkPath {
     name: &'static str,
     client: Namespace,
     to: SocketAddr,
@@ -58,7 +58,7 @@ struct Way {
     seen: [Vec<f64>; 3],
 }
 
-impl Way {
+impl NetworkPath {
     fn new(name: &'static str, client: Namespace, to: impl Into<SocketAddr>) -> Self {
         Self {
             name,
@@ -70,7 +70,7 @@ impl Way {
 
     fn turn(&mut self, span: Duration) -> anyhow::Result<()> {
         let measured = self.client.measure(self.to, span).context(self.name)?;
-        let Measured {
+        let TurnMedians {
             gbits,
             round_trip,
             connection,
@@ -83,7 +83,7 @@ impl Way {
 }
 
 /// Two hosts with a client on the first one and a server on the second.
-struct Field {
+struct NetworkTestbed {
     // Fields are dropped in this order: daemons, engines, hosts.
     cluster: Cluster,
     engines: [HostEngine; 2],
@@ -91,8 +91,8 @@ struct Field {
     images: Images,
 }
 
-impl Field {
-    fn make(program: &str) -> Self {
+impl NetworkTestbed {
+    fn make(binary: &str) -> Self {
         let images = Images::make(&["1.0.0"]);
         let hosts = Hosts::make(2);
         let engines = [0, 1].map(|host| HostEngine::start(&hosts, host));
@@ -101,7 +101,7 @@ impl Field {
         }
         let start = |host: usize| {
             let engine = Engine::DockerAt(engines[host].socket());
-            Daemon::start_at(program, engine, hosts.place(host))
+            Daemon::start_at(binary, engine, hosts.place(host))
         };
         let cluster = Cluster::form(vec![start(0), start(1)], 1);
         cluster.wait_ready(0);
@@ -118,7 +118,7 @@ impl Field {
         let (manager, image) = (&self.cluster[0], self.images.name("1.0.0"));
         manager.ok(&["network", "create", "--opt", "encrypted=false", PLAIN]);
         manager.ok(&["network", "create", ENCRYPTED]);
-        let publish = format!("{PUBLISHED}:{}", ends::PORT);
+        let publish = format!("{PUBLISHED}:{}", endpoints::PORT);
         for (host, (name, flags)) in [("client", &[][..]), ("server", &["-p", &publish])]
             .into_iter()
             .enumerate()
@@ -132,30 +132,30 @@ impl Field {
     }
 }
 
-pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
+pub(crate) fn run(binary: &str, size: NetworksOptions) -> anyhow::Result<()> {
     hosts::present()
         .map_err(anyhow::Error::msg)
         .context("two hosts are needed")?;
-    let field = Field::make(program);
-    field.fill();
-    let Field {
+    let testbed = NetworkTestbed::make(binary);
+    testbed.fill();
+    let NetworkTestbed {
         cluster,
         engines,
         hosts,
         images,
-    } = &field;
+    } = &testbed;
     let overlay = swarm::Overlay::make(hosts, engines, &images.name("1.0.0"))?;
     let container = |host: usize| Namespace::of_only_container(&engines[host], "muster.cluster");
     let (client, server) = (container(0)?, container(1)?);
     let [client_host, server_host] = [0, 1].map(|host| Namespace::of_host(hosts.namespace(host)));
-    for end in [&server, &overlay.server, &server_host] {
-        end.serve()?;
+    for endpoint in [&server, &overlay.server, &server_host] {
+        endpoint.serve()?;
     }
     let manager = &cluster[0];
     let plain = Addresses::of(manager, PLAIN, "server")?;
     let encrypted = Addresses::of(manager, ENCRYPTED, "server")?;
     let address = IpAddr::from(hosts.address(1));
-    let inside = |name, to| Way::new(name, client.clone(), (to, ends::PORT));
+    let inside = |name, to| NetworkPath::new(name, client.clone(), (to, endpoints::PORT));
     let congestion = client.within(|| fs::read_to_string(CONGESTION_CONTROL))?;
     println!(
         "one TCP stream at a time between two hosts, {} turns of {} s each, congestion control {}",
@@ -166,16 +166,20 @@ pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
     turns(
         &size,
         [
-            Way::new(
+            NetworkPath::new(
                 "Docker Swarm's overlay",
                 overlay.client,
-                (overlay.address, ends::PORT),
+                (overlay.address, endpoints::PORT),
             ),
             inside("Muster, not encrypted", plain.task),
             inside("the same, virtual address", plain.virtual_address),
             inside("Muster, encrypted", encrypted.task),
-            Way::new("host to host", client_host.clone(), (address, ends::PORT)),
-            Way::new(
+            NetworkPath::new(
+                "host to host",
+                client_host.clone(),
+                (address, endpoints::PORT),
+            ),
+            NetworkPath::new(
                 "published port, task there",
                 client_host,
                 (address, PUBLISHED),
@@ -197,11 +201,14 @@ pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
 }
 
 /// Measures the ways in turns and prints their figures.
-fn turns<const WAYS: usize>(size: &Size, ways: [Way; WAYS]) -> anyhow::Result<()> {
-    let is_chosen = |way: &Way| size.only.iter().any(|text| way.name.contains(text));
-    let mut ways: Vec<Way> = ways.into_iter().filter(is_chosen).collect();
+fn turns<const WAYS: usize>(
+    size: &NetworksOptions,
+    ways: [NetworkPath; WAYS],
+) -> anyhow::Result<()> {
+    let is_chosen = |way: &NetworkPath| size.only.iter().any(|text| way.name.contains(text));
+    let mut ways: Vec<NetworkPath> = ways.into_iter().filter(is_chosen).collect();
     for round in 0..size.rounds {
-        let mut order: Vec<&mut Way> = ways.iter_mut().collect();
+        let mut order: Vec<&mut NetworkPath> = ways.iter_mut().collect();
         // Otherwise, a way would always meet what the same other way has left behind.
         if round % 2 == 1 {
             order.reverse();
@@ -218,7 +225,7 @@ fn turns<const WAYS: usize>(size: &Size, ways: [Way; WAYS]) -> anyhow::Result<()
 
 /// Prints the figures of each way, and the ratios to the first one. A ratio compares turns of the same
 /// round, because the speed of a machine changes from one minute to the next.
-fn show(ways: &[Way]) {
+fn show(ways: &[NetworkPath]) {
     let what = [
         ("throughput", "Gbit/s"),
         ("one byte there and back", "µs"),
@@ -279,7 +286,7 @@ fn add_services(
         manager.ok(&[&create[..], &rest].concat());
     }
     let address = virtual_address(&inspect(manager, PLAIN)?, &last)?;
-    let to = SocketAddr::from((address, ends::PORT));
+    let to = SocketAddr::from((address, endpoints::PORT));
     wait::until("the host to know the last service", || {
         let connect = || TcpStream::connect_timeout(&to, CONNECT_MAX);
         match client.within(connect) {

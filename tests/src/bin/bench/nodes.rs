@@ -38,13 +38,13 @@ const SINGLE: &str = "single";
 const PORT: u16 = 8000;
 const POLL: Duration = Duration::from_millis(20);
 const RUNNING_WITHIN: Duration = Duration::from_secs(180);
-/// Pause after a cut. It is longer than a lease, so that all consequences of the cut have happened.
+/// Delay after a cut. It is longer than a lease, so all consequences of the cut have happened.
 const AFTER_CUT: Duration = Duration::from_secs(5);
 const UPDATE: [&str; 4] = ["--update-parallelism", "5", "--update-monitor", "100ms"];
 const UPDATED: usize = 20;
 const REMOVALS: usize = 5;
 
-struct Field {
+struct NodeTestbed {
     // Fields are dropped in this order: daemons, engines, hosts.
     cluster: Cluster,
     engines: Vec<Option<HostEngine>>,
@@ -56,7 +56,7 @@ struct Field {
 
 /// A task according to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Placed {
+struct PlacedTask {
     service: String,
     task: String,
     node: String,
@@ -71,7 +71,7 @@ pub(crate) struct Rounds {
 }
 
 pub(crate) fn run(
-    program: &str,
+    binary: &str,
     rounds: Rounds,
     replicas: usize,
     cuts: &[Duration],
@@ -79,21 +79,21 @@ pub(crate) fn run(
     hosts::present()
         .map_err(anyhow::Error::msg)
         .context("five hosts are needed")?;
-    let mut field = Field::make(program, replicas)?;
+    let mut testbed = NodeTestbed::make(binary, replicas)?;
     println!("{HOSTS} hosts, {MANAGERS} of them managers, {replicas} replicas");
-    field.powers(rounds.power)?;
+    testbed.powers(rounds.power)?;
 
-    field.create(SERVICE, &[]);
-    field.create(SINGLE, &["--on-isolation", "stop"]);
-    field.settle(2 * replicas)?;
-    cuts::measure(&field, rounds.cuts, cuts)?;
-    field.remove(&[SINGLE, SERVICE])?;
-    field.removals()?;
-    field.updates(rounds.updates)
+    testbed.create(SERVICE, &[]);
+    testbed.create(SINGLE, &["--on-isolation", "stop"]);
+    testbed.settle(2 * replicas)?;
+    cuts::measure(&testbed, rounds.cuts, cuts)?;
+    testbed.remove(&[SINGLE, SERVICE])?;
+    testbed.removals()?;
+    testbed.updates(rounds.updates)
 }
 
-impl Field {
-    fn make(program: &str, replicas: usize) -> anyhow::Result<Self> {
+impl NodeTestbed {
+    fn make(binary: &str, replicas: usize) -> anyhow::Result<Self> {
         let images = Images::make(&["1.0.0", "2.0.0"]);
         let hosts = Hosts::make(HOSTS);
         let mut engines = Vec::new();
@@ -103,11 +103,8 @@ impl Field {
             let engine = HostEngine::start(&hosts, host);
             engine.load(&images.name("1.0.0"));
             engine.load(&images.name("2.0.0"));
-            let mut node = Daemon::start_at(
-                program,
-                Engine::DockerAt(engine.socket()),
-                hosts.place(host),
-            );
+            let mut node =
+                Daemon::start_at(binary, Engine::DockerAt(engine.socket()), hosts.place(host));
             match nodes.first() {
                 None => node.init(),
                 Some(first) => {
@@ -162,14 +159,14 @@ impl Field {
         self.wait("the removed services to stop", is_idle)
     }
 
-    /// Returns all running tasks according to manager `ask`, except those on the node `without`.
-    /// Returns `None` if the manager gives no answer.
-    fn running(&self, ask: usize, without: Option<&str>) -> Option<BTreeSet<Placed>> {
-        let tasks = self.tasks(ask)?;
+    /// Returns all running tasks according to manager `via`, except those on the node `without`.
+    /// Returns `None` if the manager does not respond.
+    fn running(&self, via: usize, without: Option<&str>) -> Option<BTreeSet<PlacedTask>> {
+        let tasks = self.tasks(via)?;
         let running = tasks
             .into_iter()
             .filter(|task| task.desired() == v1::DesiredState::Running && runs(task));
-        let placed = running.map(|task| Placed {
+        let placed = running.map(|task| PlacedTask {
             service: task.service_name,
             task: task.id,
             node: task.node_id.unwrap_or_default(),
@@ -181,26 +178,26 @@ impl Field {
         )
     }
 
-    /// Returns all tasks according to manager `ask`, or `None` if it gives no answer.
-    fn tasks(&self, ask: usize) -> Option<Vec<v1::Task>> {
+    /// Returns all tasks according to manager `via`, or `None` if it does not respond.
+    fn tasks(&self, via: usize) -> Option<Vec<v1::Task>> {
         self.runtime.block_on(async {
-            let mut control = api::connect(&self.cluster[ask]).await.ok()?;
+            let mut control = api::connect(&self.cluster[via]).await.ok()?;
             let request = v1::ListTasksRequest {
                 service_id: String::new(),
                 node_id: String::new(),
             };
-            let answer = tokio::time::timeout(RUNNING_WITHIN, control.list_tasks(request))
+            let response = tokio::time::timeout(RUNNING_WITHIN, control.list_tasks(request))
                 .await
                 .ok()?;
-            Some(answer.ok()?.into_inner().tasks)
+            Some(response.ok()?.into_inner().tasks)
         })
     }
 
-    /// Returns the running tasks as soon as the manager answers. During an election it does not.
-    fn listed(&self, ask: usize) -> anyhow::Result<BTreeSet<Placed>> {
+    /// Returns the running tasks as soon as the manager responds. During an election it does not.
+    fn listed(&self, via: usize) -> anyhow::Result<BTreeSet<PlacedTask>> {
         let began = Instant::now();
         loop {
-            match self.running(ask, None) {
+            match self.running(via, None) {
                 Some(running) => return Ok(running),
                 None if began.elapsed() > RUNNING_WITHIN => {
                     bail!("no list of tasks within {RUNNING_WITHIN:?}")
@@ -219,7 +216,7 @@ impl Field {
     }
 
     /// Returns how many of these tasks run on the host.
-    fn on(&self, host: usize, running: &BTreeSet<Placed>) -> usize {
+    fn on(&self, host: usize, running: &BTreeSet<PlacedTask>) -> usize {
         let node = self.cluster[host].node_id();
         running.iter().filter(|placed| placed.node == node).count()
     }
@@ -256,17 +253,19 @@ impl Field {
     fn powers(&mut self, rounds: usize) -> anyhow::Result<()> {
         let mut figures: [Vec<f64>; 4] = Default::default();
         for _ in 0..rounds {
-            figures[0].push(self.round(|field| field.power_off(field.fullest(MANAGERS..HOSTS)?))?);
+            figures[0]
+                .push(self.round(|testbed| testbed.power_off(testbed.fullest(MANAGERS..HOSTS)?))?);
         }
         for _ in 0..rounds {
-            figures[1].push(self.round(|field| field.power_off(field.cluster.leader()))?);
+            figures[1].push(self.round(|testbed| testbed.power_off(testbed.cluster.leader()))?);
         }
         for _ in 0..rounds {
             figures[2].extend(self.round(Self::news)?);
         }
         let nothing_lost = rounds - figures[2].len();
         for _ in 0..rounds {
-            figures[3].push(self.round(|field| field.surplus(field.fullest(MANAGERS..HOSTS)?))?);
+            figures[3]
+                .push(self.round(|testbed| testbed.surplus(testbed.fullest(MANAGERS..HOSTS)?))?);
         }
         let what = [
             "a worker without power, until all replicas run again",
@@ -295,10 +294,10 @@ impl Field {
     }
 
     /// Fails if the host runs no task. Its power failure would have no effect to measure.
-    fn check_runs_something(&self, host: usize, ask: usize) -> anyhow::Result<()> {
-        if self.on(host, &self.listed(ask)?) == 0 {
+    fn check_runs_something(&self, host: usize, via: usize) -> anyhow::Result<()> {
+        if self.on(host, &self.listed(via)?) == 0 {
             bail!(
-                "the host that is to lose its power runs nothing, so that there is nothing to measure"
+                "the host that is to lose its power runs nothing, so there is nothing to measure"
             );
         }
         Ok(())
@@ -307,13 +306,13 @@ impl Field {
     /// Returns the seconds until all replicas run on the other hosts. Afterwards the host is up
     /// again.
     fn power_off(&mut self, host: usize) -> anyhow::Result<f64> {
-        let (node, ask) = (self.cluster[host].node_id(), (host + 1) % MANAGERS);
-        self.check_runs_something(host, ask)?;
+        let (node, via) = (self.cluster[host].node_id(), (host + 1) % MANAGERS);
+        self.check_runs_something(host, via)?;
         let began = Instant::now();
         self.hosts.power_off(host);
         let took = loop {
             if self
-                .running(ask, Some(&node))
+                .running(via, Some(&node))
                 .is_some_and(|running| running.len() == self.replicas)
             {
                 break began.elapsed().as_secs_f64();
@@ -321,7 +320,7 @@ impl Field {
             if began.elapsed() > RUNNING_WITHIN {
                 bail!(
                     "not all replicas run again after {RUNNING_WITHIN:?}: {}",
-                    self.cluster[ask].ok(&["service", "ps", SERVICE])
+                    self.cluster[via].ok(&["service", "ps", SERVICE])
                 );
             }
             thread::sleep(POLL);

@@ -17,7 +17,7 @@ use muster_tests::{
 
 use crate::{
     bounded,
-    hop::{self, KINDS, Seen},
+    hop::{self, KINDS, PathResults},
     size, spread,
 };
 
@@ -25,11 +25,11 @@ const IMAGE: &str = "bench-ports:1.0.0";
 const PORT: u16 = 8000;
 
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Size {
+pub(crate) struct PortsOptions {
     /// The binary to compare with, such as the last release
     #[arg(long)]
     baseline: PathBuf,
-    /// The binary to measure [default: the one beside this program]
+    /// The binary to measure [default: the one beside this executable]
     #[arg(long)]
     program: Option<PathBuf>,
     #[arg(long, default_value_t = 16, value_parser = bounded(1, 512))]
@@ -43,19 +43,19 @@ pub(crate) struct Size {
 }
 
 /// A manager with the only task, and a worker.
-struct Pair {
+struct NodePair {
     // Fields are dropped in this order.
     cluster: Cluster,
     hosts: Hosts,
 }
 
-impl Pair {
+impl NodePair {
     fn make(program: &Path) -> anyhow::Result<Self> {
         let hosts = Hosts::make(2);
         let mut nodes = Vec::new();
         for host in 0..2 {
             // Processes of different hosts share no pages.
-            let copy = hosts.folder().join(format!("muster-{host}"));
+            let copy = hosts.dir().join(format!("muster-{host}"));
             fs::copy(program, &copy)
                 .with_context(|| format!("cannot copy {}", program.display()))?;
             let mut node =
@@ -70,7 +70,7 @@ impl Pair {
     }
 
     fn publish(&self) -> anyhow::Result<()> {
-        let (manager, archive) = (&self.cluster[0], self.hosts.folder().join("image.tar"));
+        let (manager, archive) = (&self.cluster[0], self.hosts.dir().join("image.tar"));
         fs::write(&archive, Image::new(IMAGE)?.archive(IMAGE)?)?;
         manager.ok(&["image", "load", &archive.to_string_lossy()]);
         let line = format!(
@@ -111,12 +111,12 @@ impl Pair {
     }
 }
 
-pub(crate) fn run(program: &str, of: &Size) -> anyhow::Result<()> {
+pub(crate) fn run(program: &str, of: &PortsOptions) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     let program = of.program.as_deref().unwrap_or(Path::new(program));
-    let pairs = [Pair::make(program)?, Pair::make(&of.baseline)?];
+    let pairs = [NodePair::make(program)?, NodePair::make(&of.baseline)?];
     for (pair, name) in pairs.iter().zip(["this version", "the baseline"]) {
         println!("an idle worker of {name}");
         pair.print_worker_memory("without a service")?;
@@ -128,7 +128,7 @@ pub(crate) fn run(program: &str, of: &Size) -> anyhow::Result<()> {
         }
         pair.print_worker_memory("with a published port")?;
     }
-    let turn = hop::Size {
+    let turn = hop::HopOptions {
         clients: size(of.clients),
         seconds: of.seconds,
         rounds: size(of.rounds),
@@ -138,7 +138,7 @@ pub(crate) fn run(program: &str, of: &Size) -> anyhow::Result<()> {
             let mut rates = [Vec::new(), Vec::new()];
             for _ in 0..turn.rounds {
                 for (pair, rates) in pairs.iter().zip(&mut rates) {
-                    let mut seen = Seen::default();
+                    let mut seen = PathResults::default();
                     hop::turn(&runtime, pair.port(host), kind, turn, &mut seen)?;
                     rates.push(seen.per_second());
                 }

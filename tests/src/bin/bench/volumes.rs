@@ -10,14 +10,14 @@ use std::{
 };
 
 use anyhow::ensure;
-use muster_tests::{busybox::Lab, wait};
+use muster_tests::{busybox::BusyboxCluster, wait};
 
 use crate::spread;
 
 const HOSTS: usize = 3;
 
 #[derive(clap::Args, Debug)]
-pub(crate) struct Size {
+pub(crate) struct VolumesOptions {
     /// Number of volumes on the three hosts together
     #[arg(long, default_value_t = 10_000)]
     volumes: usize,
@@ -26,13 +26,13 @@ pub(crate) struct Size {
     files: usize,
 }
 
-pub(crate) fn run(program: &str, size: &Size) -> anyhow::Result<()> {
-    large(program, size)?;
-    many(program, size)
+pub(crate) fn run(binary: &str, size: &VolumesOptions) -> anyhow::Result<()> {
+    large(binary, size)?;
+    many(binary, size)
 }
 
-fn large(program: &str, size: &Size) -> anyhow::Result<()> {
-    let lab = Lab::make(program, HOSTS);
+fn large(binary: &str, size: &VolumesOptions) -> anyhow::Result<()> {
+    let lab = BusyboxCluster::make(binary, HOSTS);
     lab.create("large", "HOST1 --mount source=large,target=/v IMAGE");
     let data = lab.cluster[0].ok(&["volume", "inspect", "--format", "{{json .Copies}}", "large"]);
     let data: serde_json::Value = serde_json::from_str(&data)?;
@@ -74,9 +74,9 @@ fn large(program: &str, size: &Size) -> anyhow::Result<()> {
 }
 
 /// Uses the embedded engine, whose volumes can be made as plain directories.
-fn many(program: &str, size: &Size) -> anyhow::Result<()> {
+fn many(binary: &str, size: &VolumesOptions) -> anyhow::Result<()> {
     let hosts = Hosts::make(HOSTS);
-    let cluster = Cluster::on(program, &hosts, &Engine::Embedded, 1);
+    let cluster = Cluster::on(binary, &hosts, &Engine::Embedded, 1);
     cluster.wait_ready(0);
     for number in 0..size.volumes {
         let volume = cluster[number % HOSTS]

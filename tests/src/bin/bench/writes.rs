@@ -1,13 +1,16 @@
 //! Acknowledged writes per second, each durable on a majority of three managers, compared with
-//! three members of etcd. Both have the same number of clients, the same size of values and the
-//! same machine, and are measured in turns. Each client has its own connection and one write in
-//! flight.
+//! three members of etcd and with another version. All have the same number of clients, the same
+//! size of values and the same machine, and are measured in turns. Each client has its own
+//! connection and one write in flight.
 //!
 //! A write to Muster is an update of a service through the control API, which is validated and
 //! planned. A write to etcd is a put. Traffic between managers is encrypted, traffic between etcd
 //! members is not.
 
-use std::time::{Duration, Instant};
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 use anyhow::Context;
 use muster_tests::cluster::Cluster;
@@ -16,19 +19,34 @@ use tonic::{client::Grpc, transport::Channel};
 
 use crate::{
     api::{self, Register},
-    distribution,
+    bounded, distribution,
     etcd::{self, Etcd},
-    spread,
+    size, spread,
 };
 
 const MANAGERS: usize = 3;
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Size {
-    pub clients: usize,
-    pub value_bytes: usize,
-    pub seconds: u64,
-    pub rounds: usize,
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct WritesOptions {
+    #[arg(long, default_value_t = 64, value_parser = bounded(1, 512))]
+    clients: u64,
+    #[arg(long, default_value_t = 256, value_parser = bounded(8, 4096))]
+    value_bytes: u64,
+    /// Duration of one run in seconds
+    #[arg(long, default_value_t = 10, value_parser = bounded(1, 600))]
+    seconds: u64,
+    /// Number of runs of each system, which alternate
+    #[arg(long, default_value_t = 3, value_parser = bounded(1, 50))]
+    rounds: u64,
+    /// Another binary to compare with, such as a release
+    #[arg(long)]
+    baseline: Option<PathBuf>,
+    /// Leave out the comparison with etcd
+    #[arg(long)]
+    no_etcd: bool,
+    /// Leave out the runs in which the clients are spread over all managers
+    #[arg(long)]
+    leader_only: bool,
 }
 
 /// Managers or members that the clients connect to.
@@ -38,60 +56,121 @@ enum Targets {
     All,
 }
 
-struct Measured {
+struct WriteResults {
     per_second: f64,
     took_ms: Vec<f64>,
 }
 
-pub(crate) fn run(program: &str, size: Size) -> anyhow::Result<()> {
+/// A cluster that is measured.
+enum System {
+    Muster(Cluster),
+    Etcd(Box<Etcd>),
+}
+
+impl System {
+    fn muster(binary: &str, clients: usize) -> Self {
+        let cluster = Cluster::of(binary, MANAGERS);
+        for client in 0..clients {
+            Register::create(&cluster[0], &format!("register{client}"));
+        }
+        System::Muster(cluster)
+    }
+
+    async fn turn(
+        &self,
+        targets: Targets,
+        options: &WritesOptions,
+    ) -> anyhow::Result<WriteResults> {
+        let count = size(options.clients);
+        let clients = match self {
+            System::Muster(cluster) => ours(cluster, targets, count).await?,
+            System::Etcd(etcd) => theirs(etcd, targets, count).await?,
+        };
+        measure(clients, options).await
+    }
+}
+
+/// Starts this version, and then the systems to compare it with.
+fn start(binary: &str, options: &WritesOptions) -> anyhow::Result<Vec<(&'static str, System)>> {
+    let clients = size(options.clients);
+    let mut systems = vec![("muster", System::muster(binary, clients))];
+    if let Some(path) = &options.baseline {
+        let baseline = path.canonicalize().with_context(|| {
+            format!(
+                "cannot find {}; name an unpacked binary with --baseline",
+                path.display()
+            )
+        })?;
+        systems.push((
+            "baseline",
+            System::muster(&baseline.to_string_lossy(), clients),
+        ));
+    }
+    if !options.no_etcd {
+        match Etcd::start()? {
+            Some(etcd) => systems.push(("etcd", System::Etcd(Box::new(etcd)))),
+            None => {
+                println!("etcd is not installed (apt-get install etcd-server), and is left out")
+            }
+        }
+    }
+    Ok(systems)
+}
+
+pub(crate) fn run(binary: &str, options: &WritesOptions) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()?;
-    let cluster = Cluster::of(program, MANAGERS);
-    for client in 0..size.clients {
-        Register::create(&cluster[0], &format!("register{client}"));
-    }
-    let etcd = Etcd::start()?;
-    if etcd.is_none() {
-        println!("etcd is not installed (apt-get install etcd-server): nothing to compare with");
-    }
+    let systems = start(binary, options)?;
     println!(
         "{} clients, values of {} bytes, {} s a run",
-        size.clients, size.value_bytes, size.seconds
+        options.clients, options.value_bytes, options.seconds
     );
-    for (targets, words) in [
-        (Targets::Leader, "through the leader"),
-        (Targets::All, "spread over all three"),
-    ] {
-        let (mut own_rounds, mut other_rounds, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
-        for _ in 0..size.rounds {
-            let own = runtime
-                .block_on(async { measure(ours(&cluster, targets, size).await?, size).await })?;
-            if let Some(etcd) = &etcd {
-                let other = runtime
-                    .block_on(async { measure(theirs(etcd, targets, size).await?, size).await })?;
-                ratios.push(own.per_second / other.per_second);
-                other_rounds.push(other);
+    let mut parts = vec![(Targets::Leader, "through the leader")];
+    if !options.leader_only {
+        parts.push((Targets::All, "spread over all three"));
+    }
+    for (targets, words) in parts {
+        let mut results: Vec<Vec<WriteResults>> = systems.iter().map(|_| Vec::new()).collect();
+        for round in 0..options.rounds {
+            let mut order: Vec<_> = systems.iter().zip(&mut results).collect();
+            // Otherwise, a system would always run during the background work of the same other one.
+            if round % 2 == 1 {
+                order.reverse();
             }
-            own_rounds.push(own);
+            for ((_, system), rounds) in order {
+                rounds.push(runtime.block_on(system.turn(targets, options))?);
+            }
         }
         println!("{words}");
-        show("muster", &own_rounds);
-        show("etcd", &other_rounds);
-        println!("  ratio   {}", spread(&ratios, "times"));
+        show(systems[0].0, &results[0]);
+        for ((name, _), rounds) in systems.iter().zip(&results).skip(1) {
+            show(name, rounds);
+            show_ratios(name, &results[0], rounds);
+        }
     }
     Ok(())
 }
 
-fn show(who: &str, rounds: &[Measured]) {
+/// A ratio compares runs of the same round, because the speed of a machine changes.
+fn show_ratios(who: &str, own: &[WriteResults], other: &[WriteResults]) {
+    let pairs = own.iter().zip(other);
+    let ratios: Vec<f64> = pairs
+        .map(|(own, other)| own.per_second / other.per_second)
+        .collect();
+    println!("  ratio to {who} in each round: {ratios:.2?}");
+    println!("  ratio to {who}: {}", spread(&ratios, "times"));
+}
+
+fn show(who: &str, rounds: &[WriteResults]) {
     let per_second: Vec<f64> = rounds.iter().map(|measured| measured.per_second).collect();
     let took: Vec<f64> = rounds
         .iter()
         .flat_map(|measured| measured.took_ms.iter().copied())
         .collect();
-    println!("  {who:7} {}", spread(&per_second, "acknowledged writes/s"));
-    println!("  {who:7} {}", distribution(&took, "ms each"));
+    println!("  {who:8} {}", spread(&per_second, "acknowledged writes/s"));
+    println!("  {who:8} {}", distribution(&took, "ms each"));
 }
 
 /// One client with its own connection.
@@ -109,9 +188,9 @@ impl Client {
     }
 }
 
-async fn ours(cluster: &Cluster, targets: Targets, size: Size) -> anyhow::Result<Vec<Client>> {
+async fn ours(cluster: &Cluster, targets: Targets, count: usize) -> anyhow::Result<Vec<Client>> {
     let (leader, mut clients) = (cluster.leader(), Vec::new());
-    for client in 0..size.clients {
+    for client in 0..count {
         let control = api::connect(&cluster[target(targets, leader, client, MANAGERS)]).await?;
         clients.push(Client::Muster(Box::new(
             Register::open(control, &format!("register{client}")).await?,
@@ -120,9 +199,9 @@ async fn ours(cluster: &Cluster, targets: Targets, size: Size) -> anyhow::Result
     Ok(clients)
 }
 
-async fn theirs(etcd: &Etcd, targets: Targets, size: Size) -> anyhow::Result<Vec<Client>> {
+async fn theirs(etcd: &Etcd, targets: Targets, count: usize) -> anyhow::Result<Vec<Client>> {
     let (leader, mut clients) = (etcd.leader().await?, Vec::new());
-    for client in 0..size.clients {
+    for client in 0..count {
         let channel = etcd
             .connect(target(targets, leader, client, etcd::MEMBERS))
             .await?;
@@ -136,8 +215,9 @@ async fn theirs(etcd: &Etcd, targets: Targets, size: Size) -> anyhow::Result<Vec
 
 /// Lets all clients write at once until the time is over. Each sends its next value after the
 /// previous one is acknowledged.
-async fn measure(clients: Vec<Client>, size: Size) -> anyhow::Result<Measured> {
-    let (began, lasts) = (Instant::now(), Duration::from_secs(size.seconds));
+async fn measure(clients: Vec<Client>, options: &WritesOptions) -> anyhow::Result<WriteResults> {
+    let (began, lasts) = (Instant::now(), Duration::from_secs(options.seconds));
+    let width = size(options.value_bytes);
     let mut writing = JoinSet::new();
     for mut client in clients {
         writing.spawn(async move {
@@ -145,7 +225,7 @@ async fn measure(clients: Vec<Client>, size: Size) -> anyhow::Result<Measured> {
             while began.elapsed() < lasts {
                 // Every value is new and has the same length.
                 number += 1;
-                let value = format!("{number:0width$}", width = size.value_bytes);
+                let value = format!("{number:0width$}");
                 let sent = Instant::now();
                 client.write(&value).await?;
                 took_ms.push(sent.elapsed().as_secs_f64() * 1e3);
@@ -158,7 +238,7 @@ async fn measure(clients: Vec<Client>, size: Size) -> anyhow::Result<Measured> {
         took_ms.extend(client.context("a client panicked")??);
     }
     let per_second = took_ms.len() as f64 / began.elapsed().as_secs_f64();
-    Ok(Measured {
+    Ok(WriteResults {
         per_second,
         took_ms,
     })

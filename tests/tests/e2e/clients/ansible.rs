@@ -35,15 +35,15 @@ fn play(daemon: &Daemon, home: &Path) -> String {
 
 #[test]
 fn a_playbook_finds_nothing_to_change_the_second_time() {
-    let programs: &[&[&str]] = &[
+    let commands: &[&[&str]] = &[
         &["docker", "--version"],
         &["ansible-doc", "community.docker.docker_swarm_service"],
         &[PYTHON, "-c", "import docker, jsondiff, yaml"],
     ];
-    require!(present(programs,));
+    require!(present(commands,));
     let managers = Managers::start();
     let daemon = &managers.cluster[0];
-    let home = tempfile::tempdir().expect("a temporary folder");
+    let home = tempfile::tempdir().expect("a temporary directory");
     for (name, text) in [
         ("playbook.yml", include_str!("playbook.yml")),
         ("stack.yml", include_str!("stack.yml")),

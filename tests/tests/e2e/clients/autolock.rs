@@ -19,7 +19,7 @@ fn docker(daemon: &Daemon, home: &TempDir, args: &[&str], input: &str) -> Output
         .stderr(Stdio::piped())
         .spawn()
         .expect("docker runs");
-    // Most commands end without reading it.
+    // Most commands exit without reading it.
     let _ = child
         .stdin
         .take()
@@ -29,25 +29,25 @@ fn docker(daemon: &Daemon, home: &TempDir, args: &[&str], input: &str) -> Output
 
 #[test]
 fn docker_unlocks_a_manager() {
-    let home = tempfile::tempdir().expect("a temporary folder");
+    let home = tempfile::tempdir().expect("a temporary directory");
     let mut daemon = Daemon::start(MUSTER, Engine::Sim);
     let ok = |daemon: &Daemon, args: &[&str]| {
         let output = docker(daemon, &home, args, "");
         assert!(output.status.success(), "{args:?}: {}", said(&output));
         said(&output).trim_end().to_owned()
     };
-    let told = ok(&daemon, &["swarm", "init", "--autolock"]);
+    let printed = ok(&daemon, &["swarm", "init", "--autolock"]);
     let key = ok(&daemon, &["swarm", "unlock-key", "--quiet"]);
     assert!(
-        told.contains(&key) && told.contains("docker swarm unlock"),
-        "{told}"
+        printed.contains(&key) && printed.contains("docker swarm unlock"),
+        "{printed}"
     );
     daemon.stop();
     daemon.restart();
     let state = ["info", "--format", "{{.Swarm.LocalNodeState}}"];
     assert_eq!(ok(&daemon, &state), "locked");
-    let refused = said(&docker(&daemon, &home, &["node", "ls"], ""));
-    assert!(refused.contains("Swarm is encrypted"), "{refused}");
+    let rejected = said(&docker(&daemon, &home, &["node", "ls"], ""));
+    assert!(rejected.contains("Swarm is encrypted"), "{rejected}");
     let wrong = said(&docker(
         &daemon,
         &home,

@@ -1,5 +1,5 @@
 //! Docker's command line. The transcripts were recorded with Docker Swarm, so a user reads the same
-//! here. The commands for the cluster itself are in [`a_cluster_lives_and_ends`].
+//! here. The commands for the cluster itself are in [`a_cluster_is_created_and_dissolved`].
 
 use muster_require::require;
 use std::{
@@ -21,25 +21,23 @@ const TRANSCRIPTS: &[&str] = &[
     include_str!("nodes.txt"),
     include_str!("services.txt"),
     include_str!("stack.txt"),
-    include_str!("refused.txt"),
+    include_str!("rejected.txt"),
 ];
 
-/// Returns the different versions of the program on this machine. Debian's package has an old one.
+/// Returns the different versions of the client on this machine. Debian's package has an old one.
 fn versions() -> Vec<PathBuf> {
-    let folders = std::env::var("PATH").unwrap_or_default();
-    let found = folders
-        .split(':')
-        .map(|folder| Path::new(folder).join("docker"));
+    let dirs = std::env::var("PATH").unwrap_or_default();
+    let found = dirs.split(':').map(|dir| Path::new(dir).join("docker"));
     let mut versions: Vec<(Vec<u8>, PathBuf)> = Vec::new();
-    for program in found.filter(|program| program.is_file()) {
-        let Ok(output) = Command::new(&program).arg("--version").output() else {
+    for binary in found.filter(|binary| binary.is_file()) {
+        let Ok(output) = Command::new(&binary).arg("--version").output() else {
             continue;
         };
         if output.status.success() && !versions.iter().any(|(known, _)| *known == output.stdout) {
-            versions.push((output.stdout, program));
+            versions.push((output.stdout, binary));
         }
     }
-    versions.into_iter().map(|(_, program)| program).collect()
+    versions.into_iter().map(|(_, binary)| binary).collect()
 }
 
 #[test]
@@ -48,28 +46,28 @@ fn output_reads_as_with_docker_swarm() {
     let managers = Managers::start();
     for (number, version) in versions().iter().enumerate() {
         let home = home_of(version);
-        let programs = home.path().join("bin");
-        // Each version asks another manager.
+        let bin_dir = home.path().join("bin");
+        // Each version calls another manager.
         let daemon = &managers.cluster[number % managers.cluster.nodes().len()];
         for transcript in TRANSCRIPTS {
-            replay(transcript, daemon, &programs, home.path());
+            replay(transcript, daemon, &bin_dir, home.path());
         }
     }
 }
 
-/// Makes a folder for one version of the program, which is `bin/docker` there.
+/// Makes a directory for one version of the client, which is `bin/docker` there.
 fn home_of(version: &Path) -> TempDir {
     eprintln!("with {}", version.display());
-    let home = tempfile::tempdir().expect("a temporary folder");
+    let home = tempfile::tempdir().expect("a temporary directory");
     fs::write(home.path().join("stack.yml"), include_str!("stack.yml")).expect("a stack file");
-    fs::create_dir(home.path().join("bin")).expect("a folder");
+    fs::create_dir(home.path().join("bin")).expect("a directory");
     symlink(version, home.path().join("bin/docker")).expect("a link");
     home
 }
 
 fn command(daemon: &Daemon, home: &TempDir) -> Command {
-    let program = home.path().join("bin/docker");
-    client(&program.to_string_lossy(), daemon, home.path())
+    let binary = home.path().join("bin/docker");
+    client(&binary.to_string_lossy(), daemon, home.path())
 }
 
 /// Runs a command that must succeed, and returns its output.
@@ -86,7 +84,7 @@ fn docker(daemon: &Daemon, home: &TempDir, args: &[&str]) -> String {
 }
 
 /// Runs a command that must fail, and returns its message.
-fn refused(daemon: &Daemon, home: &TempDir, args: &[&str]) -> String {
+fn rejected(daemon: &Daemon, home: &TempDir, args: &[&str]) -> String {
     let output = command(daemon, home).args(args).output();
     let output = output.expect("docker runs");
     let printed = said(&output);
@@ -95,28 +93,28 @@ fn refused(daemon: &Daemon, home: &TempDir, args: &[&str]) -> String {
 }
 
 #[test]
-fn a_cluster_lives_and_ends() {
+fn a_cluster_is_created_and_dissolved() {
     require!(present(&[&["docker", "--version"]]));
     for version in versions() {
-        live_and_end(home_of(&version));
+        create_and_dissolve(home_of(&version));
     }
 }
 
-fn live_and_end(home: TempDir) {
+fn create_and_dissolve(home: TempDir) {
     let hosts = Hosts::make(3);
     let nodes = daemons(&hosts);
-    let outside = refused(&nodes[0], &home, &["node", "ls"]);
+    let outside = rejected(&nodes[0], &home, &["node", "ls"]);
     assert!(
         outside.contains("This node is not a swarm manager."),
         "{outside}"
     );
 
-    let told = docker(&nodes[0], &home, &["swarm", "init"]);
-    assert!(told.contains("is now a manager."), "{told}");
-    join_as_told(&nodes[1], &home, &told);
-    let told = docker(&nodes[0], &home, &["swarm", "join-token", "manager"]);
-    join_as_told(&nodes[2], &home, &told);
-    let again = refused(&nodes[2], &home, &["swarm", "init"]);
+    let printed = docker(&nodes[0], &home, &["swarm", "init"]);
+    assert!(printed.contains("is now a manager."), "{printed}");
+    join_as_printed(&nodes[1], &home, &printed);
+    let printed = docker(&nodes[0], &home, &["swarm", "join-token", "manager"]);
+    join_as_printed(&nodes[2], &home, &printed);
+    let again = rejected(&nodes[2], &home, &["swarm", "init"]);
     assert!(
         again.contains("This node is already part of a swarm."),
         "{again}"
@@ -138,7 +136,7 @@ fn live_and_end(home: TempDir) {
         || shown(roles),
         "host1 Ready Leader\nhost2 Ready \nhost3 Ready Reachable",
     );
-    wait_refused_as_worker(&nodes[1], &home);
+    wait_rejected_as_worker(&nodes[1], &home);
 
     rotate_worker_token(&nodes[0], &home);
     docker(&nodes[1], &home, &["swarm", "leave"]);
@@ -154,8 +152,8 @@ fn live_and_end(home: TempDir) {
 }
 
 /// The manager of a demoted host needs a moment to stop.
-fn wait_refused_as_worker(node: &Daemon, home: &TempDir) {
-    wait::until("the worker to refuse", || {
+fn wait_rejected_as_worker(node: &Daemon, home: &TempDir) {
+    wait::until("the worker to reject", || {
         let mut list = command(node, home);
         let said = said(&list.args(["service", "ls"]).output().expect("docker runs"));
         let is_worker = said.contains("This node is not a swarm manager.");
@@ -171,21 +169,21 @@ fn rotate_worker_token(node: &Daemon, home: &TempDir) {
 }
 
 /// Runs the command that another node has printed for joining.
-fn join_as_told(node: &Daemon, home: &TempDir, said: &str) {
-    let told = said
+fn join_as_printed(node: &Daemon, home: &TempDir, said: &str) {
+    let printed = said
         .lines()
         .find_map(|line| line.trim().strip_prefix("docker swarm join "));
-    let words: Vec<&str> = told
+    let words: Vec<&str> = printed
         .unwrap_or_else(|| panic!("no command in {said}"))
         .split(' ')
         .collect();
     docker(node, home, &[&["swarm", "join"], &words[..]].concat());
 }
 
-fn wait_for(mut look: impl FnMut() -> String, expected: &str) {
+fn wait_for(mut poll: impl FnMut() -> String, expected: &str) {
     wait::until(expected, || {
-        let seen = look();
-        // The command line trims the end of a line.
+        let seen = poll();
+        // The command line trims trailing whitespace.
         let same = seen
             .lines()
             .map(str::trim_end)

@@ -8,14 +8,14 @@ from docker import types
 client = docker.from_env()
 
 
-def wait(what, look):
-    end = time.monotonic() + 90
-    while not look():
-        assert time.monotonic() < end, f"waited in vain for {what}"
+def wait(what, check):
+    deadline = time.monotonic() + 90
+    while not check():
+        assert time.monotonic() < deadline, f"waited in vain for {what}"
         time.sleep(0.1)
 
 
-def refused(status, call):
+def rejected(status, call):
     try:
         call()
     except docker.errors.APIError as error:
@@ -40,7 +40,7 @@ network = client.networks.create("back", driver="overlay", attachable=True, labe
 assert client.networks.list(names=["back"])[0].id == network.id
 secret = client.secrets.create(name="password", data=b"hello", labels={"team": "a"})
 config = client.configs.create(name="settings", data=b"level = info")
-refused(409, lambda: client.secrets.create(name="password", data=b"other"))
+rejected(409, lambda: client.secrets.create(name="password", data=b"other"))
 
 service = client.services.create(
     "alpine:3.10",
@@ -65,8 +65,8 @@ def running():
 
 wait("two tasks", lambda: len(running()) == 2)
 assert all(task["NetworksAttachments"] for task in running())
-refused(409, lambda: client.services.create("alpine:3.10", name="web"))
-refused(400, secret.remove)
+rejected(409, lambda: client.services.create("alpine:3.10", name="web"))
+rejected(400, secret.remove)
 
 # Reads the object, changes one field and writes everything back.
 service.reload()
@@ -86,10 +86,10 @@ wait("the update", lambda: client.services.get("web").attrs["UpdateStatus"]["Sta
 service.reload()
 old = service.version
 assert service.force_update()
-refused(500, lambda: client.api.update_service("web", old, name="web", task_template=after["TaskTemplate"]))
+rejected(500, lambda: client.api.update_service("web", old, name="web", task_template=after["TaskTemplate"]))
 
 assert service.remove()
-refused(404, lambda: client.services.get("web"))
+rejected(404, lambda: client.services.get("web"))
 wait("the secret to be free", lambda: secret.remove())
 assert config.remove()
 network.remove()

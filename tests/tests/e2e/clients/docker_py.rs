@@ -8,10 +8,10 @@ const PYTHON: &str = "/usr/bin/python3";
 
 #[test]
 fn a_script_with_docker_py_works() {
-    let programs: &[&[&str]] = &[&[PYTHON, "-c", "import docker"]];
-    require!(present(programs));
+    let commands: &[&[&str]] = &[&[PYTHON, "-c", "import docker"]];
+    require!(present(commands));
     let managers = Managers::start();
-    let home = tempfile::tempdir().expect("a temporary folder");
+    let home = tempfile::tempdir().expect("a temporary directory");
     let output = client(PYTHON, &managers.cluster[1], home.path())
         .args(["-c", include_str!("docker_py.py")])
         .output()

@@ -1,4 +1,4 @@
-//! The daemon keeps its answers, and writes only changed objects again. Clients must not notice it.
+//! The daemon caches its responses, and serializes only changed objects again. Clients must not notice it.
 
 use std::os::unix::net::UnixStream;
 
@@ -28,7 +28,7 @@ const STEPS: [&str; 14] = [
 ];
 
 #[test]
-fn kept_answers_equal_new_ones() {
+fn cached_responses_equal_new_ones() {
     let daemon = Daemon::cluster(MUSTER, Engine::Sim);
     let get = |path: &str| {
         let stream = UnixStream::connect(docker_socket(&daemon)).expect("the daemon listens");
@@ -37,9 +37,9 @@ fn kept_answers_equal_new_ones() {
     for (step, version) in STEPS.into_iter().zip(42..) {
         daemon.ok(&step.split(' ').collect::<Vec<_>>());
         for path in ["tasks", "services", "services?status=1"] {
-            // Tasks may change between both answers.
-            wait::until("the answers to be the same", || {
-                // Nothing has been kept for a version that nobody has asked for.
+            // Tasks may change between both responses.
+            wait::until("the responses to be the same", || {
+                // Nothing has been cached for a version that nobody has requested.
                 let [kept, new] = [41, version].map(|minor| get(&format!("/v1.{minor}/{path}")));
                 let differs = || format!("{path} after {step:?}:\n{kept:#}\nand\n{new:#}");
                 (kept == new).then_some(()).ok_or_else(differs)

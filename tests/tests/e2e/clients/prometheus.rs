@@ -18,19 +18,19 @@ use tempfile::TempDir;
 use super::{Managers, docker_socket, http, present};
 
 struct Prometheus {
-    folder: TempDir,
+    dir: TempDir,
     address: SocketAddr,
     child: Child,
 }
 
 impl Prometheus {
     fn start(daemon: &Daemon) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let config = include_str!("prometheus.yml")
             .replace("SOCKET", &docker_socket(daemon).to_string_lossy())
             .replace("OWN_ADDRESS", &address.to_string());
-        let path = |name: &str| folder.path().join(name);
+        let path = |name: &str| dir.path().join(name);
         fs::write(path("prometheus.yml"), config).expect("a settings file");
         let child = Command::new("prometheus")
             .arg(format!(
@@ -45,7 +45,7 @@ impl Prometheus {
             .spawn()
             .expect("prometheus starts");
         Self {
-            folder,
+            dir,
             address,
             child,
         }
@@ -54,13 +54,13 @@ impl Prometheus {
     /// Returns a label of each healthy target of a job.
     fn found(&self, job: &str, label: &str) -> Result<BTreeSet<String>, String> {
         let connection = TcpStream::connect(self.address).map_err(|error| error.to_string())?;
-        let (head, body) = http::ask(connection, "GET /api/v1/targets?state=active");
-        // It refuses until it has read its settings.
+        let (head, body) = http::send(connection, "GET /api/v1/targets?state=active");
+        // It rejects until it has read its settings.
         if !head.contains(" 200 OK") {
             return Err(head);
         }
-        let answer: Value = serde_json::from_str(&body).expect("the body is JSON");
-        let targets = answer["data"]["activeTargets"]
+        let response: Value = serde_json::from_str(&body).expect("the body is JSON");
+        let targets = response["data"]["activeTargets"]
             .as_array()
             .expect("a list")
             .iter();
@@ -74,7 +74,7 @@ impl Prometheus {
         wait::until("the targets", || {
             let found = self.found(job, label)?;
             let same = found.iter().eq(expected.iter());
-            let log = || fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
+            let log = || fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
             if same {
                 Ok(())
             } else {

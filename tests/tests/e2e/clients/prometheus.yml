@@ -1,5 +1,5 @@
-# Finds services, tasks and nodes. Every target is replaced by Prometheus itself, so that nothing else
-# is asked for its metrics.
+# Finds services, tasks and nodes. Every target is replaced by Prometheus itself, so nothing else
+# is scraped.
 global:
   scrape_interval: 1s
 

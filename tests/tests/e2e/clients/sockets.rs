@@ -1,4 +1,4 @@
-//! The socket for reading, and requests that are broken before any route looks at them.
+//! The socket for reading, and requests that are broken before any route inspects them.
 
 use std::{
     io::{Read, Write},
@@ -21,18 +21,18 @@ fn connect(socket: &Path) -> UnixStream {
 }
 
 /// Sends a request whose header announces `length` bytes. Returns the status and the message.
-fn refusal(socket: &Path, request: &str, length: usize, body: &[u8]) -> (String, String) {
+fn rejection(socket: &Path, request: &str, length: usize, body: &[u8]) -> (String, String) {
     let mut stream = connect(socket);
     let head = format!("{request} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n");
-    // The daemon may answer and close before it has read everything.
+    // The daemon may respond and close before it has read everything.
     let _ = stream.write_all(&[head.as_bytes(), body].concat());
     if body.len() < length {
         stream.shutdown(Shutdown::Write).expect("a connection");
     }
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer);
-    let answer = String::from_utf8(answer).expect("text");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("an answer");
+    let mut response = Vec::new();
+    let _ = stream.read_to_end(&mut response);
+    let response = String::from_utf8(response).expect("text");
+    let (head, body) = response.split_once("\r\n\r\n").expect("a response");
     let body: Value = serde_json::from_str(body).expect("JSON");
     let status = head.split(' ').nth(1).expect("a status");
     let message = body["message"].as_str().expect("a message");
@@ -51,10 +51,10 @@ fn broken_requests_get_dockers_errors_and_change_nothing() {
         ("PUT /v1.41/services", 0, &[], "404", "page not found"),
         ("GET /v2.0/services", 0, &[], "400", "is too new"),
         ("GET /v1.12/services", 0, &[], "400", "is too old"),
-        (create, spec.len() + 1, spec, "400", "ended early"),
+        (create, spec.len() + 1, spec, "400", "is incomplete"),
         (create, large.len(), &large, "413", "is larger than"),
     ] {
-        let (found, message) = refusal(&socket, request, length, body);
+        let (found, message) = rejection(&socket, request, length, body);
         let is_right = found == status && message.contains(words);
         assert!(is_right, "{request}: {found} {message}");
     }
@@ -65,7 +65,7 @@ fn broken_requests_get_dockers_errors_and_change_nothing() {
 fn the_socket_for_reading_changes_nothing_and_shows_no_tokens() {
     let mut daemon = Daemon::cluster(MUSTER, Engine::Sim);
     daemon.ok(&["service", "create", "--quiet", "--name", "web", "web:1"]);
-    let socket = daemon.folder.join("named/docker.sock");
+    let socket = daemon.dir.join("named/docker.sock");
     daemon.stop();
     daemon.add_flag(&format!("--api-read-only-socket={}", socket.display()));
     daemon.restart();
@@ -84,7 +84,7 @@ fn the_socket_for_reading_changes_nothing_and_shows_no_tokens() {
     assert!(full.to_string().contains("MST-1-"), "{full}");
     assert!(!get("/v1.41/swarm").to_string().contains("MST-1-"));
     for request in ["DELETE /v1.41/services/web", "GET /v1.41/swarm/unlockkey"] {
-        assert_eq!(refusal(&socket, request, 0, &[]).0, "403", "{request}");
+        assert_eq!(rejection(&socket, request, 0, &[]).0, "403", "{request}");
     }
     assert_eq!(get("/v1.41/services")[0]["Spec"]["Name"], "web");
 }

@@ -1,5 +1,5 @@
 //! Traefik is in no package of Debian, so its requests are repeated here as versions 2.11.2, 3.0.0 and 3.6.12
-//! made them. The addresses are found in the answers as Traefik finds them.
+//! made them. The addresses are found in the responses as Traefik finds them.
 
 use muster_require::require;
 use std::{collections::BTreeSet, os::unix::net::UnixStream};
@@ -13,8 +13,8 @@ fn connect(daemon: &Daemon) -> UnixStream {
     UnixStream::connect(docker_socket(daemon)).expect("the daemon listens")
 }
 
-fn list(answer: &Value) -> &[Value] {
-    answer.as_array().expect("a list")
+fn list(response: &Value) -> &[Value] {
+    response.as_array().expect("a list")
 }
 
 /// Returns the addresses of a service's servers. `version` begins each path.
@@ -35,7 +35,7 @@ fn servers(daemon: &Daemon, version: &str, label: &str) -> BTreeSet<String> {
         ));
         for task in list(&tasks) {
             let node = task["NodeID"].as_str().expect("the task has a node");
-            // Only new versions look at the node.
+            // Only new versions inspect the node.
             if version != "v1.24" {
                 let node = get(&format!("nodes/{node}"));
                 assert!(node["Status"]["Addr"].is_string(), "{node}");
@@ -84,7 +84,7 @@ fn traefik_finds_the_addresses_of_tasks() {
         .concat());
     }
 
-    let (head, body) = http::ask(connect(daemon), "HEAD /_ping");
+    let (head, body) = http::send(connect(daemon), "HEAD /_ping");
     let head = head.to_lowercase();
     assert!(
         head.contains(" 200 ok") && body.is_empty(),

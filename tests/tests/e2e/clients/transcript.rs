@@ -22,26 +22,31 @@ struct Exchange<'a> {
     expected: Vec<&'a str>,
 }
 
-/// Runs a transcript with the version of docker's command line that is in the folder `programs`.
-pub(super) fn replay(transcript: &str, daemon: &Daemon, programs: &Path, home: &Path) {
+/// Runs a transcript with the version of docker's command line that is in the directory `bin_dir`.
+pub(super) fn replay(transcript: &str, daemon: &Daemon, bin_dir: &Path, home: &Path) {
     for exchange in exchanges(transcript) {
         let run = || {
             let mut shell: Command = client("sh", daemon, home);
             let path = std::env::var("PATH").unwrap_or_default();
-            shell.env("PATH", format!("{}:{path}", programs.display()));
+            shell.env("PATH", format!("{}:{path}", bin_dir.display()));
             let output = shell.args(["-c", exchange.command]).output();
             normalized(&said(&output.expect("a shell runs")))
         };
-        let check = |printed: String| match matches(&exchange.expected, &printed) {
-            true => Ok(()),
-            false => Err(format!(
-                "$ {}\n--- expected\n{}\n--- printed\n{printed}",
-                exchange.command,
-                exchange.expected.join("\n")
-            )),
+        let check = |printed: String| {
+            if matches(&exchange.expected, &printed) {
+                Ok(())
+            } else {
+                Err(format!(
+                    "$ {}\n--- expected\n{}\n--- printed\n{printed}",
+                    exchange.command,
+                    exchange.expected.join("\n")
+                ))
+            }
         };
         if reads(exchange.command) {
-            wait::until("the expected output", || check(run()).map_err(Lines));
+            wait::until("the expected output", || {
+                check(run()).map_err(VerbatimOutput)
+            });
         } else if let Err(difference) = check(run()) {
             panic!("{difference}\n{}", daemon.log());
         }
@@ -49,9 +54,9 @@ pub(super) fn replay(transcript: &str, daemon: &Daemon, programs: &Path, home: &
 }
 
 /// Shows text as it is in a message about a condition that was waited for in vain.
-struct Lines(String);
+struct VerbatimOutput(String);
 
-impl std::fmt::Debug for Lines {
+impl std::fmt::Debug for VerbatimOutput {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(&self.0)
     }

@@ -15,11 +15,11 @@ use std::{
 
 use anyhow::{Context, ensure};
 use muster::demo::image;
-use muster_engine::{Containers, Definition, Interface, Limits, Network, Report, State};
+use muster_engine::{Containers, Definition, Interface, Limits, Network, ShimReport, State};
 use muster_tests::engine::Images;
 use muster_types::network::ethernet_address;
 
-use super::{Size, compare};
+use super::{EngineOptions, compare};
 
 /// Number of containers that are started at once.
 const AT_ONCE: usize = 8;
@@ -28,7 +28,7 @@ const PIDS: u64 = 4096;
 const BRIDGE: &str = "muster-bench";
 
 /// Something that starts containers.
-trait Starts: Sync {
+trait ContainerStarter: Sync {
     fn start(&self) -> anyhow::Result<String>;
     fn remove(&self, containers: &[String]) -> anyhow::Result<()>;
 }
@@ -37,18 +37,18 @@ struct Docker {
     image: String,
 }
 
-pub(super) fn run_command(program: &str, args: &[&str]) -> anyhow::Result<String> {
-    let output = Command::new(program).args(args).output()?;
+pub(super) fn run_command(binary: &str, args: &[&str]) -> anyhow::Result<String> {
+    let output = Command::new(binary).args(args).output()?;
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.success(),
-        "{program} {}: {said}",
+        "{binary} {}: {said}",
         args.join(" ")
     );
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-impl Starts for Docker {
+impl ContainerStarter for Docker {
     fn start(&self) -> anyhow::Result<String> {
         let (memory, pids) = (MEMORY_BYTES.to_string(), PIDS.to_string());
         let limits = ["--memory", &memory, "--pids-limit", &pids];
@@ -66,16 +66,16 @@ impl Starts for Docker {
 }
 
 struct Embedded<'a> {
-    program: &'a str,
-    folder: tempfile::TempDir,
+    binary: &'a str,
+    dir: tempfile::TempDir,
     containers: Containers,
     next: AtomicU32,
 }
 
 impl<'a> Embedded<'a> {
-    fn open(program: &'a str) -> anyhow::Result<Self> {
-        let folder = tempfile::Builder::new().prefix("muster-bench-").tempdir()?;
-        let layer = folder.path().join("layers/app");
+    fn open(binary: &'a str) -> anyhow::Result<Self> {
+        let dir = tempfile::Builder::new().prefix("muster-bench-").tempdir()?;
+        let layer = dir.path().join("layers/app");
         fs::create_dir_all(&layer)?;
         let app = layer.join("app");
         fs::write(&app, image::program())?;
@@ -83,9 +83,9 @@ impl<'a> Embedded<'a> {
         run_command("ip", &["link", "add", BRIDGE, "type", "bridge"])?;
         run_command("ip", &["link", "set", BRIDGE, "up"])?;
         Ok(Self {
-            program,
-            containers: Containers::open(folder.path().join("containers"))?,
-            folder,
+            binary,
+            containers: Containers::open(dir.path().join("containers"))?,
+            dir,
             next: AtomicU32::new(1),
         })
     }
@@ -94,7 +94,7 @@ impl<'a> Embedded<'a> {
         let address = Ipv4Addr::from_bits(Ipv4Addr::new(10, 254, 0, 0).to_bits() + number + 1);
         Definition {
             id: format!("bench-{}-{number}", std::process::id()),
-            layers_in: self.folder.path().join("layers"),
+            layers_in: self.dir.path().join("layers"),
             layers: vec!["app".to_owned()],
             args: vec!["/app".to_owned()],
             env: vec!["PATH=/".to_owned()],
@@ -142,11 +142,11 @@ impl Drop for Embedded<'_> {
     }
 }
 
-impl Starts for Embedded<'_> {
+impl ContainerStarter for Embedded<'_> {
     fn start(&self) -> anyhow::Result<String> {
         let definition = self.definition(self.next.fetch_add(1, Ordering::Relaxed));
         self.containers.create(&definition)?;
-        let mut shim = Command::new(self.program)
+        let mut shim = Command::new(self.binary)
             .args(self.containers.shim(&definition.id))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -156,9 +156,9 @@ impl Starts for Embedded<'_> {
         BufReader::new(output).read_line(&mut line)?;
         // Its exit code does not matter, but somebody has to take it.
         thread::spawn(move || shim.wait());
-        match Report::parse(&line) {
-            Report::Running => Ok(definition.id),
-            Report::Failed(error) => Err(error.into()),
+        match ShimReport::parse(&line) {
+            ShimReport::Running => Ok(definition.id),
+            ShimReport::Failed(error) => Err(error.into()),
         }
     }
 
@@ -169,7 +169,7 @@ impl Starts for Embedded<'_> {
 }
 
 /// Starts containers one after the other. Returns the milliseconds of each start.
-fn singly(engine: &impl Starts, count: u64) -> anyhow::Result<Vec<f64>> {
+fn singly(engine: &impl ContainerStarter, count: u64) -> anyhow::Result<Vec<f64>> {
     let mut times = Vec::new();
     for _ in 0..count {
         let began = Instant::now();
@@ -181,7 +181,7 @@ fn singly(engine: &impl Starts, count: u64) -> anyhow::Result<Vec<f64>> {
 }
 
 /// Returns the seconds until all containers have started.
-fn at_once(engine: &impl Starts, count: u64) -> anyhow::Result<f64> {
+fn at_once(engine: &impl ContainerStarter, count: u64) -> anyhow::Result<f64> {
     let left = std::sync::atomic::AtomicU64::new(count);
     let take = || {
         let mut containers = Vec::new();
@@ -208,13 +208,13 @@ fn at_once(engine: &impl Starts, count: u64) -> anyhow::Result<f64> {
     Ok(took)
 }
 
-pub(super) fn run(program: &str, size: Size) -> anyhow::Result<()> {
+pub(super) fn run(binary: &str, size: EngineOptions) -> anyhow::Result<()> {
     ensure!(Path::new("/sys/fs/cgroup").exists(), "cgroups are needed");
     let images = Images::make(&["1.0.0"]);
     let docker = Docker {
         image: images.name("1.0.0"),
     };
-    let embedded = Embedded::open(program)?;
+    let embedded = Embedded::open(binary)?;
     let (mut single, mut many) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
     for _ in 0..size.rounds {
         single.0.extend(singly(&embedded, size.singles)?);
@@ -225,11 +225,12 @@ pub(super) fn run(program: &str, size: Size) -> anyhow::Result<()> {
     compare(
         "one container until it runs",
         "ms",
-        (&single.0, &single.1),
+        &single.0,
+        &single.1,
         "docker run",
     );
     let title = format!("{} containers, {AT_ONCE} at a time", size.containers);
-    compare(&title, "s", (&many.0, &many.1), "docker run");
+    compare(&title, "s", &many.0, &many.1, "docker run");
     let container = embedded.start()?;
     println!(
         "memory of a running container's shim: {:.2} MiB",

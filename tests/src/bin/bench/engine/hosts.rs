@@ -16,12 +16,12 @@ use muster_tests::{
     host_engine::HostEngine,
 };
 
-use super::{Size, compare};
+use super::{EngineOptions, compare};
 use crate::{idle::resident_mib, networks::docker, service};
 
 const HOSTS: usize = 5;
 const SERVICE: &str = "bench";
-/// Pause between two looks at Swarm's tasks.
+/// Interval between two polls of Swarm's tasks.
 const POLL: Duration = Duration::from_millis(100);
 
 /// Docker Swarm on the hosts' engines.
@@ -137,8 +137,8 @@ impl Swarm {
 fn remove(manager: &Daemon) {
     manager.ok(&["service", "rm", SERVICE]);
     let groups = ["/sys/fs/cgroup/pids/muster", "/sys/fs/cgroup/muster"];
-    let is_empty = |folder: &str| {
-        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let is_empty = |dir: &str| {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
         !entries.into_iter().any(|entry| entry.path().is_dir())
     };
     while !groups.into_iter().all(is_empty) {
@@ -146,7 +146,7 @@ fn remove(manager: &Daemon) {
     }
 }
 
-pub(super) fn run(program: &str, size: Size) -> anyhow::Result<()> {
+pub(super) fn run(binary: &str, size: EngineOptions) -> anyhow::Result<()> {
     hosts::present()
         .map_err(anyhow::Error::msg)
         .context("five hosts are needed")?;
@@ -155,7 +155,7 @@ pub(super) fn run(program: &str, size: Size) -> anyhow::Result<()> {
     let hosts = Hosts::make(HOSTS);
     let swarm = Swarm::make(&hosts, &images)?;
     let start = |host| {
-        let mut daemon = Daemon::prepare(program, Engine::Embedded, hosts.place(host));
+        let mut daemon = Daemon::prepare(binary, Engine::Embedded, hosts.place(host));
         daemon.separate_images();
         daemon.restart();
         daemon
@@ -196,8 +196,8 @@ pub(super) fn run(program: &str, size: Size) -> anyhow::Result<()> {
         swarm.check_pulls()?;
     }
     let title = format!("service create with {many} replicas");
-    compare(&title, "s", (&created.0, &created.1), "Docker Swarm");
+    compare(&title, "s", &created.0, &created.1, "Docker Swarm");
     let title = format!("update of {some} replicas");
-    compare(&title, "s", (&updated.0, &updated.1), "Docker Swarm");
+    compare(&title, "s", &updated.0, &updated.1, "Docker Swarm");
     Ok(())
 }

@@ -9,13 +9,13 @@ use muster_tests::{
 };
 use rand::RngCore;
 
-use super::{Size, alone::run_command, compare};
+use super::{EngineOptions, alone::run_command, compare};
 
 const LAYERS: usize = 4;
 const FILES: usize = 25;
 const FILE_BYTES: usize = 2 << 20;
 
-pub(super) fn run(program: &str, size: Size) -> anyhow::Result<()> {
+pub(super) fn run(binary: &str, size: EngineOptions) -> anyhow::Result<()> {
     if registry::present().is_err() {
         return Ok(());
     }
@@ -24,7 +24,7 @@ pub(super) fn run(program: &str, size: Size) -> anyhow::Result<()> {
     push(&image)?;
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for _ in 0..size.rounds {
-        let daemon = Daemon::cluster(program, Engine::Embedded);
+        let daemon = Daemon::cluster(binary, Engine::Embedded);
         let began = Instant::now();
         daemon.ok(&["image", "pull", &image]);
         ours.push(began.elapsed().as_secs_f64());
@@ -39,21 +39,22 @@ pub(super) fn run(program: &str, size: Size) -> anyhow::Result<()> {
     compare(
         &format!("pull of an image with {mib} MiB"),
         "s",
-        (&ours, &theirs),
+        &ours,
+        &theirs,
         "Docker Engine",
     );
     Ok(())
 }
 
-/// Makes an image whose files shrink to half of their size, like programs do, and gives it to the registry.
+/// Makes an image whose files shrink to half of their size, like binaries do, and gives it to the registry.
 fn push(image: &str) -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let mut recipe = "FROM scratch\n".to_owned();
     for layer in 0..LAYERS {
-        fill(&folder.path().join(layer.to_string()))?;
+        fill(&dir.path().join(layer.to_string()))?;
         recipe.push_str(&format!("COPY {layer} /{layer}\n"));
     }
-    fs::write(folder.path().join("Dockerfile"), recipe)?;
+    fs::write(dir.path().join("Dockerfile"), recipe)?;
     run_command(
         "docker",
         &[
@@ -61,7 +62,7 @@ fn push(image: &str) -> anyhow::Result<()> {
             "--quiet",
             "--tag",
             image,
-            &folder.path().to_string_lossy(),
+            &dir.path().to_string_lossy(),
         ],
     )?;
     run_command("docker", &["push", "--quiet", image])?;

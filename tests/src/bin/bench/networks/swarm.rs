@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use muster_chaos::hosts::Hosts;
 use muster_tests::host_engine::HostEngine;
 
-use super::ends::Namespace;
+use super::endpoints::Namespace;
 
 const NETWORK: &str = "swarm";
 

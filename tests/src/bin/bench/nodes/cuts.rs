@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context;
 
-use super::{AFTER_CUT, Field, HOSTS, MANAGERS, SERVICE, SINGLE};
+use super::{AFTER_CUT, HOSTS, MANAGERS, NodeTestbed, SERVICE, SINGLE};
 
 /// Number of tasks of each kind that ran before one cut and not after it.
 struct Restarts {
@@ -17,20 +17,24 @@ struct Restarts {
     single: usize,
 }
 
-pub(super) fn measure(field: &Field, rounds: usize, spans: &[Duration]) -> anyhow::Result<()> {
+pub(super) fn measure(
+    testbed: &NodeTestbed,
+    rounds: usize,
+    spans: &[Duration],
+) -> anyhow::Result<()> {
     for span in spans {
         let mut by_role = BTreeMap::<&str, Vec<Restarts>>::new();
         for round in 0..rounds {
             let host = round % HOSTS;
             let role = match host {
-                host if host == field.cluster.leader() => "the leader's host",
+                host if host == testbed.cluster.leader() => "the leader's host",
                 host if host < MANAGERS => "a follower's host",
                 _ => "a worker's host",
             };
             by_role
                 .entry(role)
                 .or_default()
-                .push(field.short_cut(host, *span)?);
+                .push(testbed.short_cut(host, *span)?);
         }
         println!(
             "a node cut off for {:.1} s, tasks that were replaced or restarted",
@@ -52,15 +56,15 @@ pub(super) fn measure(field: &Field, rounds: usize, spans: &[Duration]) -> anyho
     Ok(())
 }
 
-impl Field {
+impl NodeTestbed {
     fn short_cut(&self, host: usize, span: Duration) -> anyhow::Result<Restarts> {
-        let ask = (0..MANAGERS)
+        let via = (0..MANAGERS)
             .find(|manager| *manager != host)
             .context("another manager")?;
-        let before = self.listed(ask)?;
+        let before = self.listed(via)?;
         self.hosts.cut_for(host, span);
         thread::sleep(AFTER_CUT);
-        let after = self.listed(ask)?;
+        let after = self.listed(via)?;
         let lost = |service: &str| {
             before
                 .difference(&after)
@@ -80,11 +84,11 @@ impl Field {
     /// Returns the seconds from the end of a cut that was longer than the lease until the tasks
     /// that were replaced meanwhile have stopped on the host.
     pub(super) fn surplus(&self, host: usize) -> anyhow::Result<f64> {
-        let (node, ask) = (self.cluster[host].node_id(), (host + 1) % MANAGERS);
+        let (node, via) = (self.cluster[host].node_id(), (host + 1) % MANAGERS);
         let surplus = self.containers(host)?;
         self.hosts.cut(host);
         self.wait("the replicas to run elsewhere", || {
-            self.running(ask, Some(&node))
+            self.running(via, Some(&node))
                 .is_some_and(|running| running.len() == self.replicas)
         })?;
         self.hosts.heal(host);

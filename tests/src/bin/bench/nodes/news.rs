@@ -15,25 +15,25 @@ use muster_proto::v1;
 use muster_tests::host_engine::HostEngine;
 use tokio::task::JoinSet;
 
-use super::{Field, HOSTS, POLL, PORT};
+use super::{HOSTS, NodeTestbed, POLL, PORT};
 use crate::api;
 
 const CLIENTS: usize = 8;
 /// Minimum duration of a request that was sent to the dead node. The ingress gives up a lost dial
 /// after 1.3 s and tries another node. No other request takes as long.
 const LOST: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_millis(5);
-/// Pause after the node is known to be down. It is far longer than any effect lasts.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
+/// Delay after the node is known to be down. It is far longer than any effect lasts.
 const AFTER: Duration = Duration::from_secs(5);
 
-impl Field {
+impl NodeTestbed {
     /// Cuts the power of a worker's host. Returns the seconds from the moment at which a manager
     /// knows this to the start of the last request that was sent there. The value is negative if
     /// that request started earlier. Returns `None` if no request was lost.
     pub(super) fn news(&mut self) -> anyhow::Result<Option<f64>> {
-        let (lost, asked) = (HOSTS - 1, HOSTS - 2);
+        let (lost, entry_host) = (HOSTS - 1, HOSTS - 2);
         self.check_runs_something(lost, self.cluster.leader())?;
-        let target = SocketAddr::from((self.hosts.address(asked), PORT));
+        let target = SocketAddr::from((self.hosts.address(entry_host), PORT));
         let stop = Arc::new(AtomicBool::new(false));
         let mut clients: JoinSet<Option<Instant>> = JoinSet::new();
         for _ in 0..CLIENTS {
@@ -100,7 +100,7 @@ async fn last_lost(target: SocketAddr, stop: Arc<AtomicBool>) -> Option<Instant>
         if client.get().await.is_err() || began.elapsed() > LOST {
             last = Some(began);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(REQUEST_INTERVAL).await;
     }
     last
 }

@@ -1,5 +1,5 @@
-//! Both ends of a connection, inside the network namespaces of containers. No program in the
-//! container takes part, so that every way has the same ends.
+//! Both ends of a connection, inside the network namespaces of containers. No process in the
+//! container takes part, so every path has the same endpoints.
 
 use std::{
     fs::File,
@@ -30,7 +30,7 @@ pub(super) struct Namespace(PathBuf);
 
 /// Medians of one turn.
 #[derive(Debug)]
-pub(super) struct Measured {
+pub(super) struct TurnMedians {
     pub(super) gbits: f64,
     /// Microseconds.
     pub(super) round_trip: f64,
@@ -70,20 +70,20 @@ impl Namespace {
         })
     }
 
-    /// Serves connections until the program ends.
+    /// Serves connections until the process exits.
     pub(super) fn serve(&self) -> io::Result<()> {
         let listener = self.within(|| TcpListener::bind(("0.0.0.0", PORT)))?;
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                thread::spawn(move || answer(stream));
+                thread::spawn(move || respond(stream));
             }
         });
         Ok(())
     }
 
-    pub(super) fn measure(&self, to: SocketAddr, span: Duration) -> io::Result<Measured> {
+    pub(super) fn measure(&self, to: SocketAddr, span: Duration) -> io::Result<TurnMedians> {
         self.within(|| {
-            Ok(Measured {
+            Ok(TurnMedians {
                 gbits: throughput(to, span)?,
                 round_trip: round_trip(to)?,
                 connection: connection(to)?,
@@ -92,7 +92,7 @@ impl Namespace {
     }
 }
 
-fn answer(mut stream: TcpStream) -> io::Result<()> {
+fn respond(mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut kind = [0];
     stream.read_exact(&mut kind)?;

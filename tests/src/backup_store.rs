@@ -1,0 +1,201 @@
+//! A real S3 server on a test host, and restic as the judge of what Muster stores there.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+
+use muster_chaos::hosts::Hosts;
+use nix::unistd::Pid;
+
+use crate::{daemon::Daemon, wait};
+
+const USER: &str = "muster";
+const SECRET: &str = "not/a+secret";
+
+/// Returns a program from `PATH`, unless CI has installed it beside the build.
+#[must_use]
+pub fn program(name: &str) -> String {
+    let installed = format!(
+        "{}/../target/backup-tools/bin/{name}",
+        env!("CARGO_MANIFEST_DIR")
+    );
+    if Path::new(&installed).exists() {
+        installed
+    } else {
+        name.to_owned()
+    }
+}
+
+pub fn present() -> Result<(), String> {
+    muster_require::command(&[&program("minio"), "--version"])?;
+    muster_require::command(&[&program("restic"), "version"])?;
+    muster_require::command(&["curl", "--version"])?;
+    muster_require::command(&["rsync", "--version"])
+}
+
+/// Runs a command that must succeed, and returns its output.
+pub fn output(command: &mut Command) -> String {
+    let output = command.output().expect("the command runs");
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8_lossy(&output.stdout)
+        .trim_end()
+        .to_owned()
+}
+
+/// Returns the directory with the current data of a volume.
+#[must_use]
+pub fn data_of(manager: &Daemon, volume: &str) -> PathBuf {
+    wait::until("the volume's data to be in its place", || {
+        let printed = manager.run(&["volume", "inspect", volume]);
+        let shown: serde_json::Value = serde_json::from_str(&printed.stdout).unwrap_or_default();
+        let mut copies = shown[0]["Copies"].as_array().into_iter().flatten();
+        let current = copies
+            .find(|copy| copy["Current"] == true && copy["Generation"] == shown[0]["Generation"]);
+        current
+            .and_then(|copy| Some(PathBuf::from(copy["Mountpoint"].as_str()?)))
+            .ok_or(printed)
+    })
+}
+
+/// Returns the volume processes of a daemon.
+#[must_use]
+pub fn volume_processes(daemon: &Daemon) -> Vec<Pid> {
+    let parent = format!("\nPPid:\t{}\n", daemon.pid().unwrap_or_default());
+    let mut found = crate::daemon::processes_with(&["volume-process"]);
+    found.retain(|pid| {
+        fs::read_to_string(format!("/proc/{pid}/status"))
+            .is_ok_and(|status| status.contains(&parent))
+    });
+    found
+}
+
+#[derive(Debug)]
+pub struct S3Server {
+    child: Child,
+    address: String,
+    namespace: String,
+    /// Has the files `s3.env` and, after [`S3Server::add_to`], `store.password`.
+    pub dir: PathBuf,
+}
+
+impl S3Server {
+    #[must_use]
+    pub fn start(hosts: &Hosts, host: usize) -> Self {
+        let (dir, address) = (
+            hosts.dir().join("s3"),
+            format!("{}:9000", hosts.address(host)),
+        );
+        fs::create_dir_all(dir.join("data")).expect("a directory");
+        fs::write(
+            dir.join("s3.env"),
+            format!("AWS_ACCESS_KEY_ID={USER}\nAWS_SECRET_ACCESS_KEY={SECRET}\n"),
+        )
+        .expect("a file");
+        let mut minio = hosts.command(host, &program("minio"));
+        minio
+            .args(["server", "--quiet", "--address", &address])
+            .arg(dir.join("data"))
+            .env("HOME", &dir);
+        minio.envs([
+            ("MINIO_ROOT_USER", USER),
+            ("MINIO_ROOT_PASSWORD", SECRET),
+            ("MINIO_BROWSER", "off"),
+            ("MINIO_UPDATE", "off"),
+            ("MINIO_CI_CD", "on"),
+        ]);
+        let child = minio
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("minio runs");
+        let server = Self {
+            child,
+            address,
+            namespace: hosts.namespace(host).to_owned(),
+            dir,
+        };
+        wait::until("the bucket", || {
+            let mut curl = hosts.command(host, "curl");
+            curl.args([
+                "-sSf",
+                "--noproxy",
+                "*",
+                "-XPUT",
+                "--aws-sigv4",
+                "aws:amz:us-east-1:s3",
+                "--user",
+                &format!("{USER}:{SECRET}"),
+            ]);
+            let created = curl
+                .arg(format!("http://{}/bucket", server.address))
+                .output()
+                .expect("curl runs");
+            created.status.success().then_some(()).ok_or(created)
+        });
+        server
+    }
+
+    #[must_use]
+    pub fn pid(&self) -> Pid {
+        Pid::from_raw(self.child.id().try_into().expect("a process id"))
+    }
+
+    #[must_use]
+    pub fn url(&self) -> String {
+        format!("s3+http://{}/bucket/prod", self.address)
+    }
+
+    /// Adds the store `offsite` with the secret `s3`.
+    pub fn add_to(&self, manager: &Daemon) {
+        manager.ok(&[
+            "secret",
+            "create",
+            "s3",
+            &self.dir.join("s3.env").to_string_lossy(),
+        ]);
+        let password = manager.ok(&[
+            "backup-store",
+            "add",
+            "offsite",
+            &self.url(),
+            "--credentials",
+            "s3",
+        ]);
+        fs::write(self.dir.join("store.password"), password).expect("a file");
+    }
+
+    /// Runs restic on a repository of the store.
+    pub fn restic(&self, repository: &str, line: &str) -> String {
+        let mut restic = Command::new("nsenter");
+        restic
+            .arg(format!("--net=/run/netns/{}", self.namespace))
+            .arg(program("restic"));
+        restic.args([
+            "--password-file",
+            "store.password",
+            "--cache-dir",
+            "cache",
+            "--repo",
+        ]);
+        restic
+            .arg(format!(
+                "s3:http://{}/bucket/prod/{repository}",
+                self.address
+            ))
+            .args(line.split(' '));
+        output(
+            restic
+                .current_dir(&self.dir)
+                .env("AWS_ACCESS_KEY_ID", USER)
+                .env("AWS_SECRET_ACCESS_KEY", SECRET),
+        )
+    }
+}
+
+impl Drop for S3Server {
+    fn drop(&mut self) {
+        drop((self.child.kill(), self.child.wait()));
+    }
+}

@@ -1,0 +1,240 @@
+//! Certificates from pebble, the test authority of Let's Encrypt. Every name leads to the last host, a worker.
+
+use std::{
+    fs,
+    path::PathBuf,
+    process::{Child, Stdio},
+};
+
+use muster_chaos::hosts::{self, Hosts};
+use muster_require::require;
+use muster_tests::{
+    cluster::Cluster,
+    daemon::Engine,
+    routes::{HttpsClient, self_signed},
+    wait,
+};
+
+use crate::MUSTER;
+
+const BINDING_KEY: &str = "bm90LWEtc2VjcmV0LW5vdC1hLXNlY3JldC1ub3QtYS1zZWNyZXQ";
+
+struct AcmeSite {
+    servers: Vec<Child>,
+    cluster: Cluster,
+    hosts: Hosts,
+    root: String,
+}
+
+fn present() -> Result<(), String> {
+    hosts::present()?;
+    muster_require::command(&["sh", "-c", "command -v pebble && command -v python3"])
+}
+
+impl AcmeSite {
+    /// pebble validates HTTP-01 at `http_port`.
+    fn start(managers: usize, http_port: u16, validity_seconds: u32) -> Self {
+        let hosts = Hosts::make(managers + 1);
+        let address = hosts.address(managers);
+        let mut site = Self {
+            servers: Vec::new(),
+            cluster: Cluster::on(MUSTER, &hosts, &Engine::Sim, managers),
+            hosts,
+            root: String::new(),
+        };
+        site.hosts.remove_routes_out();
+        let [certificate, key] = self_signed(
+            site.hosts.dir(),
+            "front",
+            &format!("IP:{address},IP:127.0.0.1"),
+        );
+        let config = serde_json::json!({"pebble": {
+            "listenAddress": "127.0.0.1:14001", "managementListenAddress": "127.0.0.1:15000", "certificate": certificate, "privateKey": key,
+            "httpPort": http_port, "tlsPort": 443, "certificateValidityPeriod": validity_seconds, "domainBlocklist": ["blocked.example.com"],
+            "externalAccountBindingRequired": true, "externalAccountMACKeys": {"shop": BINDING_KEY},
+        }});
+        fs::write(site.file("pebble.json"), config.to_string()).unwrap();
+        fs::write(site.file("front.py"), include_str!("acme_front.py")).unwrap();
+        for (program, flags) in [
+            (
+                "pebble-challtestsrv",
+                "-defaultIPv6= -http01= -https01= -tlsalpn01=",
+            ),
+            ("pebble", "-config=pebble.json -dnsserver=127.0.0.1:8053"),
+            ("python3", "front.py"),
+        ] {
+            let mut server = site.hosts.command(managers, program);
+            server
+                .args(flags.split(' '))
+                .current_dir(site.hosts.dir())
+                .envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
+            site.servers.push(
+                server
+                    .stdout(Stdio::null())
+                    .stderr(Stdio::null())
+                    .spawn()
+                    .unwrap(),
+            );
+        }
+        site.curl(&["https://127.0.0.1:14000/dir"]);
+        site.resolve_to(&address.to_string());
+        site.root = site.curl(&["https://127.0.0.1:15000/roots/0"]);
+        site.muster(&format!("cluster update --acme-directory https://{address}:14000/dir --acme-ca-file {certificate} --acme-eab shop:{BINDING_KEY}"));
+        site.muster("service create -d --name web --replicas 0 app:1");
+        site
+    }
+
+    fn curl(&self, arguments: &[&str]) -> String {
+        wait::until("a server of the authority", || {
+            let output = self
+                .hosts
+                .command(self.hosts.count() - 1, "curl")
+                .args(["-skf", "--noproxy", "*"])
+                .args(arguments)
+                .output()
+                .unwrap();
+            output
+                .status
+                .success()
+                .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+                .ok_or(output)
+        })
+    }
+
+    fn resolve_to(&self, address: &str) {
+        self.curl(&[
+            "http://127.0.0.1:8055/set-default-ipv4",
+            "-d",
+            &format!(r#"{{"ip": "{address}"}}"#),
+        ]);
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.hosts.dir().join(name)
+    }
+
+    fn muster(&self, line: &str) -> String {
+        self.cluster[0].ok(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    fn add_route(&self, host: &str) {
+        self.muster(&format!("service update -d --route-add {host}:80 web"));
+    }
+
+    fn wait_listed(&self, expected: &str) {
+        wait::until(expected, || {
+            let listed = self.cluster[0].run(&[
+                "cert",
+                "ls",
+                "--format",
+                "{{.Name}} {{.Status}} {{.Problem}}",
+            ]);
+            listed.stdout.contains(expected).then_some(()).ok_or(listed)
+        });
+    }
+
+    fn wait_served(&self, host: &str) {
+        self.wait_listed(&format!("{host} valid"));
+        for node in 0..self.hosts.count() {
+            HttpsClient::new(&self.root, host, self.hosts.address(node))
+                .wait_for("/.well-known/muster/health");
+        }
+    }
+
+    fn requests(&self, path: &str) -> usize {
+        fs::read_to_string(self.file("requests"))
+            .unwrap_or_default()
+            .matches(path)
+            .count()
+    }
+}
+
+impl Drop for AcmeSite {
+    fn drop(&mut self) {
+        for server in &mut self.servers {
+            drop(server.kill().and_then(|()| server.wait()));
+        }
+    }
+}
+
+#[test]
+fn a_new_leader_continues_an_order_in_each_state() {
+    require!(present());
+    let mut site = AcmeSite::start(3, 80, 86_400);
+    site.muster("cluster update --acme-email ops@example.com");
+    for (number, path) in (1..).zip([
+        "/sign-me-up",
+        "/order-plz",
+        "/authZ",
+        "/chalZ",
+        "/finalize-order",
+        "/certZ",
+    ]) {
+        let host = format!("host{number}.example.com");
+        fs::write(site.file("hold"), path).unwrap();
+        site.add_route(&host);
+        wait::until(path, || fs::remove_file(site.file("held")));
+        let leader = site.cluster.leader();
+        site.cluster[leader].kill();
+        fs::remove_file(site.file("hold")).unwrap();
+        site.cluster[leader].restart();
+        site.wait_served(&host);
+        assert_eq!(
+            site.requests("/finalize-order"),
+            number,
+            "one certificate after a kill at {path}"
+        );
+    }
+}
+
+#[test]
+fn failures_are_explained_and_tls_alpn_takes_over_from_a_blocked_port_80() {
+    require!(present());
+    let site = AcmeSite::start(1, 81, 86_400);
+    site.add_route("shop.example.com");
+    site.wait_listed("--acme-email");
+    site.muster("cluster update --acme-email ops@example.com");
+    site.wait_served("shop.example.com");
+    site.add_route("blocked.example.com");
+    site.wait_listed("rejectedIdentifier");
+    // The host has no route there.
+    site.resolve_to("192.0.2.1");
+    site.add_route("elsewhere.example.com");
+    site.wait_listed("has to lead to ports 80 and 443");
+    fs::write(site.file("limit"), "").unwrap();
+    let said = site.cluster[0].rejected(&["cert", "renew", "shop.example.com"]);
+    assert!(
+        said.contains("rateLimited (too many orders)") && said.contains("next attempt at"),
+        "{said}"
+    );
+    let times = site.muster("cert ls --format {{.Expires}}/{{.NextAttempt}}");
+    assert!(
+        times
+            .lines()
+            .last()
+            .and_then(|line| line.split_once('/'))
+            .is_some_and(|(expiry, attempt)| expiry < attempt),
+        "Retry-After counts: {times}"
+    );
+    site.muster(&format!(
+        "cluster update --acme-directory https://{}:1/dir",
+        site.hosts.address(1)
+    ));
+    site.wait_listed("cannot be reached");
+    site.wait_served("shop.example.com");
+}
+
+#[test]
+fn a_certificate_is_renewed_early_if_the_authority_suggests_it() {
+    require!(present());
+    // Without the suggestion, the renewal would come after the longest wait of a test.
+    let site = AcmeSite::start(1, 80, 180);
+    fs::write(site.file("early"), "").unwrap();
+    site.muster("cluster update --acme-email ops@example.com");
+    site.add_route("shop.example.com");
+    site.wait_served("shop.example.com");
+    let expiry = || site.muster("cert ls --format {{.Expires}}");
+    let first = expiry();
+    wait::until("a renewal", || (expiry() > first).then_some(()).ok_or(()));
+    assert!(site.requests("replaces") > 0);
+}

@@ -1,0 +1,105 @@
+//! Loses all hosts, and runs the commands of the runbook's page for that. Only the store's URL and the join
+//! command's values are replaced.
+
+use std::{env, fs, os::unix::fs::symlink, process::Command};
+
+use muster_chaos::hosts::Hosts;
+use muster_require::require;
+use muster_tests::{
+    backup_store::{self, S3Server, output},
+    cluster::Cluster,
+    daemon::{Daemon, Engine},
+    shop, wait,
+};
+
+use crate::{MUSTER, database::psql};
+
+const PAGE: &str = include_str!("../../../docs/runbook/all-hosts-lost.md");
+
+const COMPOSE: &str = r#"
+services:
+  db:
+    image: shop/postgres:1.0.0
+    environment: {POSTGRES_USER: shop, POSTGRES_DB: shop, POSTGRES_PASSWORD_FILE: /run/secrets/key}
+    secrets: [key]
+    volumes: ["db:/var/lib/postgresql/data", "files:/files"]
+    healthcheck: {test: pg_isready -h 127.0.0.1 -U shop, interval: 2s, start_period: 90s}
+volumes:
+  db: {x-muster: {backup: {store: offsite, schedule: "0 3 1 1 *", keep: {daily: 7, weekly: 4}, method: snapshot}}}
+  files: {x-muster: {backup: {store: offsite, schedule: "* * * * *", method: live}}}
+secrets: {key: {environment: KEY}}
+"#;
+
+#[test]
+fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
+    require!(shop::present().and_then(|()| backup_store::present()));
+    let hosts = Hosts::make(5);
+    let start = |host| Daemon::start_at(MUSTER, Engine::Embedded, hosts.place(host));
+    let mut lost = Cluster::form(vec![start(0), start(1)], 1);
+    let server = S3Server::start(&hosts, 4);
+    lost[0].ok(&["cluster", "update", "--lease", "30s"]);
+    server.add_to(&lost[0]);
+    lost[0].ok(&[
+        "image",
+        "load",
+        &shop::archive("postgres").to_string_lossy(),
+    ]);
+    fs::write(server.dir.join("compose.yml"), COMPOSE).expect("a file");
+    output(
+        lost[0]
+            .muster(&["stack", "deploy", "-c", "compose.yml", "shop"])
+            .current_dir(&server.dir)
+            .env("KEY", "shop"),
+    );
+    lost[0].ok(&psql(
+        "create table orders as select generate_series(1, 1000) id",
+    ));
+    lost[0].ok(&["volume", "backup", "shop_db"]);
+    wait::until("the scheduled backup", || {
+        let ages = lost[0].ok(&["volume", "ls", "--format", "{{.Backup}}"]);
+        (ages.matches("ago").count() == 2).then_some(()).ok_or(ages)
+    });
+    for host in 0..2 {
+        hosts.power_off(host);
+        lost[host].kill();
+        lost[host].kill_containers();
+    }
+    let mut new = [start(2), start(3)];
+    drop(lost);
+
+    symlink(MUSTER, server.dir.join("muster")).expect("a link");
+    let path = format!(
+        "{}:{}",
+        server.dir.display(),
+        env::var("PATH").expect("a path")
+    );
+    let mut printed = String::new();
+    for (host, line) in PAGE
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("host")?.split_once("# "))
+    {
+        let join = printed
+            .lines()
+            .find_map(|line| line.split_once("--token "))
+            .unwrap_or_default()
+            .1;
+        let line = line
+            .replace("s3://s3.example.com/bucket/prod", &server.url())
+            .replace("MST-1-… 10.0.0.1:7377", join);
+        let mut shell = Command::new("bash");
+        shell
+            .args(["-o", "pipefail", "-c", &line])
+            .current_dir(&server.dir)
+            .env("PATH", &path);
+        printed = output(shell.env("MUSTER_HOST", new[usize::from(host == "2")].host()));
+        println!("host{host}# {line}\n{printed}");
+    }
+    new.iter_mut().for_each(Daemon::note_cluster);
+    let new = Cluster::formed(new.into(), 2);
+    new[0].wait_running("shop_db", 1);
+    assert_eq!(new[0].ok(&psql("select count(*) from orders")), "1000");
+    assert_eq!(
+        new[0].ok(&["exec", "shop_db", "cat", "/run/secrets/key"]),
+        "shop"
+    );
+}
