@@ -55,7 +55,7 @@ done
 
 case $wanted_engine in '' | docker | embedded) ;; *) misused "--engine must be docker or embedded, not $wanted_engine" ;; esac
 case $prefix in /*) ;; *) misused "--prefix must be an absolute path, not $prefix" ;; esac
-# The path goes into the unit, where a space would end it and a % means something.
+# The path goes into the unit, where a space would terminate it and a % means something.
 case $prefix in *[!A-Za-z0-9/._-]*) misused "--prefix may have letters, digits and / . _ - only" ;; esac
 case $destdir in '' | /*) ;; *) misused "--destdir must be an absolute path, not $destdir" ;; esac
 [ "$purge" = no ] || [ "$action" = uninstall ] || misused "--purge goes with --uninstall"
@@ -117,7 +117,7 @@ take_away() {
 choose_engine() {
     if [ -n "$wanted_engine" ]; then
         engine=$wanted_engine
-        # The daemon would refuse to start, because its node has containers in the other engine.
+        # The daemon would fail to start, because its node has containers in the other engine.
         if runs_here && info=$("$binary" info 2>/dev/null) && echo "$info" | grep -q '^Node:' &&
             ! echo "$info" | grep -q "^ Engine: *$engine"; then
             fail "this node runs its containers in another engine than $engine; run \`muster leave\` first"
@@ -129,17 +129,19 @@ choose_engine() {
     fi
 }
 
-# The archive has man pages and completions. The source tree does not.
+# The archive has the manual, man pages and completions. The source tree does not.
 install_documents() {
     [ -d "$here/share" ] || return 0
     remove_documents
     mkdir -p -- "$share"
-    cp -R -- "$here/share/." "$share" || say "note: the man pages and completions could not be written to $share"
+    cp -R -- "$here/share/." "$share" || say "note: the manual, man pages and completions could not be written to $share"
 }
 
 remove_documents() {
     rm -f -- "$share"/man/man1/muster.1.gz "$share"/man/man1/muster-*.1.gz "$share/bash-completion/completions/muster" \
         "$share/zsh/site-functions/_muster" "$share/fish/vendor_completions.d/muster.fish"
+    rm -rf -- "$share/doc/muster/docs" "$share/doc/muster/deploy"
+    rmdir -- "$share/doc/muster" 2>/dev/null || true
 }
 
 install_files() {
@@ -182,12 +184,12 @@ install_files() {
 note_what_is_missing() {
     runs_here || return 0
     if [ "$engine" = docker ] && ! [ -S "$docker_socket" ]; then
-        say "note: no Docker Engine answers at $docker_socket; tasks wait until one does, or use --engine embedded"
+        say "note: no Docker Engine responds at $docker_socket; tasks wait until one does, or use --engine embedded"
     fi
     if [ ! -d /proc/sys/net/bridge ]; then
         say "note: the kernel module br_netfilter cannot be loaded; this host runs no services in networks until it is"
     elif ! command -v nft >/dev/null 2>&1; then
-        say "note: there is no program nft; install the package nftables to run services in networks here"
+        say "note: the nft command is missing; install the package nftables to run services in networks here"
         [ "$engine" = docker ] || say "note: without nft, containers reach this host only"
     fi
 }
@@ -213,7 +215,7 @@ start_daemon() {
     systemctl daemon-reload
     systemctl enable --quiet muster.service
     if [ "$start" = no ]; then
-        say "not started, as asked; \`systemctl restart muster\` does"
+        say "not started, as requested; \`systemctl restart muster\` does"
         return 0
     fi
     started=$(date +%s)
@@ -249,7 +251,7 @@ install_muster() {
     [ -f "$binary" ] || fail "there is no $binary; build it with \`cargo build --profile dist\`, or name it with --binary"
     [ -x "$binary" ] || fail "$binary cannot be executed; is it the muster binary?"
     ! runs_here || check_architecture
-    # A binary for another machine or of another program is found out before anything is replaced.
+    # A binary for another machine, or one that is not muster, is detected before anything is replaced.
     if runs_here && ! "$binary" daemon --help >/dev/null 2>&1; then
         fail "$binary does not run here as muster; is it built for this machine?"
     fi

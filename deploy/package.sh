@@ -61,7 +61,7 @@ architecture_of() {
     case $(LC_ALL=C readelf --file-header -- "$1" 2>/dev/null) in
         *X86-64*) say amd64 ;;
         *AArch64*) say arm64 ;;
-        *) fail "$1 is no program for amd64 or arm64; name the muster binary" ;;
+        *) fail "$1 is not a binary for amd64 or arm64; name the muster binary" ;;
     esac
 }
 
@@ -87,7 +87,7 @@ build() {
     machine=$(machine_of "$1")
     triple=$machine-unknown-linux-gnu
     is_native "$1" || settings+=(--config "target.$triple.linker='$machine-linux-gnu-gcc'")
-    # A static program for arm64 has a fixed address anyway. Position-independent code would overflow the small GOT that
+    # A static binary for arm64 has a fixed address anyway. Position-independent code would overflow the small GOT that
     # the C library is compiled for.
     [ "$1" != arm64 ] || flags+=" -C relocation-model=static"
     (cd "$repository" && RUSTFLAGS="${RUSTFLAGS:-} $flags" "${CARGO:-cargo}" build --locked \
@@ -123,6 +123,11 @@ write_documents() {
     local share=$1
     mkdir -p "$share"/{man/man1,bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
     write_pages "$share/man/man1" "run services on a cluster of a few hosts"
+    # The manual keeps the layout of the repository, which its links rely on.
+    mkdir -p "$share/doc/muster"
+    tar -C "$deploy/.." --mode=go=u,go-w -c docs deploy/RUNBOOK.md deploy/three-hosts.md deploy/grafana-dashboard.json |
+        tar -C "$share/doc/muster" --no-same-owner -x
+    copy_examples "$share/doc/muster/deploy"
     muster completion bash >"$share/bash-completion/completions/muster"
     muster completion zsh >"$share/zsh/site-functions/_muster"
     muster completion fish >"$share/fish/vendor_completions.d/muster.fish"
@@ -165,7 +170,9 @@ make_deb() {
     cp -R "$work/share" "$tree/usr"
     mv "$tree"/usr/share/zsh/{site-functions,vendor-completions}
     install -m 0644 "$deploy/package/copyright" "$doc"
-    copy_examples "$doc"
+    # Debian has a fixed place for examples.
+    mv "$doc/deploy/examples" "$doc"
+    ln -s ../examples "$doc/deploy/examples"
     printf 'muster (%s) stable; urgency=medium\n\n  * Release %s. The commits of the repository list the changes.\n\n -- %s  %s\n' \
         "$version" "$version" "$maintainer" "$(date -u -R -d "@$SOURCE_DATE_EPOCH")" | gzip -9n >"$doc/changelog.gz"
 

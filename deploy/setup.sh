@@ -41,7 +41,7 @@ load_modules() {
 start_seconds_max=120
 
 # await_daemon BINARY SINCE NEXT_STEP: waits for the daemon that was started at SINCE, in seconds since 1970. systemd reports
-# success once the program runs, but a daemon that cannot read its data exits just after that.
+# success once the process runs, but a daemon that cannot read its data exits just after that.
 await_daemon() {
     restarts_before=$(restarts)
     until "$1" --host "$(daemon_socket)" info >/dev/null 2>&1; do

@@ -1,27 +1,28 @@
 //! Small HTTP app that the demo, the examples and the tests run in containers. It is one file and
-//! uses only the standard library. The `muster` binary contains the statically linked app, so that
-//! an image needs nothing but this program.
+//! uses only the standard library. The `muster` binary contains the statically linked app, so
+//! an image needs nothing but this binary.
 //!
 //!     demo-app                serve HTTP on $PORT (8000)
-//!     demo-app check          exit 0 if GET /healthz on this container answers 200
+//!     demo-app check          exit 0 if GET /healthz on this container returns 200
 //!     demo-app exit CODE      print the code and exit with it
 //!     demo-app alloc MIB      allocate and touch that much memory, then wait for the stop signal
 //!     demo-app echo           repeat each line of the input, for `muster exec`
 //!
 //! `demo-app check` serves as a health check in images without a shell.
 //!
-//! `demo-app echo` first says whether it has a terminal. It answers `env NAME` with the variable, and ends
+//! `demo-app echo` first prints whether it has a terminal. It prints the variable for `env NAME`, and exits
 //! with CODE after `exit CODE`.
 //!
 //! `GET /` returns the version and the host name. `/healthz` reports whether the app is ready.
-//! `/who` returns the client's address. `/ask?name=NAME&count=N` asks another service for its `/`, each
-//! time over a new connection, and returns how often each answer came. It stops after ten failures.
+//! `/who` returns the client's address. `/ask?name=NAME&count=N` requests `/` from another service, each
+//! time over a new connection, and returns how often each response came. It stops after ten failures.
 //! `/file?path=PATH` returns a file of the container, such as a secret.
-//! `/slow?ms=N` answers after a pause. `/exit?code=N` and `/alloc?mib=N` misbehave on request.
-//! Each datagram to the same port is answered with the sender's address.
+//! `/slow?ms=N` responds after a delay. `/exit?code=N` and `/alloc?mib=N` misbehave on request.
+//! Each datagram to the same port gets a reply with the sender's address.
 //!
 //! Environment variables:
 //! - `VERSION`: the version that `/` returns.
+//! - `STATUS`: the status of `/`.
 //! - `READY_AFTER_MS`: `/healthz` fails until then.
 //! - `UNHEALTHY=1`: `/healthz` always fails.
 //! - `EXIT_AFTER_MS`: the app exits then, with `EXIT_CODE`.
@@ -43,11 +44,11 @@ const MIB: usize = 1 << 20;
 /// Interval at which the main thread checks for a stop signal. The signal handler may only set a
 /// flag.
 const STOP_POLL: Duration = Duration::from_millis(10);
-/// Maximum time for an answer of another service.
-const ASK_MAX: Duration = Duration::from_secs(10);
-/// Number of failed requests after which another service is not asked again. Each can take [`ASK_MAX`].
+/// Maximum time for a response from another service.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of failed requests after which another service is not called again. Each can take [`REQUEST_TIMEOUT`].
 const FAILED_MAX: u32 = 10;
-/// Time for requests in flight at the stop signal to be answered.
+/// Time for requests in flight at the stop signal to complete.
 const STOP_GRACE: Duration = Duration::from_secs(8);
 
 static STOPPING: AtomicBool = AtomicBool::new(false);
@@ -81,7 +82,7 @@ mod signals {
 }
 
 mod terminal {
-    //! The standard library does not tell the size of a terminal.
+    //! The standard library does not report the size of a terminal.
     #![allow(unsafe_code)]
 
     const TIOCGWINSZ: u64 = 0x5413;
@@ -130,20 +131,20 @@ fn query<T: std::str::FromStr>(path: &str, key: &str) -> Option<T> {
         .find_map(|pair| pair.strip_prefix(key)?.strip_prefix('=')?.parse().ok())
 }
 
-/// Sends a request to another service, and returns the first line of the answer's body.
+/// Sends a request to another service, and returns the first line of the response body.
 fn get(name: &str, path: &str) -> io::Result<String> {
     let mut failure = io::Error::from(io::ErrorKind::NotFound);
     let connected = (name, port()).to_socket_addrs()?.find_map(|address| {
-        let stream = TcpStream::connect_timeout(&address, ASK_MAX);
+        let stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT);
         stream.map_err(|error| failure = error).ok()
     });
     let mut stream = connected.ok_or(failure)?;
-    stream.set_read_timeout(Some(ASK_MAX))?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {name}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response
         .split_once("\r\n\r\n")
         .ok_or(io::ErrorKind::UnexpectedEof)?;
     if !head.contains(" 200 ") {
@@ -154,48 +155,51 @@ fn get(name: &str, path: &str) -> io::Result<String> {
     Ok(body.lines().next().unwrap_or_default().to_owned())
 }
 
-/// Asks another service several times. Each line of the result has a count and an answer, or an error.
-fn ask(path: &str) -> (u16, String) {
+/// Calls another service several times. Each line of the result has a count and a response, or an error.
+fn call_service(path: &str) -> (u16, String) {
     let Some(name) = query::<String>(path, "name") else {
         return (404, "name a service: /ask?name=NAME\n".to_owned());
     };
     let of = query::<String>(path, "path").unwrap_or_else(|| "/".to_owned());
-    let mut answers: BTreeMap<String, u32> = BTreeMap::new();
+    let mut responses: BTreeMap<String, u32> = BTreeMap::new();
     let mut failed = 0;
     for _ in 0..query(path, "count").unwrap_or(1) {
-        let answer = get(&name, &of).unwrap_or_else(|error| {
+        let response = get(&name, &of).unwrap_or_else(|error| {
             failed += 1;
             format!("failed: {error}")
         });
-        *answers.entry(answer).or_default() += 1;
+        *responses.entry(response).or_default() += 1;
         if failed == FAILED_MAX {
             break;
         }
     }
-    let lines = answers
+    let lines = responses
         .iter()
-        .map(|(answer, count)| format!("{count} {answer}\n"));
+        .map(|(response, count)| format!("{count} {response}\n"));
     (200, lines.collect())
 }
 
-fn answer(path: &str, started: Instant) -> (u16, String) {
+fn respond(path: &str, started: Instant) -> (u16, String) {
     let route = path.split('?').next().unwrap_or(path);
     match route {
         "/" => {
             let version = env::var("VERSION").unwrap_or_else(|_| "unversioned".to_owned());
-            (200, format!("version {version} on {}\n", hostname()))
+            (
+                number("STATUS").unwrap_or(200),
+                format!("version {version} on {}\n", hostname()),
+            )
         }
         "/healthz" => {
             let ready_after = Duration::from_millis(number("READY_AFTER_MS").unwrap_or(0));
             if env::var_os("UNHEALTHY").is_some() {
-                (503, "told to be unhealthy\n".to_owned())
+                (503, "set to be unhealthy\n".to_owned())
             } else if started.elapsed() < ready_after {
                 (503, "warming up\n".to_owned())
             } else {
                 (200, "ok\n".to_owned())
             }
         }
-        "/ask" => ask(path),
+        "/ask" => call_service(path),
         "/file" => {
             let file = query::<String>(path, "path").unwrap_or_default();
             match std::fs::read_to_string(&file) {
@@ -208,7 +212,7 @@ fn answer(path: &str, started: Instant) -> (u16, String) {
             (200, "slowly\n".to_owned())
         }
         "/exit" => {
-            println!("told to exit over HTTP");
+            println!("exit requested over HTTP");
             exit(query(path, "code").unwrap_or(0));
         }
         "/alloc" => {
@@ -219,7 +223,7 @@ fn answer(path: &str, started: Instant) -> (u16, String) {
     }
 }
 
-/// Serves one connection until the client closes it or requests its end, or until the app stops.
+/// Serves one connection until the client closes it, requests a close, or the app stops.
 fn serve(stream: TcpStream, started: Instant) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut reader = BufReader::new(stream.try_clone()?);
@@ -263,7 +267,7 @@ fn one_request(
     let path = first.split(' ').nth(1).unwrap_or("/");
     let (status, body) = match path {
         "/who" => (200, format!("{}\n", writer.peer_addr()?.ip())),
-        path => answer(path, started),
+        path => respond(path, started),
     };
     keep_alive &= !STOPPING.load(Ordering::SeqCst);
     let connection = if keep_alive { "keep-alive" } else { "close" };
@@ -276,9 +280,9 @@ fn one_request(
     Ok(keep_alive)
 }
 
-fn answer_datagrams(socket: &UdpSocket) {
+fn reply_to_datagrams(socket: &UdpSocket) {
     loop {
-        // Errors are reports about earlier answers.
+        // Errors are reports about earlier replies.
         if let Ok((_, sender)) = socket.recv_from(&mut [0; 1]) {
             let _ = socket.send_to(format!("{}\n", sender.ip()).as_bytes(), sender);
         }
@@ -289,7 +293,7 @@ fn listen() -> io::Result<()> {
     let started = Instant::now();
     let listener = TcpListener::bind(("0.0.0.0", port()))?;
     let datagrams = UdpSocket::bind(("0.0.0.0", port()))?;
-    thread::spawn(move || answer_datagrams(&datagrams));
+    thread::spawn(move || reply_to_datagrams(&datagrams));
     println!("listening on port {}", port());
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
@@ -300,13 +304,13 @@ fn listen() -> io::Result<()> {
     let exit_after = number("EXIT_AFTER_MS").map(Duration::from_millis);
     while !STOPPING.load(Ordering::SeqCst) {
         if exit_after.is_some_and(|after| started.elapsed() >= after) {
-            println!("exiting as told");
+            println!("exiting on the stop signal");
             exit(number("EXIT_CODE").unwrap_or(0));
         }
         thread::sleep(STOP_POLL);
     }
-    let told = Instant::now();
-    while IN_FLIGHT.load(Ordering::SeqCst) > 0 && told.elapsed() < STOP_GRACE {
+    let signaled_at = Instant::now();
+    while IN_FLIGHT.load(Ordering::SeqCst) > 0 && signaled_at.elapsed() < STOP_GRACE {
         thread::sleep(STOP_POLL);
     }
     println!("stopped");

@@ -1,4 +1,4 @@
-# A shop as a team would run it on three hosts: Traefik -> nginx -> Python -> PostgreSQL and Redis.
+# A shop as a team would run it on three hosts: HTTPS -> nginx -> Python -> PostgreSQL and Redis.
 # images.sh builds the images. README.md has the commands.
 x-api: &api
   image: ${PREFIX:-shop}/api:${VERSION:-1.0.0}
@@ -8,33 +8,10 @@ x-api: &api
   networks: [back]
 
 services:
-  traefik:
-    image: ${PREFIX:-shop}/traefik:1.0.0
-    command:
-      - --providers.swarm.endpoint=unix:///var/run/docker.sock
-      - --providers.swarm.exposedByDefault=false
-      - --providers.swarm.network=shop_front
-      - --providers.file.filename=/tls.yml
-      - --entrypoints.web.address=:80
-      - --entrypoints.websecure.address=:443
-      # Traefik cannot limit the age of a kept connection, and does not repeat a POST that crosses the close of a stopping task.
-      - --serversTransport.maxIdleConnsPerHost=-1
-      - --global.checkNewVersion=false
-      - --log.level=INFO
-    ports: ["80:80", "443:443"]
-    networks: [front]
-    volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"]
-    configs: [tls.yml]
-    secrets: [tls_certificate, tls_key]
-    deploy:
-      mode: global
-      placement:
-        constraints: [node.role==manager]
-
   web:
     image: ${PREFIX:-shop}/nginx:1.0.0
     ports: ["8080:80"]
-    networks: [front, back]
+    networks: [back]
     configs:
       - {source: site.conf, target: /etc/nginx/sites-enabled/site.conf}
     healthcheck:
@@ -43,16 +20,11 @@ services:
     depends_on: [api]
     deploy:
       replicas: 2
-      labels:
-        - traefik.enable=true
-        - traefik.http.routers.web.rule=PathPrefix(`/`)
-        - traefik.http.routers.secure.rule=PathPrefix(`/`)
-        - traefik.http.routers.secure.tls=true
-        - traefik.http.services.web.loadbalancer.server.port=80
+    x-muster:
+      routes: ["shop.test:80"]
 
   api:
     <<: *api
-    networks: [front, back]
     depends_on:
       migrate: {condition: service_completed_successfully}
       cache: {condition: service_healthy}
@@ -60,10 +32,8 @@ services:
       replicas: 3
       resources:
         limits: {memory: 256M}
-      labels:
-        - traefik.enable=true
-        - traefik.http.routers.api.rule=Host(`api.shop.test`)
-        - traefik.http.services.api.loadbalancer.server.port=8000
+    x-muster:
+      routes: ["api.shop.test:8000"]
 
   migrate:
     <<: *api
@@ -105,7 +75,6 @@ services:
       interval: 5s
 
 networks:
-  front:
   back:
 
 volumes:
@@ -114,9 +83,6 @@ volumes:
 
 configs:
   site.conf: {file: config/site.conf}
-  tls.yml: {file: config/tls.yml}
 
 secrets:
   db_password: {file: secrets/db_password}
-  tls_certificate: {file: secrets/tls.crt}
-  tls_key: {file: secrets/tls.key}
