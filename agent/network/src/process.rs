@@ -13,7 +13,7 @@ use std::{
     future::pending,
     io,
     os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -73,7 +73,7 @@ pub struct Settings {
 }
 
 /// State that the parts of the process share.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct ProcessState {
     orders: watch::Sender<Option<(u64, Arc<View>)>>,
     status: watch::Sender<Status>,
@@ -202,9 +202,8 @@ async fn serve(mut socket: DaemonSocket, shared: &Arc<ProcessState>) -> io::Resu
                 match socket.has_successor().await {
                     Some(true) => return Ok(()),
                     Some(false) => sleep(DIR_POLL_INTERVAL).await,
-                    None if socket.path.parent().is_some_and(Path::exists) => {
-                        socket = DaemonSocket::open(socket.path)?;
-                    }
+                    None if socket.path.exists() => socket = DaemonSocket::open(socket.path)?,
+                    // The directory may be in the middle of its removal, which a new file would fail.
                     None => sleep(DIR_POLL_INTERVAL).await,
                 }
                 continue;
@@ -454,5 +453,27 @@ mod tests {
         fs::remove_dir_all(&path).expect("it is there");
         fs::create_dir(&path).expect("a directory");
         assert!(!dir.is_here(), "the host has joined another cluster");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_socket_of_a_failed_successor_is_bound_again() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (path, shared) = (protocol::socket(dir.path()), Arc::default());
+        let socket = DaemonSocket::open(path.clone()).expect("a socket");
+        let mut serving = Box::pin(serve(socket, &shared));
+
+        fs::remove_file(&path).expect("it is there");
+        timeout(DIR_POLL_INTERVAL * 5, &mut serving)
+            .await
+            .expect_err("the process stays");
+        assert!(!path.exists(), "`rm -r` would find the directory not empty");
+
+        fs::write(&path, "").expect("a file at which nobody listens");
+        timeout(DIR_POLL_INTERVAL * 5, &mut serving)
+            .await
+            .expect_err("the process stays");
+        UnixStream::connect(&path)
+            .await
+            .expect("the process listens");
     }
 }

@@ -161,16 +161,20 @@ fn the_demo_keeps_its_cluster_and_says_how_to_stop_it() {
         );
     }
     let cluster = cluster_kept(&printed);
-    let running = engine::containers(cluster)
-        .into_iter()
-        .filter(|container| container.state == "running");
-    assert_eq!(
-        running.count(),
-        7,
-        "5 of web, and 2 of the service behind it"
+    // On a busy machine, the killed leader's tasks were replaced and may still be stopping.
+    wait::until(
+        "5 containers of web, and 2 of the service behind it",
+        || {
+            let mut found = engine::containers(cluster);
+            found.retain(|container| container.state == "running");
+            (found.len() == 7).then_some(()).ok_or(found)
+        },
     );
     drop(kept);
-    assert_eq!(engine::containers(cluster), Vec::new());
+    wait::until("the containers to be removed", || {
+        let found = engine::containers(cluster);
+        found.is_empty().then_some(()).ok_or(found)
+    });
     assert_eq!(networks(cluster), "");
     assert_eq!(left_over(dir.path()), Vec::<String>::new());
     for image in images(&printed) {
@@ -185,7 +189,8 @@ struct DemoGuard {
 
 impl Drop for DemoGuard {
     fn drop(&mut self) {
-        drop(Command::new("sh").args(["-c", &self.stop_script]).output());
+        let output = Command::new("sh").args(["-c", &self.stop_script]).output();
+        println!("{output:?}");
     }
 }
 

@@ -41,18 +41,16 @@ impl Cluster {
             .map(|pid| pid.to_string())
             .collect();
         say!("  kill -9 {}", pids.join(" "));
-        let dir = self.dir().display();
-        match self.engine {
-            Engine::Docker(_) => {
-                let id = self.id.as_deref().unwrap_or_default();
-                say!(
-                    "  docker ps --all --quiet --filter label=muster.cluster={id} | xargs --no-run-if-empty docker rm --force"
-                );
-                say!("  docker network prune --force --filter label=muster.cluster={id}");
-                say!("  docker rmi {} && rm -r {dir}", self.images.join(" "));
-            }
-            Engine::Embedded => say!("  rm -r {dir}"),
+        if let Engine::Docker(_) = self.engine {
+            let id = self.id.as_deref().unwrap_or_default();
+            say!(
+                "  docker ps --all --quiet --filter label=muster.cluster={id} | xargs --no-run-if-empty docker rm --force"
+            );
+            say!("  docker network prune --force --filter label=muster.cluster={id}");
+            // The engine may still be removing a container for a killed daemon.
+            say!("  docker rmi --force {}", self.images.join(" "));
         }
+        say!("  rm -r {}", self.dir().display());
     }
 
     /// Removes everything that the demo created, in reverse order. Continues after a failure and
