@@ -23,7 +23,7 @@ services:
     environment: {POSTGRES_USER: shop, POSTGRES_DB: shop, POSTGRES_PASSWORD_FILE: /run/secrets/key}
     secrets: [key]
     volumes: ["db:/var/lib/postgresql/data", "files:/files"]
-    healthcheck: {test: pg_isready -h 127.0.0.1 -U shop, interval: 2s, start_period: 90s}
+    healthcheck: {test: test -e /var/lib/postgresql/data/ready && pg_isready -h 127.0.0.1 -U shop, interval: 2s, start_period: 5m}
 volumes:
   db: {x-muster: {backup: {store: offsite, schedule: "0 3 1 1 *", keep: {daily: 7, weekly: 4}, method: snapshot}}}
   files: {x-muster: {backup: {store: offsite, schedule: "* * * * *", method: live}}}
@@ -47,14 +47,29 @@ fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
     fs::write(server.dir.join("compose.yml"), COMPOSE).expect("a file");
     output(
         lost[0]
-            .muster(&["stack", "deploy", "-c", "compose.yml", "shop"])
+            .muster(&["stack", "deploy", "--detach", "-c", "compose.yml", "shop"])
             .current_dir(&server.dir)
             .env("KEY", "shop"),
     );
+    let until_printed = |line: &str, expected: &str| {
+        wait::until(line, || {
+            let said = lost[0].run(&line.split(' ').collect::<Vec<_>>());
+            (said.status.success() && said.stdout.contains(expected))
+                .then_some(())
+                .ok_or(said)
+        });
+    };
+    // This state has an unfinished deployment, so the next backup of a volume has to replace it.
+    until_printed("exec shop_db pg_isready -h 127.0.0.1", "");
+    until_printed("backup-store backup offsite", "");
+    lost[0].ok(&["exec", "shop_db", "touch", "/var/lib/postgresql/data/ready"]);
+    until_printed("stack history shop", "deployed");
     lost[0].ok(&psql(
         "create table orders as select generate_series(1, 1000) id",
     ));
     lost[0].ok(&["volume", "backup", "shop_db"]);
+    // The due time alone can take most of one wait.
+    until_printed("volume inspect shop_files", "\"Step\"");
     wait::until("the scheduled backup", || {
         let ages = lost[0].ok(&["volume", "ls", "--format", "{{.Backup}}"]);
         (ages.matches("ago").count() == 2).then_some(()).ok_or(ages)
@@ -91,7 +106,16 @@ fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
             .args(["-o", "pipefail", "-c", &line])
             .current_dir(&server.dir)
             .env("PATH", &path);
-        printed = output(shell.env("MUSTER_HOST", new[usize::from(host == "2")].host()));
+        shell.env("MUSTER_HOST", new[usize::from(host == "2")].host());
+        if line.trim() == "muster status" {
+            // The task and the missed backups follow the restore.
+            wait::until("all to be well", || {
+                let said = shell.output().expect("bash runs");
+                said.status.success().then_some(()).ok_or(said)
+            });
+            continue;
+        }
+        printed = output(&mut shell);
         println!("host{host}# {line}\n{printed}");
     }
     new.iter_mut().for_each(Daemon::note_cluster);

@@ -76,6 +76,8 @@ pub struct BackupRecord {
     pub checks_passed: u32,
     /// Damage was found, and no complete check has passed since.
     pub is_damaged: bool,
+    /// A deployment was running at the latest attempt. A restore of that state marks it as failed.
+    pub was_deploying: bool,
 }
 
 impl Operations {

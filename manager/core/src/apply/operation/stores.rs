@@ -130,6 +130,7 @@ pub(super) fn note_beginning(
     }
     if counts(&record, policy) {
         record.attempt = Some((at, policy.store.clone()));
+        record.was_deploying = state.stacks().any(muster_types::stack::Stack::is_active);
     }
     *state.operations_mut().record_mut(subject) = record;
     Ok(())
