@@ -21,6 +21,8 @@ pub enum MergeContext {
     Service,
     Healthcheck,
     Logging,
+    /// `x-muster` of a service.
+    Extension,
     Deploy,
     Placement,
     /// The networks of a service, and one of them.
@@ -44,6 +46,8 @@ pub enum MergeKey {
     /// The name of an extra host, which can have several entries in one file.
     Host,
     Capability,
+    /// The host and path of a route.
+    Route,
     /// The value of this key.
     Field(&'static str),
     /// The string without its spaces.
@@ -74,6 +78,8 @@ impl MergeContext {
             (MergeContext::Service, "cap_add" | "cap_drop") => {
                 MergeContext::Keyed(MergeKey::Capability)
             }
+            (MergeContext::Service, "x-muster") => MergeContext::Extension,
+            (MergeContext::Extension, "routes") => MergeContext::Keyed(MergeKey::Route),
             (MergeContext::Service, "deploy") => MergeContext::Deploy,
             (MergeContext::Deploy, "placement") => MergeContext::Placement,
             (MergeContext::Placement, "preferences") => {
@@ -198,6 +204,13 @@ fn key(node: &Node, identity: MergeKey) -> String {
             .to_ascii_uppercase()
             .trim_start_matches("CAP_")
             .to_owned(),
+        MergeKey::Route if text.is_empty() => {
+            let host = muster_types::parse::route_host(part("host"));
+            host.unwrap_or_else(|_| part("host").to_owned()) + part("path").trim_end_matches('/')
+        }
+        MergeKey::Route => {
+            muster_types::parse::route(text).map_or_else(|_| text.to_owned(), |route| route.name())
+        }
         MergeKey::Field(key) => part(key).to_owned(),
         MergeKey::Whole => text.split_whitespace().collect(),
     }

@@ -49,3 +49,15 @@ fn a_protection_without_effect_is_an_error() {
         );
     }
 }
+
+#[test]
+fn a_later_file_replaces_the_route_with_the_same_host_and_path() {
+    let later = "services: {web: {x-muster: {routes: [{host: A.test, path: /api/, port: 81}]}}}";
+    let inputs = with("{routes: ['a.test:80', 'a.test/api:80']}").file("prod.yml", later);
+    let (stack, _) = inputs.stack_of(&["compose.yml", "prod.yml"]);
+    let routes = stack.services["web"].spec.endpoint.routes.iter();
+    assert_eq!(
+        Vec::from_iter(routes.map(ToString::to_string)),
+        ["a.test:80", "a.test/api:81"]
+    );
+}
