@@ -13,6 +13,7 @@ mod exchange;
 mod forward;
 mod headers;
 mod index;
+mod password_hash;
 mod proxy_protocol;
 mod request;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Basic authentication. bcrypt is slow by design, so it gets one core, and right passwords are remembered.
+//! Basic authentication. Hashes are slow by design, so they get one core, and right passwords are remembered.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -16,9 +16,11 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+use super::password_hash;
+
 const REMEMBERED_MAX: usize = 4_096;
 /// Guesses that one address has in an interval. Without a limit, a remembered password could be found at full speed.
-const GUESSES_MAX: u32 = 60;
+const GUESSES_MAX: usize = 60;
 const GUESS_INTERVAL: Duration = Duration::from_mins(1);
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -33,11 +35,24 @@ pub(super) struct PasswordChecker {
 #[derive(Debug, Default)]
 struct GuessCounts {
     until: Option<Instant>,
-    by_client: HashMap<Option<IpAddr>, u32>,
+    by_client: HashMap<Option<IpAddr>, ClientGuesses>,
+}
+
+/// Parallel requests with one password are one guess until their check begins.
+#[derive(Debug, Default)]
+struct ClientGuesses {
+    digests: HashSet<Vec<u8>>,
+    checks: usize,
+}
+
+impl ClientGuesses {
+    fn within_limit(&mut self) -> Option<&mut Self> {
+        (self.digests.len().max(self.checks) < GUESSES_MAX).then_some(self)
+    }
 }
 
 impl GuessCounts {
-    fn of(&mut self, client: Option<IpAddr>) -> &mut u32 {
+    fn of(&mut self, client: Option<IpAddr>) -> &mut ClientGuesses {
         if self.until < Some(Instant::now()) || self.by_client.len() > REMEMBERED_MAX {
             self.until = Some(Instant::now() + GUESS_INTERVAL);
             self.by_client.clear();
@@ -81,25 +96,26 @@ impl PasswordChecker {
         let key = digest::digest(&digest::SHA256, format!("{hash}{password}").as_bytes())
             .as_ref()
             .to_vec();
-        if *self.guesses.locked().of(client) >= GUESSES_MAX {
-            return None;
-        }
+        self.guesses.locked().of(client).within_limit()?;
         if self.verified.locked().contains(&key) {
             return Some(is_user);
         }
-        *self.guesses.locked().of(client) += 1;
-        let mut turn = timeout(TURN_TIMEOUT, self.turn.clone().lock_owned())
+        self.guesses.locked().of(client).digests.insert(key.clone());
+        let turn = timeout(TURN_TIMEOUT, self.turn.clone().lock_owned())
             .await
             .ok()?;
-        let mut is_right = self.verified.locked().contains(&key);
-        if !is_right {
-            (is_right, turn) =
-                spawn_blocking(move || (bcrypt::verify(password, &hash).unwrap_or(false), turn))
-                    .await
-                    .ok()?;
+        if self.verified.locked().contains(&key) {
+            return Some(is_user);
         }
-        let mut guesses = self.guesses.locked();
-        *guesses.of(client) = guesses.of(client).saturating_sub(is_right.into());
+        self.guesses.locked().of(client).within_limit()?.checks += 1;
+        let check = move || (password_hash::verify(password.as_bytes(), &hash), turn);
+        let (is_right, turn) = spawn_blocking(check).await.ok()?;
+        if is_right {
+            let mut guesses = self.guesses.locked();
+            let own = guesses.of(client);
+            own.digests.remove(&key);
+            own.checks = own.checks.saturating_sub(1);
+        }
         let mut verified = self.verified.locked();
         if verified.len() >= REMEMBERED_MAX {
             verified.clear();
@@ -107,5 +123,22 @@ impl PasswordChecker {
         verified.extend(is_right.then_some(key));
         drop(turn);
         Some(is_right && is_user)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn parallel_requests_with_the_right_password_all_pass() {
+        let users = [("a".to_owned(), SecretString(bcrypt::hash("b", 4).unwrap()))].into();
+        let checker = PasswordChecker::default();
+        let checks = (0..100)
+            .map(|_| checker.check(None, &users, Some(HeaderValue::from_static("Basic YTpi"))));
+        assert_eq!(
+            futures_util::future::join_all(checks).await,
+            [Some(true); 100]
+        );
     }
 }

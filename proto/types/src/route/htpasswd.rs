@@ -1,4 +1,4 @@
-//! Users and their password hashes, as `htpasswd -B` writes them.
+//! Users and their password hashes, as `htpasswd` writes them.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,10 @@ use crate::parse;
 
 /// A check of a higher cost takes seconds.
 const COST_MAX: u8 = 14;
-const HASH_BYTES: usize = 60;
+const BCRYPT_BYTES: usize = 60;
+const MD5_SALT_BYTES_MAX: usize = 8;
+const MD5_BYTES: usize = 22;
+const SHA1_BYTES: usize = 28;
 
 /// Returns the hash of each user. The error has no content of the file.
 pub fn parse(content: &[u8]) -> Result<BTreeMap<String, SecretString>, String> {
@@ -19,8 +22,8 @@ pub fn parse(content: &[u8]) -> Result<BTreeMap<String, SecretString>, String> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let (user, hash) = line.split_once(':').filter(|(user, hash)| !user.is_empty() && is_bcrypt(hash)).ok_or_else(|| {
-            format!("line {number} is not a user with a bcrypt hash of a cost up to {COST_MAX}; {NEXT_STEP}")
+        let (user, hash) = line.split_once(':').filter(|(user, hash)| !user.is_empty() && PasswordHash::parse(hash).is_some()).ok_or_else(|| {
+            format!("line {number} is not a user with a hash of MD5, SHA-1, or bcrypt up to cost {COST_MAX}; {NEXT_STEP}")
         })?;
         users.insert(user.to_owned(), SecretString(hash.to_owned()));
     }
@@ -30,11 +33,39 @@ pub fn parse(content: &[u8]) -> Result<BTreeMap<String, SecretString>, String> {
     Ok(users)
 }
 
-fn is_bcrypt(hash: &str) -> bool {
-    hash.len() == HASH_BYTES
-        && hash.is_ascii()
-        && matches!(hash.split('$').collect::<Vec<_>>()[..], ["", "2a" | "2b" | "2y", cost, _]
-            if cost.parse().is_ok_and(|cost: u8| (4..=COST_MAX).contains(&cost)))
+/// The hashes that Traefik reads. MD5 is the default of `htpasswd`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PasswordHash<'a> {
+    Bcrypt,
+    Md5 {
+        scheme: &'a str,
+        salt: &'a str,
+        checksum: &'a str,
+    },
+    Sha1(&'a str),
+}
+
+impl<'a> PasswordHash<'a> {
+    #[must_use]
+    pub fn parse(hash: &'a str) -> Option<Self> {
+        match hash.split('$').collect::<Vec<_>>()[..] {
+            _ if !hash.is_ascii() => None,
+            ["", "2a" | "2b" | "2y", cost, _] if hash.len() == BCRYPT_BYTES => (4..=COST_MAX)
+                .contains(&cost.parse().ok()?)
+                .then_some(Self::Bcrypt),
+            ["", scheme @ ("apr1" | "1"), salt, checksum] => (salt.len() <= MD5_SALT_BYTES_MAX
+                && checksum.len() == MD5_BYTES)
+                .then_some(Self::Md5 {
+                    scheme,
+                    salt,
+                    checksum,
+                }),
+            _ => hash
+                .strip_prefix("{SHA}")
+                .filter(|checksum| checksum.len() == SHA1_BYTES)
+                .map(Self::Sha1),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -42,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_from_windows_is_read_and_other_hashes_are_not() {
+    fn a_file_from_windows_is_read_and_invalid_hashes_are_not() {
         let line = format!("admin:$2y$05${}", "a".repeat(53));
         let clean = parse(line.as_bytes()).unwrap();
         assert_eq!(
