@@ -171,12 +171,14 @@ fn a_new_leader_continues_an_order_in_each_state() {
         "/certZ",
     ]) {
         let host = format!("host{number}.example.com");
+        // A second leader may have been held in the round before.
+        drop(fs::remove_file(site.file("held")));
         fs::write(site.file("hold"), path).unwrap();
         site.add_route(&host);
         wait::until(path, || fs::remove_file(site.file("held")));
         let leader = site.cluster.leader();
         site.cluster[leader].kill();
-        fs::remove_file(site.file("hold")).unwrap();
+        fs::write(site.file("hold"), "").unwrap();
         site.cluster[leader].restart();
         site.wait_served(&host);
         assert_eq!(
@@ -224,17 +226,29 @@ fn failures_are_explained_and_tls_alpn_takes_over_from_a_blocked_port_80() {
     site.wait_served("shop.example.com");
 }
 
-#[test]
-fn a_certificate_is_renewed_early_if_the_authority_suggests_it() {
-    require!(present());
-    // Without the suggestion, the renewal would come after the longest wait of a test.
-    let site = AcmeSite::start(1, 80, 180);
-    fs::write(site.file("early"), "").unwrap();
+/// Returns whether the renewal named the certificate that it replaces. `mode` is a file of `acme_front.py`.
+fn wait_renewed(mode: &str, validity_seconds: u32) -> bool {
+    let site = AcmeSite::start(1, 80, validity_seconds);
+    fs::write(site.file(mode), "").unwrap();
     site.muster("cluster update --acme-email ops@example.com");
     site.add_route("shop.example.com");
     site.wait_served("shop.example.com");
     let expiry = || site.muster("cert ls --format {{.Expires}}");
     let first = expiry();
     wait::until("a renewal", || (expiry() > first).then_some(()).ok_or(()));
-    assert!(site.requests("replaces") > 0);
+    site.wait_served("shop.example.com");
+    site.requests("replaces") > 0
+}
+
+#[test]
+fn a_certificate_is_renewed_early_if_the_authority_suggests_it() {
+    require!(present());
+    // Without the suggestion, the renewal would come after the longest wait of a test.
+    assert!(wait_renewed("early", 180));
+}
+
+#[test]
+fn a_certificate_is_renewed_without_a_suggestion() {
+    require!(present());
+    assert!(!wait_renewed("plain", 30));
 }

@@ -1,8 +1,9 @@
 """Stands before pebble. It adds renewal information, and follows files in its working directory.
 
-hold     a path; the response to a request below it waits until the file is removed, and `held` is created
+hold     a path; the response to a request below it waits until the file is emptied, and `held` is created
 limit    new orders are rate-limited
 early    the suggested window for renewals is in the past
+plain    the directory offers no renewal information
 """
 import base64
 import http.client
@@ -23,14 +24,15 @@ class Front(http.server.BaseHTTPRequestHandler):
         pebble.request(self.command, self.path, body or None, dict(self.headers))
         response = pebble.getresponse()
         content, added = response.read(), {}
-        if self.path == "/dir":
+        if self.path == "/dir" and not Path("plain").exists():
             added = {"renewalInfo": f"https://{self.headers['Host']}/renewal-info"}
         if self.path == "/order-plz":
             added = {"replaces": json.loads(base64.urlsafe_b64decode(json.loads(body)["payload"] + "==")).get("replaces")}
         if added:
             content = json.dumps(json.loads(content) | added).encode()
-        with open("requests", "a") as log:
-            print(self.path, "replaces" if added.get("replaces") else "", file=log)
+        if response.status < 400:
+            with open("requests", "a") as log:
+                print(self.path, "replaces" if added.get("replaces") else "", file=log)
         return response.status, response.getheaders(), content
 
     def do_GET(self):
@@ -38,7 +40,7 @@ class Front(http.server.BaseHTTPRequestHandler):
         hold = Path("hold")
         if hold.exists() and self.path.startswith(hold.read_text() or "none"):
             Path("held").touch()
-            while hold.exists():
+            while hold.read_text():
                 time.sleep(0.05)
         self.send_response_only(status)
         for name, value in headers:
