@@ -87,6 +87,8 @@ impl Shop {
     #[must_use]
     pub fn prepare(binary: &str) -> Self {
         let site = HostCluster::make(binary, HOSTS, HOSTS);
+        // A daemon on a busy machine can stall for longer than the default lease.
+        site.cluster[0].ok(&["cluster", "update", "--lease", "15s"]);
         let directory = site.hosts.dir().join("shop");
         let copied = Command::new("cp")
             .arg("-r")

@@ -370,7 +370,11 @@ fn a_stack_of_the_last_release_is_taken_over_once_all_managers_are_upgraded() {
     }
     let plan = file.deployed(&cluster[0], 1, &["--dry-run"]);
     assert!(plan.lines().all(|line| line.starts_with("keep ")), "{plan}");
-    file.deployed(&cluster[0], 2, &[]);
+    wait::until("the leader to know the last manager's version", || {
+        let (succeeded, printed) = file.deploy(&cluster[0], 2, &[]);
+        assert!(succeeded || printed.contains("older muster"), "{printed}");
+        succeeded.then_some(()).ok_or(printed)
+    });
     assert_eq!(
         history(&cluster[0]),
         "1 takeover: deployed\n2 deploy: deployed"

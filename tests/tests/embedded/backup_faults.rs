@@ -129,7 +129,7 @@ fn a_full_target_changes_nothing_and_a_host_that_returns_keeps_its_copy_unused()
     );
     let printed = ["snapshot", "live"]
         .map(|method| lab.cluster[0].run(&["volume", "backup", "--method", method, "db"]));
-    shell(&old, "umount unreadable");
+    shell(&old, "umount -l unreadable");
     assert!(
         printed
             .iter()
