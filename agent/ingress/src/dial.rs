@@ -269,7 +269,17 @@ impl BackendConnector for Connection<'_> {
     type Link = Link;
 
     async fn reach(&self, choice: &BackendChoice) -> Result<Link, DialFailure> {
-        match &choice.way {
+        self.open(choice.task_id, &choice.way).await
+    }
+}
+
+impl Connection<'_> {
+    pub(super) async fn open(
+        &self,
+        task_id: TaskId,
+        path: &BackendPath,
+    ) -> Result<Link, DialFailure> {
+        match path {
             BackendPath::Here(address) => {
                 let stream = self.shared.clients.connect(self.client, *address).await;
                 stream.map(Link::Here).map_err(DialFailure::Task)
@@ -281,7 +291,7 @@ impl BackendConnector for Connection<'_> {
             } => {
                 let header = HopHeader {
                     protocol: Protocol::Tcp,
-                    task_id: choice.task_id,
+                    task_id,
                     target: *target,
                     client: self.client,
                 };

@@ -31,6 +31,8 @@ use super::{port::Port, view::LocalBackend};
 /// choice. Without this backoff, a backend that is down would be everybody's first choice, because it
 /// has the fewest connections.
 const AVOID_AFTER_FAILURE: Duration = Duration::from_secs(1);
+/// Time for which a task that has never accepted a connection counts as starting.
+const START_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(super) struct Rotation {
@@ -70,6 +72,8 @@ enum Listing {
 struct Member {
     listing: Listing,
     is_unhealthy: bool,
+    was_reached: bool,
+    first_failure: Option<Instant>,
     avoid_until: Option<Instant>,
     /// Counts the leases. Closed once the task leaves rotation, because a wait for the last
     /// connection finishes only on a closed tracker.
@@ -82,6 +86,8 @@ impl Member {
         Self {
             listing,
             is_unhealthy: false,
+            was_reached: false,
+            first_failure: None,
             avoid_until: None,
             connections: TaskTracker::new(),
             leaving: CancellationToken::new(),
@@ -145,6 +151,14 @@ pub(super) enum BackendPath {
 }
 
 impl BackendPath {
+    pub(super) fn with_port(mut self, port: u16) -> Self {
+        match &mut self {
+            BackendPath::Here(address) => address.set_port(port),
+            BackendPath::Through { target, .. } => *target = port,
+        }
+        self
+    }
+
     /// Returns the other node on the path, if there is one.
     pub(super) fn node(&self) -> Option<NodeId> {
         match self {
@@ -310,6 +324,7 @@ impl Rotation {
 
     pub(super) fn failed(&mut self, id: TaskId, now: Instant) {
         if let Some(member) = self.members.get_mut(&id) {
+            member.first_failure.get_or_insert(now);
             member.avoid_until = Some(now + AVOID_AFTER_FAILURE);
         }
     }
@@ -334,9 +349,16 @@ impl Rotation {
         self.suspects.insert(node, now + AVOID_AFTER_FAILURE);
     }
 
+    /// A task without a health check is ready before it listens.
+    pub(super) fn is_starting(&self, id: TaskId, now: Instant) -> bool {
+        self.members.get(&id).is_none_or(|member| {
+            !member.was_reached && member.first_failure.is_none_or(|at| now < at + START_MAX)
+        })
+    }
+
     pub(super) fn reached(&mut self, id: TaskId, node: Option<NodeId>) {
         if let Some(member) = self.members.get_mut(&id) {
-            member.avoid_until = None;
+            (member.avoid_until, member.was_reached) = (None, true);
         }
         if let Some(node) = node {
             self.suspects.remove(&node);

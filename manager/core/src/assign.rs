@@ -76,6 +76,9 @@ pub fn avoiding(mut service: IngressService, nodes: &BTreeSet<NodeId>) -> Ingres
 pub(crate) fn has_ingress(state: &State, service: &Service) -> bool {
     has_ingress_ports(service)
         || crate::routing::has_routes(&state.routing().settings, &service.spec)
+        || crate::routing::transition::retained_routes(state, service)
+            .next()
+            .is_some()
 }
 
 pub(crate) fn has_ingress_ports(service: &Service) -> bool {

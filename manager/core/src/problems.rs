@@ -39,6 +39,7 @@ pub struct LeaderFacts<'a> {
     pub voters: &'a BTreeMap<NodeId, ManagerHealth>,
     pub closed_ports: &'a BTreeMap<NodeId, Vec<ClosedPort>>,
     pub routes: &'a muster_types::route::table::RouteTable,
+    pub nodes_without_routes: &'a [NodeId],
     /// The name by which commands find each node of the state.
     pub node_names: &'a BTreeMap<NodeId, String>,
 }

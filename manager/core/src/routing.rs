@@ -5,11 +5,13 @@
 pub mod canary;
 pub mod certificates;
 mod traefik;
+pub(crate) mod transition;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
     endpoint::{ClosedPort, PortConfig, Protocol},
+    file::FileKind,
     id::ServiceId,
     problem::{Problem, ProblemCause, SubjectKind},
     route::{
@@ -51,6 +53,10 @@ pub enum RoutingError {
         "secret {secret} protects a route of service {service}; change that route first with `muster service update --route-add ROUTE {service}`"
     )]
     SecretInUse { secret: String, service: String },
+    #[error(
+        "there is no secret {0}; create it with `htpasswd -nB USER | muster secret create {0} -`"
+    )]
+    NoSecret(String),
     #[error("another change came first; repeat the command")]
     Changed,
 }
@@ -107,6 +113,16 @@ pub(crate) fn check(
     check_ports(settings, &all)
 }
 
+pub(crate) fn check_secrets(state: &State, spec: &ServiceSpec) -> Result<(), RoutingError> {
+    let mut names = spec
+        .endpoint
+        .routes
+        .iter()
+        .filter_map(|route| route.basic_auth.as_ref());
+    let missing = names.find(|name| state.file_named(FileKind::Secret, name).is_none());
+    missing.map_or(Ok(()), |name| Err(RoutingError::NoSecret(name.clone())))
+}
+
 fn route_port(settings: &RoutingSettings, ports: &[PortConfig]) -> Option<u16> {
     ports
         .iter()
@@ -144,31 +160,38 @@ pub fn services(state: &State) -> BTreeMap<ServiceId, RoutedService> {
             .filter(is_labelled)
             .map(|spec| &spec.labels),
     );
-    let routed = state
-        .services()
-        .filter(|service| has_routes(settings, &service.spec));
+    let retained = transition::all_retained(state);
+    let mut routed = BTreeMap::new();
+    for service in state.services() {
+        let own = service
+            .spec
+            .endpoint
+            .routes
+            .iter()
+            .filter(|route| retained.is_empty() || !retained.contains_key(&route.name()));
+        let kept = retained
+            .values()
+            .filter(|(id, _)| *id == service.id)
+            .map(|(_, route)| route);
+        let mut rules: Vec<_> = own
+            .chain(kept)
+            .map(|route| RouteRule {
+                task_ports: transition::previous_ports(state, service, route).unwrap_or_default(),
+                ..route.into()
+            })
+            .collect();
+        if is_labelled(&&service.spec) {
+            rules.extend(traefik::rules(&service.spec.labels, &middlewares));
+        }
+        if !rules.is_empty() || has_routes(settings, &service.spec) {
+            let (name, split) = (service.spec.name.clone(), canary::split(state, service));
+            routed.insert(service.id, RoutedService { name, rules, split });
+        }
+    }
+    if settings.traefik_labels {
+        traefik::close_shadowed(&mut routed);
+    }
     routed
-        .map(|service| {
-            let mut rules: Vec<RouteRule> = service
-                .spec
-                .endpoint
-                .routes
-                .iter()
-                .map(Into::into)
-                .collect();
-            if is_labelled(&&service.spec) {
-                rules.extend(traefik::rules(&service.spec.labels, &middlewares));
-            }
-            (
-                service.id,
-                RoutedService {
-                    name: service.spec.name.clone(),
-                    rules,
-                    split: canary::split(state, service),
-                },
-            )
-        })
-        .collect()
 }
 
 /// Returns the problem of a closed rule.

@@ -140,8 +140,9 @@ impl RouteTables {
         secret: &str,
     ) -> Result<BTreeMap<String, SecretString>, String> {
         let file = state.file_named(FileKind::Secret, secret);
-        let (pin, sealed) = file.and_then(|file| Some((file.newest_pin(), file.revisions.get(&file.newest())?)))
-            .ok_or_else(|| format!("there is no secret {secret}; create it with `htpasswd -nB USER | muster secret create {secret} -`"))?;
+        let (pin, sealed) = file
+            .and_then(|file| Some((file.newest_pin(), file.revisions.get(&file.newest())?)))
+            .ok_or_else(|| routing::RoutingError::NoSecret(secret.to_owned()).to_string())?;
         let content =
             ca::files::open(&self.cluster_key, pin, sealed).map_err(|error| error.to_string())?;
         htpasswd::parse(&content).map_err(|why| format!("secret {secret}: {why}"))

@@ -20,7 +20,7 @@ use muster_types::{
     endpoint::ClosedPort,
     id::NodeId,
     node::{NodeDescription, NodeOrders},
-    route::{report::RouteReport, table::RouteTable},
+    route::table::RouteTable,
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -165,8 +165,8 @@ impl Session {
             }),
             replica,
         };
-        if hello.serves_routes {
-            session.seated.set_route_report(RouteReport::default());
+        if !hello.serves_routes {
+            session.seated.set_without_routes();
         }
         session.describe(hello.description)?;
         session.note_closed_ports(hello.closed_ports)?;

@@ -75,7 +75,7 @@ impl Sessions {
             replaced: replaced.clone(),
             log_requests: sender,
             networking: None,
-            routes: None,
+            routes: Some(Arc::default()),
             volumes: reports_volumes.then_some(volumes),
         };
         if let Some(older) = table.seats.insert(node, seat) {
@@ -115,6 +115,13 @@ impl Sessions {
             .seats
             .iter()
             .map(|(node, seat)| (*node, seat.routes.clone()))
+            .collect()
+    }
+
+    pub(crate) fn nodes_without_routes(&self) -> Vec<NodeId> {
+        let reports = self.route_reports().into_iter();
+        reports
+            .filter_map(|(node, report)| report.is_none().then_some(node))
             .collect()
     }
 
@@ -172,6 +179,10 @@ impl SessionGuard {
 
     pub(super) fn set_route_report(&self, report: RouteReport) {
         self.edit(|seat| seat.routes = Some(Arc::new(report)));
+    }
+
+    pub(super) fn set_without_routes(&self) {
+        self.edit(|seat| seat.routes = None);
     }
 
     /// Ignored once the node has a newer session.

@@ -102,6 +102,7 @@ causes! {
     BackupOverdue { store }
     RouteClosed { route, detail }
     RoutePortClosed { port, nodes }
+    RoutesUnsupported {}
     AcmeNotConfigured { route }
     WildcardNotCertified { route }
     OrderFailed { route, detail, retry_at }

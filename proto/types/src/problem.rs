@@ -164,6 +164,8 @@ pub enum ProblemCause {
         port: ClosedPort,
         nodes: Vec<String>,
     },
+    /// The cluster has routes, and the node runs a version without them.
+    RoutesUnsupported,
     /// Nobody has accepted the terms of an ACME authority.
     AcmeNotConfigured {
         route: String,
@@ -254,6 +256,7 @@ impl ProblemCause {
             Self::BackupOverdue { .. } => "backup-overdue",
             Self::RouteClosed { .. } => "route-closed",
             Self::RoutePortClosed { .. } => "route-port-closed",
+            Self::RoutesUnsupported => "routes-unsupported",
             Self::AcmeNotConfigured { .. } => "acme-not-configured",
             Self::WildcardNotCertified { .. } => "wildcard-not-certified",
             Self::OrderFailed { .. } => "order-failed",
@@ -286,6 +289,7 @@ impl ProblemCause {
             | Self::EngineUnavailable { .. }
             | Self::NetworksUnavailable { .. }
             | Self::NodeDegraded { .. }
+            | Self::RoutesUnsupported
             | Self::ManagerLocked
             | Self::ManagerUnreachable
             | Self::ManagerDiskFull

@@ -1,10 +1,11 @@
 //! Routes on real hosts: through changes and failures, with canaries, and with wrong input.
 
-use std::{fs, sync::atomic::AtomicBool, thread};
+use std::{fs, path::Path, sync::atomic::AtomicBool, thread};
 
 use muster_require::require;
 use muster_tests::{
     daemon,
+    released::{self, ReleasedBinary},
     routes::{HttpsClient, self_signed},
     site::{self, HostCluster},
     wait,
@@ -129,9 +130,68 @@ fn no_request_fails_through_changes_an_upgrade_and_a_power_loss() {
 }
 
 #[test]
+fn a_service_of_the_last_release_gets_a_route_once_all_nodes_are_upgraded() {
+    require!(site::present());
+    let release = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
+    let mut site = HostCluster::make(release.path().to_str().expect("UTF-8"), 3, 1);
+    // The tasks have to outlast the restarts of their daemon.
+    muster(&site, "cluster update --lease 60s");
+    site.create(
+        "web",
+        &[
+            "--constraint",
+            &format!("node.id=={}", site.cluster[1].node_id()),
+        ],
+    );
+    let tasks = muster(&site, "service ps -q web");
+    let upgrade = |site: &mut HostCluster, host: usize| {
+        site.cluster[host].stop();
+        site.cluster[host].install(Path::new(MUSTER));
+        site.cluster[host].restart();
+    };
+    let until_said = |site: &HostCluster, line: &str, expected: &str| {
+        wait::until(expected, || {
+            let said = site.cluster[0].run(&words(line));
+            (said.stdout.contains(expected) || said.stderr.contains(expected))
+                .then_some(())
+                .ok_or(said)
+        });
+    };
+    let add = format!("service update --route-add {HOST}:8000 web");
+    upgrade(&mut site, 0);
+    until_said(
+        &site,
+        &format!("{add} --dry-run"),
+        "without routes; upgrade it first",
+    );
+    upgrade(&mut site, 1);
+    // The last node misses the upgrade.
+    site.cluster[2].stop();
+    wait::until("the route", || {
+        let said = site.cluster[0].run(&words(&format!("{add} --detach")));
+        said.status.success().then_some(()).ok_or(said)
+    });
+    site.cluster[2].restart();
+    until_said(&site, "status", "serves no route");
+    upgrade(&mut site, 2);
+    let root = muster(&site, "cert root");
+    for host in 0..3 {
+        HttpsClient::new(&root, HOST, site.hosts.address(host)).wait_for("/");
+    }
+    assert!(
+        !site.cluster[0]
+            .run(&["status"])
+            .stdout
+            .contains("serves no route")
+    );
+    assert_eq!(muster(&site, "service ps -q web"), tasks);
+}
+
+#[test]
 fn requests_decide_about_canaries() {
     require!(site::present());
     let (clients, site) = start(2, 2);
+    muster(&site, "cluster update --lease 30s");
     let update = |flags: &str| {
         let mut is_success = false;
         let line = format!("service update -q --canary 1 {flags} web");
@@ -244,6 +304,16 @@ fn routes_change_without_new_tasks_and_mistakes_are_explained() {
         site.hosts.address(0),
     )
     .wait_for("/");
+    muster(
+        &site,
+        "service update -q --route-add own.example.com:8000,tls=local web",
+    );
+    HttpsClient::new(
+        &muster(&site, "cert root"),
+        "own.example.com",
+        site.hosts.address(0),
+    )
+    .wait_for("/");
     for (request, expected) in [
         ("https://shop.test", "2 200"),
         ("--tls-max 1.2 --http1.1 https://shop.test", "1.1 200"),
@@ -252,6 +322,7 @@ fn routes_change_without_new_tasks_and_mistakes_are_explained() {
         ("-HHost:a.example.com https://shop.test", "2 421"),
         ("-HHost:a.example.com https://b.example.com", "2 200"),
         ("http://a.test", "1.1 200"),
+        ("https://a.test", "2 200"),
         ("http://b.test", "1.1 503"),
         ("http://c.test", "1.1 404"),
     ] {

@@ -32,6 +32,8 @@ pub(super) struct ClientInfo {
     pub(super) peer: IpAddr,
     pub(super) peer_header: HeaderValue,
     pub(super) port_header: HeaderValue,
+    /// The PROXY header names another port than that of this node.
+    pub(super) is_port_mapped: bool,
     pub(super) server_name: Option<String>,
     pub(super) activity: ClientActivity,
     pub(super) _guards: (ClientGuard, OwnedSemaphorePermit),

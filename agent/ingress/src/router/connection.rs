@@ -104,10 +104,11 @@ async fn open(
         &shared.router,
     );
     let table = router.index().table.clone();
+    let mut port = local.port();
     if table.settings.proxy_protocol
         && AddressRange::any_contains(&table.settings.trusted_proxies, peer)
     {
-        peer = proxy_protocol::read(&mut socket, peer).await?;
+        (peer, port) = proxy_protocol::read(&mut socket, (peer, port)).await?;
     }
     let (is_http2, server_name, stream): (_, _, Stream) = if scheme == Scheme::Https {
         let config = router
@@ -141,7 +142,8 @@ async fn open(
         scheme,
         peer,
         peer_header: peer.to_string().try_into().ok()?,
-        port_header: local.port().into(),
+        port_header: port.into(),
+        is_port_mapped: port != local.port(),
         server_name,
         activity: ClientActivity::default(),
         _guards: guards,

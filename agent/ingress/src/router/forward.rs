@@ -14,7 +14,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use muster_types::{canary::Percent, id::TaskId, route::BackendProtocol};
-use tokio::io::copy_bidirectional;
+use tokio::{io::copy_bidirectional, time::Instant};
 
 use super::{
     Scheme,
@@ -132,9 +132,14 @@ impl BackendConnector for TaskChooser<'_> {
     }
 
     async fn reach(&self, choice: &BackendChoice) -> Result<Self::Link, DialFailure> {
+        let port = *self
+            .rule
+            .task_ports
+            .get(&choice.task_id)
+            .unwrap_or(&self.rule.port);
         let key = (
             choice.task_id,
-            self.rule.port,
+            port,
             self.rule.protocol == BackendProtocol::H2c,
         );
         if let Some(connection) = self.shared.router.pool.take(key) {
@@ -146,10 +151,15 @@ impl BackendConnector for TaskChooser<'_> {
                 shared: self.shared,
                 client: None,
             }
-            .reach(choice)
+            .open(choice.task_id, &choice.way.clone().with_port(port))
             .await
             .inspect_err(|failure| {
-                if let DialFailure::Task(_) = failure {
+                if matches!(failure, DialFailure::Task(_))
+                    && !self
+                        .shared
+                        .rotation()
+                        .is_starting(choice.task_id, Instant::now())
+                {
                     self.blame(choice.task_id);
                 }
             })?;

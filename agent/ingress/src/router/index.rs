@@ -129,11 +129,13 @@ impl RouteIndex {
     }
 
     pub(crate) fn targets(&self) -> BTreeSet<(ServiceId, u16)> {
-        let ports = self
-            .table
-            .services
-            .iter()
-            .flat_map(|(id, service)| service.rules.iter().map(|rule| (*id, rule.port)));
+        let ports = self.table.services.iter().flat_map(|(id, service)| {
+            service
+                .rules
+                .iter()
+                .flat_map(|rule| rule.task_ports.values().chain([&rule.port]))
+                .map(|port| (*id, *port))
+        });
         ports.filter(|(_, port)| *port != 0).collect()
     }
 

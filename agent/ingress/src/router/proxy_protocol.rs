@@ -7,8 +7,9 @@ use tokio::{io::AsyncReadExt, net::TcpStream};
 
 const V1_BYTES_MAX: usize = 107;
 
-/// Returns the client's address, or `None` for an invalid header. The proxy's own connections have the address `peer`.
-pub(super) async fn read(stream: &mut TcpStream, peer: IpAddr) -> Option<IpAddr> {
+/// Returns the client's address and the port that it has connected to, or `None` for an invalid header. The proxy's own
+/// connections have those of `direct`.
+pub(super) async fn read(stream: &mut TcpStream, direct: (IpAddr, u16)) -> Option<(IpAddr, u16)> {
     // Version 2 has its length after these bytes, and version 1 is longer.
     let mut header = vec![0; 14];
     stream.read_exact(&mut header).await.ok()?;
@@ -22,17 +23,21 @@ pub(super) async fn read(stream: &mut TcpStream, peer: IpAddr) -> Option<IpAddr>
             .ok()?;
         let header = v2::Header::try_from(&header[..]).ok()?;
         return Some(match (header.command, header.addresses) {
-            (v2::Command::Proxy, v2::Addresses::IPv4(pair)) => pair.source_address.into(),
-            (v2::Command::Proxy, v2::Addresses::IPv6(pair)) => pair.source_address.to_canonical(),
-            (_, _) => peer,
+            (v2::Command::Proxy, v2::Addresses::IPv4(pair)) => {
+                (pair.source_address.into(), pair.destination_port)
+            }
+            (v2::Command::Proxy, v2::Addresses::IPv6(pair)) => {
+                (pair.source_address.to_canonical(), pair.destination_port)
+            }
+            (_, _) => direct,
         });
     }
     while !header.ends_with(b"\n") && header.len() < V1_BYTES_MAX {
         header.push(stream.read_u8().await.ok()?);
     }
     Some(match v1::Header::try_from(&header[..]).ok()?.addresses {
-        v1::Addresses::Tcp4(pair) => pair.source_address.into(),
-        v1::Addresses::Tcp6(pair) => pair.source_address.to_canonical(),
-        v1::Addresses::Unknown => peer,
+        v1::Addresses::Tcp4(pair) => (pair.source_address.into(), pair.destination_port),
+        v1::Addresses::Tcp6(pair) => (pair.source_address.to_canonical(), pair.destination_port),
+        v1::Addresses::Unknown => direct,
     })
 }

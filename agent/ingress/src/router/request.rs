@@ -146,7 +146,9 @@ async fn apply_middlewares(
 ) -> Result<(), OwnResponse> {
     let https_at = |host: &str| match https_port {
         // A proxy in front has its own ports.
-        port if port == 443 || origin.is_peer_trusted => format!("https://{host}"),
+        port if port == 443 || origin.is_peer_trusted || client.is_port_mapped => {
+            format!("https://{host}")
+        }
         port => format!("https://{host}:{port}"),
     };
     for middleware in &rule.middlewares {

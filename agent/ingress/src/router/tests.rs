@@ -350,6 +350,46 @@ async fn only_trusted_proxies_speak_for_a_client() {
     let mut stream = router.open("").await;
     stream.write_all(b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x09\x09\x09\x09aaaabbccGET / HTTP/1.0\r\nHost: a.test\r\n\r\n").await.unwrap();
     read_until(&mut stream, "9.9.9.9").await;
+
+    let mapped = "PROXY TCP4 8.8.8.8 1.1.1.1 1 80\nGET /";
+    router
+        .expect(mapped, "", r#""x-forwarded-port": "80""#)
+        .await;
+    router
+        .edit(|table| {
+            table.settings.https_port = 8443;
+            service(table).rules[0].middlewares =
+                vec![Middleware::RedirectToHttps { is_permanent: true }];
+        })
+        .await;
+    router.expect(mapped, "", "location: https://a.test/").await;
+}
+
+#[tokio::test]
+async fn an_old_task_serves_at_its_port_and_a_canary_has_time_to_start() {
+    let router = TestRouter::start(&["a.test"]).await;
+    router
+        .edit(|table| {
+            let service = service(table);
+            let port = std::mem::replace(&mut service.rules[0].port, 1);
+            service.rules[0].task_ports = [(TaskId::from_bits(1), port)].into();
+            service.split = Some(TrafficSplit {
+                rollout: Timestamp::EPOCH,
+                weight: Percent::ALL,
+                canaries: [TaskId::from_bits(2)].into(),
+            });
+        })
+        .await;
+    for errors in [0, 1] {
+        router.expect("POST /", "", "task 1").await;
+        assert_eq!(
+            router.proxy.shared.router.report().splits[0].canary.errors,
+            errors
+        );
+        tokio::time::pause();
+        tokio::time::advance(std::time::Duration::from_mins(1)).await;
+        tokio::time::resume();
+    }
 }
 
 #[tokio::test]

@@ -167,8 +167,15 @@ fn judge(
     let before = state.service(id).ok_or(Rejection::NoSuchService(id))?;
     let (_, rollout) = canary::awaiting_verdict(before)
         .filter(|(_, rollout)| rollout.started_at == started_at)
+        .filter(|(_, rollout)| {
+            rollout.hold.is_none() || matches!(verdict, AnalysisState::Failed(_))
+        })
         .ok_or(RoutingError::Changed)?;
     let (mut after, mut rollout) = (before.clone(), rollout.clone());
+    if rollout.hold.is_some() {
+        // The planner acts only on a running rollout.
+        rollout = super::service::taken_up_again(&rollout, stamp.at);
+    }
     if let AnalysisState::Passed(figures) = verdict {
         (rollout.trust, rollout.progressed_at) = (RolloutConfidence::Promoted, stamp.at);
         rollout.message = format!("promoted: {figures}");

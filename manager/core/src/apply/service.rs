@@ -142,6 +142,7 @@ pub(super) fn roll_back(
     }
     stack::check_unscheduled(state, &before.spec.labels, |name| name == before.spec.name)?;
     file::pinned(state, &previous.spec)?;
+    crate::routing::check_secrets(state, &previous.spec)?;
     let allocation = allocate::service(state, id, &previous.spec)?;
     let mut after = effect::restore(&before, previous, allocation);
     after.previous = Some(Arc::new(previous_of(&before)));
@@ -358,13 +359,12 @@ fn previous_after(
     if kept.spec.mode != spec.mode {
         Arc::make_mut(&mut kept).spec.mode = spec.mode;
     }
-    // A route that was protected meanwhile must not open again with a rollback.
     if target == before.template_version && before.spec.endpoint.routes != spec.endpoint.routes {
-        Arc::make_mut(&mut kept)
-            .spec
-            .endpoint
-            .routes
-            .clone_from(&spec.endpoint.routes);
+        crate::routing::transition::carry_edit(
+            &before.spec,
+            spec,
+            &mut Arc::make_mut(&mut kept).spec,
+        );
     }
     Some(kept)
 }

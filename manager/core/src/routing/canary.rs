@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_types::{
     canary::{AnalysisState, CanaryAnalysis, Percent},
-    rollout::{Rollout, RolloutState},
+    rollout::{PauseReason, Rollout, RolloutState},
     route::{
         report::{RequestCounts, SplitCounts},
         table::TrafficSplit,
@@ -56,9 +56,13 @@ pub(crate) fn awaiting_verdict(service: &Service) -> Option<(CanaryAnalysis, &Ro
         .update
         .analysis
         .zip(service.rollout.as_deref())?;
-    let is_open = matches!(rollout.analysis, None | Some(AnalysisState::Running { .. }));
-    (is_open && rollout.state == RolloutState::Updating && waits_for_canaries(service))
-        .then_some((analysis, rollout))
+    let is_open = match rollout.analysis {
+        None | Some(AnalysisState::Running { .. }) => rollout.state == RolloutState::Updating,
+        // The canaries keep their share of the requests, so they can still fail.
+        Some(AnalysisState::Inconclusive(_)) => rollout.hold == Some(PauseReason::Canary),
+        Some(AnalysisState::Passed(_) | AnalysisState::Failed(_)) => false,
+    };
+    (is_open && waits_for_canaries(service)).then_some((analysis, rollout))
 }
 
 /// Returns the verdicts that the counts of all nodes allow.

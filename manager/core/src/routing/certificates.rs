@@ -46,7 +46,7 @@ pub struct CertificateNeed<'a> {
     pub present: Option<&'a StoredCertificate>,
 }
 
-/// Returns the hosts that have TLS. An added certificate takes precedence.
+/// Returns the hosts that have TLS. An added certificate takes precedence, but a wildcard not over a named issuer.
 #[must_use]
 pub fn needs<'a>(
     routing: &'a Routing,
@@ -69,7 +69,13 @@ pub fn needs<'a>(
         .map(|(host, (mode, service))| {
             let added = own
                 .get(host)
-                .or_else(|| own.get(route::wildcard_of(host)?.as_str()))
+                .or_else(|| {
+                    own.get(
+                        route::wildcard_of(host)
+                            .filter(|_| mode == TlsMode::Auto)?
+                            .as_str(),
+                    )
+                })
                 .copied();
             let issuer = if added.is_some() {
                 CertificateIssuer::Own

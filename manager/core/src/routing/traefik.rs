@@ -6,10 +6,11 @@ mod rule;
 use std::collections::BTreeMap;
 
 use muster_types::{
+    id::ServiceId,
     parse::{self, QuotedInput},
     route::{
         BackendProtocol, TlsMode,
-        table::{Middleware, PathMatch, RouteRule},
+        table::{Middleware, PathMatch, RouteRule, RoutedService},
     },
 };
 
@@ -132,6 +133,40 @@ pub(super) fn rules(labels: &Labels, middlewares: &Middlewares) -> Vec<RouteRule
     rules
 }
 
+/// Closes the rules whose requests another service gets: through a route of its spec, or through an equal, earlier rule.
+pub(super) fn close_shadowed(services: &mut BTreeMap<ServiceId, RoutedService>) {
+    let (mut of_specs, mut of_labels) = (BTreeMap::new(), BTreeMap::new());
+    for service in services.values() {
+        let rules = service
+            .rules
+            .iter()
+            .filter(|rule| rule.matching == PathMatch::Segments);
+        of_specs.extend(rules.map(|rule| (rule.name(), service.name.clone())));
+    }
+    for RoutedService { name, rules, .. } in services.values_mut() {
+        for rule in rules
+            .iter_mut()
+            .filter(|rule| matches!(rule.matching, PathMatch::Prefix | PathMatch::Exact))
+        {
+            let first = of_labels
+                .entry((
+                    rule.name(),
+                    rule.matching,
+                    rule.priority,
+                    rule.is_https_only,
+                    rule.tls,
+                ))
+                .or_insert_with(|| name.clone());
+            let winner = of_specs
+                .get(rule.name().trim_end_matches('/'))
+                .unwrap_or(first);
+            if winner != name {
+                rule.closed = Some(format!("service {winner} has the same host and path"));
+            }
+        }
+    }
+}
+
 fn read_router(
     router: &Options<'_>,
     middlewares: &Middlewares,
@@ -142,7 +177,8 @@ fn read_router(
         .any(|(option, value)| option.starts_with("tls.") || option == "tls" && is_on(value));
     let (plain, secure): (Vec<_>, Vec<_>) = list(router.get("entrypoints").unwrap_or(&""))
         .partition(|name| matches!(*name, "web" | "http"));
-    rule.tls = if has_tls || !secure.is_empty() {
+    // A router that names no entry point has all of them, and TLS is often set there.
+    rule.tls = if has_tls || !secure.is_empty() || plain.is_empty() {
         TlsMode::Auto
     } else {
         TlsMode::Off
@@ -256,6 +292,24 @@ mod tests {
             (rules[0].port, rules[0].is_https_only, &rules[0].closed),
             (80, true, &None)
         );
+    }
+
+    #[test]
+    fn entry_points_and_tls_choose_the_ports() {
+        for (line, has_http, has_https) in [
+            ("", true, true),
+            ("routers.r.entrypoints=web", true, false),
+            ("routers.r.entrypoints=web,websecure", true, true),
+            ("routers.r.entrypoints=https", false, true),
+            ("routers.r.tls=true", false, true),
+        ] {
+            let rule = &read(&[line])[0];
+            assert_eq!(
+                (!rule.is_https_only, rule.tls != TlsMode::Off),
+                (has_http, has_https),
+                "{line}"
+            );
+        }
     }
 
     #[test]

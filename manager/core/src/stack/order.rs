@@ -252,6 +252,8 @@ fn handovers<'a>(
                             to,
                         });
                     }
+                    // The step that takes the route frees it, so its service can stay until the end.
+                    (None, _) if is_own && !is_leftover && matches!(claim, Claim::Route(_)) => {}
                     (None, _) if is_own && !is_leftover => _ = order.vacated.insert(from),
                     (None, Sharing::Exclusive) if is_leftover => {
                         order.conflicts.push(Conflict::TakenByLeftover {

@@ -69,7 +69,14 @@ pub(crate) fn undoing(state: &State, stack: &Stack) -> Option<Release> {
     );
     let mut release = current(state, &stack.name);
     let has_changed_service = |step: &&DeploymentStep| {
-        step.state != StepState::Pending && step.action.changes_own_service()
+        let both = state
+            .service_named(&step.name)
+            .zip(baseline.services.get(&step.name));
+        let has_lost_routes = !failed.services.contains_key(&step.name)
+            && both.is_some_and(|(now, before)| {
+                now.spec.endpoint.routes != before.spec.endpoint.routes
+            });
+        (step.state != StepState::Pending || has_lost_routes) && step.action.changes_own_service()
     };
     for DeploymentStep { name, .. } in stack.deployment.steps.iter().filter(has_changed_service) {
         let Some(before) = baseline.services.get(name) else {

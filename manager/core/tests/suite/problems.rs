@@ -66,6 +66,7 @@ impl TestCluster {
         let nodes = world.state.nodes();
         let facts = LeaderFacts {
             routes: &Default::default(),
+            nodes_without_routes: &[],
             now: world.now,
             liveness: world.liveness(),
             voters: &self.voters,

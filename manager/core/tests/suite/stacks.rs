@@ -2,6 +2,7 @@
 
 mod harness;
 mod rollbacks;
+mod routes;
 
 use std::time::Duration;
 

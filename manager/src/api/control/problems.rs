@@ -28,6 +28,7 @@ impl Control {
             voters: &self.voter_health(),
             closed_ports: &self.handle.closed_ports(),
             node_names: &node_names,
+            nodes_without_routes: &self.handle.sessions.nodes_without_routes(),
             routes: &self.handle.route_table(&state),
         };
         Ok(Response::new(v1::ListProblemsResponse {

@@ -18,7 +18,7 @@ use muster_types::{
     endpoint::Protocol,
     parse,
     route::{
-        TlsMode, htpasswd,
+        Route, TlsMode, htpasswd,
         table::{Middleware, RouteTable, RoutedService},
     },
     service::{Service, ServiceSpec},
@@ -30,11 +30,13 @@ use super::{Control, RpcResult, lookup, request::RequestContext};
 use crate::{ca, leader, platform::preflight::Preflight, status};
 
 impl Control {
-    pub(super) fn check_passwords(&self, state: &State, spec: &ServiceSpec) -> Result<(), Status> {
-        let mut secrets = spec
-            .endpoint
-            .routes
-            .iter()
+    pub(super) fn check_passwords<'a>(
+        &self,
+        state: &State,
+        routes: impl IntoIterator<Item = &'a Route>,
+    ) -> Result<(), Status> {
+        let mut secrets = routes
+            .into_iter()
             .filter_map(|route| route.basic_auth.as_ref());
         secrets.try_for_each(|secret| {
             self.handle
@@ -91,13 +93,8 @@ impl Control {
 
     /// An older node would reject the requests that other nodes have for its tasks.
     fn check_nodes_serve_routes(&self) -> Result<(), Status> {
-        let older = self
-            .handle
-            .sessions
-            .route_reports()
-            .into_iter()
-            .find(|(_, report)| report.is_none());
-        let name = older.and_then(|(node, _)| {
+        let older = self.handle.sessions.nodes_without_routes();
+        let name = older.into_iter().find_map(|node| {
             self.handle
                 .replica
                 .read(|state| Some(lookup::name(state, state.node(node)?)))

@@ -101,7 +101,7 @@ impl Control {
                 })),
                 None => {
                     files::check_named(state, &spec)?;
-                    self.check_passwords(state, &spec)?;
+                    self.check_passwords(state, &spec.endpoint.routes)?;
                     practices::check(&practices::required(state), None, &spec)?;
                     Ok(networks::named(state, &spec.task.networks))
                 }
@@ -149,7 +149,7 @@ impl Control {
         let read = Version(request.version);
         let inspect = |state: &State| {
             files::check_named(state, &spec)?;
-            self.check_passwords(state, &spec)?;
+            self.check_passwords(state, &spec.endpoint.routes)?;
             let networks = networks::named(state, &spec.task.networks);
             let current = current(state, &request.id, read)?;
             Ok((current, networks, practices::required(state)))

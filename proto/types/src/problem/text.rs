@@ -162,6 +162,10 @@ impl Problem {
                 with(&format!("port {} of the routes is closed on {affected}", port.port), closed_because(&port.reason)),
                 "free the port there, or move the routes with `muster cluster update --http-port PORT --https-port PORT`".to_owned(),
             ),
+            Cause::RoutesUnsupported => (
+                "its version of muster serves no route, and no route reaches its tasks".to_owned(),
+                format!("upgrade muster on {name}"),
+            ),
             Cause::AcmeNotConfigured { route } => (
                 format!("no certificate is ordered for {route}, because nobody has accepted the authority's terms"),
                 "run `muster cluster update --acme-email ADDRESS`, or `muster cert add`".to_owned(),

@@ -71,13 +71,16 @@ pub struct RouteRule {
     /// In the order in which a request passes them.
     pub middlewares: Vec<Middleware>,
     pub port: u16,
+    /// Tasks of the previous version that listen at another port.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub task_ports: BTreeMap<TaskId, u16>,
     pub protocol: BackendProtocol,
     pub sticky: bool,
     /// The reason why the rule serves no request, and the next step.
     pub closed: Option<String>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PathMatch {
     #[default]
     Segments,

@@ -15,7 +15,8 @@ use super::{
     contents,
 };
 use crate::{
-    command::StepEvent, effect, events, rejection::Rejection, stack::release, state::State,
+    command::StepEvent, effect, events, rejection::Rejection, routing::transition::counterpart,
+    stack::release, state::State,
 };
 
 pub(super) fn apply(
@@ -182,6 +183,7 @@ impl StepRun<'_> {
         touched: &mut TouchedObjects,
     ) -> Result<StepState, Rejection> {
         contents::restore_revisions(state, self.stack, &spec);
+        self.free_routes(state, &spec, touched)?;
         let restores_job = self.step.action == StepAction::RestoreJob;
         let mut after = match before {
             None => service::created(state, self.stamp, self.new_id, &spec)?,
@@ -226,6 +228,41 @@ impl StepRun<'_> {
         touched.service(before, Some(&after));
         state.put_service(after);
         Ok(next)
+    }
+
+    /// Takes the release's routes from the services that it prunes. They serve them until their successors are ready.
+    fn free_routes(
+        &self,
+        state: &mut State,
+        next: &ServiceSpec,
+        touched: &mut TouchedObjects,
+    ) -> Result<(), Rejection> {
+        if next.endpoint.routes.is_empty() {
+            return Ok(());
+        }
+        let holders = state.services().filter(|Service { spec, .. }| {
+            owner(&spec.labels) == Some(self.stack)
+                && !self.target.services.contains_key(&spec.name)
+                && spec
+                    .endpoint
+                    .routes
+                    .iter()
+                    .any(|route| counterpart(next, route).is_some())
+        });
+        for before in holders.cloned().collect::<Vec<_>>() {
+            let mut spec = before.spec.clone();
+            spec.endpoint.routes.retain(|route| {
+                self.target
+                    .services
+                    .values()
+                    .all(|one| counterpart(&one.spec, route).is_none())
+            });
+            if let Some(after) = service::updated(state, self.stamp, &before, &spec)? {
+                touched.service(Some(&before), Some(&after));
+                state.put_service(after);
+            }
+        }
+        Ok(())
     }
 
     fn running(&self, service: &Service, before: Option<&Service>) -> StepState {

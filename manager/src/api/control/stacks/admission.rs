@@ -119,6 +119,21 @@ impl Control {
             }
             self.admit_file(file, &mut request)?;
         }
+        self.handle.replica.read(|state| {
+            let routes = services
+                .iter()
+                .flat_map(|(service, _)| &service.spec.endpoint.routes);
+            let is_uploaded = |name: &str| {
+                request
+                    .files
+                    .iter()
+                    .any(|file| file.key() == (muster_types::file::FileKind::Secret, name))
+            };
+            self.check_passwords(
+                state,
+                routes.filter(|route| !route.basic_auth.as_deref().is_some_and(is_uploaded)),
+            )
+        })?;
         let preflight = SharedResolutions {
             host: Arc::clone(&self.handle.config.preflight),
             known: Mutex::default(),
