@@ -1,14 +1,21 @@
 //! Clients and certificates for the tests of routes.
 
 use std::{
-    net::Ipv4Addr,
+    net::{Ipv4Addr, TcpStream},
     path::Path,
     process::Command,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
     time::Duration,
 };
 
+use rustls::{
+    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
+    pki_types::{CertificateDer, pem::PemObject},
+};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::{backup_store::output, wait};
@@ -71,6 +78,33 @@ impl HttpsClient {
             self.send("GET", path)
         })
     }
+}
+
+pub type TlsStream = StreamOwned<ClientConnection, TcpStream>;
+
+#[must_use]
+pub fn trusting(root: &str) -> Arc<ClientConfig> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::from_pem_slice(root.as_bytes()));
+    Arc::new(
+        ClientConfig::builder()
+            .with_root_certificates(roots)
+            .with_no_client_auth(),
+    )
+}
+
+pub fn connect(
+    config: &Arc<ClientConfig>,
+    host: &'static str,
+    node: (Ipv4Addr, u16),
+) -> anyhow::Result<TlsStream> {
+    let socket = TcpStream::connect(node)?;
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(wait::DEADLINE))?;
+    Ok(StreamOwned::new(
+        ClientConnection::new(config.clone(), host.try_into()?)?,
+        socket,
+    ))
 }
 
 /// Writes a self-signed certificate to `NAME.crt` and `NAME.key`, and returns both paths. `names` is like `DNS:a,IP:::1`.

@@ -1,16 +1,16 @@
-//! Long connections to the shop's published ports: a WebSocket and a `psql` session.
+//! Long connections to the shop: a WebSocket through its route, and a `psql` session at a published port.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
-    net::{Ipv4Addr, TcpStream},
     process::{Child, ChildStdout, Command, Stdio},
 };
 
-use super::REQUEST_MAX;
+use super::Shop;
+use crate::routes::{self, TlsStream};
 
 #[derive(Debug)]
 pub struct Sessions {
-    websocket: BufReader<TcpStream>,
+    websocket: BufReader<TlsStream>,
     psql: Child,
     rows: BufReader<ChildStdout>,
     /// The id of the session's process in PostgreSQL. A new connection would have another one.
@@ -19,9 +19,10 @@ pub struct Sessions {
 
 impl Sessions {
     #[must_use]
-    pub fn open(host: Ipv4Addr, password: &str) -> Self {
-        let mut stream = TcpStream::connect((host, 80)).expect("the port is open");
-        stream.set_read_timeout(Some(REQUEST_MAX)).expect("a limit");
+    pub fn open(shop: &Shop, host: usize, password: &str) -> Self {
+        let host = shop.site.hosts.address(host);
+        let mut stream = routes::connect(&routes::trusting(&shop.root), "shop.test", (host, 443))
+            .expect("the port is open");
         let request = "GET /ws HTTP/1.1\r\nHost: shop.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
                        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
         stream.write_all(request.as_bytes()).expect("a request");

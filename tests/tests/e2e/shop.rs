@@ -70,7 +70,7 @@ impl ShopScenario {
     /// Restarts each daemon with this binary, while customers and sessions use its host.
     fn restart_each_daemon(&mut self, binary: &Path) -> Tally {
         let (before, mut total) = (self.running(), Tally::default());
-        let open = |host| Sessions::open(self.shop.site.hosts.address(host), "first");
+        let open = |host| Sessions::open(&self.shop, host, "first");
         let mut sessions: Vec<_> = (0..HOSTS).map(open).collect();
         for host in 0..HOSTS {
             total.add(self.step(host, |week| {

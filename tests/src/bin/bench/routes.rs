@@ -6,7 +6,6 @@ use std::{
     io::{Read, Write},
     net::TcpStream,
     process::Stdio,
-    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
@@ -14,10 +13,13 @@ use std::{
 use anyhow::{Context, ensure};
 use muster_chaos::hosts::Hosts;
 use muster_tests::{
-    backup_store::output, busybox::ImageFiles, cluster::Cluster, daemon::Engine,
-    routes::self_signed, wait,
+    backup_store::output,
+    busybox::ImageFiles,
+    cluster::Cluster,
+    daemon::Engine,
+    routes::{connect, self_signed, trusting},
+    wait,
 };
-use rustls::pki_types::{CertificateDer, pem::PemObject};
 
 use crate::{spread, volume_data::mebibytes};
 
@@ -234,23 +236,11 @@ impl Bench<'_> {
     fn idle_connections(&self, certificate: &str) -> anyhow::Result<()> {
         use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
         getrlimit(RLIMIT_NOFILE).and_then(|(_, hard)| setrlimit(RLIMIT_NOFILE, hard, hard))?;
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(certificate)?)?;
-        let config = Arc::new(
-            rustls::ClientConfig::builder()
-                .with_root_certificates(roots)
-                .with_no_client_auth(),
-        );
+        let config = trusting(&fs::read_to_string(certificate)?);
         let resident = || mebibytes(self.cluster[0].processes("ingress-process")[0], "VmRSS:");
         let (before, mut sockets) = (resident(), Vec::new());
         for _ in 0..IDLE_CONNECTIONS {
-            let session = rustls::ClientConnection::new(config.clone(), "localhost".try_into()?)?;
-            let mut stream = rustls::StreamOwned::new(
-                session,
-                TcpStream::connect((self.hosts.address(0), 8440))?,
-            );
-            stream.sock.set_nodelay(true)?;
-            stream.sock.set_read_timeout(Some(Duration::from_secs(5)))?;
+            let mut stream = connect(&config, "localhost", (self.hosts.address(0), 8440))?;
             ensure!(responds(&mut stream, "localhost").with_context(|| format!(
                 "after {} connections; check `ulimit -Hn`",
                 sockets.len()
