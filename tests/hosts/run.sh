@@ -3,7 +3,7 @@
 # shellcheck disable=SC2016 # The hosts expand the variables in their commands.
 set -euo pipefail
 
-all_steps=(install upgrade limits reload ufw doctor reboot power volumes package)
+all_steps=(install upgrade limits reload ufw doctor reboot power routes volumes package)
 
 usage() {
     cat <<TEXT
@@ -118,13 +118,19 @@ both() {
     return "$status"
 }
 
-responds() { [ "$(vm client curl -sS --noproxy '*' --max-time 60 "http://10.0.0.$1:8000/" 2>&1 | tee "$scratch/response$1")" = hello ]; }
+published_url=http://web.test:8000/
+url=$published_url
+responds() {
+    local flags=(-sS --noproxy '*' --max-time 60 --connect-to "::10.0.0.$1:")
+    [[ $url == http:* ]] || flags+=(--cacert "$scratch/root.pem")
+    [ "$(vm client curl "${flags[@]}" "$url" 2>&1 | tee "$scratch/response$1")" = hello ]
+}
 containers() { on "$1" "pgrep -f '^/bin/sh /bin/s'"; }
 # log_of HOST SERVICE: what image/signals has logged.
 log_of() { on "$1" "find /var/lib/{muster/engine,docker}/volumes -path '*/$2/*' -name log -exec cat {} + 2>/dev/null; true"; }
 has_started() { [ "$(log_of "$1" "$2" | tail -n 1)" = start ]; }
 
-# Requests to a published port, one after another, until stop_load.
+# Requests to `url` at a host, one after another, until stop_load.
 start_load() {
     : >"$scratch/requests"
     touch "$scratch/loading"
@@ -363,6 +369,31 @@ step_power() {
     await "app1 runs again, with its data" has_log 1 app1 "$log"$'\nstart'
     await_services
     run 1 muster config rm "before-the-cut-$$"
+}
+
+step_routes() {
+    local before
+    before=$(containers 1; containers 2)
+    run 1 muster cluster update --access-log true
+    run 1 muster service update -q --route-add web.test:80 web
+    on 2 ufw allow 80,443/tcp >/dev/null
+    on 1 muster cert root >"$scratch/root.pem"
+    url=https://web.test/
+    await_services
+    start_load 2
+    run 1 systemctl restart muster
+    install_package 2
+    await_services
+    stop_lossless_load "HTTPS through a restart and an upgrade"
+    expect "the containers kept running" "$before" "$(containers 1; containers 2)"
+    run 2 grep -m 1 web.test /var/lib/muster/agent/access.log
+    start_load 1
+    say "host2# systemctl reboot"
+    vm reboot 2
+    await_services
+    stop_lossless_load "HTTPS through a reboot of host2"
+    url=$published_url
+    run 1 muster service update -q --route-rm web.test web
 }
 
 # sql STATEMENT
