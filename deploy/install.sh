@@ -150,7 +150,6 @@ install_files() {
     trap 'exit 1' HUP INT TERM
     # The largest file is first, so a full disk leaves the old version complete.
     put 0755 "$binary" "$target_binary"
-    link_docker "${target_binary%/*}"
     scratch=$(mktemp -d)
 
     put 0644 "$here/modules.conf" "$modules"
@@ -280,7 +279,6 @@ uninstall_muster() {
     for unit in $units; do take_away "$unit_dir/$unit"; done
     take_away "$no_sandbox"
     rmdir -- "$target_unit.d" 2>/dev/null || true
-    [ "$(readlink "${target_binary%/*}/docker")" != muster ] || rm -f -- "${target_binary%/*}/docker"
     take_away "$target_binary"
     remove_documents
     take_away "$modules"

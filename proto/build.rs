@@ -20,8 +20,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "stacks",
         "problems",
         "routes",
-        "access",
-        "overview",
     ]
     .map(|name| format!("muster/v1/{name}.proto"));
     let descriptors = protox::compile(&files, ["proto"])?;

@@ -1,6 +1,6 @@
 //! `muster events`.
 
-pub mod line;
+mod line;
 
 use std::time::Duration;
 

@@ -100,7 +100,6 @@ impl Manager {
         }
         self.handle.inbox.installing.close().await;
         self.handle.history.close().await;
-        self.handle.audit.flush().await;
     }
 }
 

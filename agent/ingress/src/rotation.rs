@@ -429,7 +429,7 @@ impl Rotation {
                 let member = members
                     .get(&backend.task_id)
                     .filter(|m| m.listing == Listing::Listed)?;
-                let way = way(self.node, own, backend, route)?;
+                let way = way(self.node, own, backend, route.target)?;
                 let until = member
                     .avoid_until
                     .max(way.node().and_then(|node| suspects.get(&node).copied()));
@@ -473,11 +473,9 @@ fn way(
     here: NodeId,
     own: &BTreeMap<TaskId, LocalBackend>,
     backend: &Backend,
-    route: &Route,
+    target: u16,
 ) -> Option<BackendPath> {
-    let target = route.target;
-    // This node's manager is behind its port, like any other.
-    if backend.node_id == here && route.service_id != muster_types::access::MANAGERS_SERVICE {
+    if backend.node_id == here {
         return own
             .get(&backend.task_id)
             .map(|own| BackendPath::Here(SocketAddr::new(own.address, target)));

@@ -4,7 +4,6 @@
 //! This module is wiring: it defines which parts exist, in which order they start and stop, and
 //! where their files are. The behavior of each part is in its own module.
 
-mod access;
 mod advertise;
 mod api_sockets;
 mod clock;
@@ -29,7 +28,6 @@ pub mod ingress;
 mod join;
 mod leave;
 mod local;
-mod local_user;
 mod logging;
 mod manager_addresses;
 mod managers;
@@ -61,9 +59,8 @@ use std::sync::Arc;
 use anyhow::Context;
 use muster_manager::api::authorization::AuthorizationLayer;
 use muster_proto::v1::{
-    access_server::AccessServer, audit_server::AuditServer, containers_server::ContainersServer,
-    doctor_server::DoctorServer, events_server::EventsServer, host_engine_server::HostEngineServer,
-    images_server::ImagesServer, local_server::LocalServer, overview_server::OverviewServer,
+    containers_server::ContainersServer, doctor_server::DoctorServer, events_server::EventsServer,
+    host_engine_server::HostEngineServer, images_server::ImagesServer, local_server::LocalServer,
 };
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
@@ -121,7 +118,6 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     let local = tokio::spawn(
         Server::builder()
             .layer(AuthorizationLayer::at_socket())
-            .layer(tower::util::MapRequestLayer::new(local_user::name_caller))
             .add_service(LocalServer::new(commands))
             .add_service(DoctorServer::new(doctor::Service(Arc::clone(&host))))
             .add_service(ImagesServer::new(images::Service::new(Arc::clone(&host))))
@@ -129,9 +125,6 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
                 Arc::clone(&host),
             )))
             .add_service(host.proxy())
-            .add_service(proxy::ServiceProxy::<AccessServer<()>>::new(host.proxy()))
-            .add_service(proxy::ServiceProxy::<AuditServer<()>>::new(host.proxy()))
-            .add_service(proxy::ServiceProxy::<OverviewServer<()>>::new(host.proxy()))
             .add_service(proxy::ServiceProxy::<StacksServer<()>>::new(host.proxy()))
             .add_service(proxy::ServiceProxy::<RoutesServer<()>>::new(host.proxy()))
             .add_service(proxy::ServiceProxy::<VolumesServer<()>>::new(host.proxy()))

@@ -23,7 +23,6 @@ use tokio::sync::watch;
 use tonic::{Status, body::Body, metadata::MetadataValue, server::NamedService};
 use tower::Service;
 
-use crate::access::AccessGateway;
 use crate::manager_addresses::ManagerAddresses;
 
 const NO_CLUSTER: &str =
@@ -54,8 +53,8 @@ pub(super) struct ManagerProxy {
     behind: watch::Sender<ProxyTarget>,
     /// Ids of the removed nodes, as the managers have reported them to this host's agent.
     removed: watch::Sender<Removed>,
-    /// The gateway of the manager behind the proxy.
-    gateway: watch::Sender<Option<Arc<AccessGateway>>>,
+    /// The state of the manager behind the proxy.
+    replica: watch::Sender<Option<Replica>>,
 }
 
 type Removed = watch::Receiver<BTreeSet<NodeId>>;
@@ -66,7 +65,7 @@ impl Default for ManagerProxy {
         Self {
             behind: watch::Sender::new(ProxyTarget::Closed(NO_CLUSTER.into(), None)),
             removed: watch::Sender::new(nobody),
-            gateway: watch::Sender::new(None),
+            replica: watch::Sender::new(None),
         }
     }
 }
@@ -110,21 +109,17 @@ impl ManagerProxy {
         self.removed.send_replace(removed);
     }
 
-    /// Makes the open manager available to this node's other services, until it stops.
-    pub(super) fn share(&self, gateway: Arc<AccessGateway>) {
-        self.gateway.send_replace(Some(gateway));
+    /// Makes the state of the open manager available to this node's other services, until it stops.
+    pub(super) fn share(&self, replica: Replica) {
+        self.replica.send_replace(Some(replica));
     }
 
     pub(super) fn replica(&self) -> Option<Replica> {
-        Some(self.gateway()?.manager.replica().clone())
-    }
-
-    pub(super) fn gateway(&self) -> Option<Arc<AccessGateway>> {
-        self.gateway.borrow().clone()
+        self.replica.borrow().clone()
     }
 
     fn put(&self, behind: ProxyTarget) {
-        self.gateway.send_replace(None);
+        self.replica.send_replace(None);
         self.behind.send_replace(behind);
     }
 }

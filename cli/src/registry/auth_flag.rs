@@ -115,8 +115,7 @@ impl AuthFlag {
                 let request = v1::CheckLoginRequest {
                     login: Some((&login).into()),
                 };
-                if !context.host.uses_token()
-                    && let Err(status) = daemon.images().check_login(request).await
+                if let Err(status) = daemon.images().check_login(request).await
                     && status.code() == Code::Unauthenticated
                 {
                     return Err(unusable(

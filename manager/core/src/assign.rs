@@ -54,9 +54,7 @@ pub fn ingress(state: &State, down: &BTreeSet<NodeId>) -> Vec<IngressService> {
         .services()
         .filter(|service| has_ingress(state, service));
     services
-        .map(|service| ingress_of(state, service))
-        .chain(crate::access::backends(state))
-        .map(|service| avoiding(service, down))
+        .map(|service| avoiding(ingress_of(state, service), down))
         .collect()
 }
 

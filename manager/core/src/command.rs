@@ -1,6 +1,5 @@
 //! Contents of the Raft log. A command is self-contained: the leader has stamped its time and ids.
 
-mod access;
 mod applications;
 mod compatibility;
 mod docker_api;
@@ -29,12 +28,11 @@ use muster_types::{
 use serde::{Deserialize, Serialize};
 
 pub use self::formats::{
-    ACCESS, APPLICATIONS, COMPATIBILITY, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE,
-    HEALTH_TIMING, KEPT_CONTAINERS, LAST_SEEN, LOG_FORMAT, NETWORKS, OPERATIONS, ROUTES, STACKS,
-    SWARMS_MEANINGS, VOLUMES,
+    APPLICATIONS, COMPATIBILITY, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE, HEALTH_TIMING,
+    KEPT_CONTAINERS, LAST_SEEN, LOG_FORMAT, NETWORKS, OPERATIONS, ROUTES, STACKS, SWARMS_MEANINGS,
+    VOLUMES,
 };
 pub use self::{
-    access::AccessCommand,
     operations::OperationCommand,
     routing::RoutingCommand,
     stacks::{BeginDeployment, ReleasePart, ReleaseSource, Schedule, StackCommand, StepEvent},
@@ -58,9 +56,6 @@ pub struct CommandEntry {
     /// requested the command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestId>,
-    /// The user's call, for the audit log and the events. It does not affect the state, so it needs no format.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub call: Option<Box<muster_types::audit::AuditedCall>>,
     pub command: Command,
 }
 
@@ -71,7 +66,6 @@ impl CommandEntry {
     pub fn new(at: Timestamp, request: Option<RequestId>, command: Command) -> Self {
         Self {
             format: command.format(),
-            call: None,
             at,
             request,
             command,
@@ -261,7 +255,6 @@ pub enum Command {
     Volumes(VolumeCommand),
     Stack(StackCommand),
     Routing(Box<RoutingCommand>),
-    Access(Box<AccessCommand>),
     /// Stores the reports of agents about their tasks. A report under a superseded fence is skipped
     /// without affecting the others.
     ReportTasks {
@@ -324,11 +317,6 @@ pub enum OtherTokens {
 }
 
 impl Command {
-    /// Changes nothing, and every release reads it. It carries the audit record of a call without a command.
-    pub const NOTHING: Self = Self::ReportTasks {
-        reports: Vec::new(),
-    };
-
     /// Returns the lowest log format that has this command. A cluster accepts the command once all
     /// its managers read that format.
     #[must_use]
@@ -337,7 +325,6 @@ impl Command {
             Command::AdoptFormat(format) => COMPATIBILITY.max(*format),
             Command::Volumes(VolumeCommand::Operation(_)) => OPERATIONS,
             Command::Volumes(_) => VOLUMES,
-            Command::Access(_) => ACCESS,
             Command::Routing(_) => ROUTES,
             command if routing::are_in(command) => ROUTES,
             Command::Stack(_) => STACKS,

@@ -327,6 +327,4 @@ pub enum Rejection {
     Operation(#[from] crate::operations::OperationError),
     #[error(transparent)]
     Routing(#[from] crate::routing::RoutingError),
-    #[error(transparent)]
-    Access(#[from] crate::access::AccessError),
 }

@@ -23,7 +23,7 @@ mod verdict;
 pub use self::{
     conflict::{Conflict, PlanNote},
     driver::DeploymentDriver,
-    plan::{ClusterView, DeployRequest, StackPlan, plan_deploy, plan_rollback, rollback_target},
+    plan::{ClusterView, DeployRequest, StackPlan, plan_deploy, plan_rollback},
     release::next_pin,
     schedule::{ObjectKind, Operation, PlannedChange},
 };

@@ -4,7 +4,6 @@
 //! [`tables`], which maintains them and the counts in [`counts`]. Copies share their rows, and the
 //! large tables in parts. A copy is therefore cheap, and changes of the original do not affect it.
 
-mod access;
 pub(crate) mod addresses;
 pub(crate) mod counts;
 pub(crate) mod files;
@@ -18,7 +17,6 @@ mod task_table;
 mod volumes;
 
 pub use self::{
-    access::{AccessCertificate, AccessState},
     operations::{BackupRecord, BackupStore, BackupSubject, LeftCopy, Operations, VolumeDrain},
     routing::{
         AcmeAccount, AcmeOrder, CertificateIssuer, ManagedCertificate, Routing, StoredCertificate,
@@ -75,7 +73,6 @@ pub struct State {
     pub(crate) volumes: Arc<Volumes>,
     pub(crate) operations: Arc<Operations>,
     pub(crate) routing: Arc<Routing>,
-    pub(crate) access: Arc<AccessState>,
     pub(crate) stacks: stacks::Stacks,
     pub(crate) authority: Option<CertificateAuthority>,
     pub(crate) tokens: Tokens,

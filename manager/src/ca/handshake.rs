@@ -32,8 +32,6 @@ pub enum Alpn {
     Network,
     /// The files of volumes that move.
     Volume,
-    /// HTTP requests for the access host, from a node's router.
-    Access,
 }
 
 /// First byte of a connection for [`Alpn::Network`], before its handshake. A handshake begins with
@@ -41,13 +39,7 @@ pub enum Alpn {
 pub const NETWORK_PREFACE: u8 = b'N';
 
 impl Alpn {
-    pub(super) const ALL: [Self; 5] = [
-        Self::Grpc,
-        Self::Relay,
-        Self::Network,
-        Self::Volume,
-        Self::Access,
-    ];
+    pub(super) const ALL: [Self; 4] = [Self::Grpc, Self::Relay, Self::Network, Self::Volume];
 
     /// Returns the name of the protocol in the handshake.
     #[must_use]
@@ -57,7 +49,6 @@ impl Alpn {
             Self::Relay => b"muster-relay",
             Self::Network => b"muster-network",
             Self::Volume => b"muster-volume",
-            Self::Access => b"muster-access",
         }
     }
 

@@ -194,7 +194,6 @@ async fn read(data_dir: &Path) -> Result<LocalCopy, RecoveryError> {
                         &mut state,
                         entry.log_id,
                         batch,
-                        &mut Default::default(),
                         &mut Vec::new(),
                     ));
                 }

@@ -207,7 +207,6 @@ mod tests {
             spec: Box::new(ServiceSpec::new("a".repeat(name_bytes), "app:1")),
         };
         let entry = CommandEntry {
-            call: None,
             format: LOG_FORMAT,
             at: Timestamp::EPOCH,
             request: None,

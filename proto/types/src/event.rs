@@ -119,10 +119,6 @@ actions! {
     Certify = "certify",
     /// A scheduled backup is missing.
     Overdue = "overdue",
-    /// A user's call that has no event of its own, such as the read of a key.
-    Call = "call",
-    /// A call was rejected for its caller.
-    Deny = "deny",
     /// The manager does not know everything that happened before this event.
     Gap = "gap",
 }
@@ -212,12 +208,7 @@ impl Event {
     #[must_use]
     pub fn labelled(mut self, labels: &BTreeMap<String, String>) -> Self {
         let mut left = Self::LABEL_BYTES_MAX;
-        // The stack comes first, because it decides who may see the event.
-        let stack = labels.get_key_value(crate::service::STACK_LABEL);
-        for (key, value) in stack
-            .into_iter()
-            .chain(labels.iter().filter(|label| Some(*label) != stack))
-        {
+        for (key, value) in labels {
             if let Some(rest) = left.checked_sub(key.len() + value.len()) {
                 left = rest;
                 self.labels.insert(key.clone(), value.clone());

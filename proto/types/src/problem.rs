@@ -166,10 +166,6 @@ pub enum ProblemCause {
     },
     /// The cluster has routes, and the node runs a version without them.
     RoutesUnsupported,
-    WebhookFailed {
-        webhook: String,
-        detail: String,
-    },
     /// Nobody has accepted the terms of an ACME authority.
     AcmeNotConfigured {
         route: String,
@@ -265,7 +261,6 @@ impl ProblemCause {
             Self::WildcardNotCertified { .. } => "wildcard-not-certified",
             Self::OrderFailed { .. } => "order-failed",
             Self::OwnCertificateExpires { .. } => "own-certificate-expires",
-            Self::WebhookFailed { .. } => "webhook-failed",
             Self::Unknown => "unknown",
         }
     }
@@ -314,7 +309,6 @@ impl ProblemCause {
             | Self::WildcardNotCertified { .. }
             | Self::OrderFailed { .. }
             | Self::OwnCertificateExpires { .. }
-            | Self::WebhookFailed { .. }
             | Self::Unknown => &[],
         }
     }

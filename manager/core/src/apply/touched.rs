@@ -79,8 +79,7 @@ impl TouchedObjects {
         let address = |node: Option<&Node>| node.map(|node| node.address.clone());
         let manager =
             |node: Option<&Node>| address(node.filter(|node| node.spec.role == Role::Manager));
-        // Managers are the backends of the access host.
-        self.ingress |= address(before) != address(after) || manager(before) != manager(after);
+        self.ingress |= address(before) != address(after);
         self.networks |= address(before) != address(after);
         self.orders |= manager(before) != manager(after);
     }

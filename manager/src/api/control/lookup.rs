@@ -48,7 +48,7 @@ const NODE: ObjectKind = ObjectKind {
     list: "muster node ls",
 };
 
-pub(crate) fn service<'a>(state: &'a State, wanted: &str) -> Result<&'a Service, Status> {
+pub(super) fn service<'a>(state: &'a State, wanted: &str) -> Result<&'a Service, Status> {
     if let Some(named) = state.service_named(wanted) {
         return Ok(named);
     }
@@ -71,7 +71,7 @@ pub(crate) fn network<'a>(state: &'a State, wanted: &str) -> Result<&'a Network,
     by_prefix(&NETWORK, wanted, by_id)
 }
 
-pub(crate) fn file<'a>(
+pub(super) fn file<'a>(
     state: &'a State,
     kind: FileKind,
     wanted: &str,

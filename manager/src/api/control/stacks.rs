@@ -2,7 +2,7 @@
 //! loop does the rest.
 
 mod admission;
-pub(super) mod show;
+mod show;
 
 use std::{sync::Arc, time::Duration};
 

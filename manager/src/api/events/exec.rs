@@ -10,11 +10,7 @@ use muster_core::{
     state::State,
 };
 use muster_proto::v1::{self, events_client::EventsClient};
-use muster_types::{
-    audit::AuditedCall,
-    id::{RequestId, TaskId},
-    stack::owner,
-};
+use muster_types::id::{RequestId, TaskId};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -22,7 +18,6 @@ use crate::{
     handle::Handle,
     platform::connect::{self, Connect, SHORT_PING_MAX},
     raft::leadership::Leadership,
-    replica::current_call,
     status,
 };
 
@@ -43,20 +38,11 @@ pub(crate) fn note(handle: &Handle, connect: &Arc<dyn Connect>, task: TaskId, co
     while program.len() > EXECUTABLE_BYTES_MAX {
         program.pop();
     }
-    let (by, audit_id) = current_call::take_for_command()
-        .map(|call| (call.by, call.id.to_string()))
-        .unwrap_or_default();
-    let request = v1::NoteExecRequest {
-        request_id: RequestId::from_bits(handle.platform.random.wide_bits()).to_string(),
-        task_id: task.to_string(),
-        program,
-        by,
-        audit_id,
-    };
+    let request = RequestId::from_bits(handle.platform.random.wide_bits());
     let (noting, connect) = (handle.clone(), Arc::clone(connect));
     handle.streams.spawn(async move {
         let noted = timeout(NOTED_MAX, async {
-            while let Err(why) = attempt(&noting, &connect, request.clone()).await {
+            while let Err(why) = attempt(&noting, &connect, request, task, &program).await {
                 tracing::debug!("a command in a container is not recorded yet: {}", why.message());
                 sleep(RETRY_DELAY).await;
             }
@@ -64,7 +50,7 @@ pub(crate) fn note(handle: &Handle, connect: &Arc<dyn Connect>, task: TaskId, co
         tokio::select! {
             () = noting.streams.stop().cancelled() => {}
             noted = noted => if noted.is_err() {
-                tracing::warn!(%task, "there is no event for a command in a container: no leader has recorded it");
+                tracing::warn!(%task, program, "there is no event for a command in a container: no leader has recorded it");
             },
         }
     });
@@ -73,69 +59,31 @@ pub(crate) fn note(handle: &Handle, connect: &Arc<dyn Connect>, task: TaskId, co
 async fn attempt(
     handle: &Handle,
     connect: &Arc<dyn Connect>,
-    request: v1::NoteExecRequest,
+    request: RequestId,
+    task: TaskId,
+    program: &str,
 ) -> Result<(), Status> {
     let leadership = handle.replica.leadership().borrow().clone();
-    let noted = match leadership {
-        Leadership::Me { .. } => propose(handle, request).await,
+    match leadership {
+        Leadership::Me { .. } => {
+            let program = program.to_owned();
+            let command = Command::NoteExec { task, program };
+            let noted = handle.replica.propose_as(request, command).await;
+            // A rejection means that the task is gone. Another attempt would not help.
+            noted.map(drop).map_err(|error| status::unproposed(&error))
+        }
         Leadership::Other { leader, .. } => {
-            EventsClient::new(connect::channel(connect, &leader, SHORT_PING_MAX))
-                .note_exec(request)
-                .await
-                .map(drop)
+            let channel = connect::channel(connect, &leader, SHORT_PING_MAX);
+            let request = v1::NoteExecRequest {
+                request_id: request.to_string(),
+                task_id: task.to_string(),
+                program: program.to_owned(),
+            };
+            match EventsClient::new(channel).note_exec(request).await {
+                Err(why) if why.code() != tonic::Code::NotFound => Err(why),
+                Ok(_) | Err(_) => Ok(()),
+            }
         }
         Leadership::Nobody => Err(status::not_leading(&leadership)),
-    };
-    match noted {
-        Err(why) if why.code() != tonic::Code::NotFound => Err(why),
-        Ok(()) | Err(_) => Ok(()),
     }
-}
-
-pub(super) async fn propose(handle: &Handle, request: v1::NoteExecRequest) -> Result<(), Status> {
-    let v1::NoteExecRequest {
-        request_id,
-        task_id,
-        program,
-        by,
-        audit_id,
-    } = request;
-    let ids = request_id
-        .parse::<RequestId>()
-        .ok()
-        .zip(task_id.parse::<TaskId>().ok());
-    let Some((request, task)) = ids.filter(|_| program.len() <= EXECUTABLE_BYTES_MAX) else {
-        return Err(Status::invalid_argument(
-            "the request has an invalid id, or the name of the executable is too long",
-        ));
-    };
-    let mut call = handle.new_call(&by, "exec");
-    call.id = audit_id.parse().unwrap_or(call.id);
-    handle
-        .replica
-        .read(|state| describe(&mut call, state, task, &program));
-    let proposed = handle
-        .replica
-        .propose_as(request, Command::NoteExec { task, program });
-    let noted = if by.is_empty() {
-        proposed.await
-    } else {
-        current_call::scope(call, proposed).await.0
-    };
-    status::accepted(noted.map_err(|error| status::unproposed(&error))?).map(drop)
-}
-
-/// Leaves out the arguments, which can hold passwords.
-pub(crate) fn describe(call: &mut AuditedCall, state: &State, task: TaskId, program: &str) {
-    let row = state.task(task);
-    call.object = row.map_or_else(|| task.to_string(), |task| task.name());
-    call.stack = row
-        .and_then(|task| owner(&state.service(task.service_id)?.spec.labels))
-        .unwrap_or_default()
-        .to_owned();
-    program
-        .split([' ', '='])
-        .next()
-        .unwrap_or_default()
-        .clone_into(&mut call.detail);
 }

@@ -133,7 +133,6 @@ impl Workload {
                 id: ServiceId::from_bits(id),
             };
             command::CommandEntry {
-                call: None,
                 format: LOG_FORMAT,
                 at: Timestamp::from_millis(1),
                 request: None,

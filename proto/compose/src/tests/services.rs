@@ -171,7 +171,6 @@ fn a_small_service_has_defaults() {
             volumes: {},
             files: [],
             pauses_on_failure: false,
-            context: None,
         }
     "#]]
     .assert_debug_eq(&stack);
@@ -612,7 +611,6 @@ fn every_key_reaches_the_spec() {
             },
             files: [],
             pauses_on_failure: false,
-            context: None,
         }
     "#]]
     .assert_debug_eq(&stack);
