@@ -118,7 +118,7 @@ choose_engine() {
     if [ -n "$wanted_engine" ]; then
         engine=$wanted_engine
         # The daemon would fail to start, because its node has containers in the other engine.
-        if runs_here && info=$("$binary" info 2>/dev/null) && echo "$info" | grep -q '^Node:' &&
+        if runs_here && info=$(MUSTER_CONTEXT=default "$binary" info 2>/dev/null) && echo "$info" | grep -q '^Node:' &&
             ! echo "$info" | grep -q "^ Engine: *$engine"; then
             fail "this node runs its containers in another engine than $engine; run \`muster leave\` first"
         fi
@@ -150,6 +150,7 @@ install_files() {
     trap 'exit 1' HUP INT TERM
     # The largest file is first, so a full disk leaves the old version complete.
     put 0755 "$binary" "$target_binary"
+    link_docker "${target_binary%/*}"
     scratch=$(mktemp -d)
 
     put 0644 "$here/modules.conf" "$modules"
@@ -279,6 +280,7 @@ uninstall_muster() {
     for unit in $units; do take_away "$unit_dir/$unit"; done
     take_away "$no_sandbox"
     rmdir -- "$target_unit.d" 2>/dev/null || true
+    [ "$(readlink "${target_binary%/*}/docker")" != muster ] || rm -f -- "${target_binary%/*}/docker"
     take_away "$target_binary"
     remove_documents
     take_away "$modules"

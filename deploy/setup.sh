@@ -61,3 +61,11 @@ daemon_socket() {
     socket=$(sed -n 's/^MUSTER_DAEMON_ARGS=.*--socket[= ]\([^ "'\'']*\).*/\1/p' "$settings" 2>/dev/null | tail -n 1)
     say "${socket:-/run/muster/muster.sock}"
 }
+
+# link_docker DIRECTORY: DOCKER_HOST=ssh://… runs `docker system dial-stdio` here, which muster serves under that name.
+link_docker() {
+    for directory in "$1" "$root/usr/bin" "$root/usr/local/bin" "$root/snap/bin"; do
+        if [ -e "$directory/docker" ] || [ -L "$directory/docker" ]; then return 0; fi
+    done
+    ln -s muster "$1/docker"
+}

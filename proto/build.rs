@@ -20,6 +20,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "stacks",
         "problems",
         "routes",
+        "access",
+        "overview",
     ]
     .map(|name| format!("muster/v1/{name}.proto"));
     let descriptors = protox::compile(&files, ["proto"])?;

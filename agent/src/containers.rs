@@ -128,13 +128,28 @@ impl Containers {
         Ok(usage)
     }
 
+    /// Returns the counters of each running container.
+    pub(crate) async fn usage_of_all(
+        &self,
+    ) -> Vec<(muster_types::id::ServiceId, ContainerId, Usage)> {
+        let (running, mut all) = (self.directory.running(), Vec::new());
+        self.keep(&running);
+        for (service, container) in running {
+            if let Ok(Some(usage)) = self.usage(&container).await {
+                all.push((service, container, usage));
+            }
+            tokio::task::yield_now().await;
+        }
+        all
+    }
+
     fn held(&self, container: &ContainerId) -> Option<u32> {
         let processes = self.processes.locked();
         processes.get(container).copied()
     }
 
     /// Forgets the processes of containers that nobody has requested.
-    fn keep(&self, requested: &[(String, ContainerId)]) {
+    fn keep<T>(&self, requested: &[(T, ContainerId)]) {
         let mut processes = self.processes.locked();
         if processes.len() > 2 * requested.len() {
             processes.retain(|held, _| requested.iter().any(|(_, container)| container == held));

@@ -44,4 +44,5 @@ pub use muster_ingress as ingress;
 pub use muster_network::Command as NetworkCommand;
 pub use session::known_managers::LeftBehind;
 pub use shutdown::{ShutdownResult, stop_containers};
+pub use usage::history::UsageRecorder;
 pub use volumes::{VolumeData, run_volume_job};

@@ -1,6 +1,9 @@
 //! Resources that a container has used, read from the kernel. The executor only names a process of
 //! the container, so all engines are measured alike.
 
+pub(crate) mod history;
+mod host;
+
 use std::{
     fs, io,
     path::{Path, PathBuf},

@@ -4,22 +4,22 @@ use crate::volume;
 use std::ffi::OsString;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
-use clap_complete::Shell;
 use futures_util::FutureExt;
 
 use crate::{
-    backup, ca, cert, cluster,
+    audit, backup, ca, cert, cluster, completion,
     connect::Host,
     context::Context,
+    contexts, dial_stdio,
     environment::CommandEnvironment,
     error::Error,
     events, exec, file, flags,
     help::{self, HelpLength},
-    image, join_token, local, network, node,
+    image, join_token, local, network, node, notify,
     out::Out,
     rebalance, registry, route, service, stack,
     standalone::{self, StandaloneCommands},
-    stats, status, unlock_key,
+    stats, status, token, unlock_key,
     usage::{self, line::CommandLine},
 };
 
@@ -29,7 +29,7 @@ use crate::{
     version,
     about = "Run services on a cluster of a few hosts",
     long_about = "Muster runs services on a cluster of a few hosts. Run `muster daemon` on every host. All other \
-                  commands talk to the daemon on the host where you type them, through its socket. Commands, flags and \
+                  commands talk to the daemon of this host, or to the managers of a context. Commands, flags and \
                   columns are the same as in the docker CLI where it has an equivalent.",
     after_help = "Start here:
   muster demo                      try it on this machine; everything is removed afterwards
@@ -42,7 +42,7 @@ use crate::{
 Exit codes: 0 done, 1 rejected or failed, 2 wrong usage."
 )]
 struct App {
-    /// Socket of the daemon: unix:///path or a path [env: MUSTER_HOST] [default:
+    /// Daemon to use: a socket, ssh://HOST or https://HOST:PORT [env: MUSTER_HOST] [default:
     /// unix:///run/muster/muster.sock]
     // `Host::choose` reads the environment variable. If clap read it, its value would look like a
     // typed flag.
@@ -50,10 +50,16 @@ struct App {
         short = 'H',
         long,
         global = true,
-        value_name = "SOCKET",
+        value_name = "ADDRESS",
         help_heading = "Global options"
     )]
     host: Option<Host>,
+    /// Context to use [env: MUSTER_CONTEXT]
+    #[arg(long, global = true, help_heading = "Global options")]
+    context: Option<String>,
+    /// Whether the command removes something.
+    #[arg(skip)]
+    removes: bool,
     #[command(subcommand)]
     command: Command,
 }
@@ -99,7 +105,19 @@ enum Command {
     /// Show and change the settings of the cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
+    /// Manage the clusters that you reach from this machine
+    #[command(subcommand)]
+    Context(contexts::Command),
+    /// Manage the tokens for remote access
+    #[command(subcommand)]
+    Token(token::Command),
+    /// Manage the webhooks that are notified of problems
+    #[command(subcommand)]
+    Notify(notify::Command),
     Status(status::Args),
+    Dashboard(standalone::dashboard::Args),
+    Audit(audit::Args),
+    DialStdio(dial_stdio::Args),
     Exec(exec::Args),
     Stats(stats::Args),
     Events(events::Args),
@@ -131,18 +149,7 @@ It takes the options of this host's daemon. The node takes tasks again when its 
     Guard(standalone::guard::Args),
     NetworkProcess(standalone::network_process::Args),
     Demo(standalone::demo::Args),
-    Completion(CompletionArgs),
-}
-
-/// Print a completion script for your shell
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:
-  muster completion bash > /etc/bash_completion.d/muster
-  muster completion zsh > \"${fpath[1]}/_muster\"
-  muster completion fish > ~/.config/fish/completions/muster.fish")]
-struct CompletionArgs {
-    #[arg(value_name = "SHELL", value_parser = clap::builder::EnumValueParser::<Shell>::new())]
-    shell: Shell,
+    Completion(completion::Args),
 }
 
 /// Runs the command line and prints any error. Returns the exit code.
@@ -153,11 +160,20 @@ pub fn run(
     standalone: &dyn StandaloneCommands,
 ) -> u8 {
     let mut words: Vec<OsString> = args.into_iter().collect();
+    if dial_stdio::is_docker(&words) {
+        words = match dial_stdio::as_docker(&words, environment) {
+            Ok(own) => own,
+            Err(error) => return exit_code(Err(error), out),
+        };
+    }
     match parse(&mut words, out) {
         Ok(app) => {
-            let outcome = app
-                .host(environment)
-                .and_then(|host| execute(app.command, host, out, environment, standalone));
+            let outcome = app.host(environment).and_then(|host| {
+                if let Some(name) = host.context.as_ref().filter(|_| app.removes) {
+                    out.note(format_args!("in context {name}"));
+                }
+                execute(app.command, host, out, environment, standalone)
+            });
             let outcome = outcome.and_then(|()| out.flush());
             exit_code(outcome, out)
         }
@@ -195,7 +211,11 @@ fn parse(words: &mut [OsString], out: &mut Out) -> Result<App, u8> {
         .and_then(|matches| App::from_arg_matches(&matches));
     let app = parsed.map_err(|error| report_clap_error(error, &command, &line, out))?;
     out.warn(&warnings);
-    Ok(app)
+    let removes = line
+        .path
+        .last()
+        .is_some_and(|verb| ["rm", "prune", "reset", "leave"].contains(&verb.as_str()));
+    Ok(App { removes, ..app })
 }
 
 /// Prints requested help to stdout and mistakes to stderr. Returns the exit code.
@@ -226,9 +246,46 @@ impl App {
     /// Returns the daemon that the command talks to.
     fn host(&self, environment: &dyn CommandEnvironment) -> Result<Host, Error> {
         let given = self.host.clone();
+        let choose = || Host::choose(given.clone(), self.context.as_deref(), environment);
         match self.command {
             // The images are for the user's daemon.
-            Command::Demo(ref args) if !args.images.is_empty() => Host::choose(given, environment),
+            Command::Demo(ref args) if !args.images.is_empty() => choose()?.single(),
+            Command::Daemon(_)
+            | Command::PrepareShutdown(_)
+            | Command::Guard(_)
+            | Command::NetworkProcess(_)
+            | Command::Demo(_)
+            | Command::Completion(_)
+            | Command::DialStdio(_)
+                if self.context.is_some() =>
+            {
+                Err(Error::Usage(
+                    "this command does not use a context; leave --context out".to_owned(),
+                ))
+            }
+            // The remote user's own contexts must not redirect it.
+            Command::DialStdio(_)
+                if given.is_none()
+                    && environment
+                        .variable("MUSTER_HOST")
+                        .is_none_or(|host| host.is_empty()) =>
+            {
+                Ok(Host::usual())
+            }
+            Command::Context(contexts::Command::Show) => choose(),
+            // These repair a choice that fails.
+            Command::Context(contexts::Command::Ls(_)) => Ok(choose().unwrap_or_default()),
+            Command::Context(_) => Ok(Host::usual()),
+            Command::Image(image::Command::Prune(ref args)) if args.cluster => choose(),
+            Command::Network(network::Command::Connect(_) | network::Command::Disconnect(_))
+            | Command::Image(_)
+            | Command::Unlock(_)
+            | Command::Doctor(_) => choose()?.single(),
+            Command::Init(_)
+            | Command::Join(_)
+            | Command::Leave(_)
+            | Command::Restore(_)
+            | Command::Recover(_) => choose()?.single()?.explicit(self.context.is_some()),
             Command::Daemon(_) if given.is_some() => Err(Error::Usage(
                 "`muster daemon` takes no --host; choose its socket with --socket".to_owned(),
             )),
@@ -260,7 +317,6 @@ impl App {
             | Command::BackupStore(_)
             | Command::Route(_)
             | Command::Cert(_)
-            | Command::Image(_)
             | Command::Secret(_)
             | Command::Config(_)
             | Command::Registry(_)
@@ -270,19 +326,17 @@ impl App {
             | Command::Stats(_)
             | Command::Events(_)
             | Command::Rebalance(_)
-            | Command::Init(_)
-            | Command::Join(_)
             | Command::JoinToken(_)
-            | Command::Leave(_)
-            | Command::Unlock(_)
             | Command::UnlockKey(_)
             | Command::Ca(_)
             | Command::Backup(_)
-            | Command::Restore(_)
-            | Command::Recover(_)
             | Command::Info(_)
-            | Command::Doctor(_)
-            | Command::Version(_) => Host::choose(given, environment),
+            | Command::Token(_)
+            | Command::Notify(_)
+            | Command::Audit(_)
+            | Command::Dashboard(_)
+            | Command::DialStdio(_)
+            | Command::Version(_) => choose(),
         }
     }
 }
@@ -314,7 +368,13 @@ fn execute(
             args.check()?;
             return standalone.demo(args, context.host);
         }
-        Command::Completion(args) => return completion(args.shell, context.out),
+        Command::Context(command) => return contexts::run(command, &mut context),
+        Command::Dashboard(args) => return standalone.dashboard(args, &mut context),
+        Command::Completion(args) => completion::run(args, &mut context).boxed_local(),
+        Command::Token(args) => token::run(args, &mut context).boxed_local(),
+        Command::Notify(args) => notify::run(args, &mut context).boxed_local(),
+        Command::Audit(args) => audit::run(args, &mut context).boxed_local(),
+        Command::DialStdio(args) => dial_stdio::run(args, &mut context).boxed_local(),
         Command::Service(command) => service::run(command, &mut context).boxed_local(),
         Command::Stack(command) => stack::run(command, &mut context).boxed_local(),
         Command::Node(command) => node::run(command, &mut context).boxed_local(),
@@ -354,7 +414,7 @@ fn execute(
 
 /// Creates a runtime with one thread, which is enough for a command that waits for one daemon. The
 /// daemon creates its own runtime.
-fn runtime() -> Result<tokio::runtime::Runtime, Error> {
+pub fn runtime() -> Result<tokio::runtime::Runtime, Error> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -363,14 +423,6 @@ fn runtime() -> Result<tokio::runtime::Runtime, Error> {
                 "cannot start: {error}; check this user's limits with `ulimit -a`"
             ))
         })
-}
-
-/// Uses the flags as declared. With the flags of [`flags::alike`], shells would offer files after a
-/// switch, because a switch may have a value there.
-fn completion(shell: Shell, out: &mut Out) -> Result<(), Error> {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut App::command(), "muster", &mut script);
-    out.bytes(&script)
 }
 
 #[cfg(test)]

@@ -232,7 +232,7 @@ fn time(millis: Option<u64>) -> String {
         .unwrap_or_default()
 }
 
-pub(crate) fn issuer(certificate: &v1::CertificateInfo) -> &'static str {
+pub fn issuer(certificate: &v1::CertificateInfo) -> &'static str {
     match certificate.issuer() {
         Issuer::Acme => "acme",
         Issuer::Local => "local",
@@ -241,7 +241,7 @@ pub(crate) fn issuer(certificate: &v1::CertificateInfo) -> &'static str {
     }
 }
 
-pub(crate) fn status(certificate: &v1::CertificateInfo, now: Timestamp) -> &'static str {
+pub fn status(certificate: &v1::CertificateInfo, now: Timestamp) -> &'static str {
     match (certificate.expires_at, certificate.is_ordering) {
         (None, true) => "ordering",
         (None, false) => "missing",
@@ -252,7 +252,7 @@ pub(crate) fn status(certificate: &v1::CertificateInfo, now: Timestamp) -> &'sta
     }
 }
 
-pub(crate) fn explain(problem: Option<&v1::Problem>) -> String {
+pub fn explain(problem: Option<&v1::Problem>) -> String {
     problem
         .and_then(|wire| Problem::try_from(wire.clone()).ok())
         .map(|problem| one_line(&problem.to_string()))

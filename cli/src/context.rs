@@ -29,8 +29,11 @@ impl Context<'_> {
         match timeout(Daemon::SILENT_AFTER + NOTE_AFTER, &mut connecting).await {
             Ok(connected) => connected,
             Err(_elapsed) => {
-                self.out
-                    .note("the muster daemon does not respond yet; waiting, as it may be starting");
+                self.out.note(if self.host.socket().is_some() {
+                    "the muster daemon does not respond yet; waiting, as it may be starting"
+                } else {
+                    "still connecting"
+                });
                 connecting.await
             }
         }

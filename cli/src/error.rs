@@ -83,6 +83,9 @@ impl Error {
 /// Returns the sentence to show for a status. Statuses from the daemon contain one, and those that
 /// tonic creates itself do not.
 fn sentence(status: &Status) -> String {
+    if let Some(why) = crate::connect::cause::<crate::connect::NoManager>(status) {
+        return why.to_string();
+    }
     let text = status.message();
     match status.code() {
         Code::Unimplemented => {

@@ -1,6 +1,6 @@
 //! `muster events`.
 
-mod line;
+pub mod line;
 
 use std::time::Duration;
 

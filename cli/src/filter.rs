@@ -10,8 +10,8 @@ const CHOICES: [&str; 3] = ["role", "mode", "desired-state"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
-    key: String,
-    value: String,
+    pub(crate) key: String,
+    pub(crate) value: String,
 }
 
 impl FromStr for Filter {

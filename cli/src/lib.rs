@@ -1,6 +1,6 @@
 //! The commands of `muster` for users.
 //!
-//! A command turns flags into a request ([`spec`]), sends it to the daemon of this host
+//! A command turns flags into a request ([`spec`]), sends it to a daemon
 //! ([`connect`]), reads the response ([`object`]) and lays it out ([`format`], [`view`]). [`wait`]
 //! follows a service until it has reached the requested state. All output goes through [`out`], and
 //! all failures go through [`error`]. `usage` and `help` explain the command line itself.
@@ -10,12 +10,16 @@
 //! daemon's responses. [`standalone`] holds the flags of the commands that do not talk to a daemon.
 
 pub mod app;
+pub mod audit;
 pub mod backup;
 pub mod ca;
 pub mod cert;
 pub mod cluster;
+mod completion;
 pub mod connect;
 pub mod context;
+pub mod contexts;
+pub mod dial_stdio;
 pub mod environment;
 pub mod error;
 pub mod events;
@@ -31,6 +35,7 @@ pub mod live;
 pub mod local;
 pub mod network;
 pub mod node;
+pub mod notify;
 pub mod object;
 pub mod out;
 pub mod preview;
@@ -49,6 +54,7 @@ mod task_name;
 pub mod terminal;
 #[cfg(test)]
 mod testing;
+pub mod token;
 pub mod unlock_key;
 mod usage;
 pub mod view;

@@ -5,6 +5,7 @@
 //! the command line depends on neither manager nor agent.
 
 pub mod daemon;
+pub mod dashboard;
 pub mod demo;
 pub mod guard;
 pub mod network_process;
@@ -15,6 +16,13 @@ use muster_proto::v1;
 use crate::{connect::Host, error::Error, local::doctor::DaemonOptions};
 
 pub trait StandaloneCommands {
+    /// The dashboard's crate depends on this one.
+    fn dashboard(
+        &self,
+        args: dashboard::Args,
+        context: &mut crate::context::Context<'_>,
+    ) -> Result<(), Error>;
+
     /// Returns the commit that the binary was built from, if it is known.
     fn commit(&self) -> Option<&'static str>;
     fn daemon(&self, args: daemon::Args) -> Result<(), Error>;

@@ -133,6 +133,14 @@ impl CommandEnvironment for FakeEnvironment {
 pub(crate) struct NoStandaloneCommands;
 
 impl StandaloneCommands for NoStandaloneCommands {
+    fn dashboard(
+        &self,
+        _: standalone::dashboard::Args,
+        _: &mut crate::context::Context<'_>,
+    ) -> Result<(), Error> {
+        Err(Error::Failed("a test has no browser".to_owned()))
+    }
+
     fn commit(&self) -> Option<&'static str> {
         Some("9c71e8340d5f")
     }

@@ -63,7 +63,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
 
 impl Daemon {
     /// No names stand for all volumes.
-    pub(crate) async fn list_volumes(
+    pub async fn list_volumes(
         &self,
         names: Vec<String>,
         with_sizes: bool,
@@ -107,7 +107,7 @@ const STATES: [(State, &str); 7] = [
     (State::Missing, "missing"),
 ];
 
-fn state(volume: &v1::Volume) -> &'static str {
+pub fn state(volume: &v1::Volume) -> &'static str {
     STATES
         .iter()
         .find(|(state, _)| *state == volume.state())
@@ -115,7 +115,7 @@ fn state(volume: &v1::Volume) -> &'static str {
 }
 
 /// Returns the size of a pinned volume's data, or else that of all copies together.
-fn size_bytes(volume: &v1::Volume) -> Option<u64> {
+pub fn size_bytes(volume: &v1::Volume) -> Option<u64> {
     let counted = volume
         .copies
         .iter()

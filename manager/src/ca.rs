@@ -7,6 +7,7 @@
 //! to another node ([`IdentityKeeper`]), and by RPCs (to get the caller's identity from [`peer`]).
 //! Deliberately does not know where keys are stored, nor what a caller may do.
 
+pub(crate) mod access;
 mod authority;
 pub(crate) mod backup_stores;
 pub mod bootstrap;

@@ -5,6 +5,7 @@
 //! slow disk therefore never delays the log. The history holds no state: if it is lost or cannot be used, the
 //! manager begins a new one and notes the gap ([ADR 27](../../docs/adr/0027-events-from-the-log.md)).
 
+pub(crate) mod attribution;
 mod store;
 mod writer;
 

@@ -1,6 +1,7 @@
 //! The parts of a running manager, as its RPCs and the daemon use them. [`crate::manager`] creates and
 //! owns them.
 
+pub(crate) mod access;
 mod leaderless;
 pub(crate) mod managers;
 
@@ -78,6 +79,8 @@ pub struct Handle {
     pub(crate) attempts: Attempts,
     pub(crate) last_check: LastCheck,
     pub(crate) history: History,
+    pub(crate) audit: crate::storage::audit::AuditLog,
+    pub(crate) access: Arc<access::AccessMemory>,
     /// Wakes the loop that carries out deployments.
     pub(crate) deployments: Arc<tokio::sync::Notify>,
     /// The same for moves, backups and restores.

@@ -100,6 +100,7 @@ impl Manager {
         }
         self.handle.inbox.installing.close().await;
         self.handle.history.close().await;
+        self.handle.audit.flush().await;
     }
 }
 

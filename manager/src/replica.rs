@@ -1,6 +1,7 @@
 //! This manager's copy of the replicated state, and the only way to change it. The RPC handlers,
 //! the dispatcher and the leader loop hold a replica, and none of them sees openraft.
 
+pub(crate) mod current_call;
 pub mod digest;
 
 use std::{sync::Arc, time::Duration};
@@ -139,6 +140,7 @@ impl Replica {
         let bytes = proposer::checked_len(&command)?;
         let (response, responded) = oneshot::channel();
         let proposal = Proposal {
+            call: request.and_then(|_| current_call::take_for_command()),
             request,
             command,
             bytes,

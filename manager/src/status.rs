@@ -69,6 +69,7 @@ pub(crate) fn rejected(rejection: &Rejection) -> Status {
         Rejection::NoCluster
         | Rejection::Operation(_)
         | Rejection::Routing(_)
+        | Rejection::Access(_)
         | Rejection::LastManager(_)
         | Rejection::RotationUnderWay
         | Rejection::NotCertified(_)

@@ -11,6 +11,7 @@
 //! manager/snapshots/  see [`crate::storage::snapshots`]
 //! ```
 
+pub(crate) mod audit;
 pub mod backup;
 pub(crate) mod commit;
 pub(crate) mod compaction;

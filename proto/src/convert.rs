@@ -14,6 +14,7 @@
 //! never back. Clients display the wire type. They convert only the parts that they decide by, such
 //! as a spec, a status or a state.
 
+mod access;
 mod assignment;
 mod choice;
 mod cluster;

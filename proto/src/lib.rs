@@ -5,6 +5,7 @@
 //! a rejected call, [`join_token`] the string that lets a host into a cluster, and [`unlock_key`] the
 //! string that unlocks a manager.
 
+pub mod access_token;
 pub mod backup;
 mod base36;
 pub mod convert;
@@ -13,7 +14,9 @@ pub mod join_token;
 pub mod log_cursor;
 pub mod metadata;
 pub mod rejection;
+pub mod rights;
 pub mod unlock_key;
+pub mod usage;
 pub mod volume_process;
 
 #[expect(clippy::too_many_lines, reason = "generated")]

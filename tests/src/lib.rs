@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod daemon;
 pub mod engine;
 pub mod host_engine;
+pub mod laptop;
 pub mod machine;
 pub mod private_engine;
 pub mod registry;

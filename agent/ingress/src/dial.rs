@@ -31,7 +31,7 @@ use crate::{
 
 /// Maximum time to connect to another node. It allows for one lost SYN but not for two, because
 /// there may be other nodes.
-const NODE_CONNECT_TIMEOUT: Duration = Duration::from_millis(1_300);
+pub(super) const NODE_CONNECT_TIMEOUT: Duration = Duration::from_millis(1_300);
 
 /// Maximum time for the other node to report whether the task accepts the connection. It includes
 /// that node's own connection to the task.

@@ -101,6 +101,11 @@ impl Handle {
         self.update(|state| state.view.services = Arc::new(services));
     }
 
+    #[must_use]
+    pub fn routes(&self) -> Arc<RouteTable> {
+        self.0.state.borrow().view.routes.clone()
+    }
+
     /// Replaces the routes. No connection is closed for it.
     pub fn set_routes(&self, routes: Arc<RouteTable>) {
         self.update(|state| state.view.routes = routes);

@@ -22,4 +22,9 @@ pub type Stream = Box<dyn Duplex>;
 pub trait DialNode: fmt::Debug + Send + Sync {
     /// Connects to the agent of exactly this node, for one connection to one of its tasks.
     fn node(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>>;
+
+    /// Connects to this manager, for HTTP requests to the access host.
+    fn access(&self, _node: NodeId, _address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+        Box::pin(std::future::ready(Err(io::ErrorKind::Unsupported.into())))
+    }
 }

@@ -429,7 +429,7 @@ impl Rotation {
                 let member = members
                     .get(&backend.task_id)
                     .filter(|m| m.listing == Listing::Listed)?;
-                let way = way(self.node, own, backend, route.target)?;
+                let way = way(self.node, own, backend, route)?;
                 let until = member
                     .avoid_until
                     .max(way.node().and_then(|node| suspects.get(&node).copied()));
@@ -473,9 +473,11 @@ fn way(
     here: NodeId,
     own: &BTreeMap<TaskId, LocalBackend>,
     backend: &Backend,
-    target: u16,
+    route: &Route,
 ) -> Option<BackendPath> {
-    if backend.node_id == here {
+    let target = route.target;
+    // This node's manager is behind its port, like any other.
+    if backend.node_id == here && route.service_id != muster_types::access::MANAGERS_SERVICE {
         return own
             .get(&backend.task_id)
             .map(|own| BackendPath::Here(SocketAddr::new(own.address, target)));

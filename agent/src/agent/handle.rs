@@ -43,7 +43,7 @@ pub fn pass_to_network_process(directory: &std::path::Path, stream: &TcpStream) 
 /// Handle to the agent. It is cheap to clone and works while the agent runs.
 #[derive(Clone, Debug)]
 pub struct Handle {
-    pub(super) dir: PathBuf,
+    pub(crate) dir: PathBuf,
     pub(crate) ingress: ingress::Handle,
     pub(crate) containers: Containers,
     pub(super) leaves: mpsc::Sender<Leave>,

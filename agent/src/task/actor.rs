@@ -213,7 +213,11 @@ impl Actor {
             let step = next(wanted, self.phase);
             debug!(task = %order.assignment.task_id, phase = ?self.phase, ?wanted, ?step);
             let directory = &self.context.directory;
-            directory.set_running(order.assignment.task_id, self.phase.has_process());
+            directory.set_running(
+                order.assignment.task_id,
+                order.assignment.service_id,
+                self.phase.has_process(),
+            );
             if matches!(self.phase, Phase::Finished | Phase::Removed) {
                 self.context
                     .shutdown

@@ -45,6 +45,7 @@ pub(crate) struct ContainerDirectory {
 struct DirectoryEntry {
     container: ContainerId,
     runs: bool,
+    service: Option<ServiceId>,
     /// Cancelled when a clean-up has removed the container.
     removed: CancellationToken,
 }
@@ -57,6 +58,14 @@ pub struct ContainerCounts {
 }
 
 impl ContainerDirectory {
+    pub(crate) fn running(&self) -> Vec<(ServiceId, ContainerId)> {
+        self.locked()
+            .values()
+            .filter(|entry| entry.runs)
+            .filter_map(|entry| Some((entry.service?, entry.container.clone())))
+            .collect()
+    }
+
     fn locked(&self) -> MutexGuard<'_, BTreeMap<TaskId, DirectoryEntry>> {
         self.containers.locked()
     }
@@ -74,8 +83,12 @@ impl ContainerDirectory {
                     .get(&task)
                     .is_some_and(|entry| entry.container == container) => {}
             Some(container) => {
-                let runs = containers.get(&task).is_some_and(|entry| entry.runs);
+                let (runs, service) = containers
+                    .get(&task)
+                    .map(|entry| (entry.runs, entry.service))
+                    .unwrap_or_default();
                 let entry = DirectoryEntry {
+                    service,
                     container,
                     runs,
                     removed: CancellationToken::new(),
@@ -100,9 +113,9 @@ impl ContainerDirectory {
     }
 
     /// Records whether the task's container runs.
-    pub(super) fn set_running(&self, task: TaskId, runs: bool) {
+    pub(super) fn set_running(&self, task: TaskId, service: ServiceId, runs: bool) {
         if let Some(entry) = self.locked().get_mut(&task) {
-            entry.runs = runs;
+            (entry.runs, entry.service) = (runs, Some(service));
         }
     }
 

@@ -30,6 +30,14 @@ fn reject<T>(command: &str) -> Result<T, Error> {
 }
 
 impl StandaloneCommands for Client {
+    fn dashboard(
+        &self,
+        args: standalone::dashboard::Args,
+        context: &mut muster_cli::context::Context<'_>,
+    ) -> Result<(), Error> {
+        muster_dashboard::open(&args, context)
+    }
+
     fn commit(&self) -> Option<&'static str> {
         option_env!("MUSTER_COMMIT")
     }

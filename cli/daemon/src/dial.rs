@@ -101,6 +101,12 @@ impl Dial for TlsDialer {
 }
 
 impl DialNode for TlsDialer {
+    fn access(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+        self.dial(address, ExpectedPeer::Node(node), Alpn::Access)
+            .and_then(async |stream| Ok(Box::new(RelayedStream::new(stream)?) as Stream))
+            .boxed()
+    }
+
     fn node(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
         let (permits, address) = (self.handshakes.with(node), address.to_owned());
         let this = self.clone();

@@ -12,6 +12,7 @@ use muster_proto::{
 };
 use muster_types::{
     id::{RequestId, TaskId},
+    lock::MutexExt,
     node::Role,
 };
 use tokio::net::UnixStream;
@@ -25,6 +26,7 @@ use tower::service_fn;
 use crate::{
     engine::EngineKind,
     host::Host,
+    local_user,
     metrics::{self, Exporter},
     socket::Listener,
 };
@@ -35,7 +37,8 @@ const EXECUTABLE_CHARS_MAX: usize = 64;
 #[derive(Debug)]
 struct ThisDaemon {
     host: Arc<Host>,
-    channel: Channel,
+    /// By the user id of the client.
+    channels: std::sync::Mutex<std::collections::BTreeMap<u32, Channel>>,
     metrics: Exporter,
 }
 
@@ -75,7 +78,19 @@ impl Daemon for ThisDaemon {
     }
 
     fn channel(&self) -> Channel {
-        self.channel.clone()
+        let (mut channels, uid) = (self.channels.locked(), client_uid());
+        if channels.len() > local_user::USERS_MAX {
+            channels.clear();
+        }
+        let origin = || {
+            format!("http://{}{uid}", local_user::ON_BEHALF_OF)
+                .parse()
+                .expect("a valid URI")
+        };
+        channels
+            .entry(uid)
+            .or_insert_with(|| connect(origin(), &self.host.settings().socket))
+            .clone()
     }
 
     async fn engine(&self) -> Engine {
@@ -107,6 +122,9 @@ impl Daemon for ThisDaemon {
         let request = v1::NoteExecRequest {
             request_id: RequestId::from_bits(rand::random()).to_string(),
             task_id: task.to_string(),
+            by: local_user::name(client_uid()),
+            audit_id: String::new(),
+            from: String::new(),
             program: program.chars().take(EXECUTABLE_CHARS_MAX).collect(),
         };
         let host = Arc::clone(&self.host);
@@ -117,6 +135,18 @@ impl Daemon for ThisDaemon {
                 tracing::warn!(%task, "there is no event for a command in a container: {error}");
             }
         });
+    }
+
+    async fn note_denial(&self, request: &str, reason: &str) {
+        let record = v1::AuditRecord {
+            by: local_user::name(client_uid()),
+            action: "docker".to_owned(),
+            object: request.to_owned(),
+            detail: reason.to_owned(),
+            result: v1::AuditResult::Denied.into(),
+            ..Default::default()
+        };
+        local_user::audit(&self.host, record).await;
     }
 
     async fn metrics(&self) -> String {
@@ -130,11 +160,10 @@ pub(super) fn start(
     sockets: Vec<(Listener, Access)>,
     shutdown: &CancellationToken,
 ) -> anyhow::Result<TaskTracker> {
-    let settings = host.settings();
     let tasks = TaskTracker::new();
     let daemon: Arc<dyn Daemon> = Arc::new(ThisDaemon {
         host: Arc::clone(host),
-        channel: channel(&settings.socket),
+        channels: Default::default(),
         metrics: metrics::start(host, &tasks, shutdown)?,
     });
     for (listener, access) in sockets {
@@ -151,8 +180,16 @@ pub(super) fn start(
 }
 
 pub(super) fn channel(socket: &Path) -> Channel {
+    connect(Endpoint::from_static("http://localhost"), socket)
+}
+
+fn client_uid() -> u32 {
+    muster_docker_api::client_uid().unwrap_or_else(|| nix::unistd::geteuid().as_raw())
+}
+
+fn connect(endpoint: Endpoint, socket: &Path) -> Channel {
     let socket = socket.to_owned();
-    Endpoint::from_static("http://localhost").connect_with_connector_lazy(service_fn(move |_| {
+    endpoint.connect_with_connector_lazy(service_fn(move |_| {
         let socket = socket.clone();
         async move { UnixStream::connect(socket).await.map(TokioIo::new) }
     }))

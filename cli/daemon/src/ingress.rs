@@ -82,6 +82,7 @@ async fn serve(identity: StoredIdentity, directory: PathBuf, slot: Slot) -> anyh
         roll: Arc::new(RemovedNodes(process.removed_nodes())),
         services: None,
         volumes: None,
+        access: None,
         hops: RelayTarget::Serve(Arc::new(move |node, stream| {
             proxy.accept_relay(node, stream)
         })),
@@ -111,6 +112,11 @@ struct Dialer {
 }
 
 impl DialNode for Dialer {
+    fn access(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+        self.identity.present();
+        self.secured.access(node, address)
+    }
+
     fn node(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
         self.identity.present();
         self.secured.node(node, address)

@@ -4,6 +4,7 @@
 //! This module is wiring: it defines which parts exist, in which order they start and stop, and
 //! where their files are. The behavior of each part is in its own module.
 
+mod access;
 mod advertise;
 mod api_sockets;
 mod clock;
@@ -28,6 +29,7 @@ pub mod ingress;
 mod join;
 mod leave;
 mod local;
+mod local_user;
 mod logging;
 mod manager_addresses;
 mod managers;
@@ -59,8 +61,9 @@ use std::sync::Arc;
 use anyhow::Context;
 use muster_manager::api::authorization::AuthorizationLayer;
 use muster_proto::v1::{
-    containers_server::ContainersServer, doctor_server::DoctorServer, events_server::EventsServer,
-    host_engine_server::HostEngineServer, images_server::ImagesServer, local_server::LocalServer,
+    access_server::AccessServer, audit_server::AuditServer, containers_server::ContainersServer,
+    doctor_server::DoctorServer, events_server::EventsServer, host_engine_server::HostEngineServer,
+    images_server::ImagesServer, local_server::LocalServer, overview_server::OverviewServer,
 };
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
@@ -118,6 +121,7 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     let local = tokio::spawn(
         Server::builder()
             .layer(AuthorizationLayer::at_socket())
+            .layer(tower::util::MapRequestLayer::new(local_user::name_caller))
             .add_service(LocalServer::new(commands))
             .add_service(DoctorServer::new(doctor::Service(Arc::clone(&host))))
             .add_service(ImagesServer::new(images::Service::new(Arc::clone(&host))))
@@ -125,6 +129,9 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
                 Arc::clone(&host),
             )))
             .add_service(host.proxy())
+            .add_service(proxy::ServiceProxy::<AccessServer<()>>::new(host.proxy()))
+            .add_service(proxy::ServiceProxy::<AuditServer<()>>::new(host.proxy()))
+            .add_service(proxy::ServiceProxy::<OverviewServer<()>>::new(host.proxy()))
             .add_service(proxy::ServiceProxy::<StacksServer<()>>::new(host.proxy()))
             .add_service(proxy::ServiceProxy::<RoutesServer<()>>::new(host.proxy()))
             .add_service(proxy::ServiceProxy::<VolumesServer<()>>::new(host.proxy()))

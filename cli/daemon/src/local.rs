@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status};
 use super::{
     force::Force,
     host::{Host, JoinOutcome, LeaveOutcome, locking::LOCKED},
+    local_user,
     member::hostname,
     membership::Membership,
     record::{Lock, WrongKey},
@@ -90,6 +91,7 @@ impl Local for Service {
         &self,
         request: Request<v1::InitRequest>,
     ) -> Result<Response<v1::InitResponse>, Status> {
+        let call = local_user::record(&request, "init", "");
         let v1::InitRequest {
             advertise_addr,
             lock_managers,
@@ -97,6 +99,7 @@ impl Local for Service {
         let record = self
             .change(|host| async move { host.init(&advertise_addr, lock_managers).await })
             .await?;
+        local_user::audit(&self.host, call).await;
         Ok(Response::new(v1::InitResponse {
             cluster_id: record.cluster_id.to_string(),
             node_id: record.node_id.to_string(),
@@ -112,10 +115,12 @@ impl Local for Service {
         &self,
         request: Request<v1::UnlockRequest>,
     ) -> Result<Response<v1::UnlockResponse>, Status> {
+        let call = local_user::record(&request, "unlock", "");
         let key: UnlockKey = request.into_inner().key.parse().map_err(wrong_key)?;
         let record = self
             .change(|host| async move { host.unlock(key).await })
             .await?;
+        local_user::audit(&self.host, call).await;
         Ok(Response::new(v1::UnlockResponse {
             cluster_id: record.cluster_id.to_string(),
             node_id: record.node_id.to_string(),
@@ -126,6 +131,10 @@ impl Local for Service {
         &self,
         request: Request<v1::LeaveRequest>,
     ) -> Result<Response<v1::LeaveResponse>, Status> {
+        let call = v1::AuditRecord {
+            detail: "requested".to_owned(),
+            ..local_user::record(&request, "leave", "")
+        };
         let force = if request.into_inner().force {
             Force::Yes
         } else {
@@ -135,7 +144,11 @@ impl Local for Service {
             containers_removed,
             warnings,
         } = self
-            .change(|host| async move { host.leave(force).await })
+            .change(|host| async move {
+                // Afterwards, no manager would accept the record.
+                local_user::audit(&host, call).await;
+                host.leave(force).await
+            })
             .await?;
         Ok(Response::new(v1::LeaveResponse {
             containers_removed,
@@ -199,10 +212,12 @@ impl Local for Service {
         &self,
         request: Request<v1::JoinClusterRequest>,
     ) -> Result<Response<v1::JoinClusterResponse>, Status> {
+        let call = local_user::record(&request, "join", "");
         let request = request.into_inner();
         let JoinOutcome { record, voter } = self
             .change(|host| async move { host.join(&request).await })
             .await?;
+        local_user::audit(&self.host, call).await;
         Ok(Response::new(v1::JoinClusterResponse {
             cluster_id: record.cluster_id.to_string(),
             node_id: record.node_id.to_string(),
@@ -217,6 +232,7 @@ impl Local for Service {
         &self,
         request: Request<tonic::Streaming<v1::RestoreRequest>>,
     ) -> Result<Response<v1::RestoreResponse>, Status> {
+        let call = local_user::record(&request, "restore", "");
         let mut messages = request.into_inner();
         let first = messages.message().await?.unwrap_or_default();
         let advertise_addr = first.advertise_addr.clone().unwrap_or_default();
@@ -237,6 +253,7 @@ impl Local for Service {
         let (record, recovered) = self
             .change(|host| async move { host.restore(&advertise_addr, force, backup).await })
             .await?;
+        local_user::audit(&self.host, call).await;
         Ok(Response::new(v1::RestoreResponse {
             cluster_id: record.cluster_id.to_string(),
             node_id: record.node_id.to_string(),
@@ -251,6 +268,7 @@ impl Local for Service {
         &self,
         request: Request<v1::RecoverRequest>,
     ) -> Result<Response<v1::RecoverResponse>, Status> {
+        let call = local_user::record(&request, "recover", "");
         let v1::RecoverRequest {
             force,
             advertise_addr,
@@ -259,6 +277,7 @@ impl Local for Service {
         let (record, recovered) = self
             .change(|host| async move { host.recover(force, &advertise_addr).await })
             .await?;
+        local_user::audit(&self.host, call).await;
         Ok(Response::new(v1::RecoverResponse {
             cluster_id: record.cluster_id.to_string(),
             incarnation: recovered.incarnation,
@@ -271,10 +290,12 @@ impl Local for Service {
         &self,
         request: Request<v1::ConnectContainerRequest>,
     ) -> Result<Response<v1::ConnectContainerResponse>, Status> {
+        let call = local_user::record(&request, "network connect", &request.get_ref().network);
         let request = request.into_inner();
         let address = self
             .change(|host| async move { host.containers().await?.connect(request).await })
             .await?;
+        local_user::audit(&self.host, call).await;
         Ok(Response::new(v1::ConnectContainerResponse { address }))
     }
 
@@ -295,9 +316,11 @@ impl Local for Service {
         &self,
         request: Request<v1::DisconnectContainerRequest>,
     ) -> Result<Response<v1::DisconnectContainerResponse>, Status> {
+        let call = local_user::record(&request, "network disconnect", &request.get_ref().network);
         let request = request.into_inner();
         self.change(|host| async move { host.containers().await?.disconnect(request).await })
             .await?;
+        local_user::audit(&self.host, call).await;
         Ok(Response::new(v1::DisconnectContainerResponse {}))
     }
 }

@@ -134,6 +134,15 @@ impl Managers {
         .await
     }
 
+    pub(super) async fn note_call(&self, record: v1::AuditRecord) -> Result<(), ManagerCallError> {
+        self.call_any(|channel| {
+            let (mut client, record) =
+                (v1::audit_client::AuditClient::new(channel), record.clone());
+            async move { client.note_call(record).await.map(drop) }
+        })
+        .await
+    }
+
     /// Calls one manager after another. A manager that does not lead names the leader, which is
     /// called next.
     async fn call_any<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<T, ManagerCallError>

@@ -27,6 +27,7 @@ use tower::util::BoxCloneSyncService;
 pub(super) use self::environment::{MemberEnvironment, hostname};
 use self::manager::{heal, open, run_until_shutdown, services};
 use super::{
+    access::AccessGateway,
     advertise,
     data_dir::{DataDir, remove},
     managers::Managers,
@@ -103,7 +104,14 @@ impl Member {
 
         // Everything that can fail comes before the first part runs, because a running part would
         // survive the failure.
-        let port = Port::new(port_options(&keeper, &environment.proxy, &handle), listener);
+        let usage = Arc::new(muster_agent::UsageRecorder::new(
+            handle.clone(),
+            record.node_id,
+        ));
+        let port = Port::new(
+            port_options(&keeper, &environment.proxy, &handle, &usage),
+            listener,
+        );
         let failures = environment.failures.clone();
         let mut member = Self {
             environment,
@@ -124,6 +132,14 @@ impl Member {
             .push(Component::run("port", &failures, |shutdown| {
                 port.run(shutdown)
             }));
+        member.parts.push(Component::run(
+            "usage history",
+            &failures,
+            |shutdown| async move {
+                shutdown.run_until_cancelled(usage.run()).await;
+                Ok(())
+            },
+        ));
         member.parts.push(Component::run(
             "connector of containers",
             &failures,
@@ -321,14 +337,26 @@ impl Member {
     fn run_manager(&mut self, manager: Manager) {
         let handle = manager.handle();
         let proxy = self.environment.proxy.clone();
-        let part = Component::run("manager", &self.environment.failures, |shutdown| {
-            run_until_shutdown(manager, proxy, shutdown)
-        });
-        self.environment.proxy.open(
-            services(&handle, &self.keeper),
-            Arc::new(handle.replica().clone()),
+        let services = services(&handle, &self.keeper);
+        let gateway = AccessGateway::new(
+            &handle,
+            &self.keeper,
+            services.clone(),
+            &self.environment.settings,
         );
-        self.environment.proxy.share(handle.replica().clone());
+        let part = Component::run("manager", &self.environment.failures, |shutdown| {
+            let gateway = Arc::clone(&gateway);
+            async move {
+                tokio::select! {
+                    exited = run_until_shutdown(manager, proxy, shutdown) => exited,
+                    never = gateway.run() => match never {},
+                }
+            }
+        });
+        self.environment
+            .proxy
+            .open(services, Arc::new(handle.replica().clone()));
+        self.environment.proxy.share(gateway);
         self.manager = Some(ManagerPart { handle, part });
     }
 
@@ -386,6 +414,7 @@ fn port_options(
     keeper: &IdentityKeeper,
     proxy: &ManagerProxy,
     agent: &muster_agent::Handle,
+    usage: &Arc<muster_agent::UsageRecorder>,
 ) -> port::Options {
     let (ingress, carrier) = (agent.ingress(), agent.clone());
     let hops = match ingress.proxy().cloned() {
@@ -401,7 +430,9 @@ fn port_options(
             proxy.clone(),
             agent.clone(),
             keeper.clone(),
+            Arc::clone(usage),
         ))),
+        access: Some(proxy.clone()),
         hops,
         volumes: Some(agent.containers().volume_data()),
         network: Arc::new(move |stream| carrier.accept_network(&stream)),

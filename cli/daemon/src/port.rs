@@ -17,7 +17,7 @@ mod rejection_log;
 mod secure;
 #[cfg(test)]
 mod tests;
-mod unauthenticated;
+pub(crate) mod unauthenticated;
 
 use std::{
     fmt, io,
@@ -84,6 +84,8 @@ pub(super) struct Options {
     pub(super) network: Pass,
     /// Takes connections for moves of volumes. Without it, they are closed.
     pub(super) volumes: Option<muster_agent::VolumeData>,
+    /// Its manager takes the requests for the access host.
+    pub(super) access: Option<crate::proxy::ManagerProxy>,
 }
 
 impl fmt::Debug for Options {

@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use tonic::{Status, body::Body, metadata::MetadataValue, server::NamedService};
 use tower::Service;
 
+use crate::access::AccessGateway;
 use crate::manager_addresses::ManagerAddresses;
 
 const NO_CLUSTER: &str =
@@ -53,8 +54,8 @@ pub(super) struct ManagerProxy {
     behind: watch::Sender<ProxyTarget>,
     /// Ids of the removed nodes, as the managers have reported them to this host's agent.
     removed: watch::Sender<Removed>,
-    /// The state of the manager behind the proxy.
-    replica: watch::Sender<Option<Replica>>,
+    /// The gateway of the manager behind the proxy.
+    gateway: watch::Sender<Option<Arc<AccessGateway>>>,
 }
 
 type Removed = watch::Receiver<BTreeSet<NodeId>>;
@@ -65,7 +66,7 @@ impl Default for ManagerProxy {
         Self {
             behind: watch::Sender::new(ProxyTarget::Closed(NO_CLUSTER.into(), None)),
             removed: watch::Sender::new(nobody),
-            replica: watch::Sender::new(None),
+            gateway: watch::Sender::new(None),
         }
     }
 }
@@ -109,17 +110,21 @@ impl ManagerProxy {
         self.removed.send_replace(removed);
     }
 
-    /// Makes the state of the open manager available to this node's other services, until it stops.
-    pub(super) fn share(&self, replica: Replica) {
-        self.replica.send_replace(Some(replica));
+    /// Makes the open manager available to this node's other services, until it stops.
+    pub(super) fn share(&self, gateway: Arc<AccessGateway>) {
+        self.gateway.send_replace(Some(gateway));
     }
 
     pub(super) fn replica(&self) -> Option<Replica> {
-        self.replica.borrow().clone()
+        Some(self.gateway()?.manager.replica().clone())
+    }
+
+    pub(super) fn gateway(&self) -> Option<Arc<AccessGateway>> {
+        self.gateway.borrow().clone()
     }
 
     fn put(&self, behind: ProxyTarget) {
-        self.replica.send_replace(None);
+        self.gateway.send_replace(None);
         self.behind.send_replace(behind);
     }
 }

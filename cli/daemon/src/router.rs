@@ -15,6 +15,7 @@ use muster_proto::v1::{
     self,
     node_containers_server::NodeContainersServer,
     node_doctor_server::NodeDoctorServer,
+    node_usage_server::NodeUsageServer,
     whereabouts_server::{Whereabouts, WhereaboutsServer},
 };
 use tonic::{Request, Response, Status, body::Body, server::NamedService};
@@ -34,6 +35,7 @@ pub(super) struct Router {
     containers: NodeContainersServer<Containers>,
     volumes: NodeVolumeDataServer<VolumeData>,
     doctor: NodeDoctorServer<Responder>,
+    usage: NodeUsageServer<muster_agent::UsageRecorder>,
 }
 
 /// Receives the managers' addresses from a manager and passes them on to the agent.
@@ -47,6 +49,7 @@ impl Router {
         proxy: ManagerProxy,
         agent: muster_agent::Handle,
         keeper: IdentityKeeper,
+        usage: std::sync::Arc<muster_agent::UsageRecorder>,
     ) -> Self {
         Self {
             doctor: NodeDoctorServer::new(Responder {
@@ -54,6 +57,7 @@ impl Router {
                 proxy: proxy.clone(),
             }),
             proxy,
+            usage: NodeUsageServer::from_arc(usage),
             containers: NodeContainersServer::new(agent.containers()),
             volumes: NodeVolumeDataServer::new(agent.containers().volume_data()),
             everywhere: WhereaboutsServer::new(WhereaboutsService { agent }),
@@ -83,6 +87,8 @@ impl Service<http::Request<Body>> for Router {
             self.volumes.call(request).boxed()
         } else if service == Some(NodeDoctorServer::<Responder>::NAME) {
             self.doctor.call(request).boxed()
+        } else if service == Some(NodeUsageServer::<()>::NAME) {
+            self.usage.call(request).boxed()
         } else {
             self.proxy.call(request)
         }

@@ -49,6 +49,8 @@ pub struct Settings {
     pub log_level: Option<String>,
     /// Commit that the binary was built from.
     pub commit: Option<&'static str>,
+    /// Creates the service for the pages at the access host. Each request has a service for RPCs among its extensions.
+    pub dashboard: Option<fn() -> crate::proxy::Inner>,
 }
 
 impl Settings {
@@ -70,6 +72,7 @@ impl Settings {
             log_format: LogFormat::Text,
             log_level: None,
             commit: None,
+            dashboard: None,
         }
     }
 

@@ -52,6 +52,14 @@ struct BuiltinProcesses {
 }
 
 impl StandaloneCommands for BuiltinProcesses {
+    fn dashboard(
+        &self,
+        args: standalone::dashboard::Args,
+        context: &mut muster_cli::context::Context<'_>,
+    ) -> Result<(), Error> {
+        muster_dashboard::open(&args, context)
+    }
+
     fn commit(&self) -> Option<&'static str> {
         self.commit
     }
@@ -128,6 +136,7 @@ fn settings(args: standalone::daemon::Args, commit: Option<&'static str>) -> Set
             Format::Json => LogFormat::Json,
         },
         log_level: args.log_level,
+        dashboard: Some(muster_dashboard::hosted),
         commit,
     }
 }

@@ -27,6 +27,31 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     if let Some(settings) = daemon.routing_settings().await? {
         super::routing::show(&settings, &mut shown["Spec"]["Routing"], &mut lines);
     }
+    match daemon
+        .access()
+        .get_access(muster_proto::v1::GetAccessRequest {})
+        .await
+    {
+        Err(older)
+            if matches!(
+                older.code(),
+                tonic::Code::Unimplemented | tonic::Code::PermissionDenied
+            ) => {}
+        response => {
+            let settings = response?.into_inner().settings.unwrap_or_default();
+            shown["Spec"]["Access"] =
+                serde_json::json!({"Port": settings.port(), "Host": settings.host()});
+            lines
+                .heading("Access")
+                .under(
+                    "Port",
+                    settings
+                        .port
+                        .map_or("closed".to_owned(), |port| port.to_string()),
+                )
+                .under("Host", settings.host());
+        }
+    }
     args.shape.print(vec![shown], &[lines.text()], context.out)
 }
 

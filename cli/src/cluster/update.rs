@@ -91,6 +91,12 @@ pub struct Args {
     /// - no-plain-passwords: no variable seems to hold a password
     #[arg(long, value_name = "PRACTICES", value_parser = PracticeList::parse)]
     pub require: Option<PracticeList>,
+    /// Port at which managers accept tokens over TLS, or none (default)
+    #[arg(long, value_name = "PORT", value_parser = access_port)]
+    pub access_port: Option<u16>,
+    /// Host name of a route to the managers, for the dashboard and for tokens, or none (default)
+    #[arg(long, value_name = "HOST")]
+    pub access_host: Option<String>,
     #[command(flatten)]
     pub routing: super::routing::RoutingFlags,
 }
@@ -106,9 +112,26 @@ impl PracticeList {
     }
 }
 
+fn access_port(text: &str) -> Result<u16, parse::ParseError> {
+    if text == "none" {
+        Ok(0)
+    } else {
+        parse::whole(text, 0..=u16::MAX)
+    }
+}
+
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let routing = args.routing.change(context.environment)?;
-    if !args.names_anything() && routing.is_none() {
+    let host = args
+        .access_host
+        .clone()
+        .map(|host| if host == "none" { String::new() } else { host });
+    let access = Some(v1::AccessSettings {
+        port: args.access_port.map(Into::into),
+        host,
+    })
+    .filter(|access| *access != v1::AccessSettings::default());
+    if !args.names_anything() && routing.is_none() && access.is_none() {
         return Err(Error::Usage(
             "there is nothing to change; `muster cluster update --help` lists the settings"
                 .to_owned(),
@@ -124,6 +147,15 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 .routes()
                 .update_routing_settings(change.clone())
                 .await?;
+        }
+        if let Some(change) = &access {
+            daemon
+                .access()
+                .update_access_settings(change.clone())
+                .await?;
+        }
+        if !args.names_anything() {
+            return Ok(before.id);
         }
         if args.default_no_new_privileges == Some(false) {
             managers::check_settings(&daemon, SettingsLevel::Compatibility).await?;

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use muster_proto::metadata::{NEXT_MANAGER_METADATA, UNTOUCHED_METADATA};
 use tokio::time::Instant;
-use tonic::{body::Body, transport::Channel};
+use tonic::body::Body;
 use tower::{Service, ServiceExt};
 
 /// Maximum time for repeated attempts. A manager takes a second or two to start with a large state.
@@ -19,11 +19,11 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]
-pub struct RetryingChannel(pub(super) Channel);
+pub struct RetryingChannel(pub(super) super::Transport);
 
 impl Service<http::Request<Body>> for RetryingChannel {
     type Response = http::Response<Body>;
-    type Error = tonic::transport::Error;
+    type Error = tonic::Status;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
     fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {

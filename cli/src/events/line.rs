@@ -30,6 +30,12 @@ pub(super) fn of(event: &v1::Event) -> String {
         (true, false) => line.push_str(&format!(" {id}")),
         (true, true) => {}
     }
+    one_line(&(line + &details(event)))
+}
+
+/// Returns what follows the name of the object.
+pub fn details(event: &v1::Event) -> String {
+    let mut line = String::new();
     match (&event.node_name, &event.node_id) {
         (name, _) if !name.is_empty() => line.push_str(&format!(" on {name}")),
         (_, id) if !id.is_empty() => line.push_str(&format!(" on {}", Truncate::Short.id(id))),
@@ -54,7 +60,7 @@ pub(super) fn of(event: &v1::Event) -> String {
     for text in [because, gap, details, late].into_iter().flatten() {
         line.push_str(&format!(": {text}"));
     }
-    one_line(&line)
+    line
 }
 
 /// Returns `image=app:1` for a single value, and `image=app:1->app:2` for a changed one.

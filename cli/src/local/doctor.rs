@@ -96,6 +96,7 @@ pub async fn run(
             let daemon = of_daemon(Severity::Ok, context.host.to_string());
             (daemon, response.findings)
         }
+        Err(error) if context.host.socket().is_none() => return Err(error),
         Err(error) => {
             let mut options = args.daemon;
             let variable = context.environment.variable("MUSTER_DATA_DIR");

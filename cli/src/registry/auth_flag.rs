@@ -115,7 +115,8 @@ impl AuthFlag {
                 let request = v1::CheckLoginRequest {
                     login: Some((&login).into()),
                 };
-                if let Err(status) = daemon.images().check_login(request).await
+                if !context.host.uses_token()
+                    && let Err(status) = daemon.images().check_login(request).await
                     && status.code() == Code::Unauthenticated
                 {
                     return Err(unusable(

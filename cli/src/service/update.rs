@@ -146,7 +146,7 @@ async fn prepare(
 
 /// An update of a service as it was just read.
 #[derive(Debug)]
-pub(super) struct PreparedUpdate {
+pub struct PreparedUpdate {
     pub(super) before: Service,
     /// `None` if there is nothing to send.
     pub(super) request: Option<v1::UpdateServiceRequest>,
@@ -162,7 +162,7 @@ impl PreparedUpdate {
         }
     }
 
-    pub(super) fn request(before: &Service, spec: &ServiceSpec) -> v1::UpdateServiceRequest {
+    pub fn request(before: &Service, spec: &ServiceSpec) -> v1::UpdateServiceRequest {
         v1::UpdateServiceRequest {
             id: before.id.clone(),
             version: before.version,

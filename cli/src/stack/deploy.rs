@@ -156,6 +156,13 @@ fn read(args: &Args, context: &mut Context<'_>) -> Result<Stack, Error> {
     stack.read_files(&ComposeEnvironment(context.environment), &mut findings);
     muster_compose::volumes::warn(&stack, &mut findings);
     usable(&findings, context.out)?;
+    let used = crate::contexts::name_of(&context.host);
+    if let Some(wanted) = stack.context.as_ref().filter(|wanted| **wanted != used) {
+        return Err(Error::Failed(format!(
+            "nothing was changed: the file is for the context {}, and this command goes to {used}; name that one with --context, or create it with `muster context add`",
+            QuotedInput(wanted)
+        )));
+    }
     Ok(stack)
 }
 

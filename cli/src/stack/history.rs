@@ -81,7 +81,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     args.shape.print(&list, context.out)
 }
 
-pub(super) fn status(revision: &v1::StackRevision) -> &'static str {
+pub fn status(revision: &v1::StackRevision) -> &'static str {
     match revision.status() {
         Status::Deploying => "deploying",
         Status::Deployed => "deployed",
@@ -95,12 +95,6 @@ pub(super) fn status(revision: &v1::StackRevision) -> &'static str {
 }
 
 fn row(stack: &str, revision: &v1::StackRevision, now: Timestamp, is_short: bool) -> Vec<String> {
-    let cause = match revision.cause() {
-        Cause::Deploy => "deploy".to_owned(),
-        Cause::Rollback => format!("rollback to {}", revision.rollback_to),
-        Cause::Takeover => "takeover".to_owned(),
-        Cause::Unspecified => "unknown".to_owned(),
-    };
     let failure = revision.failure.as_ref();
     let error = text::one_line(failure.map_or("", |failure| &failure.summary));
     let (changed, error) = if is_short {
@@ -117,10 +111,19 @@ fn row(stack: &str, revision: &v1::StackRevision, now: Timestamp, is_short: bool
     vec![
         revision.number.to_string(),
         ago(Timestamp::from_millis(revision.created_at), now),
-        cause,
+        cause(revision),
         status(revision).to_owned(),
         changed,
         error,
         text::labels(&revision.images),
     ]
+}
+
+pub fn cause(revision: &v1::StackRevision) -> String {
+    match revision.cause() {
+        Cause::Deploy => "deploy".to_owned(),
+        Cause::Rollback => format!("rollback to {}", revision.rollback_to),
+        Cause::Takeover => "takeover".to_owned(),
+        Cause::Unspecified => "unknown".to_owned(),
+    }
 }

@@ -50,10 +50,6 @@ pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
     ("container cp", COPY),
     ("container exec", Command("exec")),
     ("container stats", Command("stats")),
-    (
-        "context",
-        Missing("name the daemon's socket with `--host` or MUSTER_HOST"),
-    ),
     ("cp", COPY),
     ("create", Command("service create")),
     ("diff", ENGINE),

@@ -67,12 +67,12 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Returns the id as restic shows it.
-pub(crate) fn short_id(backup: &v1::StoredBackup) -> &str {
+pub fn short_id(backup: &v1::StoredBackup) -> &str {
     backup.id.get(..8).unwrap_or(&backup.id)
 }
 
 /// Returns the age of the last complete backup, and what is wrong since.
-pub(crate) fn age(status: Option<&v1::BackupStatus>, now: Timestamp) -> String {
+pub fn age(status: Option<&v1::BackupStatus>, now: Timestamp) -> String {
     let Some(status) = status else {
         return "-".to_owned();
     };

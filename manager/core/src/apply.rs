@@ -6,6 +6,7 @@
 //! The manager's state machine calls this module with every committed entry, in order. It stops
 //! before an entry whose format this version does not know.
 
+mod access;
 mod attach;
 mod credentials;
 mod execute;
@@ -253,6 +254,7 @@ fn dispatch(
         Command::NoteLastSeen { nodes } => node::note_last_seen(state, stamp, nodes),
         Command::AdoptFormat(_) => stamp.version(),
         Command::Stack(command) => stack::apply(state, stamp, command, touched)?,
+        Command::Access(command) => access::apply(state, stamp, command, touched)?,
         Command::Routing(command) => routing::apply(state, stamp, command, touched)?,
         Command::Volumes(command) => volume::apply(state, stamp, command, touched)?,
         Command::NoteExec { task, program } => {

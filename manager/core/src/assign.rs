@@ -54,7 +54,9 @@ pub fn ingress(state: &State, down: &BTreeSet<NodeId>) -> Vec<IngressService> {
         .services()
         .filter(|service| has_ingress(state, service));
     services
-        .map(|service| avoiding(ingress_of(state, service), down))
+        .map(|service| ingress_of(state, service))
+        .chain(crate::access::backends(state))
+        .map(|service| avoiding(service, down))
         .collect()
 }
 

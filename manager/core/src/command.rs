@@ -1,5 +1,6 @@
 //! Contents of the Raft log. A command is self-contained: the leader has stamped its time and ids.
 
+mod access;
 mod applications;
 mod compatibility;
 mod docker_api;
@@ -28,11 +29,12 @@ use muster_types::{
 use serde::{Deserialize, Serialize};
 
 pub use self::formats::{
-    APPLICATIONS, COMPATIBILITY, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE, HEALTH_TIMING,
-    KEPT_CONTAINERS, LAST_SEEN, LOG_FORMAT, NETWORKS, OPERATIONS, ROUTES, STACKS, SWARMS_MEANINGS,
-    VOLUMES,
+    ACCESS, APPLICATIONS, COMPATIBILITY, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE,
+    HEALTH_TIMING, KEPT_CONTAINERS, LAST_SEEN, LOG_FORMAT, NETWORKS, OPERATIONS, ROUTES, STACKS,
+    SWARMS_MEANINGS, VOLUMES,
 };
 pub use self::{
+    access::AccessCommand,
     operations::OperationCommand,
     routing::RoutingCommand,
     stacks::{BeginDeployment, ReleasePart, ReleaseSource, Schedule, StackCommand, StepEvent},
@@ -56,6 +58,9 @@ pub struct CommandEntry {
     /// requested the command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestId>,
+    /// The user's call, for the audit log and the events. It does not affect the state, so it needs no format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub call: Option<Box<muster_types::audit::AuditedCall>>,
     pub command: Command,
 }
 
@@ -66,6 +71,7 @@ impl CommandEntry {
     pub fn new(at: Timestamp, request: Option<RequestId>, command: Command) -> Self {
         Self {
             format: command.format(),
+            call: None,
             at,
             request,
             command,
@@ -255,6 +261,7 @@ pub enum Command {
     Volumes(VolumeCommand),
     Stack(StackCommand),
     Routing(Box<RoutingCommand>),
+    Access(Box<AccessCommand>),
     /// Stores the reports of agents about their tasks. A report under a superseded fence is skipped
     /// without affecting the others.
     ReportTasks {
@@ -317,6 +324,11 @@ pub enum OtherTokens {
 }
 
 impl Command {
+    /// Changes nothing, and every release reads it. It carries the audit record of a call without a command.
+    pub const NOTHING: Self = Self::ReportTasks {
+        reports: Vec::new(),
+    };
+
     /// Returns the lowest log format that has this command. A cluster accepts the command once all
     /// its managers read that format.
     #[must_use]
@@ -325,6 +337,7 @@ impl Command {
             Command::AdoptFormat(format) => COMPATIBILITY.max(*format),
             Command::Volumes(VolumeCommand::Operation(_)) => OPERATIONS,
             Command::Volumes(_) => VOLUMES,
+            Command::Access(_) => ACCESS,
             Command::Routing(_) => ROUTES,
             command if routing::are_in(command) => ROUTES,
             Command::Stack(_) => STACKS,

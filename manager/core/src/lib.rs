@@ -11,6 +11,7 @@
 // A state added later must break compilation wherever it matters.
 #![cfg_attr(not(test), deny(clippy::wildcard_enum_match_arm))]
 
+pub mod access;
 pub mod action;
 pub mod apply;
 pub mod assign;
@@ -20,6 +21,7 @@ mod effect;
 pub mod events;
 pub mod lease_timing;
 pub mod liveness;
+pub mod notifications;
 pub mod operations;
 pub mod plan;
 pub mod preview;

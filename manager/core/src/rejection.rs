@@ -327,4 +327,6 @@ pub enum Rejection {
     Operation(#[from] crate::operations::OperationError),
     #[error(transparent)]
     Routing(#[from] crate::routing::RoutingError),
+    #[error(transparent)]
+    Access(#[from] crate::access::AccessError),
 }

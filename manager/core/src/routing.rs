@@ -57,6 +57,8 @@ pub enum RoutingError {
         "there is no secret {0}; create it with `htpasswd -nB USER | muster secret create {0} -`"
     )]
     NoSecret(String),
+    #[error("{0} is the host of the dashboard; choose another for the route")]
+    AccessHost(String),
     #[error("another change came first; repeat the command")]
     Changed,
 }
@@ -76,6 +78,11 @@ pub(crate) fn check(
     let settings = &state.routing().settings;
     if !has_routes(settings, spec) && route_port(settings, ports).is_none() {
         return Ok(());
+    }
+    if let Some(host) = &state.access().settings.host
+        && spec.endpoint.routes.iter().any(|route| route.host == *host)
+    {
+        return Err(RoutingError::AccessHost(host.clone()));
     }
     let mut all: Vec<_> = state
         .services()
@@ -191,6 +198,7 @@ pub fn services(state: &State) -> BTreeMap<ServiceId, RoutedService> {
     if settings.traefik_labels {
         traefik::close_shadowed(&mut routed);
     }
+    crate::access::add_route(state, &mut routed);
     routed
 }
 

@@ -23,7 +23,7 @@ mod verdict;
 pub use self::{
     conflict::{Conflict, PlanNote},
     driver::DeploymentDriver,
-    plan::{ClusterView, DeployRequest, StackPlan, plan_deploy, plan_rollback},
+    plan::{ClusterView, DeployRequest, StackPlan, plan_deploy, plan_rollback, rollback_target},
     release::next_pin,
     schedule::{ObjectKind, Operation, PlannedChange},
 };

@@ -4,6 +4,7 @@
 //! [`tables`], which maintains them and the counts in [`counts`]. Copies share their rows, and the
 //! large tables in parts. A copy is therefore cheap, and changes of the original do not affect it.
 
+mod access;
 pub(crate) mod addresses;
 pub(crate) mod counts;
 pub(crate) mod files;
@@ -17,6 +18,7 @@ mod task_table;
 mod volumes;
 
 pub use self::{
+    access::{AccessCertificate, AccessState},
     operations::{BackupRecord, BackupStore, BackupSubject, LeftCopy, Operations, VolumeDrain},
     routing::{
         AcmeAccount, AcmeOrder, CertificateIssuer, ManagedCertificate, Routing, StoredCertificate,
@@ -73,6 +75,7 @@ pub struct State {
     pub(crate) volumes: Arc<Volumes>,
     pub(crate) operations: Arc<Operations>,
     pub(crate) routing: Arc<Routing>,
+    pub(crate) access: Arc<AccessState>,
     pub(crate) stacks: stacks::Stacks,
     pub(crate) authority: Option<CertificateAuthority>,
     pub(crate) tokens: Tokens,

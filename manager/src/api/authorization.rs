@@ -12,10 +12,10 @@ mod layer;
 #[cfg(test)]
 mod tests;
 
-pub use caller::{Caller, MemberList, NodeMembership};
+pub use caller::{Caller, CallerName, MemberList, NodeMembership};
 pub use layer::AuthorizationLayer;
 
-use muster_proto::rejection::RejectionReason;
+use muster_proto::{rejection::RejectionReason, rights};
 use muster_types::{id::NodeId, node::Role};
 use tonic::{Code, Status};
 
@@ -45,7 +45,6 @@ enum Audience {
     Renewers,
 }
 
-const CONTROL: &str = "muster.v1.Control";
 const DISPATCHER: &str = "muster.v1.Dispatcher";
 const DOCTOR: &str = "muster.v1.Doctor";
 const NODE_DOCTOR: &str = "muster.v1.NodeDoctor";
@@ -55,16 +54,11 @@ const LOCAL: &str = "muster.v1.Local";
 const MEMBERSHIP: &str = "muster.v1.Membership";
 const RAFT: &str = "muster.v1.Raft";
 const WHEREABOUTS: &str = "muster.v1.Whereabouts";
-const CONTAINERS: &str = "muster.v1.Containers";
 const EVENTS: &str = "muster.v1.Events";
 const NODE_CONTAINERS: &str = "muster.v1.NodeContainers";
-const STACKS: &str = "muster.v1.Stacks";
-const ROUTES: &str = "muster.v1.Routes";
-const VOLUMES: &str = "muster.v1.Volumes";
-const VOLUME_DATA: &str = "muster.v1.VolumeData";
 const NODE_VOLUME_DATA: &str = "muster.v1.NodeVolumeData";
 
-/// Service, method, audience. A test compares the table with the .proto files.
+/// Service, method, audience. The RPCs for users are in [`rights`]. A test compares both tables with the .proto files.
 const TABLE: &[(&str, &str, Audience)] = &[
     (DISPATCHER, "Session", Audience::Nodes),
     (DISPATCHER, "FetchFile", Audience::Nodes),
@@ -84,80 +78,10 @@ const TABLE: &[(&str, &str, Audience)] = &[
     (NODE_CONTAINERS, "Stats", Audience::Managers),
     (NODE_CONTAINERS, "CleanUp", Audience::Managers),
     (EVENTS, "NoteExec", Audience::Nodes),
-    (EVENTS, "Watch", Audience::Users),
-    (CONTAINERS, "Exec", Audience::Users),
-    (CONTAINERS, "Stats", Audience::Users),
-    (CONTAINERS, "CleanUp", Audience::Users),
+    ("muster.v1.Audit", "NoteCall", Audience::Nodes),
+    ("muster.v1.NodeUsage", "GetUsage", Audience::Managers),
     (NODE_VOLUME_DATA, "Export", Audience::Managers),
     (NODE_VOLUME_DATA, "Upload", Audience::Managers),
-    (VOLUME_DATA, "Export", Audience::Users),
-    (VOLUME_DATA, "Upload", Audience::Users),
-    (STACKS, "PlanStack", Audience::Users),
-    (STACKS, "DeployStack", Audience::Users),
-    (STACKS, "ListStacks", Audience::Users),
-    (STACKS, "WatchStack", Audience::Users),
-    (STACKS, "ForgetStack", Audience::Users),
-    (ROUTES, "ListRoutes", Audience::Users),
-    (ROUTES, "GetRoutingSettings", Audience::Users),
-    (ROUTES, "UpdateRoutingSettings", Audience::Users),
-    (ROUTES, "ListCertificates", Audience::Users),
-    (ROUTES, "AddCertificate", Audience::Users),
-    (ROUTES, "RemoveCertificate", Audience::Users),
-    (ROUTES, "RenewCertificate", Audience::Users),
-    (ROUTES, "GetLocalRoot", Audience::Users),
-    (VOLUMES, "ListVolumes", Audience::Users),
-    (VOLUMES, "CreateVolume", Audience::Users),
-    (VOLUMES, "DeleteVolume", Audience::Users),
-    (VOLUMES, "ReplaceVolume", Audience::Users),
-    (VOLUMES, "MoveVolume", Audience::Users),
-    (VOLUMES, "BackUpVolume", Audience::Users),
-    (VOLUMES, "RestoreVolume", Audience::Users),
-    (VOLUMES, "GetVolumeOperation", Audience::Users),
-    (VOLUMES, "CancelVolumeOperation", Audience::Users),
-    (VOLUMES, "ListBackups", Audience::Users),
-    (VOLUMES, "PutBackupStore", Audience::Users),
-    (VOLUMES, "ListBackupStores", Audience::Users),
-    (VOLUMES, "DeleteBackupStore", Audience::Users),
-    (CONTROL, "CreateService", Audience::Users),
-    (CONTROL, "UpdateService", Audience::Users),
-    (CONTROL, "RollbackService", Audience::Users),
-    (CONTROL, "PauseRollout", Audience::Users),
-    (CONTROL, "ResumeRollout", Audience::Users),
-    (CONTROL, "PromoteService", Audience::Users),
-    (CONTROL, "RemoveService", Audience::Users),
-    (CONTROL, "GetService", Audience::Users),
-    (CONTROL, "ListServices", Audience::Users),
-    (CONTROL, "WatchService", Audience::Users),
-    (CONTROL, "WatchNode", Audience::Users),
-    (CONTROL, "WatchMoves", Audience::Users),
-    (CONTROL, "ListTasks", Audience::Users),
-    (CONTROL, "ServiceLogs", Audience::Users),
-    (CONTROL, "CreateNetwork", Audience::Users),
-    (CONTROL, "RemoveNetwork", Audience::Users),
-    (CONTROL, "GetNetwork", Audience::Users),
-    (CONTROL, "ListNetworks", Audience::Users),
-    (CONTROL, "CreateFile", Audience::Users),
-    (CONTROL, "UpdateFile", Audience::Users),
-    (CONTROL, "RemoveFile", Audience::Users),
-    (CONTROL, "GetFile", Audience::Users),
-    (CONTROL, "ListFiles", Audience::Users),
-    (CONTROL, "StoreLogin", Audience::Users),
-    (CONTROL, "RemoveLogin", Audience::Users),
-    (CONTROL, "ListLogins", Audience::Users),
-    (CONTROL, "ListProblems", Audience::Users),
-    (CONTROL, "GetNode", Audience::Users),
-    (CONTROL, "UpdateNode", Audience::Users),
-    (CONTROL, "ListNodes", Audience::Users),
-    (CONTROL, "RemoveNode", Audience::Users),
-    (CONTROL, "GetCluster", Audience::Users),
-    (CONTROL, "UpdateCluster", Audience::Users),
-    (CONTROL, "PreviewServices", Audience::Users),
-    (CONTROL, "PreviewNode", Audience::Users),
-    (CONTROL, "Rebalance", Audience::Users),
-    (CONTROL, "GetJoinToken", Audience::Users),
-    (CONTROL, "RotateCa", Audience::Users),
-    (CONTROL, "GetUnlockKey", Audience::Users),
-    (CONTROL, "Backup", Audience::Users),
     (DOCTOR, "Examine", Audience::Host),
     (NODE_DOCTOR, "Probe", Audience::Nodes),
     (LOCAL, "Init", Audience::Host),
@@ -235,6 +159,10 @@ pub enum AccessDenied {
     #[error("this is served on the host itself only; run the command there")]
     HostOnly,
     #[error(
+        "this command concerns a single host, which a token does not reach; run it there, or with `-H ssh://HOST`"
+    )]
+    NotByToken,
+    #[error(
         "this is for nodes, through the port for nodes; run one of the commands that `muster --help` lists"
     )]
     NodesOnly,
@@ -255,6 +183,7 @@ impl AccessDenied {
             | Self::Worker(_)
             | Self::Member(_)
             | Self::HostOnly
+            | Self::NotByToken
             | Self::NodesOnly => Code::PermissionDenied,
         };
         let mut status = Status::new(code, self.to_string());
@@ -276,6 +205,11 @@ pub fn rpcs() -> impl Iterator<Item = String> {
     TABLE
         .iter()
         .map(|(service, method, _)| format!("{service}/{method}"))
+        .chain(
+            rights::all()
+                .map(|right| format!("muster.v1.{}", right.rpc))
+                .filter(|rpc| audience(rpc) == Some(Audience::Users)),
+        )
 }
 
 fn audience(rpc: &str) -> Option<Audience> {
@@ -287,6 +221,7 @@ fn audience(rpc: &str) -> Option<Audience> {
         .iter()
         .find(|row| (row.0, row.1) == (service, method))
         .map(|row| row.2)
+        .or_else(|| rights::of_path(rpc).map(|_| Audience::Users))
 }
 
 /// Applies the column of the table for this kind of caller.
@@ -296,6 +231,12 @@ fn admit(audience: Audience, caller: Caller) -> Result<(), AccessDenied> {
         // A process that may open the socket may do anything on this host.
         Caller::Local => match audience {
             Host | Users => Ok(()),
+            Nodes | Managers | Newcomers | Renewers => Err(AccessDenied::NodesOnly),
+        },
+        // The guard checks its role and its stacks.
+        Caller::Token(_) => match audience {
+            Users => Ok(()),
+            Host => Err(AccessDenied::NotByToken),
             Nodes | Managers | Newcomers | Renewers => Err(AccessDenied::NodesOnly),
         },
         Caller::Manager(_) => match audience {

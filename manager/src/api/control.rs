@@ -7,6 +7,7 @@
 //! [`muster_types::validate`] checks a spec, [`admission`] checks it where this host must be queried,
 //! and [`muster_core::apply`] has the final word.
 
+mod access;
 mod admission;
 mod backup;
 mod closed_ports;
@@ -19,6 +20,7 @@ pub(crate) mod lookup;
 mod networks;
 mod nodes;
 mod older_clients;
+mod overview;
 mod practices;
 mod preview;
 mod problems;

@@ -5,16 +5,12 @@ pub(crate) mod exec;
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream, stream::BoxStream};
-use muster_core::command::Command;
 use muster_proto::v1::{
     self,
     control_client::ControlClient,
     events_server::{Events, EventsServer},
 };
-use muster_types::{
-    id::{RequestId, TaskId},
-    time::Timestamp,
-};
+use muster_types::{id::TaskId, time::Timestamp};
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use tonic::{Request, Response, Status};
 
@@ -97,32 +93,22 @@ impl Events for Service {
         request: Request<v1::NoteExecRequest>,
     ) -> Result<Response<v1::NoteExecResponse>, Status> {
         let caller = ca::peer(&request)?;
-        let v1::NoteExecRequest {
-            request_id,
-            task_id,
-            program,
-        } = request.into_inner();
-        let ids = request_id
-            .parse::<RequestId>()
-            .ok()
-            .zip(task_id.parse::<TaskId>().ok());
-        let Some((request, task)) = ids.filter(|_| program.len() <= exec::EXECUTABLE_BYTES_MAX)
-        else {
-            return Err(Status::invalid_argument(
-                "the request has an invalid id, or the name of the executable is too long",
-            ));
-        };
-        // Managers also start processes on other nodes.
-        let node = self
-            .handle
-            .replica
-            .read(|state| state.task(task).map(|task| task.node_id));
-        if caller.raft_id.is_none() && node.is_some_and(|node| node != Some(caller.node_id)) {
-            return Err(Status::permission_denied("the task runs on another node"));
+        let mut request = request.into_inner();
+        if caller.raft_id.is_none() {
+            let task = request.task_id.parse::<TaskId>().ok();
+            let node = self
+                .handle
+                .replica
+                .read(|state| Some(state.task(task?)?.node_id));
+            if node.is_some_and(|node| node != Some(caller.node_id)) {
+                return Err(Status::permission_denied("the task runs on another node"));
+            }
+            (request.by, request.audit_id) = (
+                self.handle.user_on(caller.node_id, &request.by),
+                String::new(),
+            );
         }
-        let command = Command::NoteExec { task, program };
-        let noted = self.handle.replica.propose_as(request, command).await;
-        status::accepted(noted.map_err(|error| status::unproposed(&error))?)?;
+        exec::propose(&self.handle, request).await?;
         Ok(Response::new(v1::NoteExecResponse {}))
     }
 }

@@ -306,6 +306,7 @@ where
     async fn pass_on(&self, call: &Call, leader: &Peer) -> Attempt {
         let mut request = call.request();
         Origin::of(&call.parts.extensions).write(request.headers_mut());
+        origin::write_name(&call.parts.extensions, request.headers_mut());
         request
             .headers_mut()
             .insert(PASSED_ON, HeaderValue::from_static("1"));

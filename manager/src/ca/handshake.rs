@@ -32,6 +32,8 @@ pub enum Alpn {
     Network,
     /// The files of volumes that move.
     Volume,
+    /// HTTP requests for the access host, from a node's router.
+    Access,
 }
 
 /// First byte of a connection for [`Alpn::Network`], before its handshake. A handshake begins with
@@ -39,7 +41,13 @@ pub enum Alpn {
 pub const NETWORK_PREFACE: u8 = b'N';
 
 impl Alpn {
-    pub(super) const ALL: [Self; 4] = [Self::Grpc, Self::Relay, Self::Network, Self::Volume];
+    pub(super) const ALL: [Self; 5] = [
+        Self::Grpc,
+        Self::Relay,
+        Self::Network,
+        Self::Volume,
+        Self::Access,
+    ];
 
     /// Returns the name of the protocol in the handshake.
     #[must_use]
@@ -49,6 +57,7 @@ impl Alpn {
             Self::Relay => b"muster-relay",
             Self::Network => b"muster-network",
             Self::Volume => b"muster-volume",
+            Self::Access => b"muster-access",
         }
     }
 

@@ -282,7 +282,7 @@ impl TlsConfigs {
             return Ok(Arc::clone(config));
         }
         let provider = match alpn {
-            Alpn::Grpc | Alpn::Relay => provider(),
+            Alpn::Grpc | Alpn::Relay | Alpn::Access => provider(),
             // The client's first choice counts. CPUs are fastest with it, and all traffic
             // between containers is encrypted this way.
             Alpn::Network | Alpn::Volume => {

@@ -18,6 +18,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{Manager, Start};
+use crate::storage::audit::AuditLog;
 use crate::{
     ca::bootstrap::Bootstrap,
     dispatcher::{reports, route_table::RouteTables, sessions::Sessions},
@@ -202,6 +203,7 @@ struct Replication {
     shared: Arc<SharedState>,
     snapshots: Arc<Snapshots>,
     history: History,
+    audit: AuditLog,
     peers: PeerAuthorization,
     contact: LastContact,
     invited: Invited,
@@ -219,8 +221,22 @@ async fn replicate(
     let appended = opened.log.appended();
     let (snapshots, transport) = (opened.snapshots, platform.transport.clone());
     let dir = platform.disk.history(&storage::dir(&config.data_dir));
+    // It is outside of the manager's directory, which a recovery and a demotion remove.
+    let audit = dir.as_ref().map(|_| {
+        AuditLog::open(
+            config
+                .data_dir
+                .join("audit")
+                .join(config.cluster_id.to_string()),
+        )
+    });
+    let audit = audit
+        .transpose()
+        .map_err(|why| OpenError::Failed(why.to_string().into()))?
+        .unwrap_or_default();
     let history = History::open(dir).map_err(|why| OpenError::Failed(why.to_string().into()))?;
-    let machine = StateMachine::new(snapshots.clone(), history.clone(), failure.clone());
+    let mut machine = StateMachine::new(snapshots.clone(), history.clone(), failure.clone());
+    machine.attribution.log = audit.clone();
     let shared = machine.shared();
     let peers = PeerAuthorization::new(config.cluster_id, config.raft_id, shared.clone());
     let (contact, invited) = (LastContact::new(), Invited::default());
@@ -248,6 +264,7 @@ async fn replicate(
         shared,
         snapshots,
         history,
+        audit,
         peers,
         contact,
         invited,
@@ -272,6 +289,7 @@ pub(super) async fn start(
         shared,
         snapshots,
         history,
+        audit,
         peers,
         contact,
         invited,
@@ -415,12 +433,19 @@ pub(super) async fn start(
         attempts: Attempts::default(),
         last_check: LastCheck::default(),
         history,
+        audit,
         deployments,
         operations,
         latest: Arc::default(),
+        access: Arc::default(),
         manager_changes: Arc::new(Semaphore::new(1)),
         streams: Streams::default(),
     };
+    tasks.spawn(
+        handle
+            .platform
+            .run(crate::api::notifier::run(handle.clone(), stop.clone())),
+    );
     Ok(Manager {
         handle,
         raft,

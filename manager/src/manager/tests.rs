@@ -261,6 +261,7 @@ async fn an_entry_of_a_newer_format_stops_the_manager() {
         .await
         .unwrap();
     let newer = CommandEntry {
+        call: None,
         format: LOG_FORMAT + 1,
         at: Timestamp::EPOCH,
         request: None,

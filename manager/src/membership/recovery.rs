@@ -194,6 +194,7 @@ async fn read(data_dir: &Path) -> Result<LocalCopy, RecoveryError> {
                         &mut state,
                         entry.log_id,
                         batch,
+                        &mut Default::default(),
                         &mut Vec::new(),
                     ));
                 }

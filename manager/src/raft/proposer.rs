@@ -46,6 +46,7 @@ const STOP_GRACE: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(crate) struct Proposal {
     pub(crate) request: Option<RequestId>,
+    pub(crate) call: Option<Box<muster_types::audit::AuditedCall>>,
     pub(crate) command: Command,
     /// Encoded size of the command.
     pub(crate) bytes: usize,
@@ -141,6 +142,7 @@ impl Proposer {
         let at = self.clock.now();
         let (mut entries, mut responses) = (Vec::new(), ResponseSenders::new());
         for Proposal {
+            call,
             request,
             command,
             response,
@@ -148,7 +150,10 @@ impl Proposer {
             deadline: _,
         } in proposals
         {
-            entries.push(CommandEntry::new(at, request, command));
+            entries.push(CommandEntry {
+                call,
+                ..CommandEntry::new(at, request, command)
+            });
             responses.push(response);
         }
         let batch = Batch::new(entries);

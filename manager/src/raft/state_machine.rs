@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use crate::{
     changes::{ChangeScope, Publisher, merge_touched},
-    events::{self, History, PositionedEvent},
+    events::{self, History, PositionedEvent, attribution::Attribution},
     failure::Failure,
     raft::{
         Batch, LogId, Outcomes, SnapshotFile, SnapshotMeta, StorageError, StoredMembership,
@@ -41,6 +41,7 @@ pub(crate) struct StateMachine {
     shared: Arc<SharedState>,
     snapshots: Arc<Snapshots>,
     history: History,
+    pub(crate) attribution: Attribution,
     failure: Failure,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -73,6 +74,7 @@ impl StateMachine {
             shared: Arc::new(shared),
             snapshots,
             history,
+            attribution: Attribution::default(),
             failure,
             applied: meta.last_log_id,
             membership: meta.last_membership,
@@ -84,7 +86,7 @@ impl StateMachine {
     }
 
     fn apply_batch(
-        &self,
+        &mut self,
         at: LogId,
         batch: &Batch,
     ) -> Result<(Vec<CommandOutcome>, TouchedObjects), StorageError> {
@@ -102,7 +104,13 @@ impl StateMachine {
         }
         let mut positioned = Vec::new();
         let mut state = self.shared.state.write_locked();
-        let applied = apply_batch(&mut state, at, batch, &mut positioned);
+        let applied = apply_batch(
+            &mut state,
+            at,
+            batch,
+            &mut self.attribution,
+            &mut positioned,
+        );
         // The lock is still held so that a reader who sees a change also finds its events.
         self.history.add(positioned);
         Ok(applied)
@@ -118,6 +126,7 @@ pub(crate) fn apply_batch(
     state: &mut State,
     at: LogId,
     batch: &Batch,
+    attribution: &mut Attribution,
     positioned: &mut Vec<PositionedEvent>,
 ) -> (Vec<CommandOutcome>, TouchedObjects) {
     let mut touched = TouchedObjects::default();
@@ -129,7 +138,20 @@ pub(crate) fn apply_batch(
             index: state.applied().index + 1,
         };
         let mut happened = Vec::new();
+        let is_repeated = entry
+            .request
+            .is_some_and(|id| state.first_outcome(id).is_some());
         let (outcome, more) = apply_with_events(state, position, entry, &mut happened);
+        if !is_repeated {
+            // The event of a new leader is not the caller's.
+            let mut own = happened.split_off(usize::from(
+                happened
+                    .first()
+                    .is_some_and(|event| event.action == muster_types::event::Action::Lead),
+            ));
+            attribution.note(state, entry, &outcome, &mut own);
+            happened.append(&mut own);
+        }
         positioned.extend(events::of_command(state, happened));
         merge_touched(&mut touched, &more, true);
         outcome

@@ -207,6 +207,7 @@ mod tests {
             spec: Box::new(ServiceSpec::new("a".repeat(name_bytes), "app:1")),
         };
         let entry = CommandEntry {
+            call: None,
             format: LOG_FORMAT,
             at: Timestamp::EPOCH,
             request: None,

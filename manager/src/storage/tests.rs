@@ -263,6 +263,7 @@ async fn entries_to_send_are_bounded_in_bytes_and_never_none() {
         id: ServiceId::from_bits(1),
     };
     let one = command::CommandEntry {
+        call: None,
         format: LOG_FORMAT,
         at: Timestamp::EPOCH,
         request: None,
@@ -356,6 +357,7 @@ async fn an_entry_of_a_newer_format_is_rejected() {
         id: ServiceId::from_bits(1),
     };
     let newer = command::CommandEntry {
+        call: None,
         format: LOG_FORMAT + 1,
         at: Timestamp::EPOCH,
         request: None,

@@ -112,7 +112,10 @@ impl Project {
             .collect();
         stack.networks = networks;
         stack.volumes = volumes;
-        stack.pauses_on_failure = pauses_on_failure(&root, findings).unwrap_or_default();
+        if let Some(own) = root.below("x-muster", keys::ROOT_MUSTER, findings) {
+            stack.pauses_on_failure = pauses_on_failure(&own, findings).unwrap_or_default();
+            stack.context = own.text("context", findings).map(str::to_owned);
+        }
         self.dependencies(&mut stack, findings);
         self.links(&mut stack, findings);
         backups::attach(&known.backups, &mut stack, findings);
@@ -230,8 +233,7 @@ impl Project {
 }
 
 /// Reads `x-muster.on_failure`. Returns `None` if it is absent or invalid.
-fn pauses_on_failure(root: &FieldReader<'_>, findings: &mut Findings) -> Option<bool> {
-    let own = root.below("x-muster", keys::ROOT_MUSTER, findings)?;
+fn pauses_on_failure(own: &FieldReader<'_>, findings: &mut Findings) -> Option<bool> {
     let action = own.text("on_failure", findings)?;
     let actions = ["rollback", "pause"];
     if actions.contains(&action) {

@@ -24,6 +24,8 @@ pub struct Stack {
     pub files: Vec<StackFile>,
     /// A failed deployment pauses, and the services that it has updated are not rolled back.
     pub pauses_on_failure: bool,
+    /// The only context through which the stack may be deployed.
+    pub context: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -1,8 +1,8 @@
 //! Enums. On the wire, the value zero means that the field was not set, and is rejected.
 
 use muster_types::{
-    endpoint, event, file, isolation, mount, node, practice, progress, restart, rollout,
-    task_state, waiting,
+    access, audit, endpoint, event, file, isolation, mount, node, practice, progress, restart,
+    rollout, task_state, waiting,
 };
 
 use super::ConvertError;
@@ -32,6 +32,12 @@ macro_rules! same_variants {
 }
 
 same_variants! {
+    access::AccessRole => AccessRole { Viewer, Operator, Deployer, Admin }
+    access::WebhookFormat => WebhookFormat { Json, Slack, Ntfy, Heartbeat }
+    access::GrantKind => GrantKind {
+        Route, Port, Bind, Network, Volume, Secret, Config, Capability, BackupStore, Setting,
+    }
+    audit::AuditResult => AuditResult { Ok, Denied, Failed }
     restart::RestartCondition => RestartCondition { None, OnFailure, Any }
     isolation::OnIsolation => OnIsolation { Keep, Stop }
     endpoint::PublishMode => PublishMode { Ingress, Host }

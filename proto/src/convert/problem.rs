@@ -103,6 +103,7 @@ causes! {
     RouteClosed { route, detail }
     RoutePortClosed { port, nodes }
     RoutesUnsupported {}
+    WebhookFailed { webhook, detail }
     AcmeNotConfigured { route }
     WildcardNotCertified { route }
     OrderFailed { route, detail, retry_at }

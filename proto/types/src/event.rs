@@ -119,6 +119,10 @@ actions! {
     Certify = "certify",
     /// A scheduled backup is missing.
     Overdue = "overdue",
+    /// A user's call that has no event of its own, such as the read of a key.
+    Call = "call",
+    /// A call was rejected for its caller.
+    Deny = "deny",
     /// The manager does not know everything that happened before this event.
     Gap = "gap",
 }
@@ -208,7 +212,12 @@ impl Event {
     #[must_use]
     pub fn labelled(mut self, labels: &BTreeMap<String, String>) -> Self {
         let mut left = Self::LABEL_BYTES_MAX;
-        for (key, value) in labels {
+        // The stack comes first, because it decides who may see the event.
+        let stack = labels.get_key_value(crate::service::STACK_LABEL);
+        for (key, value) in stack
+            .into_iter()
+            .chain(labels.iter().filter(|label| Some(*label) != stack))
+        {
             if let Some(rest) = left.checked_sub(key.len() + value.len()) {
                 left = rest;
                 self.labels.insert(key.clone(), value.clone());

@@ -5,8 +5,10 @@
 //! created elsewhere and only stored here. The crate `muster-proto` converts these types to
 //! messages.
 
+pub mod access;
 pub mod as_written;
 pub mod assignment;
+pub mod audit;
 pub mod backup;
 pub mod canary;
 pub mod cluster;

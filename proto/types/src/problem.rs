@@ -166,6 +166,10 @@ pub enum ProblemCause {
     },
     /// The cluster has routes, and the node runs a version without them.
     RoutesUnsupported,
+    WebhookFailed {
+        webhook: String,
+        detail: String,
+    },
     /// Nobody has accepted the terms of an ACME authority.
     AcmeNotConfigured {
         route: String,
@@ -261,6 +265,7 @@ impl ProblemCause {
             Self::WildcardNotCertified { .. } => "wildcard-not-certified",
             Self::OrderFailed { .. } => "order-failed",
             Self::OwnCertificateExpires { .. } => "own-certificate-expires",
+            Self::WebhookFailed { .. } => "webhook-failed",
             Self::Unknown => "unknown",
         }
     }
@@ -309,6 +314,7 @@ impl ProblemCause {
             | Self::WildcardNotCertified { .. }
             | Self::OrderFailed { .. }
             | Self::OwnCertificateExpires { .. }
+            | Self::WebhookFailed { .. }
             | Self::Unknown => &[],
         }
     }

@@ -36,3 +36,14 @@ pub fn listed(names: &[String], max: usize) -> String {
         _ => format!("{} and {} more", names[..max].join(", "), names.len() - max),
     }
 }
+
+/// Quotes a word for a POSIX shell, if it needs that.
+#[must_use]
+pub fn shell_word(word: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-./:@".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}

@@ -63,6 +63,7 @@ fn an_image_of_the_demo_has_the_same_id_whenever_it_is_made() {
 #[test]
 fn the_demo_runs_and_leaves_nothing() {
     require!(engine::present());
+    muster_tests::machine::use_alone();
     let dir = tempfile::tempdir().unwrap();
     let output = demo(dir.path()).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -129,6 +130,7 @@ fn the_demo_cleans_up_when_it_is_interrupted() {
 #[test]
 fn the_demo_keeps_its_cluster_and_says_how_to_stop_it() {
     require!(engine::present());
+    muster_tests::machine::use_alone();
     let dir = tempfile::tempdir().unwrap();
     let output = demo(dir.path()).arg("--keep").output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -149,10 +151,15 @@ fn the_demo_keeps_its_cluster_and_says_how_to_stop_it() {
     };
     assert_eq!(hosts.len(), 3, "{printed}");
     for host in hosts {
-        let shown = shell(&format!(
-            "{host}\n{MUSTER} node ls --format '{{{{.Status}}}}'"
-        ));
-        assert_eq!(shown, "Ready\nReady\nReady\n");
+        // After an election, the state of a node is unknown until it has connected.
+        wait::until("three ready nodes", || {
+            let shown = shell(&format!(
+                "{host}\n{MUSTER} node ls --format '{{{{.Status}}}}' || true"
+            ));
+            (shown == "Ready\nReady\nReady\n")
+                .then_some(())
+                .ok_or(shown)
+        });
     }
     for curl in used.lines().filter(|line| line.trim().starts_with("curl ")) {
         assert!(

@@ -70,10 +70,14 @@ mod volumes;
 
 mod acme;
 mod backup_faults;
+mod dashboard;
 mod disaster;
 mod doctor;
 mod engine_api;
+mod notifications;
 mod readme;
+mod remote;
+mod roles;
 mod shutdown;
 
 /// The binary under test.

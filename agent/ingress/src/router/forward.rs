@@ -147,6 +147,28 @@ impl BackendConnector for TaskChooser<'_> {
         }
         Box::pin(async {
             // Many clients share the connection, so it has the address of none.
+            if let (
+                muster_types::access::MANAGERS_SERVICE,
+                crate::rotation::BackendPath::Through { node, address, .. },
+            ) = (self.rule.service_id, &choice.way)
+            {
+                let dialed = tokio::time::timeout(
+                    dial::NODE_CONNECT_TIMEOUT,
+                    self.shared.dial.access(*node, address),
+                )
+                .await;
+                // The node's tasks are still reached while its daemon restarts.
+                let stream = dialed
+                    .unwrap_or_else(|late| Err(late.into()))
+                    .map_err(DialFailure::Task)?;
+                return BackendConnection::open(
+                    dial::Link::Through(stream),
+                    key,
+                    self.rule.protocol,
+                )
+                .await
+                .map_err(DialFailure::Task);
+            }
             let link = dial::Connection {
                 shared: self.shared,
                 client: None,

@@ -60,6 +60,9 @@ pub trait Daemon: fmt::Debug + Send + Sync + 'static {
     /// it.
     fn note_exec(&self, task: TaskId, program: &str);
 
+    /// Records in the audit log that the request with this method and path was denied.
+    async fn note_denial(&self, request: &str, reason: &str);
+
     /// Returns this node's metrics in Prometheus' text format. Works without a leader, too.
     async fn metrics(&self) -> String;
 }

@@ -38,4 +38,4 @@ mod version;
 pub use api::Access;
 pub use daemon::{Daemon, Engine, Membership};
 pub use metrics::METRICS_TYPE;
-pub use server::serve;
+pub use server::{client_uid, serve};

@@ -19,10 +19,11 @@ pub(crate) async fn handle(api: &Api, request: Request<Incoming>) -> Outcome {
     let (parts, body) = request.into_parts();
     let mut call = Call::new(parts.method.clone(), &parts.uri, parts.headers.clone())?;
     if api.access == Access::ReadOnly && !reads(&call) {
-        return Err(ApiError::new(
-            StatusCode::FORBIDDEN,
-            "this socket is for reading only; use the daemon's other socket for changes",
-        ));
+        let reason = "this socket is for reading only; use the daemon's other socket for changes";
+        api.daemon
+            .note_denial(&format!("{} {}", call.method, parts.uri.path()), reason)
+            .await;
+        return Err(ApiError::new(StatusCode::FORBIDDEN, reason));
     }
     if begins_with(&call, &OF_ENGINE) {
         return engine::handle(api, call, Request::from_parts(parts, body)).await;
@@ -32,23 +33,6 @@ pub(crate) async fn handle(api: &Api, request: Request<Incoming>) -> Outcome {
     outcome.map_err(|rejection| swarm::explain(api, &call, rejection))
 }
 
-/// First parts of the paths that this crate handles.
-const OF_CLUSTER: [&str; 14] = [
-    "_ping",
-    "auth",
-    "configs",
-    "distribution",
-    "events",
-    "info",
-    "metrics",
-    "networks",
-    "nodes",
-    "secrets",
-    "services",
-    "swarm",
-    "tasks",
-    "version",
-];
 /// First parts of the paths that the container engine handles.
 const OF_ENGINE: [&str; 10] = [
     "build",
@@ -70,27 +54,37 @@ fn reads(call: &Call) -> bool {
     let is_plain = path
         .iter()
         .all(|part| !part.contains('/') && !matches!(*part, "." | ".."));
-    let is_allowed = match path.as_slice() {
+    // Each route stands for the RPC that reveals as much. The socket has the role viewer.
+    let rpc = match path.as_slice() {
+        [
+            "containers" | "exec" | "images" | "volumes" | "plugins" | "system",
+            ..,
+        ] if !is_plain => return false,
+        ["containers", _, "logs"] | ["services" | "tasks", _, "logs"] => "Control/ServiceLogs",
+        ["containers", _, "stats" | "top"] | ["system", "df"] | ["metrics", ..] => {
+            "Containers/Stats"
+        }
         ["containers", "json"]
-        | [
-            "containers",
-            _,
-            "json" | "logs" | "stats" | "top" | "changes",
-        ]
+        | ["containers", _, "json" | "changes"]
         | ["exec", _, "json"]
-        | ["images", "json"]
-        | ["images", .., "json" | "history"]
-        | ["volumes"]
-        | ["volumes", _]
+        | ["tasks", ..] => "Control/ListTasks",
+        ["images" | "plugins", .., "json"]
+        | ["images", .., "history"]
         | ["plugins"]
-        | ["plugins", .., "json"]
-        | ["system", "df"] => is_plain,
-        // The second one makes the daemon connect to a host that the client names.
-        ["swarm", "unlockkey"] | ["distribution", ..] => false,
-        [first, ..] => OF_CLUSTER.contains(first),
-        [] => false,
+        | ["nodes", ..] => "Control/GetNode",
+        ["volumes"] | ["volumes", _] => "Volumes/ListVolumes",
+        ["swarm", "unlockkey"] => "Control/GetUnlockKey",
+        ["swarm", ..] => "Control/GetCluster",
+        ["_ping" | "version" | "info", ..] => "Local/Info",
+        ["events", ..] => "Events/Watch",
+        ["services", ..] => "Control/ListServices",
+        ["networks", ..] => "Control/ListNetworks",
+        ["secrets" | "configs", ..] => "Control/ListFiles",
+        // The rest reads files of containers, or uses the cluster's registry credentials.
+        _ => return false,
     };
-    is_allowed && (call.method == Method::GET || call.method == Method::HEAD)
+    matches!(call.method, Method::GET | Method::HEAD)
+        && muster_proto::rights::allows(muster_types::access::AccessRole::Viewer, rpc)
 }
 
 fn begins_with(call: &Call, known: &[&str]) -> bool {

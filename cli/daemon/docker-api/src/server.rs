@@ -23,6 +23,16 @@ use crate::{
 /// Backoff after a socket error, for example when there are no more file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
+tokio::task_local! {
+    static CLIENT_UID: Option<u32>;
+}
+
+/// Returns the user whose request the current task serves.
+#[must_use]
+pub fn client_uid() -> Option<u32> {
+    CLIENT_UID.try_with(|uid| *uid).ok().flatten()
+}
+
 /// Serves requests until `shutdown`. Requests that are in progress then may finish.
 pub async fn serve(
     listener: UnixListener,
@@ -54,7 +64,9 @@ pub async fn serve(
         };
         let (api, shutdown) = (Arc::clone(&api), shutdown.clone());
         connections.spawn(async move {
-            let service = service_fn(move |request| handle(Arc::clone(&api), request));
+            let uid = stream.peer_cred().ok().map(|peer| peer.uid());
+            let service =
+                service_fn(move |request| CLIENT_UID.scope(uid, handle(Arc::clone(&api), request)));
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(REQUEST_MAX)

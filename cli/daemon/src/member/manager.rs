@@ -88,16 +88,24 @@ pub(super) async fn run_until_shutdown(
 /// Requests that only the leader can carry out are forwarded to the leader.
 pub(super) fn services(manager: &muster_manager::Handle, keeper: &IdentityKeeper) -> Inner {
     let connect: Arc<dyn Connect> = Arc::new(TlsDialer::new(keeper.clone()));
-    let routes = Routes::new(manager.forward(Arc::clone(&connect), manager.control()))
-        .add_service(manager.forward(Arc::clone(&connect), manager.membership()))
-        .add_service(manager.forward(Arc::clone(&connect), manager.volumes()))
-        .add_service(manager.forward(Arc::clone(&connect), manager.stacks()))
-        .add_service(manager.forward(Arc::clone(&connect), manager.routes()))
-        .add_service(manager.containers(Arc::clone(&connect)))
-        .add_service(manager.volume_data(Arc::clone(&connect)))
-        .add_service(manager.events(connect))
-        .add_service(manager.dispatcher())
-        .add_service(manager.raft());
+    let auditor = manager.auditor(Arc::clone(&connect));
+    let routes =
+        Routes::new(manager.forward(Arc::clone(&connect), auditor.guard(manager.control())))
+            .add_service(manager.forward(Arc::clone(&connect), manager.membership()))
+            .add_service(manager.forward(Arc::clone(&connect), auditor.guard(manager.volumes())))
+            .add_service(manager.forward(Arc::clone(&connect), auditor.guard(manager.stacks())))
+            .add_service(manager.forward(Arc::clone(&connect), auditor.guard(manager.routes())))
+            .add_service(auditor.guard(manager.containers(Arc::clone(&connect))))
+            .add_service(auditor.guard(manager.volume_data(Arc::clone(&connect))))
+            .add_service(manager.forward(Arc::clone(&connect), auditor.guard(manager.access())))
+            .add_service(manager.forward(
+                Arc::clone(&connect),
+                auditor.guard(manager.overview(Arc::clone(&connect))),
+            ))
+            .add_service(auditor.guard(auditor.server()))
+            .add_service(auditor.guard(manager.events(connect)))
+            .add_service(manager.dispatcher())
+            .add_service(manager.raft());
     BoxCloneSyncService::new(routes.prepare())
 }
 

@@ -77,7 +77,7 @@ pub(super) async fn serve(
             drop(place);
             let connections = match alpn {
                 Alpn::Grpc => &shared.calls,
-                Alpn::Relay | Alpn::Volume => &shared.relays,
+                Alpn::Relay | Alpn::Volume | Alpn::Access => &shared.relays,
                 Alpn::Network => return Err(AcceptError::Protocol),
             };
             let seat = connections.enter(identity.node_id, &certificates, &*shared.options.roll);
@@ -105,6 +105,17 @@ pub(super) async fn serve(
     match alpn {
         Alpn::Grpc => calls(shared, presented, from, connection).await,
         Alpn::Network => return Err(AcceptError::Protocol),
+        Alpn::Access => {
+            authorization::decide(authorization::RELAY, caller).map_err(AcceptError::Relay)?;
+            if let Some(gateway) = shared
+                .options
+                .access
+                .as_ref()
+                .and_then(|proxy| proxy.gateway())
+            {
+                gateway.serve_routed(Box::new(connection)).await;
+            }
+        }
         Alpn::Volume => {
             authorization::decide(authorization::RELAY, caller).map_err(AcceptError::Relay)?;
             if let (PresentedCertificate::Certificate(identity), Some(volumes)) =
@@ -160,8 +171,9 @@ async fn handshake(
     match (protocol, &options.hops) {
         (Some(Alpn::Network), _) => (options.network)(stream),
         (Some(Alpn::Relay), RelayTarget::Pass(pass)) => pass(stream),
-        (Some(Alpn::Grpc | Alpn::Volume) | None, _) if shared.authorized.is_none() => {}
-        (Some(Alpn::Grpc | Alpn::Relay | Alpn::Volume) | None, _) => {
+        (Some(Alpn::Grpc | Alpn::Volume | Alpn::Access) | None, _)
+            if shared.authorized.is_none() => {}
+        (Some(Alpn::Grpc | Alpn::Relay | Alpn::Volume | Alpn::Access) | None, _) => {
             let accepted = TlsAcceptor::from(options.keeper.server_config()).accept(stream);
             return accepted.await.map(Some).map_err(AcceptError::Handshake);
         }

@@ -22,7 +22,7 @@ const OF_ONE_MAX: usize = 64;
 const ALL_MAX: usize = 512;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct UnauthenticatedConnections(Arc<Mutex<Table>>);
+pub(crate) struct UnauthenticatedConnections(Arc<Mutex<Table>>);
 
 #[derive(Debug, Default)]
 struct Table {
@@ -33,15 +33,15 @@ struct Table {
 
 /// A permit for one unauthenticated connection. Released when dropped.
 #[derive(Debug)]
-pub(super) struct UnauthenticatedPermit {
+pub(crate) struct UnauthenticatedPermit {
     unauthenticated: UnauthenticatedConnections,
     number: u64,
     /// Cancelled when another connection needs the permit.
-    pub(super) taken: CancellationToken,
+    pub(crate) taken: CancellationToken,
 }
 
 impl UnauthenticatedConnections {
-    pub(super) fn enter(&self, from: IpAddr) -> UnauthenticatedPermit {
+    pub(crate) fn enter(&self, from: IpAddr) -> UnauthenticatedPermit {
         let taken = CancellationToken::new();
         let number = self.table().enter(from, taken.clone());
         UnauthenticatedPermit {

@@ -193,7 +193,8 @@ impl Cluster {
                 node.daemon.address()
             );
         }
-        say!("\n  {muster} node ls");
+        say!("\n  {muster} dashboard    # watch it in a browser");
+        say!("  {muster} node ls");
         say!("  {muster} service ps {SERVICE}");
         for number in 0..self.nodes.len() {
             say!("  curl {}", self.target(number));

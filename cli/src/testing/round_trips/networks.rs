@@ -530,7 +530,7 @@ fn dockers_flag_for_a_hosts_name_is_read_by_its_value() {
     }
     let ran = run(world(), "service update --host db:10.0.0.5 web");
     expect![[r#"
-        stderr: error: invalid value 'db:10.0.0.5' for '--host <SOCKET>': --host is the daemon's socket here; add names to /etc/hosts with `muster service create --add-host` or `muster service update --host-add`
+        stderr: error: invalid value 'db:10.0.0.5' for '--host <ADDRESS>': --host is the daemon's socket here; add names to /etc/hosts with `muster service create --add-host` or `muster service update --host-add`
         stderr: 
         stderr: For more information, try '--help'.
         exit code 2

@@ -161,6 +161,13 @@ pub(super) fn check_unused(state: &State, file: &StoredFile) -> Result<(), Rejec
         }
         .into());
     }
+    if let (FileKind::Secret, Some(webhook)) = (kind, state.access().webhook_with(&name)) {
+        return Err(crate::access::AccessError::SecretInUse {
+            secret: name,
+            webhook: webhook.clone(),
+        }
+        .into());
+    }
     let protects = |spec: &ServiceSpec| {
         kind == FileKind::Secret
             && spec

@@ -79,7 +79,8 @@ impl TouchedObjects {
         let address = |node: Option<&Node>| node.map(|node| node.address.clone());
         let manager =
             |node: Option<&Node>| address(node.filter(|node| node.spec.role == Role::Manager));
-        self.ingress |= address(before) != address(after);
+        // Managers are the backends of the access host.
+        self.ingress |= address(before) != address(after) || manager(before) != manager(after);
         self.networks |= address(before) != address(after);
         self.orders |= manager(before) != manager(after);
     }

@@ -3,7 +3,7 @@
 /// Newest log format that this version reads. It is raised when managers that read only the formats
 /// before it could misread an entry, whether or not their version was released. An entry of a newer
 /// format stops a manager with a clear message. It is never skipped. ADR 7 lists the formats.
-pub const LOG_FORMAT: u16 = 13;
+pub const LOG_FORMAT: u16 = 14;
 
 /// Newest format that the first release reads. Its own entries have formats 1 to 3.
 pub const FIRST_RELEASE: u16 = 3;
@@ -48,3 +48,5 @@ pub const OPERATIONS: u16 = 12;
 
 /// Routes with their settings and certificates, and the analysis of canaries.
 pub const ROUTES: u16 = 13;
+/// Access tokens, grants of stacks, and webhooks.
+pub const ACCESS: u16 = 14;

@@ -158,6 +158,15 @@ pub fn plan_rollback(
     })
 }
 
+/// Returns the revision to which [`plan_rollback`] would return.
+pub fn rollback_target<'a>(
+    state: &'a State,
+    stack: &str,
+    number: Option<u64>,
+) -> Result<&'a StackRevision, Conflict> {
+    chosen(state, stack, number, &release::current(state, stack))
+}
+
 pub(super) fn down(liveness: &Liveness) -> Down {
     liveness.all_down().map(|(node, _)| node).collect()
 }

@@ -41,7 +41,7 @@ use crate::command::{APPLICATIONS, DOCKER_API, FILES, LogPosition, NETWORKS, OPE
 /// Newest snapshot format. It is raised when managers of the previous release could not read a
 /// snapshot, and only together with the log format: a leader sends its snapshots to such managers
 /// too.
-pub const SNAPSHOT_FORMAT: u16 = 12;
+pub const SNAPSHOT_FORMAT: u16 = 13;
 
 /// Format that the first release reads and writes.
 const FIRST_RELEASE: u16 = 2;
@@ -64,12 +64,16 @@ const BEFORE_STACKS: u16 = 9;
 const BEFORE_OPERATIONS: u16 = 10;
 /// Format of the versions without routes.
 const BEFORE_ROUTES: u16 = 11;
+/// Format of the versions without access tokens.
+const BEFORE_ACCESS: u16 = 12;
 
 /// Returns the lowest format that can represent the state. Going back to the previous release thus
 /// works until a new feature is used.
 fn format(state: &State) -> u16 {
-    if state.uses_routes() {
+    if state.newest_entry >= crate::command::ACCESS {
         SNAPSHOT_FORMAT
+    } else if state.uses_routes() {
+        BEFORE_ACCESS
     } else if state.newest_entry >= OPERATIONS {
         BEFORE_ROUTES
     } else if state.newest_entry >= STACKS {
@@ -123,6 +127,8 @@ pub struct Snapshot {
     operations: Arc<Operations>,
     #[serde(default, skip_serializing_if = "Routing::is_empty")]
     routing: Arc<Routing>,
+    #[serde(default, skip_serializing_if = "super::AccessState::is_empty")]
+    access: Arc<super::AccessState>,
 }
 
 fn is_zero(format: &u16) -> bool {
@@ -209,6 +215,7 @@ impl Snapshot {
             stacks: state.stacks.clone(),
             operations: Arc::clone(&state.operations),
             routing: Arc::clone(&state.routing),
+            access: Arc::clone(&state.access),
         }
     }
 
@@ -235,6 +242,7 @@ impl Snapshot {
             stacks: self.stacks,
             operations: self.operations,
             routing: self.routing,
+            access: self.access,
             ..State::default()
         };
         for node in self.nodes {
@@ -527,6 +535,8 @@ mod tests {
         state.newest_entry = OPERATIONS;
         assert_eq!(Snapshot::of(&state).format, 11);
         state.newest_entry = crate::state::ROUTES;
+        assert_eq!(Snapshot::of(&state).format, 12);
+        state.newest_entry = crate::command::LOG_FORMAT;
         assert_eq!(Snapshot::of(&state).format, SNAPSHOT_FORMAT);
     }
 

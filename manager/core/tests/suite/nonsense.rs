@@ -2,6 +2,7 @@
 //! exist. Applying them must neither panic nor leave a state that cannot be stored, and planning
 //! must cope with every resulting state.
 
+mod access;
 mod routing;
 mod stacks;
 mod volumes;
@@ -543,6 +544,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         5 => stacks::command().prop_map(Command::Stack),
         3 => volumes::command().prop_map(Command::Volumes),
         2 => routing::command().prop_map(Command::from),
+        2 => access::command().prop_map(Command::from),
         1 => id().prop_map(|task| Command::NoteExec { task: TaskId::from_bits(task), program: "sh".to_owned() }),
         4 => prop::collection::vec(report(), 0..6).prop_map(|reports| Command::ReportTasks { reports }),
         2 => prop::collection::vec((id(), index(), id()), 0..4).prop_map(|moves| Command::MoveTasks {
@@ -562,6 +564,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
 }
 
 /// Fills in the current versions of existing objects, which chance would rarely hit.
+#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 pub(crate) fn informed(state: &State, mut command: Command) -> Command {
     let service_version = |id: ServiceId| state.service(id).map(|service| service.version);
     let task_version = |id: TaskId| state.task(id).map(|task| task.version);
@@ -636,6 +639,7 @@ pub(crate) fn informed(state: &State, mut command: Command) -> Command {
         Command::Stack(command) => stacks::inform(state, command),
         Command::CreateCluster { .. }
         | Command::Routing(_)
+        | Command::Access(_)
         | Command::CreateService { .. }
         | Command::RemoveService { .. }
         | Command::CreateNetwork { .. }

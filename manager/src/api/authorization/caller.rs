@@ -30,7 +30,13 @@ pub enum Caller {
     Manager(NodeId),
     /// A connection through the local socket.
     Local,
+    /// An authenticated call at the access port.
+    Token(muster_types::id::TokenId),
 }
+
+/// Among a call's extensions: `user@host` of a local caller, or the address from which a token came.
+#[derive(Clone, Debug)]
+pub struct CallerName(pub String);
 
 /// Membership of a node, according to the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -99,6 +99,22 @@ fn each_method_lists_its_allowed_callers() {
         .expect("a string");
     }
     expect![[r#"
+        Access/AddWebhook: manager, local
+        Access/CloseSession: manager, local
+        Access/CreateLogin: manager, local
+        Access/CreateToken: manager, local
+        Access/GetAccess: manager, local
+        Access/ListGrants: manager, local
+        Access/ListTokens: manager, local
+        Access/ListWebhooks: manager, local
+        Access/OpenSession: manager, local
+        Access/RemoveToken: manager, local
+        Access/RemoveWebhook: manager, local
+        Access/TestWebhook: manager, local
+        Access/UpdateAccessSettings: manager, local
+        Access/UpdateGrants: manager, local
+        Audit/ListAudit: manager, local
+        Audit/NoteCall: new worker, new manager, worker, demoted, manager
         Containers/CleanUp: manager, local
         Containers/Exec: manager, local
         Containers/Stats: manager, local
@@ -189,8 +205,12 @@ fn each_method_lists_its_allowed_callers() {
         NodeContainers/Exec: new manager, demoted, manager
         NodeContainers/Stats: new manager, demoted, manager
         NodeDoctor/Probe: new worker, new manager, worker, demoted, manager
+        NodeUsage/GetUsage: new manager, demoted, manager
         NodeVolumeData/Export: new manager, demoted, manager
         NodeVolumeData/Upload: new manager, demoted, manager
+        Overview/CompareRevision: manager, local
+        Overview/GetUsage: manager, local
+        Overview/WatchOverview: manager, local
         Raft/Append: new manager, demoted, manager
         Raft/Elect: new manager, demoted, manager
         Raft/InstallSnapshot: new manager, demoted, manager

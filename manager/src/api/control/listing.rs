@@ -62,9 +62,9 @@ pub(super) fn service(
     })
 }
 
-fn summary(state: &State, down: &Down, service: &Service) -> v1::ServiceSummary {
+pub(super) fn desired(state: &State, down: &Down, service: &Service) -> u32 {
     let open = || job_counts(state, down, service).open;
-    let desired = match service.spec.mode {
+    match service.spec.mode {
         Mode::Replicated { replicas } => replicas,
         Mode::Global => count(global_slots(state, service).iter()),
         Mode::ReplicatedJob {
@@ -72,11 +72,14 @@ fn summary(state: &State, down: &Down, service: &Service) -> v1::ServiceSummary 
             max_concurrent,
         } => max_concurrent.unwrap_or(completions).min(completions),
         Mode::GlobalJob => u32::try_from(open()).unwrap_or(u32::MAX),
-    };
+    }
+}
+
+fn summary(state: &State, down: &Down, service: &Service) -> v1::ServiceSummary {
     v1::ServiceSummary {
         service: Some(with_failures(state, down, service)),
         running: running(state, down, service),
-        desired,
+        desired: desired(state, down, service),
         closed_ports: Vec::new(),
     }
 }
@@ -98,7 +101,7 @@ fn with_failures(state: &State, down: &Down, service: &Service) -> v1::Service {
 
 /// Counts slots. While a rollout starts a new task before it stops the old one, the slot counts
 /// once.
-fn running(state: &State, down: &Down, service: &Service) -> u32 {
+pub(super) fn running(state: &State, down: &Down, service: &Service) -> u32 {
     let runs = |task: &&Task| {
         task.is_active() && task.status.state == TaskState::Running && !is_lost(task, down)
     };
@@ -110,7 +113,7 @@ fn running(state: &State, down: &Down, service: &Service) -> u32 {
     count(slots.iter())
 }
 
-fn is_lost(task: &Task, down: &Down) -> bool {
+pub(super) fn is_lost(task: &Task, down: &Down) -> bool {
     task.node_id.is_some_and(|node| down.contains(&node))
 }
 

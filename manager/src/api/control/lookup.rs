@@ -48,7 +48,7 @@ const NODE: ObjectKind = ObjectKind {
     list: "muster node ls",
 };
 
-pub(super) fn service<'a>(state: &'a State, wanted: &str) -> Result<&'a Service, Status> {
+pub(crate) fn service<'a>(state: &'a State, wanted: &str) -> Result<&'a Service, Status> {
     if let Some(named) = state.service_named(wanted) {
         return Ok(named);
     }
@@ -71,7 +71,7 @@ pub(crate) fn network<'a>(state: &'a State, wanted: &str) -> Result<&'a Network,
     by_prefix(&NETWORK, wanted, by_id)
 }
 
-pub(super) fn file<'a>(
+pub(crate) fn file<'a>(
     state: &'a State,
     kind: FileKind,
     wanted: &str,
@@ -233,6 +233,16 @@ fn only<'a, T>(
             )))
         }
     }
+}
+
+/// Returns the name of the volume with this name or id.
+pub(crate) fn volume_name(state: &State, wanted: String) -> String {
+    let id = wanted
+        .parse()
+        .ok()
+        .filter(|_| state.volumes().get(&wanted).is_none());
+    let by_id = id.and_then(|id| state.volumes().pinned().find(|volume| volume.id == id));
+    by_id.map_or(wanted, |volume| volume.name.clone())
 }
 
 #[cfg(test)]

@@ -7,48 +7,56 @@ use muster_core::{
     state::State,
 };
 use muster_proto::v1;
-use muster_types::{id::NodeId, node::Availability, service::STACK_LABEL};
+use muster_types::{id::NodeId, node::Availability, problem::Problem, service::STACK_LABEL};
 use tonic::Response;
 
 use super::{Control, RpcResult};
-use crate::names::NodeNames;
+use crate::{handle::Handle, names::NodeNames};
 
 impl Control {
     pub(super) async fn all_problems(&self) -> RpcResult<v1::ListProblemsResponse> {
         // The check visits every task, so it reads a copy and does not delay the log.
         let state = self.handle.state().await?;
-        let names = NodeNames::new(&state);
-        let node_names = state
-            .nodes()
-            .map(|node| (node.id, names.of(node)))
-            .collect();
-        let facts = LeaderFacts {
-            now: self.handle.platform.clock.now(),
-            liveness: &self.handle.leases.liveness(),
-            voters: &self.voter_health(),
-            closed_ports: &self.handle.closed_ports(),
-            node_names: &node_names,
-            nodes_without_routes: &self.handle.sessions.nodes_without_routes(),
-            routes: &self.handle.route_table(&state),
-        };
         Ok(Response::new(v1::ListProblemsResponse {
-            problems: problems::list(&state, &facts)
+            problems: self
+                .handle
+                .problems(&state)
                 .iter()
                 .map(Into::into)
                 .collect(),
             checked: Some(counts(&state)),
         }))
     }
+}
+
+impl Handle {
+    /// Only the leader knows them.
+    pub(crate) fn problems(&self, state: &State) -> Vec<Problem> {
+        let names = NodeNames::new(state);
+        let node_names = state
+            .nodes()
+            .map(|node| (node.id, names.of(node)))
+            .collect();
+        let facts = LeaderFacts {
+            now: self.platform.clock.now(),
+            liveness: &self.leases.liveness(),
+            voters: &self.voter_health(),
+            closed_ports: &self.closed_ports(),
+            node_names: &node_names,
+            nodes_without_routes: &self.sessions.nodes_without_routes(),
+            routes: &self.route_table(state),
+        };
+        problems::list(state, &facts)
+    }
 
     fn voter_health(&self) -> BTreeMap<NodeId, ManagerHealth> {
-        let mut full = self.handle.members.full_disks();
-        if self.handle.replica.is_disk_full() {
-            full.insert(self.handle.members.me());
+        let mut full = self.members.full_disks();
+        if self.replica.is_disk_full() {
+            full.insert(self.members.me());
         } else {
-            full.remove(&self.handle.members.me());
+            full.remove(&self.members.me());
         }
         let voters = self
-            .handle
             .managers()
             .into_iter()
             .filter(|(_, manager)| manager.voter);

@@ -92,7 +92,7 @@ impl Control {
     }
 
     /// An older node would reject the requests that other nodes have for its tasks.
-    fn check_nodes_serve_routes(&self) -> Result<(), Status> {
+    pub(super) fn check_nodes_serve_routes(&self) -> Result<(), Status> {
         let older = self.handle.sessions.nodes_without_routes();
         let name = older.into_iter().find_map(|node| {
             self.handle
@@ -107,7 +107,11 @@ impl Control {
     }
 
     /// Skips the ports of services, about which `apply` decides.
-    async fn check_route_ports(&self, host: &dyn Preflight, ports: &[u16]) -> Result<(), Status> {
+    pub(super) async fn check_route_ports(
+        &self,
+        host: &dyn Preflight,
+        ports: &[u16],
+    ) -> Result<(), Status> {
         for &port in ports {
             let is_published = || {
                 self.handle.replica.read(|state| {

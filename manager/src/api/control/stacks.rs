@@ -2,7 +2,7 @@
 //! loop does the rest.
 
 mod admission;
-mod show;
+pub(super) mod show;
 
 use std::{sync::Arc, time::Duration};
 

@@ -22,7 +22,11 @@ use muster_types::{id::NodeId, validate, volume::VolumeCopy};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use super::{Control, RpcResult, lookup, request::Repetition};
+use super::{
+    Control, RpcResult,
+    lookup::{self, volume_name},
+    request::Repetition,
+};
 use crate::{platform, status};
 
 /// Maximum wait for the nodes in a request that changes something. Their last reports count after it.
@@ -53,10 +57,12 @@ impl Volumes for Control {
             return Ok(Response::new(v1::ListClusterVolumesResponse::default()));
         }
         self.begin_volumes().await?;
-        let names: Vec<String> = self
-            .handle
-            .replica
-            .read(|state| names.into_iter().map(|name| name_of(state, name)).collect());
+        let names: Vec<String> = self.handle.replica.read(|state| {
+            names
+                .into_iter()
+                .map(|name| volume_name(state, name))
+                .collect()
+        });
         self.survey(
             &names,
             with_sizes,
@@ -262,16 +268,6 @@ impl Control {
         });
         let _ = timeout(wait, join_all(surveys)).await;
     }
-}
-
-/// Returns the name of the volume with this name or id.
-fn name_of(state: &State, wanted: String) -> String {
-    let id = wanted
-        .parse()
-        .ok()
-        .filter(|_| state.volumes().get(&wanted).is_none());
-    let by_id = id.and_then(|id| state.volumes().pinned().find(|volume| volume.id == id));
-    by_id.map_or(wanted, |volume| volume.name.clone())
 }
 
 /// An empty name chooses none.

@@ -10,7 +10,11 @@ use muster_core::{
     state::State,
 };
 use muster_proto::v1::{self, events_client::EventsClient};
-use muster_types::id::{RequestId, TaskId};
+use muster_types::{
+    audit::AuditedCall,
+    id::{RequestId, TaskId},
+    stack::owner,
+};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -18,6 +22,7 @@ use crate::{
     handle::Handle,
     platform::connect::{self, Connect, SHORT_PING_MAX},
     raft::leadership::Leadership,
+    replica::current_call,
     status,
 };
 
@@ -38,11 +43,21 @@ pub(crate) fn note(handle: &Handle, connect: &Arc<dyn Connect>, task: TaskId, co
     while program.len() > EXECUTABLE_BYTES_MAX {
         program.pop();
     }
-    let request = RequestId::from_bits(handle.platform.random.wide_bits());
+    let (by, from, audit_id) = current_call::take_for_command()
+        .map(|call| (call.by, call.from, call.id.to_string()))
+        .unwrap_or_default();
+    let request = v1::NoteExecRequest {
+        request_id: RequestId::from_bits(handle.platform.random.wide_bits()).to_string(),
+        task_id: task.to_string(),
+        program,
+        by,
+        from,
+        audit_id,
+    };
     let (noting, connect) = (handle.clone(), Arc::clone(connect));
     handle.streams.spawn(async move {
         let noted = timeout(NOTED_MAX, async {
-            while let Err(why) = attempt(&noting, &connect, request, task, &program).await {
+            while let Err(why) = attempt(&noting, &connect, request.clone()).await {
                 tracing::debug!("a command in a container is not recorded yet: {}", why.message());
                 sleep(RETRY_DELAY).await;
             }
@@ -50,7 +65,7 @@ pub(crate) fn note(handle: &Handle, connect: &Arc<dyn Connect>, task: TaskId, co
         tokio::select! {
             () = noting.streams.stop().cancelled() => {}
             noted = noted => if noted.is_err() {
-                tracing::warn!(%task, program, "there is no event for a command in a container: no leader has recorded it");
+                tracing::warn!(%task, "there is no event for a command in a container: no leader has recorded it");
             },
         }
     });
@@ -59,31 +74,72 @@ pub(crate) fn note(handle: &Handle, connect: &Arc<dyn Connect>, task: TaskId, co
 async fn attempt(
     handle: &Handle,
     connect: &Arc<dyn Connect>,
-    request: RequestId,
-    task: TaskId,
-    program: &str,
+    request: v1::NoteExecRequest,
 ) -> Result<(), Status> {
     let leadership = handle.replica.leadership().borrow().clone();
-    match leadership {
-        Leadership::Me { .. } => {
-            let program = program.to_owned();
-            let command = Command::NoteExec { task, program };
-            let noted = handle.replica.propose_as(request, command).await;
-            // A rejection means that the task is gone. Another attempt would not help.
-            noted.map(drop).map_err(|error| status::unproposed(&error))
-        }
+    let noted = match leadership {
+        Leadership::Me { .. } => propose(handle, request).await,
         Leadership::Other { leader, .. } => {
-            let channel = connect::channel(connect, &leader, SHORT_PING_MAX);
-            let request = v1::NoteExecRequest {
-                request_id: request.to_string(),
-                task_id: task.to_string(),
-                program: program.to_owned(),
-            };
-            match EventsClient::new(channel).note_exec(request).await {
-                Err(why) if why.code() != tonic::Code::NotFound => Err(why),
-                Ok(_) | Err(_) => Ok(()),
-            }
+            EventsClient::new(connect::channel(connect, &leader, SHORT_PING_MAX))
+                .note_exec(request)
+                .await
+                .map(drop)
         }
         Leadership::Nobody => Err(status::not_leading(&leadership)),
+    };
+    match noted {
+        Err(why) if why.code() != tonic::Code::NotFound => Err(why),
+        Ok(()) | Err(_) => Ok(()),
     }
+}
+
+pub(super) async fn propose(handle: &Handle, request: v1::NoteExecRequest) -> Result<(), Status> {
+    let v1::NoteExecRequest {
+        request_id,
+        task_id,
+        program,
+        by,
+        from,
+        audit_id,
+    } = request;
+    let ids = request_id
+        .parse::<RequestId>()
+        .ok()
+        .zip(task_id.parse::<TaskId>().ok());
+    let Some((request, task)) = ids.filter(|_| program.len() <= EXECUTABLE_BYTES_MAX) else {
+        return Err(Status::invalid_argument(
+            "the request has an invalid id, or the name of the executable is too long",
+        ));
+    };
+    let mut call = handle.new_call(&by, "exec");
+    if let Ok(id) = audit_id.parse() {
+        (call.id, call.from) = (id, from);
+    }
+    handle
+        .replica
+        .read(|state| describe(&mut call, state, task, &program));
+    let proposed = handle
+        .replica
+        .propose_as(request, Command::NoteExec { task, program });
+    let noted = if by.is_empty() {
+        proposed.await
+    } else {
+        current_call::scope(call, proposed).await.0
+    };
+    status::accepted(noted.map_err(|error| status::unproposed(&error))?).map(drop)
+}
+
+/// Leaves out the arguments, which can hold passwords.
+pub(crate) fn describe(call: &mut AuditedCall, state: &State, task: TaskId, program: &str) {
+    let row = state.task(task);
+    call.object = row.map_or_else(|| task.to_string(), |task| task.name());
+    call.stack = row
+        .and_then(|task| owner(&state.service(task.service_id)?.spec.labels))
+        .unwrap_or_default()
+        .to_owned();
+    program
+        .split([' ', '='])
+        .next()
+        .unwrap_or_default()
+        .clone_into(&mut call.detail);
 }

@@ -12,12 +12,15 @@ use muster_types::{
 use tonic::{Status, transport::server::TcpConnectInfo};
 
 use crate::{
-    api::authorization::{Caller, decide},
+    api::authorization::{Caller, CallerName, decide},
     ca::{PeerIdentity, PresentedCertificate},
     replica::Replica,
 };
 
 const ORIGIN: &str = "muster-origin";
+/// A header of its own, which older leaders ignore.
+const CALLER_NAME: &str = "muster-caller-name";
+const TOKEN: &str = "token";
 const HOST: &str = "host";
 const NOBODY: &str = "nobody";
 
@@ -28,6 +31,8 @@ pub(super) enum Origin {
     /// A host without a certificate, and its address if that is known.
     Nobody(Option<IpAddr>),
     Node(PeerIdentity),
+    /// An older leader rejects it.
+    Token(muster_types::id::TokenId),
 }
 
 /// Indicates whether a caller may name another caller.
@@ -62,6 +67,7 @@ pub(super) fn word(extensions: &Extensions) -> OriginTrust {
                 role: Role::Worker, ..
             }
             | Caller::Worker(_)
+            | Caller::Token(_)
             | Caller::Local,
         ) => OriginTrust::Ignored,
     }
@@ -69,6 +75,16 @@ pub(super) fn word(extensions: &Extensions) -> OriginTrust {
 
 pub(super) fn strip(headers: &mut HeaderMap) {
     headers.remove(ORIGIN);
+    headers.remove(CALLER_NAME);
+}
+
+pub(super) fn write_name(extensions: &Extensions, headers: &mut HeaderMap) {
+    if let Some(name) = extensions
+        .get()
+        .and_then(|CallerName(name)| HeaderValue::from_bytes(name.as_bytes()).ok())
+    {
+        headers.insert(CALLER_NAME, name);
+    }
 }
 
 /// Replaces the forwarding manager by the original caller, and authorizes the call for it.
@@ -85,8 +101,14 @@ pub(super) fn adopt(parts: &mut Parts, replica: &Replica, now: Timestamp) -> Res
         Status::invalid_argument("a manager forwarded a call of an unknown caller")
     })?;
     parts.extensions.remove::<PeerIdentity>();
+    if let Some(name) = parts.headers.remove(CALLER_NAME) {
+        parts.extensions.insert(CallerName(
+            String::from_utf8_lossy(name.as_bytes()).into_owned(),
+        ));
+    }
     let caller = match origin {
         Origin::Host => Caller::Local,
+        Origin::Token(id) => Caller::Token(id),
         Origin::Nobody(from) => {
             parts.extensions.insert(TcpConnectInfo {
                 local_addr: None,
@@ -106,6 +128,7 @@ pub(super) fn adopt(parts: &mut Parts, replica: &Replica, now: Timestamp) -> Res
 impl Origin {
     pub(super) fn of(extensions: &Extensions) -> Self {
         match (extensions.get::<PeerIdentity>(), extensions.get::<Caller>()) {
+            (_, Some(Caller::Token(id))) => Origin::Token(*id),
             (Some(identity), _) => Origin::Node(*identity),
             (None, Some(Caller::Local) | None) => Origin::Host,
             (None, Some(_)) => {
@@ -118,6 +141,7 @@ impl Origin {
     pub(super) fn write(&self, headers: &mut HeaderMap) {
         let text = match self {
             Origin::Host => HOST.to_owned(),
+            Origin::Token(id) => format!("{TOKEN} {id}"),
             Origin::Nobody(None) => NOBODY.to_owned(),
             Origin::Nobody(Some(from)) => format!("{NOBODY} {from}"),
             Origin::Node(identity) => {
@@ -147,6 +171,9 @@ impl Origin {
         }
         let mut words = text.split(' ');
         let first = words.next()?;
+        if first == TOKEN {
+            return words.next()?.parse().ok().map(Origin::Token);
+        }
         if first == NOBODY {
             return words
                 .next()?

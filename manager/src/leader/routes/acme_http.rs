@@ -12,7 +12,7 @@ use http_body_util::{BodyExt, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use muster_types::lock::MutexExt;
 
-use crate::ca::routes::{CertificateError, certificates_in};
+use crate::ca::routes::CertificateError;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -31,18 +31,8 @@ impl AcmeClient {
         further_roots: &str,
         retry_after: Arc<Mutex<Duration>>,
     ) -> Result<Self, CertificateError> {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        roots.add_parsable_certificates(certificates_in(further_roots).unwrap_or_default());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let tls = rustls::ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
+        let client = crate::ca::routes::https_client(further_roots)?
             .timeout(REQUEST_TIMEOUT)
-            .user_agent("muster")
             .build()?;
         Ok(Self {
             client,

@@ -183,6 +183,7 @@ mod tests {
             id: ServiceId::from_bits(7),
         };
         let one = command::CommandEntry {
+            call: None,
             format,
             at: Timestamp::from_millis(1),
             request: None,

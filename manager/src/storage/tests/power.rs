@@ -133,6 +133,7 @@ impl Workload {
                 id: ServiceId::from_bits(id),
             };
             command::CommandEntry {
+                call: None,
                 format: LOG_FORMAT,
                 at: Timestamp::from_millis(1),
                 request: None,

@@ -23,7 +23,7 @@ pub(super) const ROOT: Keys = &[
     ),
 ];
 
-pub(super) const ROOT_MUSTER: Keys = &[("on_failure", Read)];
+pub(super) const ROOT_MUSTER: Keys = &[("context", Read), ("on_failure", Read)];
 
 pub(super) const SERVICE_MUSTER: Keys = &[("routes", Read), ("canary", Read)];
 

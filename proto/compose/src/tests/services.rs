@@ -171,6 +171,7 @@ fn a_small_service_has_defaults() {
             volumes: {},
             files: [],
             pauses_on_failure: false,
+            context: None,
         }
     "#]]
     .assert_debug_eq(&stack);
@@ -611,6 +612,7 @@ fn every_key_reaches_the_spec() {
             },
             files: [],
             pauses_on_failure: false,
+            context: None,
         }
     "#]]
     .assert_debug_eq(&stack);

@@ -162,6 +162,8 @@ impl Problem {
                 with(&format!("port {} of the routes is closed on {affected}", port.port), closed_because(&port.reason)),
                 "free the port there, or move the routes with `muster cluster update --http-port PORT --https-port PORT`".to_owned(),
             ),
+Cause::WebhookFailed { webhook, detail } => (format!("webhook {webhook} gets no notifications: {detail}"),
+format!("check its URL and its server with `muster notify test {webhook}`")),
             Cause::RoutesUnsupported => (
                 "its version of muster serves no route, and no route reaches its tasks".to_owned(),
                 format!("upgrade muster on {name}"),

@@ -10,6 +10,7 @@ mod api;
 mod backends;
 mod commands;
 mod converge;
+mod dashboard;
 mod docker_api;
 mod engine;
 mod etcd;
@@ -135,6 +136,12 @@ enum Benchmark {
     Routes(routes::RoutesOptions),
     /// Two hosts: a published port and an idle worker, compared with another version
     Ports(ports::PortsOptions),
+    /// The dashboard in Chromium: loads, changes, the cost of ten tabs, and a long log
+    Dashboard {
+        /// Services, each with ten simulated tasks
+        #[arg(long, default_value_t = 1_000, value_parser = bounded(2, 2_000))]
+        services: u64,
+    },
 }
 
 fn bounded(least: u64, most: u64) -> clap::builder::RangedU64ValueParser {
@@ -194,6 +201,7 @@ fn main() -> anyhow::Result<()> {
         Some(Benchmark::Volumes(size)) => volumes::run(&binary, &size)?,
         Some(Benchmark::VolumeData(size)) => volume_data::run(&binary, &size)?,
         Some(Benchmark::Routes(size)) => routes::run(&binary, &size)?,
+        Some(Benchmark::Dashboard { services }) => dashboard::run(&binary, services),
         Some(Benchmark::Ports(size)) => ports::run(&binary, &size)?,
         Some(Benchmark::Engine(size)) => engine::run(&binary, size)?,
         Some(Benchmark::Backends(size)) => backends::run(&binary, size)?,

@@ -150,6 +150,7 @@ impl TestPort {
             roll: roll.clone(),
             services: Some(services),
             volumes: None,
+            access: None,
             hops: crate::port::RelayTarget::Serve(Arc::new(move |node, stream| {
                 drop(sender.send((node, stream)))
             })),

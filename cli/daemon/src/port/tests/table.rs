@@ -168,12 +168,65 @@ async fn every_rpc_by_every_caller() {
         NodeContainers/Stats: new manager, demoted, manager
         NodeContainers/CleanUp: new manager, demoted, manager
         Events/NoteExec: new worker, new manager, worker, another worker, promoted, demoted, manager
+        Audit/NoteCall: new worker, new manager, worker, another worker, promoted, demoted, manager
+        NodeUsage/GetUsage: new manager, demoted, manager
+        NodeVolumeData/Export: new manager, demoted, manager
+        NodeVolumeData/Upload: new manager, demoted, manager
+        Doctor/Examine: local
+        NodeDoctor/Probe: new worker, new manager, worker, another worker, promoted, demoted, manager
+        Local/Init: local
+        Local/Join: local
+        Local/Leave: local
+        Local/Info: local
+        Local/Restore: local
+        Local/Recover: local
+        Local/Unlock: local
+        Local/ConnectContainer: local
+        Local/DisconnectContainer: local
+        Local/PrepareShutdown: local
+        Images/List: local
+        Images/Load: local
+        Images/Pull: local
+        Images/Remove: local
+        Images/Prune: local
+        Images/Describe: local
+        Images/CheckLogin: local
+        HostEngine/List: local
+        HostEngine/Exec: local
+        HostEngine/Stats: local
+        HostEngine/Logs: local
+        HostEngine/Wait: local
+        HostEngine/Signal: local
+        HostEngine/Remove: local
+        HostEngine/Events: local
+        HostEngine/CreateVolume: local
+        HostEngine/RemoveVolume: local
+        HostEngine/RemoveImages: local
+        HostEngine/Write: local
+        HostEngine/ListVolumes: local
+        HostEngine/InspectImage: local
+        Access/GetAccess: manager, local
+        Access/UpdateAccessSettings: manager, local
+        Access/CreateToken: manager, local
+        Access/ListTokens: manager, local
+        Access/RemoveToken: manager, local
+        Access/CreateLogin: manager, local
+        Access/OpenSession: manager, local
+        Access/CloseSession: manager, local
+        Access/ListGrants: manager, local
+        Access/UpdateGrants: manager, local
+        Access/AddWebhook: manager, local
+        Access/ListWebhooks: manager, local
+        Access/RemoveWebhook: manager, local
+        Access/TestWebhook: manager, local
+        Audit/ListAudit: manager, local
+        Overview/WatchOverview: manager, local
+        Overview/CompareRevision: manager, local
+        Overview/GetUsage: manager, local
         Events/Watch: manager, local
         Containers/Exec: manager, local
         Containers/Stats: manager, local
         Containers/CleanUp: manager, local
-        NodeVolumeData/Export: new manager, demoted, manager
-        NodeVolumeData/Upload: new manager, demoted, manager
         VolumeData/Export: manager, local
         VolumeData/Upload: manager, local
         Stacks/PlanStack: manager, local
@@ -242,39 +295,6 @@ async fn every_rpc_by_every_caller() {
         Control/RotateCa: manager, local
         Control/GetUnlockKey: manager, local
         Control/Backup: manager, local
-        Doctor/Examine: local
-        NodeDoctor/Probe: new worker, new manager, worker, another worker, promoted, demoted, manager
-        Local/Init: local
-        Local/Join: local
-        Local/Leave: local
-        Local/Info: local
-        Local/Restore: local
-        Local/Recover: local
-        Local/Unlock: local
-        Local/ConnectContainer: local
-        Local/DisconnectContainer: local
-        Local/PrepareShutdown: local
-        Images/List: local
-        Images/Load: local
-        Images/Pull: local
-        Images/Remove: local
-        Images/Prune: local
-        Images/Describe: local
-        Images/CheckLogin: local
-        HostEngine/List: local
-        HostEngine/Exec: local
-        HostEngine/Stats: local
-        HostEngine/Logs: local
-        HostEngine/Wait: local
-        HostEngine/Signal: local
-        HostEngine/Remove: local
-        HostEngine/Events: local
-        HostEngine/CreateVolume: local
-        HostEngine/RemoveVolume: local
-        HostEngine/RemoveImages: local
-        HostEngine/Write: local
-        HostEngine/ListVolumes: local
-        HostEngine/InspectImage: local
     "#]]
     .assert_eq(&shown);
     site.stop().await;

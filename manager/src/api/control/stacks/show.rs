@@ -84,7 +84,7 @@ pub(super) fn stack(stack: &Stack, revisions: usize) -> v1::Stack {
     }
 }
 
-fn revision(revision: &StackRevision) -> v1::StackRevision {
+pub(crate) fn revision(revision: &StackRevision) -> v1::StackRevision {
     let (cause, rollback_to) = match revision.cause {
         RevisionCause::Deploy => (Cause::Deploy, 0),
         RevisionCause::Rollback { to } => (Cause::Rollback, to),

@@ -22,7 +22,7 @@ use muster_types::{
 };
 use tonic::Status;
 
-use super::{Control, check_exists, check_local, chosen_node, name_of, rejected, stores};
+use super::{Control, check_exists, check_local, chosen_node, rejected, stores, volume_name};
 use crate::{
     api::control::request::{Repetition, RequestContext},
     ca::backup_stores,
@@ -143,7 +143,7 @@ impl Control {
         let of = self
             .handle
             .replica
-            .read(|state| name_of(state, request.name));
+            .read(|state| volume_name(state, request.name));
         let is_in_place = request.new_name.is_empty();
         let name = if is_in_place {
             of.clone()
@@ -249,7 +249,7 @@ impl Control {
         let name = self
             .handle
             .replica
-            .read(|state| name_of(state, request.name));
+            .read(|state| volume_name(state, request.name));
         let idle = || {
             Status::failed_precondition(format!(
                 "volume {name} is not being moved, backed up or restored; `muster volume ls` shows its state"
@@ -309,7 +309,7 @@ impl Control {
 
 /// Returns the name of a pinned volume whose node is not down.
 fn readable(view: ClusterView<'_>, wanted: String) -> Result<String, Status> {
-    let (state, name) = (view.state, name_of(view.state, wanted));
+    let (state, name) = (view.state, volume_name(view.state, wanted));
     check_exists(state, &name)?;
     check_local(state, &name)?;
     let volume = state

@@ -18,7 +18,7 @@ use muster_proto::{
 use muster_types::{id::NodeId, validate, volume::VolumeCopy};
 use tonic::Status;
 
-use super::{Control, check_exists, chosen_node, name_of};
+use super::{Control, check_exists, chosen_node, volume_name};
 use crate::{
     api::control::request::{Repetition, RequestContext},
     status,
@@ -41,7 +41,7 @@ impl Control {
         request.name = self
             .handle
             .replica
-            .read(|state| name_of(state, request.name.clone()));
+            .read(|state| volume_name(state, request.name.clone()));
         let name = &request.name;
         validate::named_volume(name, &Default::default())
             .map_err(|error| status::malformed(&error))?;

@@ -22,7 +22,7 @@ use muster_types::{
 };
 use tonic::Status;
 
-use super::{Control, SURVEY_WAIT, check_exists, check_local, chosen_node, name_of};
+use super::{Control, SURVEY_WAIT, check_exists, check_local, chosen_node, volume_name};
 use crate::{
     api::control::request::{Repetition, RequestContext},
     status,
@@ -46,7 +46,7 @@ impl Control {
         request.name = self
             .handle
             .replica
-            .read(|state| name_of(state, request.name.clone()));
+            .read(|state| volume_name(state, request.name.clone()));
         let name = &request.name;
         validate::named_volume(name, &Default::default())
             .map_err(|error| status::malformed(&error))?;

@@ -23,7 +23,7 @@ use muster_types::{
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::{Control, name_of, rejected};
+use super::{Control, rejected, volume_name};
 use crate::{
     api::control::request::{Repetition, RequestContext},
     ca::backup_stores,
@@ -183,7 +183,7 @@ impl Control {
         let name = self
             .handle
             .replica
-            .read(|state| name_of(state, request.name));
+            .read(|state| volume_name(state, request.name));
         let (store, listed) = self.read_repository(&name, &request.store, "").await?;
         if listed.backups.is_empty()
             && self

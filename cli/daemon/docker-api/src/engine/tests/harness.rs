@@ -68,6 +68,8 @@ impl Daemon for Host {
 
     fn note_exec(&self, _: TaskId, _: &str) {}
 
+    async fn note_denial(&self, _: &str, _: &str) {}
+
     async fn metrics(&self) -> String {
         String::new()
     }

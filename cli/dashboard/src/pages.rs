@@ -1,0 +1,76 @@
+//! Finds the page of a URL. The first page says whether anything is wrong, and why.
+
+mod history;
+mod hosts;
+mod nodes;
+mod routes;
+mod services;
+mod stacks;
+mod volumes;
+
+use maud::{Markup, html};
+use muster_types::show::counted;
+
+use crate::{
+    chart,
+    parts::{self, Tone},
+    view::View,
+};
+
+pub(crate) fn render(view: &View<'_>) -> Markup {
+    let segments: Vec<_> = view.location.segments.iter().map(String::as_str).collect();
+    let page = match segments.as_slice() {
+        [] => Some(overview(view)),
+        ["stacks"] => Some(stacks::list(view)),
+        ["stacks", name, tab @ ..] => stacks::one(view, name, tab),
+        ["services"] => Some(services::list(view)),
+        ["services", name, tab @ ..] => services::one(view, name, tab),
+        ["nodes"] => Some(nodes::list(view)),
+        ["nodes", name] => nodes::one(view, name),
+        ["volumes"] => Some(volumes::list(view)),
+        ["volumes", name] => volumes::one(view, name),
+        ["routes"] => Some(routes::list(view)),
+        ["events"] => Some(history::events(view)),
+        ["audit"] if view.may("Audit/ListAudit") => Some(history::audit(view)),
+        _ => None,
+    };
+    page.unwrap_or_else(|| html! {
+        (parts::header("Not found", None, "", ""))
+        p.empty { "This was removed, or your role does not show it. " a href="/" { "Go to the overview." } }
+    })
+}
+
+fn overview(view: &View<'_>) -> Markup {
+    let (services, usage): (Vec<_>, _) = (
+        view.cluster.services.iter().collect(),
+        chart::usage(view, &[], ""),
+    );
+    let (running, desired) = services::task_counts(&services);
+    let updating = services
+        .iter()
+        .filter(|service| service.is_updating)
+        .count();
+    let (tone, title) = match view.problems.len() {
+        0 => (Tone::Good, "All is well".to_owned()),
+        count => (Tone::Bad, counted(count, "problem")),
+    };
+    html! {
+        header.page.verdict {
+            svg.(tone) viewBox="0 0 40 40" aria-hidden="true" {
+                circle cx="20" cy="20" r="20" {}
+                path d=(if tone == Tone::Good { "M12 21l6 6 11-13" } else { "M20 11v11m0 7v0" }) {}
+            }
+            div {
+                h1 { (title) }
+                p.muted {
+                    (counted(view.cluster.nodes.len(), "node")) " · " (counted(services.len(), "service")) " · " (running) " of " (desired) " tasks running"
+                    @if updating > 0 { " · " (counted(updating, "rollout")) " in progress" }
+                }
+            }
+        }
+        (parts::problems(view, |_| true))
+        (hosts::picture(view, &services, usage.get(), None))
+        (chart::charts(view, &usage, &services))
+        (services::table(view, "Services", &services, usage.get()))
+    }
+}

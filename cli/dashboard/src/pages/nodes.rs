@@ -1,0 +1,163 @@
+//! The list of nodes, and the page of one.
+
+use maud::{Markup, html};
+use muster_proto::v1::{self, Availability, NodeState};
+use muster_types::{problem::SubjectKind, show};
+
+use super::hosts;
+use crate::{
+    actions::{ActionKind, button},
+    chart::{self, Quantity},
+    parts::{self, Tone, is_about},
+    table::{Cell, table},
+    view::View,
+};
+
+pub(super) fn all<'a>(view: &View<'a>) -> impl Iterator<Item = (&'a str, &'a v1::Node)> + use<'a> {
+    view.cluster
+        .nodes
+        .iter()
+        .filter_map(|one| Some((one.name.as_str(), one.node.as_ref()?)))
+}
+
+pub(super) fn role(node: &v1::Node) -> &'static str {
+    match (node.leader, node.manager.is_some()) {
+        (true, _) => "leader",
+        (false, true) => "manager",
+        (false, false) => "worker",
+    }
+}
+
+pub(super) fn state(view: &View<'_>, name: &str, node: &v1::Node) -> (Tone, &'static str) {
+    match (node.state(), node.availability()) {
+        (NodeState::Down, _) => (Tone::Bad, "down"),
+        _ if view.problems.iter().any(is_about(SubjectKind::Node, name)) => (Tone::Bad, "problem"),
+        (NodeState::Unknown | NodeState::Unspecified, _) => (Tone::Busy, "connecting"),
+        (NodeState::Ready, Availability::Drain) => (Tone::Idle, "drain"),
+        (NodeState::Ready, Availability::Pause) => (Tone::Idle, "paused"),
+        (NodeState::Ready, Availability::Active | Availability::Unspecified) => {
+            (Tone::Good, "ready")
+        }
+    }
+}
+
+/// Returns the used shares of CPU, memory and disk.
+pub(super) fn shares(node: &v1::Node, usage: Option<&v1::UsageHistory>) -> [Option<f32>; 3] {
+    let used = usage
+        .and_then(|usage| usage.nodes.get(&node.id))
+        .filter(|_| node.state() != NodeState::Down);
+    used.zip(node.description.as_ref().and_then(|it| it.resources))
+        .map_or([None; 3], |(used, all)| {
+            [
+                used.cpus * 1e9 / all.nano_cpus.max(1) as f32,
+                used.memory_bytes / all.memory_bytes.max(1) as f32,
+                used.disk_share,
+            ]
+            .map(Some)
+        })
+}
+
+pub(super) fn list(view: &View<'_>) -> Markup {
+    let usage = chart::usage(view, &[], "");
+    let rows = all(view)
+        .zip(hosts::by_node(view, &view.cluster.services))
+        .map(|((name, node), tasks)| {
+            let [cpu, memory, disk] = shares(node, usage.get()).map(Cell::Share);
+            let version = node
+                .description
+                .as_ref()
+                .map_or("", |it| &it.muster_version);
+            vec![
+                Cell::Link("nodes", name),
+                Cell::status(state(view, name, node)),
+                Cell::text(role(node)),
+                Cell::Number(Some(tasks.len() as f32), Quantity::Whole),
+                cpu,
+                memory,
+                disk,
+                Cell::text(&node.address),
+                Cell::text(version),
+            ]
+        });
+    let columns = [
+        "Name", "Status", "Role", "Tasks", "CPU", "Memory", "Disk", "Address", "Version",
+    ];
+    html! {
+        (parts::header("Nodes", None, parts::message("`muster join-token worker` prints the command that adds one."), ""))
+        (parts::problems(view, |problem| problem.subject.kind == SubjectKind::Node))
+        (table(view, "All nodes", &columns, "", rows.collect()))
+    }
+}
+
+pub(super) fn one(view: &View<'_>, name: &str) -> Option<Markup> {
+    let ((_, node), tasks) = all(view)
+        .zip(hosts::by_node(view, &view.cluster.services))
+        .find(|((own, _), _)| *own == name)?;
+    let (usage, description) = (
+        chart::usage(view, &[], &node.id),
+        node.description.clone().unwrap_or_default(),
+    );
+    let groups = || tasks.chunk_by(|one, next| one.0.id == next.0.id);
+    let rows = groups().map(|tasks| {
+        let (service, worst) = (
+            tasks[0].0,
+            tasks
+                .iter()
+                .map(|(_, task)| task.phase())
+                .max()
+                .unwrap_or_default(),
+        );
+        let [cpu, memory, _] = super::services::usage_cells(&[service], usage.get());
+        vec![
+            Cell::Link("services", &service.name),
+            Cell::status(hosts::phase(worst)),
+            Cell::Number(Some(tasks.len() as f32), Quantity::Whole),
+            cpu,
+            memory,
+        ]
+    });
+    let resources = description.resources.unwrap_or_default();
+    let details = parts::facts(&[
+        (
+            "Resources",
+            html! { (show::cpus(resources.nano_cpus)) " CPUs, " (Quantity::Bytes.format(resources.memory_bytes as f32)) },
+        ),
+        (
+            "Disk",
+            shares(node, usage.get())[2]
+                .map(parts::meter)
+                .unwrap_or_default(),
+        ),
+        (
+            "Platform",
+            html! { (description.os) "/" (description.arch) },
+        ),
+        (
+            "Engine",
+            html! { (description.engine) " " (description.engine_version) },
+        ),
+        ("Muster", html! { (description.muster_version) }),
+        (
+            "Labels",
+            parts::lines(
+                node.labels
+                    .iter()
+                    .map(|(key, value)| format!("{key}={value}")),
+            ),
+        ),
+        ("ID", parts::lines([&node.id])),
+    ]);
+    let action = if node.availability() == Availability::Active {
+        ActionKind::Drain
+    } else {
+        ActionKind::Activate
+    };
+    let services: Vec<_> = groups().map(|tasks| tasks[0].0).collect();
+    Some(html! {
+        (parts::header(name, Some(state(view, name, node)), format!("Node · {} · {}", role(node), node.address), button(view, action, name, 0)))
+        (parts::problems(view, is_about(SubjectKind::Node, name)))
+        (chart::charts(view, &usage, &services))
+        (table(view, "Services", &["Name", "Status", "Tasks", "CPU", "Memory"], "No task runs here.", rows.collect()))
+        (parts::section("Details", "", details))
+    })
+}

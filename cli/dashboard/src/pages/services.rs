@@ -1,0 +1,344 @@
+//! The list of services, and the pages of one: its tasks and rollout, its logs, and a terminal.
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use maud::{Markup, html};
+use muster_cli::{
+    format::text::Truncate,
+    object::{service::Service, task::Task},
+};
+use muster_proto::v1::{self, task_overview::Phase};
+use muster_types::{
+    mount::MountSource, problem::SubjectKind, rollout::RolloutState, service::Mode, show,
+    task_state::TaskState,
+};
+
+use super::{hosts, nodes};
+use crate::{
+    actions::{ActionKind, button},
+    chart::{self, Quantity},
+    logs,
+    parts::{self, Tone, is_about},
+    table::{self, Cell},
+    view::{ON_CHANGE, View},
+};
+
+/// Maximum number of tasks that the terminal offers.
+const CHOICES_MAX: usize = 200;
+
+fn state(service: &v1::ServiceOverview, has_problem: bool) -> (Tone, &'static str) {
+    match (service.is_job, service.running >= service.desired) {
+        _ if has_problem => (Tone::Bad, "problem"),
+        _ if service.is_updating => (Tone::Busy, "updating"),
+        (true, true) => (Tone::Idle, "completed"),
+        (true, false) => (Tone::Busy, "working"),
+        (false, true) if service.desired == 0 => (Tone::Idle, "stopped"),
+        (false, true) => (Tone::Good, "running"),
+        (false, false) => (Tone::Busy, "starting"),
+    }
+}
+
+/// Returns the running and the desired tasks, without those of jobs.
+pub(super) fn task_counts(services: &[&v1::ServiceOverview]) -> (u32, u32) {
+    services
+        .iter()
+        .filter(|service| !service.is_job)
+        .fold((0, 0), |sum, service| {
+            (sum.0 + service.running, sum.1 + service.desired)
+        })
+}
+
+/// Returns CPU, memory and requests.
+pub(super) fn usage_cells<'a>(
+    services: &[&v1::ServiceOverview],
+    usage: Option<&v1::UsageHistory>,
+) -> [Cell<'a>; 3] {
+    let mut sum = None::<v1::UsagePoint>;
+    services
+        .iter()
+        .filter_map(|service| usage?.services.get(&service.id))
+        .for_each(|point| sum.get_or_insert_default().add(point));
+    [
+        Cell::Number(sum.map(|sum| sum.cpus), Quantity::Cores),
+        Cell::Number(sum.map(|sum| sum.memory_bytes), Quantity::Bytes),
+        Cell::Number(
+            sum.map(|sum| sum.requests).filter(|rate| *rate > 0.0),
+            Quantity::Rate,
+        ),
+    ]
+}
+
+pub(super) fn table(
+    view: &View<'_>,
+    title: &str,
+    services: &[&v1::ServiceOverview],
+    usage: Option<&v1::UsageHistory>,
+) -> Markup {
+    let failing: BTreeSet<_> = view
+        .problems
+        .iter()
+        .map(|problem| &problem.subject)
+        .filter(|it| it.kind == SubjectKind::Service)
+        .map(|it| &it.name)
+        .collect();
+    let (first, rest): (Vec<&v1::ServiceOverview>, _) = services
+        .iter()
+        .partition(|service| failing.contains(&service.name));
+    let rows = first.into_iter().chain(rest).map(|service| {
+        let [cpu, memory, requests] = usage_cells(&[service], usage);
+        vec![
+            Cell::Link("services", &service.name),
+            Cell::status(state(service, failing.contains(&service.name))),
+            Cell::Count(service.running, service.desired),
+            cpu,
+            memory,
+            requests,
+            Cell::text(service.image.split('@').next().unwrap_or_default()),
+            Cell::Ago(Some(service.deployed_at)),
+        ]
+    });
+    let if_empty =
+        "No services yet. Deploy a Compose file with `muster stack deploy -c compose.yml NAME`.";
+    table::table(
+        view,
+        title,
+        &[
+            "Name", "Status", "Tasks", "CPU", "Memory", "Requests", "Image", "Deployed",
+        ],
+        if_empty,
+        rows.collect(),
+    )
+}
+
+pub(super) fn list(view: &View<'_>) -> Markup {
+    let services: Vec<_> = view.cluster.services.iter().collect();
+    let (running, desired) = task_counts(&services);
+    html! {
+        (parts::header("Services", None, format!("{running} of {desired} tasks running"), ""))
+        (table(view, "All services", &services, chart::usage(view, &[], "").get()))
+    }
+}
+
+pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
+    let summary = view
+        .cluster
+        .services
+        .iter()
+        .find(|service| service.name == name)?;
+    let service = view.load(summary.id.clone(), ON_CHANGE, |daemon, id| async move {
+        daemon.service(&id).await
+    });
+    let of_service = v1::ListTasksRequest {
+        service_id: summary.id.clone(),
+        node_id: String::new(),
+    };
+    let load_tasks = || {
+        view.load(
+            of_service.clone(),
+            ON_CHANGE,
+            |daemon, request| async move { daemon.tasks(request).await },
+        )
+    };
+    let logs = |is_summary| {
+        logs::panel(
+            view,
+            v1::ServiceLogsRequest {
+                service_id: summary.id.clone(),
+                ..Default::default()
+            },
+            is_summary,
+        )
+    };
+    let (concerns, may_exec) = (
+        is_about(SubjectKind::Service, name),
+        view.may("Containers/Exec"),
+    );
+    let body = match tab {
+        [] => html! {
+            @let usage = chart::usage(view, &[summary], "");
+            (parts::problems(view, &concerns))
+            @if let Some(service) = service.get() { (rollout(view, service, summary)) }
+            (hosts::picture(view, &[summary], usage.get(), summary.stack.as_deref()))
+            (chart::charts(view, &usage, &[summary]))
+            (load_tasks().show(|all| tasks(view, all)))
+            (logs(true))
+            (parts::section("Details", "", service.show(details)))
+        },
+        ["logs"] => logs(false),
+        ["terminal"] if may_exec => terminal(name, load_tasks().get().map_or(&[], Vec::as_slice)),
+        _ => return None,
+    };
+    let subtitle = html! {
+        @if summary.is_job { "Job" } @else { "Service" }
+        @if let Some(stack) = &summary.stack { " of " (parts::link("stacks", stack)) }
+        " · " (summary.running) " of " (summary.desired) " tasks · " (Truncate::Short.image(&summary.image))
+    };
+    let actions = html! { @if let Some(service) = service.get() {
+        @if service.rollout.as_ref().is_some_and(|rollout| rollout.awaits_promotion) { (button(view, ActionKind::Promote, name, service.template_version)) }
+        @if let Mode::Replicated { replicas } = service.spec.mode { (button(view, ActionKind::Scale, name, replicas.into())) }
+        (button(view, ActionKind::Restart, name, 0))
+        @if service.previous.is_some() && !summary.is_job { (button(view, ActionKind::RollBack, name, service.template_version)) }
+    } };
+    Some(html! {
+        (parts::header(name, Some(state(summary, view.problems.iter().any(concerns))), subtitle, actions))
+        (parts::tabs(view, &["Summary", "Logs", "Terminal"][..2 + usize::from(may_exec)]))
+        (body)
+    })
+}
+
+fn rollout(view: &View<'_>, service: &Service, summary: &v1::ServiceOverview) -> Markup {
+    let Some(rollout) = &service.rollout else {
+        return Markup::default();
+    };
+    let state = match rollout.state {
+        _ if rollout.awaits_promotion => (Tone::Busy, "waits for promotion"),
+        RolloutState::Updating => (Tone::Busy, "updating"),
+        RolloutState::RollbackStarted => (Tone::Busy, "rolling back"),
+        RolloutState::Paused | RolloutState::RollbackPaused => (Tone::Bad, "paused"),
+        RolloutState::Completed => (Tone::Good, "completed"),
+        RolloutState::RollbackCompleted => (
+            if rollout.failures.is_empty() {
+                Tone::Idle
+            } else {
+                Tone::Bad
+            },
+            "rolled back",
+        ),
+    };
+    let current = summary
+        .tasks
+        .iter()
+        .filter(|task| task.phase() == Phase::Running)
+        .count();
+    let name = &service.spec.name;
+    parts::section(
+        "Rollout",
+        "",
+        html! { div.card.rollout {
+            header { (parts::status(state)) span { (parts::sentence(&rollout.reason(name))) } (parts::ago(view, rollout.started_at.millis())) }
+            @if rollout.completed_at.is_none() { progress value=(current) max=(summary.desired.max(1)) aria-label="Tasks of the new version" {} }
+            @if let Some(previous) = &service.previous { (parts::lines(muster_cli::spec::difference::services(previous, &service.spec))) }
+            @for failure in &rollout.failures {
+                p { strong { (name) "." (failure.slot) ": " } (failure.error) }
+                @if let Some(evidence) = failure.evidence.as_ref().filter(|it| !it.log_tail.is_empty()) {
+                    pre.console { (console::strip_ansi_codes(&evidence.log_tail.join("\n"))) }
+                }
+            }
+        } },
+    )
+}
+
+fn tasks(view: &View<'_>, all: &[Task]) -> Markup {
+    // Tasks that were stopped as planned explain nothing.
+    let mut shown: Vec<_> = all
+        .iter()
+        .filter(|task| task.status.state != TaskState::Shutdown)
+        .collect();
+    shown.sort_by_key(|task| (!task.is_active(), task.slot, Reverse(task.created_at)));
+    let rows = shown.into_iter().map(|task| {
+        let (state, node) = (
+            task.status.state,
+            nodes::all(view).find(|(_, node)| Some(&node.id) == task.node_id.as_ref()),
+        );
+        let word = state.to_string().to_lowercase();
+        let status = match (task.is_active(), state == TaskState::Running) {
+            _ if task.is_lost() => (Tone::Bad, "lost".to_owned()),
+            _ if state.is_failure() => (Tone::Bad, word),
+            (true, true) => (Tone::Good, word),
+            (true, false) => (Tone::Busy, word),
+            (false, true) => (Tone::Idle, "stopping".to_owned()),
+            (false, false) => (Tone::Idle, word),
+        };
+        vec![
+            Cell::text(task.name()),
+            Cell::status(status),
+            Cell::Link("nodes", node.map_or("", |(name, _)| name)),
+            Cell::text(Truncate::Short.image(&task.spec.container.image)),
+            Cell::Ago(Some(task.status.at.millis())),
+            Cell::Message(task.problem().unwrap_or(task.pending_reason()).into()),
+        ]
+    });
+    table::table(
+        view,
+        "Tasks",
+        &["Name", "Status", "Node", "Image", "Since", "Reason"],
+        "The service has no tasks.",
+        rows.collect(),
+    )
+}
+
+fn details(Service { spec, ports, .. }: &Service) -> Markup {
+    let container = &spec.task.container;
+    let mounts = html! { @for mount in &container.mounts { div.mono {
+        @match &mount.source {
+            MountSource::Volume { name, .. } => (parts::link("volumes", name)),
+            MountSource::Bind { path, .. } => (path),
+            MountSource::Tmpfs { .. } => "tmpfs",
+        }
+        " → " (mount.target)
+    } } };
+    parts::facts(&[
+        ("Image", parts::lines([&container.image])),
+        ("Routes", parts::lines(&spec.endpoint.routes)),
+        (
+            "Ports",
+            parts::lines(ports.first().map(|_| show::ports(ports))),
+        ),
+        ("Networks", parts::lines(spec.task.network_names())),
+        ("Mounts", mounts),
+        (
+            "Secrets and configs",
+            parts::lines(
+                container
+                    .files
+                    .iter()
+                    .map(|file| format!("{} → {}", file.name, file.path())),
+            ),
+        ),
+        // A dashboard is often on a shared screen.
+        (
+            "Variables",
+            parts::lines(
+                container
+                    .env
+                    .iter()
+                    .filter_map(|variable| variable.split('=').next()),
+            ),
+        ),
+        (
+            "Labels",
+            parts::lines(
+                spec.labels
+                    .iter()
+                    .map(|(key, value)| format!("{key}={value}")),
+            ),
+        ),
+    ])
+}
+
+/// Only a click starts the shell, because any site can link to this page.
+fn terminal(name: &str, tasks: &[Task]) -> Markup {
+    let running: Vec<_> = tasks
+        .iter()
+        .filter(|task| {
+            matches!(task.status.state, TaskState::Starting | TaskState::Running) && !task.is_lost()
+        })
+        .take(CHOICES_MAX)
+        .collect();
+    let tools = html! {
+        select #task aria-label="Task" { @for task in &running { option value=(task.id) data-key=(task.id) { (task.name()) } } }
+        button #start .primary disabled[running.is_empty()] { "Start a shell" }
+    };
+    parts::section(
+        "Terminal",
+        tools,
+        html! {
+            div #terminal .console.tall data-keep {
+                div #screen data-empty="Choose a task, and start a shell." {}
+                textarea #keys aria-label="Terminal input" autocapitalize="off" autocomplete="off" spellcheck="false" disabled {}
+            }
+            p #ended role="status" data-keep {}
+            p.muted { "The same from a shell: " code { "muster exec -it " (name) " sh" } ". Shift+Tab leaves the terminal." }
+        },
+    )
+}

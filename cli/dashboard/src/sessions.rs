@@ -1,0 +1,215 @@
+//! Login codes and sessions. `muster dashboard` keeps them in its memory, and managers in the replicated state.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use http::{header, request::Parts};
+use muster_cli::{
+    connect::{Daemon, HttpService},
+    error::Error,
+};
+use muster_proto::{
+    access_token::{AccessSecret, Bearer},
+    v1,
+};
+use muster_types::{
+    access::{LOGIN_VALIDITY, SESSION_VALIDITY, TokenKind},
+    id::TokenId,
+    lock::MutexExt,
+    trust::Digest,
+};
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::Code;
+
+/// A check that takes longer waits for a leader, and the page then says so. Each later call is checked too.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
+const LINK_USED: &str =
+    "this link was used already or has expired; get another with `muster dashboard`";
+
+pub(crate) enum Sessions {
+    Local(Arc<LocalSessions>),
+    Hosted,
+}
+
+pub(crate) struct LocalSessions {
+    /// Random, so no other program on this machine gets the cookie.
+    pub(crate) host: String,
+    daemon: Daemon,
+    context: Option<String>,
+    issued: Mutex<Vec<IssuedSecret>>,
+}
+
+struct IssuedSecret {
+    kind: TokenKind,
+    hash: Digest,
+    expires_at: Instant,
+    closed: CancellationToken,
+}
+
+#[derive(Clone)]
+pub(crate) struct Session {
+    pub(crate) bearer: Bearer,
+    pub(crate) daemon: Daemon,
+    /// The name of the context, or the address.
+    pub(crate) context: Option<String>,
+    pub(crate) is_hosted: bool,
+    pub(crate) closed: CancellationToken,
+}
+
+impl LocalSessions {
+    pub(crate) fn new(daemon: Daemon, context: Option<String>) -> Self {
+        Self {
+            host: format!("muster-{:016x}.localhost", rand::random::<u64>()),
+            daemon,
+            context,
+            issued: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn new_code(&self) -> Bearer {
+        self.issue(TokenKind::LoginCode, LOGIN_VALIDITY)
+    }
+
+    fn issue(&self, kind: TokenKind, validity: Duration) -> Bearer {
+        let secret = AccessSecret(rand::random());
+        self.issued.locked().push(IssuedSecret {
+            kind,
+            hash: secret.hash(),
+            expires_at: Instant::now() + validity,
+            closed: CancellationToken::new(),
+        });
+        Bearer {
+            id: TokenId::from_bits(rand::random()),
+            secret,
+        }
+    }
+
+    /// A login code is found only once.
+    fn find(&self, kind: TokenKind, bearer: Bearer) -> Option<CancellationToken> {
+        let mut issued = self.issued.locked();
+        issued.retain(|one| one.expires_at > Instant::now() && !one.closed.is_cancelled());
+        let found = issued
+            .iter()
+            .find(|one| one.kind == kind && bearer.secret.has_hash(&one.hash))?;
+        if kind == TokenKind::LoginCode {
+            found.closed.cancel();
+        }
+        Some(found.closed.clone())
+    }
+}
+
+fn manager(request: &Parts, bearer: Bearer) -> Option<Daemon> {
+    Some(Daemon::of_service(request.extensions.get::<HttpService>()?.clone()).with_bearer(bearer))
+}
+
+impl Sessions {
+    /// Returns the dashboard's own origin, or `None` if the request is for another host.
+    pub(crate) fn origin(&self, request: &Parts) -> Option<String> {
+        let host = request.headers.get(header::HOST)?.to_str().ok()?;
+        match self {
+            Self::Local(local) => {
+                (host.split(':').next() == Some(&local.host)).then(|| format!("http://{host}"))
+            }
+            Self::Hosted => Some(format!("https://{host}")),
+        }
+    }
+
+    /// Safari keeps no secure cookie from `localhost`.
+    fn cookie(&self) -> (&'static str, &'static str) {
+        match self {
+            Self::Local(_) => ("muster=", ""),
+            Self::Hosted => ("__Host-muster=", "; Secure"),
+        }
+    }
+
+    /// Returns the value of `Set-Cookie`. `None` removes the cookie.
+    pub(crate) fn set_cookie(&self, session: Option<Bearer>) -> String {
+        let ((name, secure), (value, age)) = (
+            self.cookie(),
+            session
+                .map(|bearer| (bearer.to_string(), SESSION_VALIDITY.as_secs()))
+                .unwrap_or_default(),
+        );
+        format!("{name}{value}; Path=/; Max-Age={age}; HttpOnly; SameSite=Strict{secure}")
+    }
+
+    pub(crate) async fn log_in(&self, request: &Parts, code: &str) -> Result<Bearer, String> {
+        let code: Bearer = code
+            .parse()
+            .map_err(|_| "this link is incomplete; get another with `muster dashboard`")?;
+        if let Self::Local(local) = self {
+            return Ok(local
+                .find(TokenKind::LoginCode, code)
+                .map(|_| local.issue(TokenKind::Session, SESSION_VALIDITY))
+                .ok_or(LINK_USED)?);
+        }
+        let secret = AccessSecret(rand::random());
+        match manager(request, code)
+            .ok_or(LINK_USED)?
+            .access()
+            .open_session(v1::SecretHash {
+                hash: secret.hash().to_string(),
+            })
+            .await
+        {
+            Ok(_) => Ok(Bearer { secret, ..code }),
+            Err(status) if status.code() == Code::Unauthenticated => Err(LINK_USED.to_owned()),
+            Err(status) => Err(Error::from(status).to_string()),
+        }
+    }
+
+    pub(crate) async fn of(&self, request: &Parts) -> Option<Session> {
+        let cookies = request
+            .headers
+            .get_all(header::COOKIE)
+            .iter()
+            .filter_map(|line| std::str::from_utf8(line.as_bytes()).ok());
+        let bearer = cookies
+            .flat_map(|line| line.split(';'))
+            .find_map(|cookie| {
+                cookie
+                    .trim_ascii()
+                    .strip_prefix(self.cookie().0)?
+                    .parse()
+                    .ok()
+            })?;
+        let (daemon, context, closed) = match self {
+            Self::Local(local) => (
+                local.daemon.clone(),
+                local.context.clone(),
+                local.find(TokenKind::Session, bearer)?,
+            ),
+            Self::Hosted => (manager(request, bearer)?, None, CancellationToken::new()),
+        };
+        let checked = timeout(
+            CHECK_TIMEOUT,
+            daemon.access().get_access(v1::GetAccessRequest {}),
+        )
+        .await;
+        let is_rejected =
+            matches!(checked, Ok(Err(status)) if status.code() == Code::Unauthenticated);
+        (!is_rejected).then_some(Session {
+            bearer,
+            daemon,
+            context,
+            is_hosted: matches!(self, Self::Hosted),
+            closed,
+        })
+    }
+}
+
+impl Session {
+    pub(crate) async fn close(&self) -> Result<(), Error> {
+        self.closed.cancel();
+        if self.is_hosted {
+            self.daemon
+                .access()
+                .close_session(v1::CloseSessionRequest {})
+                .await?;
+        }
+        Ok(())
+    }
+}

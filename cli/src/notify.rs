@@ -1,0 +1,144 @@
+//! `muster notify`: the webhooks that get the problems of `muster status`.
+
+use std::time::Duration;
+
+use muster_proto::v1;
+use muster_types::{
+    access::{WebhookFormat, check_name},
+    parse, show,
+};
+
+use crate::{
+    context::{BatchOutcome, Context},
+    error::Error,
+    format::list::{Column, List, ListFlags},
+};
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Command {
+    /// Post to a webhook when a problem has held for a while, and when it ends
+    ///
+    /// The format heartbeat posts at an interval instead, for a service that alerts you when the
+    /// cluster falls silent.
+    #[command(after_help = "Examples:
+  muster secret create slack_url url.txt
+  muster notify add ops --url-secret slack_url --format slack
+  muster notify add alive --url-secret ping_url --format heartbeat")]
+    Add {
+        /// Secret that holds the URL
+        #[arg(long, value_name = "SECRET")]
+        url_secret: String,
+        /// Form of the messages: json, slack, ntfy or heartbeat
+        #[arg(long, default_value = "json")]
+        format: WebhookFormat,
+        /// Time for which a problem has to hold, or the interval of a heartbeat
+        #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = parse::duration)]
+        delay: Duration,
+        /// Name of the webhook
+        #[arg(value_parser = check_name)]
+        name: String,
+    },
+    /// List the webhooks
+    #[command(
+        visible_alias = "list",
+        after_help = "Examples:\n  muster notify ls\n  muster notify ls --format json"
+    )]
+    Ls(ListFlags),
+    /// Remove webhooks
+    #[command(
+        visible_alias = "remove",
+        after_help = "Examples:\n  muster notify rm ops\n  muster notify rm ops alive"
+    )]
+    Rm {
+        /// Names of the webhooks
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+    /// Have the leader post a test message
+    #[command(after_help = "Examples:\n  muster notify test ops\n  muster notify test alive")]
+    Test {
+        /// Name of the webhook
+        name: String,
+    },
+}
+
+const COLUMNS: &[Column] = &[
+    Column::new("Name", "NAME"),
+    Column::new("Format", "FORMAT"),
+    Column::new("Secret", "SECRET"),
+    Column::new("Delay", "DELAY"),
+    Column::new("Open", "OPEN PROBLEMS"),
+    Column::new("Error", "ERROR"),
+];
+
+pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
+    let mut access = context.connect().await?.access();
+    match command {
+        Command::Add {
+            url_secret,
+            format,
+            delay,
+            name,
+        } => {
+            let (format, delay_ms) = (
+                v1::WebhookFormat::from(format).into(),
+                delay.as_millis().try_into().unwrap_or(u64::MAX),
+            );
+            access
+                .add_webhook(v1::Webhook {
+                    name: name.clone(),
+                    format,
+                    url_secret,
+                    delay_ms,
+                    ..Default::default()
+                })
+                .await?;
+            context.out.line(name)
+        }
+        Command::Ls(shape) => {
+            let rows = access
+                .list_webhooks(v1::ListWebhooksRequest {})
+                .await?
+                .into_inner()
+                .webhooks
+                .into_iter()
+                .map(|one| {
+                    let format = WebhookFormat::try_from(one.format())
+                        .map(|format| format.to_string())
+                        .unwrap_or_default();
+                    vec![
+                        one.name,
+                        format,
+                        one.url_secret,
+                        show::duration(Duration::from_millis(one.delay_ms)),
+                        one.open_problems.to_string(),
+                        one.failure,
+                    ]
+                });
+            shape.print(&List::new(COLUMNS, rows.collect()), context.out)
+        }
+        Command::Rm { names } => {
+            let mut each = BatchOutcome::default();
+            for name in names {
+                let removed = access
+                    .remove_webhook(v1::AccessObjectName { name: name.clone() })
+                    .await;
+                each.note(
+                    removed
+                        .map_err(Error::from)
+                        .and_then(|_| context.out.line(name)),
+                    context.out,
+                )?;
+            }
+            each.outcome()
+        }
+        Command::Test { name } => {
+            access
+                .test_webhook(v1::AccessObjectName { name: name.clone() })
+                .await?;
+            context
+                .out
+                .line(format_args!("webhook {name} has accepted a test message"))
+        }
+    }
+}

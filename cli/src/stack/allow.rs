@@ -1,0 +1,106 @@
+//! `muster stack allow`.
+
+use muster_proto::v1;
+use muster_types::access::{Grant, GrantKind};
+
+use crate::{context::Context, error::Error};
+
+/// Let the tokens of a stack use something outside of it, and print its grants
+///
+/// Only admins and local users deploy without grants. A grant of a path, a capability or a setting
+/// can give the stack's deployers power over the hosts. Each flag can be repeated.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster stack allow shop --route '*.example.com' --network proxy --port 8000 --bind /srv/shop
+  muster stack allow shop --revoke --port 8000
+  muster stack allow shop")]
+pub struct Args {
+    /// Routes for this host; *.example.com includes its hosts that no other stack uses
+    #[arg(long, value_name = "HOST")]
+    route: Vec<String>,
+    /// This published port, or a range such as 8000-8010
+    #[arg(long, value_name = "PORTS")]
+    port: Vec<String>,
+    /// Bind mounts of exactly this path; PATH:ro only for reading
+    #[arg(long, value_name = "PATH")]
+    bind: Vec<String>,
+    /// This network of another stack, or of none
+    #[arg(long, value_name = "NETWORK")]
+    network: Vec<String>,
+    /// This volume of another stack, or of none
+    #[arg(long, value_name = "VOLUME")]
+    volume: Vec<String>,
+    /// This secret of another stack, or of none
+    #[arg(long, value_name = "SECRET")]
+    secret: Vec<String>,
+    /// This config of another stack, or of none
+    #[arg(long, value_name = "CONFIG")]
+    config: Vec<String>,
+    /// This capability
+    #[arg(long, value_name = "CAPABILITY")]
+    cap_add: Vec<String>,
+    /// Backups to this store
+    #[arg(long, value_name = "STORE")]
+    backup_store: Vec<String>,
+    /// One of host-network, host-dns, volume-driver, log-driver, priority, sysctls, new-privileges,
+    /// device-files, subnets, aliases and traefik-labels
+    #[arg(long, value_name = "SETTING")]
+    setting: Vec<String>,
+
+    /// Take these grants back; running services keep what they have
+    #[arg(long)]
+    revoke: bool,
+    /// Name of the stack, or * for every stack and for services without one
+    #[arg(value_name = "STACK")]
+    stack: String,
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let flags = [
+        (GrantKind::Route, args.route),
+        (GrantKind::Port, args.port),
+        (GrantKind::Bind, args.bind),
+        (GrantKind::Network, args.network),
+        (GrantKind::Volume, args.volume),
+        (GrantKind::Secret, args.secret),
+        (GrantKind::Config, args.config),
+        (GrantKind::Capability, args.cap_add),
+        (GrantKind::BackupStore, args.backup_store),
+        (GrantKind::Setting, args.setting),
+    ];
+    let grants = flags.iter().flat_map(|(kind, values)| {
+        values
+            .iter()
+            .map(|value| Grant::parse(*kind, value).map(|grant| (&grant).into()))
+    });
+    let grants: Vec<_> = grants
+        .collect::<Result<_, _>>()
+        .map_err(|error| Error::Usage(error.to_string()))?;
+    if args.revoke && grants.is_empty() {
+        return Err(Error::Usage(
+            "--revoke needs the grants to take back; name them as in --port 8000".to_owned(),
+        ));
+    }
+    let mut access = context.connect().await?.access();
+    if !grants.is_empty() {
+        access
+            .update_grants(v1::UpdateGrantsRequest {
+                stack: args.stack.clone(),
+                grants,
+                revoke: args.revoke,
+            })
+            .await?;
+    }
+    let listed = access
+        .list_grants(v1::AccessObjectName { name: args.stack })
+        .await?
+        .into_inner()
+        .grants;
+    if listed.is_empty() {
+        context.out.note("the stack has no grants of its own");
+    }
+    listed
+        .into_iter()
+        .filter_map(|grant| Grant::try_from(grant).ok())
+        .try_for_each(|grant| context.out.line(grant))
+}

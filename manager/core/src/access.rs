@@ -1,0 +1,114 @@
+//! Rules of remote access: what a deployer may use ([`policy`]), and the route of the access host.
+
+mod foreign;
+pub mod policy;
+
+use std::{collections::BTreeMap, net::Ipv4Addr};
+
+use muster_types::{
+    access::{Grant, MANAGERS_SERVICE},
+    assignment::{Backend, IngressService},
+    id::{ServiceId, TaskId},
+    route::{
+        BackendProtocol, Route,
+        table::{PathMatch, RouteRule, RoutedService},
+    },
+};
+use serde::{Deserialize, Serialize};
+
+use crate::state::State;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum AccessError {
+    #[error(
+        "a token named {0} exists already; choose another name, or remove it with `muster token rm {0}`"
+    )]
+    TokenExists(String),
+    #[error("no token {0:?}; `muster token ls` lists them")]
+    NoToken(String),
+    #[error("this link was used already or has expired; get another with `muster dashboard`")]
+    LinkUsed,
+    #[error("there can be at most {max} {what}; remove some first")]
+    TooMany { what: String, max: usize },
+    #[error("the stack has no grant {0}; `muster stack allow STACK` lists its grants")]
+    NoGrant(Grant),
+    #[error(
+        "a webhook named {0} exists already; choose another name, or remove it with `muster notify rm {0}`"
+    )]
+    WebhookExists(String),
+    #[error("no webhook {0:?}; `muster notify ls` lists them")]
+    NoWebhook(String),
+    #[error(
+        "secret {secret} has the URL of webhook {webhook}; remove that first with `muster notify rm {webhook}`"
+    )]
+    SecretInUse { secret: String, webhook: String },
+    #[error("service {service} has a route for {host}; give the dashboard a host name of its own")]
+    HostRouted { host: String, service: String },
+    #[error(
+        "port {0} is for routes or published by a service; choose another port, or move that one first"
+    )]
+    PortTaken(u16),
+}
+
+/// Adds the route from the access host to the managers. No service shares that host, because it would get the cookies.
+pub(crate) fn add_route(state: &State, routed: &mut BTreeMap<ServiceId, RoutedService>) {
+    let Some(host) = &state.access().settings.host else {
+        return;
+    };
+    for service in routed.values_mut() {
+        service.rules.retain(|rule| rule.host != *host);
+        // A rule without a host, from a Traefik label, must not outrank the two below.
+        service
+            .rules
+            .iter_mut()
+            .for_each(|rule| rule.priority = rule.priority.min(i64::MAX - 2));
+    }
+    // The port is only displayed. The ingress uses each manager's own address.
+    let route = Route {
+        host: host.clone(),
+        port: muster_types::node::PORT_DEFAULT,
+        ..Route::default()
+    };
+    let pages = RouteRule {
+        priority: i64::MAX - 1,
+        ..(&route).into()
+    };
+    let calls = RouteRule {
+        path: "/muster.v1.".to_owned(),
+        matching: PathMatch::Prefix,
+        priority: i64::MAX,
+        protocol: BackendProtocol::H2c,
+        ..pages.clone()
+    };
+    routed.insert(
+        MANAGERS_SERVICE,
+        RoutedService {
+            name: "(managers)".to_owned(),
+            rules: vec![pages, calls],
+            split: None,
+        },
+    );
+}
+
+pub(crate) fn backends(state: &State) -> Option<IngressService> {
+    state.access().settings.host.as_ref()?;
+    let backends = state.managers().map(|node| Backend {
+        task_id: TaskId::from_bits(node.id.bits()),
+        node_id: node.id,
+        address: Ipv4Addr::UNSPECIFIED.into(),
+        node_address: node.address.clone(),
+    });
+    Some(IngressService {
+        service_id: MANAGERS_SERVICE,
+        ports: Vec::new(),
+        backends: backends.collect(),
+    })
+}
+
+/// Returns whether a webhook or a backup store uses the secret. It then belongs to no stack.
+#[must_use]
+pub fn is_cluster_secret(state: &State, name: &str) -> bool {
+    let mut stores = state.operations().stores.values();
+    state.access().webhook_with(name).is_some()
+        || stores.any(|store| store.credentials.as_deref() == Some(name))
+}

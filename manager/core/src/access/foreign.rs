@@ -1,0 +1,60 @@
+//! The DNS names and hosts of the services that a token does not cover. Whoever shares one gets their traffic.
+
+use std::collections::BTreeSet;
+
+use muster_types::{access::AccessToken, route::wildcard_of, stack::owner};
+
+use crate::state::State;
+
+#[derive(Debug, Default)]
+pub(super) struct ForeignNames<'a> {
+    pub(super) networks: BTreeSet<&'a str>,
+    /// In lower case. Short names are left out, because each stack resolves its own first.
+    names: BTreeSet<String>,
+    hosts: BTreeSet<String>,
+}
+
+impl<'a> ForeignNames<'a> {
+    pub(super) fn new(state: &'a State, token: &AccessToken) -> Self {
+        let mut all = Self::default();
+        let specs = state.services().map(|service| &service.spec);
+        for spec in specs.filter(|spec| !token.covers(owner(&spec.labels))) {
+            for attachment in &spec.task.networks {
+                all.networks.insert(&attachment.network);
+                let aliases = attachment
+                    .aliases
+                    .iter()
+                    .filter(|alias| !spec.is_short_name(alias));
+                all.names.extend(
+                    aliases
+                        .chain([&spec.name])
+                        .map(|name| name.to_ascii_lowercase()),
+                );
+            }
+            let rules = spec.labels.iter().filter(|(key, _)| key.ends_with(".rule"));
+            let quoted = rules.flat_map(|(_, rule)| rule.split(['`', '"']).skip(1).step_by(2));
+            let routed = spec.endpoint.routes.iter().map(|route| route.host.as_str());
+            all.hosts
+                .extend(routed.chain(quoted).map(str::to_ascii_lowercase));
+        }
+        all
+    }
+
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        self.names.contains(&name.to_ascii_lowercase())
+    }
+
+    /// Returns the hosts whose requests a route for `host` would share.
+    pub(super) fn hosts_shared_with<'h>(&'h self, host: &'h str) -> Vec<&'h str> {
+        let is_taken = self.hosts.contains(host)
+            || wildcard_of(host).is_some_and(|all| self.hosts.contains(&all));
+        let below = self
+            .hosts
+            .iter()
+            .filter(|other| host.starts_with('*') && wildcard_of(other).as_deref() == Some(host));
+        below
+            .map(String::as_str)
+            .chain(is_taken.then_some(host))
+            .collect()
+    }
+}

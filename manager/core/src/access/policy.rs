@@ -1,0 +1,475 @@
+//! Decides which grants a spec needs before a token without the role admin may deploy it.
+//!
+//! Whoever may deploy any spec is root on every host. Each field of a spec is therefore named here, and a new one does
+//! not compile until it is judged. Control over a service also comes from `exec`, and from its secrets, configs and
+//! volumes, so those need the grants of the services that they lead to.
+//!
+//! An object belongs to the stack in its label, which tokens cannot change. Its name counts only when it is created.
+
+mod mounts;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_types::{
+    access::{AccessToken, EVERY_STACK, Grant, GrantKind, GuardedSetting},
+    backup,
+    container::ContainerSpec,
+    endpoint::EndpointSpec,
+    engine_options::EngineOptions,
+    file::FileKind,
+    mount::MountSource,
+    network::{NetworkAttachment, NetworkSpec},
+    route::Route,
+    service::ServiceSpec,
+    show::shell_word,
+    stack::owner,
+    task::TaskSpec,
+};
+
+use self::mounts::volume_name;
+use super::{foreign::ForeignNames, is_cluster_secret};
+use crate::state::State;
+
+/// Sysctls that apply to a container's own namespaces.
+const NAMESPACED_SYSCTLS: [&str; 5] = [
+    "net.",
+    "kernel.shm",
+    "kernel.msg",
+    "kernel.sem",
+    "fs.mqueue.",
+];
+/// Maximum number of grants in one message.
+const SHOWN_MAX: usize = 20;
+
+/// Collects the missing grants of one request.
+#[derive(Debug)]
+pub struct PolicyCheck<'a> {
+    state: &'a State,
+    token: &'a AccessToken,
+    /// In lower case.
+    known_stacks: BTreeSet<String>,
+    /// The named volumes of all services.
+    mounts: Vec<(String, &'a ServiceSpec)>,
+    foreign: ForeignNames<'a>,
+    visited: BTreeSet<&'a str>,
+    /// By stack.
+    pub missing: BTreeMap<String, BTreeSet<Grant>>,
+}
+
+#[must_use]
+pub fn kind_of(file: FileKind) -> GrantKind {
+    match file {
+        FileKind::Secret => GrantKind::Secret,
+        FileKind::Config => GrantKind::Config,
+    }
+}
+
+fn stack_of(spec: &ServiceSpec) -> &str {
+    owner(&spec.labels).unwrap_or(EVERY_STACK)
+}
+
+impl<'a> PolicyCheck<'a> {
+    #[must_use]
+    pub fn new(state: &'a State, token: &'a AccessToken) -> Self {
+        let access = state.access();
+        let named = access
+            .tokens
+            .values()
+            .flat_map(|token| &token.stacks)
+            .chain(access.grants.keys());
+        let labels = state
+            .services()
+            .map(|service| &service.spec.labels)
+            .chain(state.volumes().pinned().map(|volume| &volume.labels));
+        let mounts = state.services().flat_map(|service| {
+            service
+                .spec
+                .task
+                .container
+                .mounts
+                .iter()
+                .filter_map(|mount| match &mount.source {
+                    MountSource::Volume { name, .. } => {
+                        Some((volume_name(&service.spec, name), &service.spec))
+                    }
+                    MountSource::Bind { .. } | MountSource::Tmpfs { .. } => None,
+                })
+        });
+        Self {
+            state,
+            token,
+            known_stacks: named
+                .chain(state.stacks().map(|stack| &stack.name))
+                .map(String::as_str)
+                .chain(labels.filter_map(owner))
+                .map(str::to_ascii_lowercase)
+                .collect(),
+            mounts: mounts.collect(),
+            foreign: ForeignNames::new(state, token),
+            visited: BTreeSet::new(),
+            missing: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the command that grants what is missing, if anything is.
+    #[must_use]
+    pub fn remedy(&self) -> Option<String> {
+        let (stack, grants) = self.missing.iter().find(|(_, grants)| !grants.is_empty())?;
+        let flags: Vec<String> = grants
+            .iter()
+            .take(SHOWN_MAX)
+            .map(ToString::to_string)
+            .collect();
+        Some(format!(
+            "muster stack allow {} {}",
+            shell_word(stack),
+            flags.join(" ")
+        ))
+    }
+
+    /// Returns whether the stack may give a new object this name. `shop_x_db` is not for `shop` once `shop_x` is known.
+    #[must_use]
+    pub fn may_name(&self, stack: &str, name: &str) -> bool {
+        self.token.stacks.is_empty() || self.stack_in(name) == Some(stack)
+    }
+
+    /// Returns the longest start of the name that is a known stack. DNS ignores case, so this does too.
+    fn stack_in<'n>(&self, name: &'n str) -> Option<&'n str> {
+        let mut starts = name.rmatch_indices('_').map(|(end, _)| &name[..end]);
+        starts.find(|start| self.known_stacks.contains(&start.to_ascii_lowercase()))
+    }
+
+    pub fn need(&mut self, stack: &str, grant: Grant) {
+        if !self
+            .state
+            .access()
+            .grants_of(stack)
+            .any(|granted| granted.includes(&grant))
+        {
+            self.missing
+                .entry(stack.to_owned())
+                .or_default()
+                .insert(grant);
+        }
+    }
+
+    fn need_if(&mut self, is_used: bool, stack: &str, setting: GuardedSetting) {
+        if is_used {
+            self.need(stack, setting.into());
+        }
+    }
+
+    /// Checks a network, secret or config, which has these labels if it exists. Returns whether it is the token's own.
+    fn reference(
+        &mut self,
+        stack: &str,
+        grant: Grant,
+        labels: Option<&BTreeMap<String, String>>,
+    ) -> bool {
+        let is_own = match labels {
+            _ if grant.kind == GrantKind::Secret && is_cluster_secret(self.state, &grant.value) => {
+                false
+            }
+            Some(labels) => self.token.covers(owner(labels)),
+            // The request creates it, or gets the usual error later.
+            None => self.may_name(stack, &grant.value),
+        };
+        if !is_own {
+            self.need(stack, grant);
+        }
+        is_own
+    }
+
+    fn file(&mut self, stack: &str, kind: FileKind, name: &str) {
+        let labels = self
+            .state
+            .file_named(kind, name)
+            .map(|file| &file.spec.labels);
+        self.reference(stack, Grant::new(kind_of(kind), name), labels);
+    }
+
+    /// Checks a spec that the token sends.
+    pub fn spec(&mut self, spec: &ServiceSpec) {
+        let ServiceSpec {
+            labels,
+            task,
+            endpoint:
+                EndpointSpec {
+                    ports,
+                    routes,
+                    mode: _,
+                },
+            // The guard checks the name, and drops what a client of Docker's API would have written.
+            name: _,
+            as_written: _,
+            // These affect only the service's own tasks.
+            mode: _,
+            update: _,
+            rollback: _,
+            credentials: _,
+        } = spec;
+        let stack = stack_of(spec);
+        self.task(spec, task);
+        for port in ports {
+            let (first, last) = EndpointSpec::DYNAMIC_PORTS.into_inner();
+            let value = if port.published == 0 {
+                format!("{first}-{last}")
+            } else {
+                port.published.to_string()
+            };
+            self.need(stack, Grant::new(GrantKind::Port, &value));
+        }
+        routes.iter().for_each(|route| self.route(stack, route));
+        for (key, value) in labels.iter().chain(&task.container.labels) {
+            self.need_if(
+                key.to_ascii_lowercase().starts_with("traefik."),
+                stack,
+                GuardedSetting::TraefikLabels,
+            );
+            if key.starts_with(backup::LABEL_PREFIX) && key.ends_with(".store") {
+                self.need(stack, Grant::new(GrantKind::BackupStore, value));
+            }
+        }
+    }
+
+    /// Checks what `spec` needs and `present` does not.
+    pub fn beyond(&mut self, present: &ServiceSpec, spec: &ServiceSpec) {
+        let earlier = std::mem::take(&mut self.missing);
+        let [held, needed] = [present, spec].map(|spec| {
+            self.visited.clear();
+            self.spec(spec);
+            std::mem::take(&mut self.missing)
+        });
+        self.visited.clear();
+        self.missing = earlier;
+        for (stack, mut grants) in needed {
+            grants.retain(|grant| held.get(&stack).is_none_or(|held| !held.contains(grant)));
+            self.missing.entry(stack).or_default().append(&mut grants);
+        }
+    }
+
+    fn route(&mut self, stack: &str, route: &Route) {
+        // The other fields apply within the host.
+        let Route {
+            host,
+            basic_auth,
+            path: _,
+            port: _,
+            protocol: _,
+            strip_path: _,
+            redirect: _,
+            tls: _,
+            allow: _,
+            sticky: _,
+        } = route;
+        basic_auth
+            .iter()
+            .for_each(|secret| self.file(stack, FileKind::Secret, secret));
+        // A wildcard does not grant the hosts of other stacks, because a longer path would take their requests.
+        for shared in self.foreign.hosts_shared_with(host) {
+            let grant = Grant::new(GrantKind::Route, shared);
+            if !self
+                .state
+                .access()
+                .grants_of(stack)
+                .any(|granted| *granted == grant)
+            {
+                self.missing
+                    .entry(stack.to_owned())
+                    .or_default()
+                    .insert(grant);
+            }
+        }
+        self.need(stack, Grant::new(GrantKind::Route, host));
+    }
+
+    /// Checks a running service over which the request gives control. An admin may have deployed it.
+    pub fn present(&mut self, spec: &'a ServiceSpec) {
+        if self.token.covers(owner(&spec.labels)) && self.visited.insert(&spec.name) {
+            self.task(spec, &spec.task);
+        }
+    }
+
+    /// Checks the services that read a secret or config.
+    pub fn readers(&mut self, kind: FileKind, name: &str) {
+        for service in self.state.services() {
+            if service
+                .spec
+                .task
+                .container
+                .files
+                .iter()
+                .any(|file| file.kind == kind && file.name == name)
+            {
+                self.present(&service.spec);
+            }
+        }
+    }
+
+    /// Checks a task of the service, and the services that read what it writes to volumes.
+    pub fn task(&mut self, service: &ServiceSpec, task: &TaskSpec) {
+        self.own_task(service, task);
+        for mount in task
+            .container
+            .mounts
+            .iter()
+            .filter(|mount| mount.is_exclusive())
+        {
+            if let MountSource::Volume { name, .. } = &mount.source {
+                self.users_of(&volume_name(service, name))
+                    .into_iter()
+                    .for_each(|user| self.present(user));
+            }
+        }
+    }
+
+    fn own_task(&mut self, service: &ServiceSpec, task: &TaskSpec) {
+        // There are no quotas, and every node takes the tasks of every stack.
+        let TaskSpec {
+            container,
+            networks,
+            resources: _,
+            restart: _,
+            placement: _,
+            force_update: _,
+            on_isolation: _,
+        } = task;
+        let stack = stack_of(service);
+        self.container(service, container);
+        for NetworkAttachment { network, aliases } in networks {
+            let labels = self
+                .state
+                .network_named(network)
+                .map(|network| &network.spec.labels);
+            let is_own = self.reference(stack, Grant::new(GrantKind::Network, network), labels);
+            if !is_own || self.foreign.networks.contains(network.as_str()) {
+                // Any other name could take the traffic of the stacks that share the network.
+                let chosen = aliases.iter().filter(|alias| !service.is_short_name(alias));
+                let takes_name = chosen.chain(&container.hostname).any(|name| {
+                    name.contains(['.', '{'])
+                        || !self.may_name(stack, name)
+                        || self.foreign.has_name(name)
+                });
+                let takes_short_name = service.name_in_stack().is_some_and(|(_, short)| {
+                    self.foreign.has_name(short)
+                        || self
+                            .stack_in(short)
+                            .is_some_and(|other| !self.token.covers(Some(other)))
+                });
+                self.need_if(
+                    takes_name || takes_short_name,
+                    stack,
+                    GuardedSetting::Aliases,
+                );
+            }
+        }
+    }
+
+    fn container(&mut self, service: &ServiceSpec, container: &ContainerSpec) {
+        let stack = stack_of(service);
+        let ContainerSpec {
+            mounts,
+            cap_add,
+            ulimits,
+            dns,
+            files,
+            no_new_privileges,
+            options:
+                EngineOptions {
+                    sysctls,
+                    log,
+                    oom_score_adj,
+                    host_network,
+                    tty: _,
+                    stdin_open: _,
+                    groups: _,
+                },
+            // Checked with the service's labels and networks.
+            labels: _,
+            hostname: _,
+            // Images belong to no stack.
+            image: _,
+            pin: _,
+            // These apply inside the container.
+            entrypoint: _,
+            args: _,
+            env: _,
+            workdir: _,
+            user: _,
+            read_only: _,
+            init: _,
+            cap_drop: _,
+            stop_signal: _,
+            stop_grace_period: _,
+            health: _,
+            health_timing: _,
+            hosts: _,
+        } = container;
+        mounts.iter().for_each(|mount| self.mount(service, mount));
+        cap_add
+            .iter()
+            .for_each(|name| self.need(stack, Grant::new(GrantKind::Capability, name)));
+        for file in files {
+            self.file(stack, file.kind, &file.name);
+            if let Some(pinned) = file.pin.and_then(|pin| self.state.file(pin.file_id)) {
+                self.file(stack, pinned.spec.kind, &pinned.spec.name);
+            }
+        }
+        let is_restricted = self
+            .state
+            .cluster()
+            .is_some_and(|cluster| cluster.spec.no_new_privileges);
+        let is_namespaced = |key: &String| {
+            !key.contains('/')
+                && NAMESPACED_SYSCTLS
+                    .iter()
+                    .any(|start| key.starts_with(start))
+        };
+        let keeps_logs = matches!(log.name.as_str(), "json-file" | "local" | "none")
+            || log.name.is_empty() && log.options.keys().all(|key| key.starts_with("max-"));
+        for (is_used, setting) in [
+            (*host_network, GuardedSetting::HostNetwork),
+            // The DNS server of a network forwards from the host's namespace.
+            (
+                dns.servers
+                    .iter()
+                    .map(|ip| ip.to_canonical())
+                    .any(|ip| ip.is_loopback() || ip.is_unspecified()),
+                GuardedSetting::HostDns,
+            ),
+            (!keeps_logs, GuardedSetting::LogDriver),
+            (
+                *oom_score_adj < 0
+                    || ulimits
+                        .iter()
+                        .any(|limit| matches!(limit.name.as_str(), "rtprio" | "nice")),
+                GuardedSetting::Priority,
+            ),
+            (!sysctls.keys().all(is_namespaced), GuardedSetting::Sysctls),
+            (
+                is_restricted && *no_new_privileges == Some(false),
+                GuardedSetting::NewPrivileges,
+            ),
+        ] {
+            self.need_if(is_used, stack, setting);
+        }
+    }
+
+    /// Checks a network that the request creates.
+    pub fn network(&mut self, stack: &str, network: &NetworkSpec) {
+        // A subnet becomes a route of the host. The other fields apply within the network.
+        let NetworkSpec {
+            subnet,
+            name: _,
+            labels: _,
+            gateway: _,
+            ip_range: _,
+            internal: _,
+            attachable: _,
+            encrypted: _,
+            mtu: _,
+            as_written: _,
+        } = network;
+        self.need_if(subnet.is_some(), stack, GuardedSetting::Subnets);
+    }
+}

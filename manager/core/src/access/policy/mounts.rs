@@ -1,0 +1,148 @@
+//! The grants that mounts and volumes need.
+
+use muster_types::{
+    access::{Grant, GrantKind, GuardedSetting},
+    mount::{BindOptions, Mount, MountSource, VolumeOptions},
+    service::ServiceSpec,
+    stack::owner,
+    volume::VolumeCopy,
+};
+
+use super::{PolicyCheck, stack_of};
+
+/// Placeholders whose values a deployer does not choose.
+const SAFE_PLACEHOLDERS: [&str; 4] = [
+    "{{.Task.Slot}}",
+    "{{.Task.ID}}",
+    "{{.Node.ID}}",
+    "{{.Node.Hostname}}",
+];
+
+/// Fills in the placeholder whose value is known before a task exists.
+pub(super) fn volume_name(spec: &ServiceSpec, source: &str) -> String {
+    source
+        .replace(' ', "")
+        .replace("{{.Service.Name}}", &spec.name)
+}
+
+/// Returns whether a name of a volume can become the other one when its placeholders are filled.
+fn can_become(name: &str, other: &str) -> bool {
+    name == other
+        || name
+            .split_once("{{")
+            .is_some_and(|(start, _)| !start.is_empty() && other.starts_with(start))
+}
+
+impl<'a> PolicyCheck<'a> {
+    pub(super) fn mount(&mut self, service: &ServiceSpec, mount: &Mount) {
+        let Mount {
+            source,
+            read_only,
+            target: _,
+        } = mount;
+        let stack = stack_of(service);
+        match source {
+            // Propagation has an effect only with CAP_SYS_ADMIN.
+            MountSource::Bind {
+                path,
+                options:
+                    BindOptions {
+                        propagation: _,
+                        create_source: _,
+                    },
+            } => {
+                // The suffix keeps a path that ends in `:ro` apart from the grant of a read-only mount.
+                let suffix = if *read_only {
+                    ":ro"
+                } else if path.contains(":ro") {
+                    ":rw"
+                } else {
+                    ""
+                };
+                self.need(
+                    stack,
+                    Grant::new(GrantKind::Bind, &format!("{path}{suffix}")),
+                );
+            }
+            MountSource::Tmpfs {
+                options,
+                size_bytes: _,
+                mode: _,
+            } => {
+                self.need_if(
+                    options.iter().any(|option| option == "dev"),
+                    stack,
+                    GuardedSetting::DeviceFiles,
+                );
+            }
+            // The planner overwrites the stack in the labels.
+            MountSource::Volume {
+                name,
+                options:
+                    options @ VolumeOptions {
+                        driver: _,
+                        driver_options: _,
+                        labels: _,
+                        no_copy: _,
+                    },
+            } => {
+                self.need_if(!options.is_local(), stack, GuardedSetting::VolumeDriver);
+                if !name.is_empty() {
+                    self.volume(stack, &volume_name(service, name));
+                }
+            }
+        }
+    }
+
+    pub(super) fn users_of(&self, volume: &str) -> Vec<&'a ServiceSpec> {
+        let users = self
+            .mounts
+            .iter()
+            .filter(|(name, _)| can_become(name, volume) || can_become(volume, name));
+        users.map(|(_, spec)| *spec).collect()
+    }
+
+    /// Checks a volume. A name with placeholders stands for all volumes that begin as it does.
+    pub fn volume(&mut self, stack: &str, name: &str) {
+        let volumes = self.state.volumes();
+        let mut names = vec![name];
+        let mut is_own = true;
+        if let Some((start, _)) = name.split_once("{{") {
+            let known = volumes
+                .pinned()
+                .map(|volume| volume.name.as_str())
+                .chain(volumes.reported_names());
+            names.extend(known.filter(|known| known.starts_with(start)));
+            let rest = SAFE_PLACEHOLDERS
+                .iter()
+                .fold(name.replace(' ', ""), |rest, safe| rest.replace(safe, ""));
+            is_own = !rest.contains("{{");
+        }
+        for name in names {
+            // An engine uses an existing volume with the options of its creation.
+            self.need_if(
+                volumes
+                    .copies(name)
+                    .any(|(_, copy)| copy == VolumeCopy::Remote),
+                stack,
+                GuardedSetting::VolumeDriver,
+            );
+            is_own &= self.token.stacks.is_empty()
+                || match (volumes.get(name), self.users_of(name).as_slice()) {
+                    (Some(pinned), _) => self.token.covers(owner(&pinned.labels)),
+                    (None, []) => {
+                        volumes.copies(name).next().is_none() && self.may_name(stack, name)
+                    }
+                    (None, users) => {
+                        self.may_name(stack, name)
+                            && users
+                                .iter()
+                                .all(|user| self.token.covers(owner(&user.labels)))
+                    }
+                };
+        }
+        if !is_own {
+            self.need(stack, Grant::new(GrantKind::Volume, name));
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Applies the commands about tokens, grants and webhooks.
+
+use std::sync::Arc;
+
+use muster_types::{
+    access::{AccessToken, SESSION_VALIDITY, TokenKind},
+    endpoint::Protocol,
+    time::Timestamp,
+    version::Version,
+};
+
+use super::{EntryStamp, TouchedObjects};
+use crate::{
+    access::AccessError,
+    command::AccessCommand,
+    state::{AccessState, State},
+};
+
+/// Limits that keep the snapshot small.
+const TOKENS_MAX: usize = 1_000;
+const GRANTS_MAX: usize = 10_000;
+const WEBHOOKS_MAX: usize = 16;
+/// Maximum sessions and links of one caller. A further one replaces the oldest.
+const SESSIONS_MAX: usize = 16;
+
+#[expect(clippy::too_many_lines, reason = "one arm for each command")]
+pub(super) fn apply(
+    state: &mut State,
+    stamp: EntryStamp,
+    command: &AccessCommand,
+    touched: &mut TouchedObjects,
+) -> Result<Version, AccessError> {
+    if let AccessCommand::Configure { port, host } = command {
+        check_settings(state, *port, host.as_deref())?;
+    }
+    let access = Arc::make_mut(&mut state.access);
+    match command {
+        AccessCommand::Configure { port, host } => {
+            let settings = &mut access.settings;
+            settings.port = port.or(settings.port).filter(|port| *port != 0);
+            if host.is_some() && *host != settings.host {
+                settings.host = host.clone().filter(|host| !host.is_empty());
+                // Browsers would send their cookies to whoever gets the former name.
+                access
+                    .tokens
+                    .retain(|_, token| token.kind == TokenKind::Token);
+                touched.ingress = true;
+            }
+        }
+        AccessCommand::CreateToken { token, certificate } => {
+            create_token(access, token, stamp.at)?;
+            if let Some(certificate) = certificate {
+                access
+                    .certificates
+                    .entry(token.root)
+                    .or_insert_with(|| certificate.clone());
+                access
+                    .certificates
+                    .retain(|root, _| access.tokens.values().any(|token| token.root == *root));
+            }
+        }
+        AccessCommand::OpenSession { id, hash } => {
+            let limit = access
+                .tokens
+                .get(id)
+                .and_then(|code| access.tokens.get(&code.parent?)?.expires_at);
+            let code = access
+                .tokens
+                .get_mut(id)
+                .filter(|code| code.kind == TokenKind::LoginCode && !code.is_expired(stamp.at));
+            let code = code.ok_or(AccessError::LinkUsed)?;
+            (code.kind, code.hash) = (TokenKind::Session, *hash);
+            code.expires_at = Some(
+                limit
+                    .unwrap_or(Timestamp::MAX)
+                    .min(stamp.at + SESSION_VALIDITY),
+            );
+        }
+        AccessCommand::RemoveToken { id } => {
+            access
+                .tokens
+                .remove(id)
+                .ok_or_else(|| AccessError::NoToken(id.to_string()))?;
+            access
+                .tokens
+                .retain(|_, session| session.parent != Some(*id));
+        }
+        AccessCommand::Grant { stack, grants } => {
+            check_room(
+                "grants",
+                access.grants.values().flatten().count() + grants.len(),
+                GRANTS_MAX,
+            )?;
+            access
+                .grants
+                .entry(stack.clone())
+                .or_default()
+                .extend(grants.iter().cloned());
+        }
+        AccessCommand::Revoke { stack, grants } => {
+            let present = access.grants.get(stack).cloned().unwrap_or_default();
+            if let Some(absent) = grants.difference(&present).next() {
+                return Err(AccessError::NoGrant(absent.clone()));
+            }
+            access.grants.insert(stack.clone(), &present - grants);
+        }
+        AccessCommand::AddWebhook { name, webhook } => {
+            if access.webhooks.contains_key(name) {
+                return Err(AccessError::WebhookExists(name.clone()));
+            }
+            check_room("webhooks", access.webhooks.len() + 1, WEBHOOKS_MAX)?;
+            access.webhooks.insert(name.clone(), webhook.clone());
+        }
+        AccessCommand::RemoveWebhook { name } => {
+            access
+                .webhooks
+                .remove(name)
+                .ok_or_else(|| AccessError::NoWebhook(name.clone()))?;
+        }
+        AccessCommand::NoteDelivery {
+            name,
+            begun,
+            ended,
+            failure,
+        } => {
+            let webhook = access
+                .webhooks
+                .get_mut(name)
+                .ok_or_else(|| AccessError::NoWebhook(name.clone()))?;
+            webhook.announced.retain(|key, _| !ended.contains(key));
+            webhook.announced.extend(begun.clone());
+            webhook.failure.clone_from(failure);
+        }
+    }
+    access.grants.retain(|_, grants| !grants.is_empty());
+    Ok(stamp.version())
+}
+
+fn check_room(what: &str, count: usize, max: usize) -> Result<(), AccessError> {
+    if count > max {
+        Err(AccessError::TooMany {
+            what: what.to_owned(),
+            max,
+        })
+    } else {
+        Ok(())
+    }
+}
+
+fn check_settings(state: &State, port: Option<u16>, host: Option<&str>) -> Result<(), AccessError> {
+    let (host, of_routes) = (
+        host.filter(|host| !host.is_empty()),
+        state.routing().settings.proxy.ports(),
+    );
+    if let Some(port) = port.filter(|port| of_routes.contains(port)) {
+        return Err(AccessError::PortTaken(port));
+    }
+    let is_needed = |number: &u16| {
+        *number != 0 && port == Some(*number) || host.is_some() && of_routes.contains(number)
+    };
+    for service in state.services() {
+        let published = service
+            .ports
+            .iter()
+            .filter(|port| port.protocol == Protocol::Tcp);
+        if let Some(port) = published.map(|port| port.published).find(is_needed) {
+            return Err(AccessError::PortTaken(port));
+        }
+        if let Some(route) = service
+            .spec
+            .endpoint
+            .routes
+            .iter()
+            .find(|route| Some(route.host.as_str()) == host)
+        {
+            return Err(AccessError::HostRouted {
+                host: route.host.clone(),
+                service: service.spec.name.clone(),
+            });
+        }
+    }
+    Ok(())
+}
+
+fn create_token(
+    access: &mut AccessState,
+    token: &AccessToken,
+    now: Timestamp,
+) -> Result<(), AccessError> {
+    let is_session = |token: &AccessToken| token.kind != TokenKind::Token;
+    let peers = access
+        .tokens
+        .values()
+        .filter(|other| is_session(other) == is_session(token));
+    let namesakes = peers.clone().filter(|other| other.name == token.name);
+    if access.tokens.contains_key(&token.id)
+        || !is_session(token) && namesakes.clone().next().is_some()
+    {
+        return Err(AccessError::TokenExists(token.name.clone()));
+    }
+    if token
+        .parent
+        .is_some_and(|parent| !access.tokens.contains_key(&parent))
+    {
+        return Err(AccessError::NoToken(token.name.clone()));
+    }
+    if !is_session(token) {
+        check_room("tokens", peers.count() + 1, TOKENS_MAX)?;
+    }
+    let is_full = namesakes.clone().count() >= SESSIONS_MAX;
+    let replaced = namesakes
+        .min_by_key(|other| other.expires_at)
+        .map(|other| other.id)
+        .filter(|_| is_full);
+    access
+        .tokens
+        .retain(|id, other| Some(*id) != replaced && !(is_session(other) && other.is_expired(now)));
+    access.tokens.insert(token.id, token.clone());
+    Ok(())
+}

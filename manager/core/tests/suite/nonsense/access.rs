@@ -1,0 +1,75 @@
+//! Commands about tokens, grants and webhooks, with few names, so they collide.
+
+use muster_core::command::AccessCommand;
+use muster_types::{
+    access::{AccessRole, AccessToken, Grant, GrantKind, TokenKind, Webhook, WebhookFormat},
+    id::TokenId,
+    time::Timestamp,
+    trust::Digest,
+};
+use proptest::{option, prelude::*, sample::select};
+
+pub(super) fn command() -> impl Strategy<Value = AccessCommand> {
+    let kinds = select(vec![
+        TokenKind::Token,
+        TokenKind::LoginCode,
+        TokenKind::Session,
+    ]);
+    (0..10, "[ab]?", 0..3_u128, kinds, option::of(0..3_u16)).prop_map(
+        |(choice, name, id, kind, number)| {
+            let (id, hash, grants) = (
+                TokenId::from_bits(id),
+                Digest([0; 32]),
+                [Grant::new(GrantKind::Port, &id.to_string())].into(),
+            );
+            match choice {
+                0 => AccessCommand::Configure {
+                    port: number,
+                    host: Some(name),
+                },
+                1 => AccessCommand::OpenSession { id, hash },
+                2 => AccessCommand::RemoveToken { id },
+                3 => AccessCommand::Grant {
+                    stack: name,
+                    grants,
+                },
+                4 => AccessCommand::Revoke {
+                    stack: name,
+                    grants,
+                },
+                5 => AccessCommand::RemoveWebhook { name },
+                6 => AccessCommand::AddWebhook {
+                    webhook: Webhook {
+                        format: WebhookFormat::Json,
+                        url_secret: name.clone(),
+                        delay: Default::default(),
+                        announced: [].into(),
+                        failure: None,
+                    },
+                    name,
+                },
+                7 => AccessCommand::NoteDelivery {
+                    ended: vec![name.clone()],
+                    name,
+                    begun: [].into(),
+                    failure: None,
+                },
+                _ => AccessCommand::CreateToken {
+                    token: Box::new(AccessToken {
+                        id,
+                        kind,
+                        name,
+                        role: AccessRole::Viewer,
+                        stacks: [].into(),
+                        hash,
+                        root: hash,
+                        parent: number.map(|id| TokenId::from_bits(id.into())),
+                        created_at: Timestamp::EPOCH,
+                        expires_at: None,
+                    }),
+                    certificate: None,
+                },
+            }
+        },
+    )
+}

@@ -1,0 +1,532 @@
+//! The Access service: tokens, sessions of browsers, grants and webhooks.
+
+use std::time::Duration;
+
+use muster_core::{
+    access::AccessError,
+    command::{AccessCommand, Command},
+    rejection::Rejection,
+    state::State,
+};
+use muster_proto::v1::{
+    self,
+    access_server::{Access, AccessServer},
+};
+use muster_types::{
+    access::{
+        self, AccessRole, AccessToken, EVERY_STACK, Grant, LOGIN_VALIDITY, TokenKind, Webhook,
+    },
+    endpoint::Protocol,
+    lock::MutexExt,
+    parse, stack,
+    time::{DURATION_MAX, Timestamp},
+};
+use tonic::{Request, Response, Status};
+
+use super::{
+    Control, RpcResult,
+    request::{Repetition, RequestContext},
+};
+use crate::{
+    api::{audit::UNKNOWN_CALLER, authorization::CallerName, forward::PassedOn, notifier},
+    ca,
+    handle::Handle,
+    status,
+};
+
+/// Maximum number of stacks of one token.
+const STACKS_MAX: usize = 100;
+/// Limits of a webhook's delay.
+const DELAYS: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_hours(24);
+
+impl PassedOn for AccessServer<Control> {
+    const REQUEST_BYTES_MAX: usize = 64 << 10;
+}
+
+impl Handle {
+    #[must_use]
+    pub fn access(&self) -> AccessServer<Control> {
+        AccessServer::new(Control {
+            handle: self.clone(),
+        })
+    }
+}
+
+fn invalid(error: impl std::error::Error) -> Status {
+    status::malformed(&error)
+}
+
+fn check_stack(name: &str) -> Result<(), Status> {
+    if stack::is_valid_name(name) && name.len() <= access::NAME_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "{} is not the name of a stack; write one as in `muster stack ls`",
+        parse::QuotedInput(name)
+    )))
+}
+
+/// Returns the calling token if it is of this kind. A repeated call finds its login code as a session.
+fn calling<T>(request: &Request<T>, kind: TokenKind) -> Result<&AccessToken, Status> {
+    let token = request
+        .extensions()
+        .get::<AccessToken>()
+        .filter(|token| token.kind >= kind);
+    token.ok_or_else(|| {
+        Status::failed_precondition(
+            "this call is for the dashboard; open it with `muster dashboard`",
+        )
+    })
+}
+
+/// Returns the caller's name, role and stacks.
+fn caller<T>(request: &Request<T>) -> (String, AccessRole, Vec<String>) {
+    match (
+        request.extensions().get::<AccessToken>(),
+        request.extensions().get::<CallerName>(),
+    ) {
+        (Some(token), _) => (
+            token.name.clone(),
+            token.role,
+            token.stacks.iter().cloned().collect(),
+        ),
+        (None, name) => (
+            name.map_or(UNKNOWN_CALLER, |name| &name.0).to_owned(),
+            AccessRole::Admin,
+            Vec::new(),
+        ),
+    }
+}
+
+impl Control {
+    async fn change_access(
+        &self,
+        context: RequestContext,
+        command: AccessCommand,
+    ) -> RpcResult<v1::AccessChanged> {
+        let command = Command::from(command);
+        self.handle
+            .replica
+            .readable_by_all(&command)
+            .map_err(|error| status::unproposed(&error))?;
+        self.check_first(&command)?;
+        // This log format implies those of networks and volumes.
+        self.describe_hosts(None).await?;
+        self.begin_volumes().await?;
+        self.propose(context.first(), command).await?;
+        Ok(Response::new(v1::AccessChanged {}))
+    }
+
+    async fn new_token(
+        &self,
+        context: RequestContext,
+        (name, role, stacks): (String, AccessRole, Vec<String>),
+        hash: &str,
+        ttl: Option<Duration>,
+    ) -> Result<Box<AccessToken>, Status> {
+        self.up_to_date().await?;
+        let (root, now) = (
+            self.handle
+                .replica
+                .read(|state| Some(state.authority()?.root.digest)),
+            self.handle.platform.clock.now(),
+        );
+        Ok(Box::new(AccessToken {
+            id: context.token(),
+            kind: TokenKind::Token,
+            name,
+            role,
+            stacks: stacks.into_iter().collect(),
+            hash: hash.parse().map_err(invalid)?,
+            root: root.ok_or_else(|| status::rejected(&Rejection::NoCluster))?,
+            parent: None,
+            created_at: now,
+            expires_at: ttl.map(|ttl| now + ttl),
+        }))
+    }
+
+    async fn read<T>(&self, read: impl FnOnce(&State) -> T) -> RpcResult<T> {
+        self.up_to_date().await?;
+        Ok(Response::new(self.handle.replica.read(read)))
+    }
+}
+
+#[tonic::async_trait]
+impl Access for Control {
+    async fn get_access(
+        &self,
+        request: Request<v1::GetAccessRequest>,
+    ) -> RpcResult<v1::GetAccessResponse> {
+        let (caller, role, stacks) = caller(&request);
+        self.read(|state| {
+            let settings = &state.access().settings;
+            let dashboard_url = match (&settings.host, state.routing().settings.proxy.https_port) {
+                (None, _) => String::new(),
+                (Some(host), 443) => format!("https://{host}"),
+                (Some(host), port) => format!("https://{host}:{port}"),
+            };
+            let settings = Some(v1::AccessSettings {
+                port: settings.port.map(Into::into),
+                host: settings.host.clone(),
+            });
+            v1::GetAccessResponse {
+                caller,
+                role: v1::AccessRole::from(role).into(),
+                stacks,
+                settings,
+                dashboard_url,
+            }
+        })
+        .await
+    }
+
+    async fn update_access_settings(
+        &self,
+        request: Request<v1::AccessSettings>,
+    ) -> RpcResult<v1::AccessChanged> {
+        let (context, state) = (self.context(&request)?, self.handle.state().await?);
+        let v1::AccessSettings { port, mut host } = request.into_inner();
+        let (port, preflight) = (
+            port.map(u16::try_from).transpose().map_err(invalid)?,
+            &*self.handle.config.preflight,
+        );
+        if let Some(port) = port.filter(|new| *new != 0 && port != state.access().settings.port)
+            && preflight
+                .check_ingress_port(Protocol::Tcp, port)
+                .await
+                .is_err()
+        {
+            return Err(Status::failed_precondition(format!(
+                "the leader's host cannot open port {port}; choose another, or stop the process that uses it"
+            )));
+        }
+        if let Some(host) = host.as_mut().filter(|host| !host.is_empty()) {
+            *host = parse::route_host(host).map_err(invalid)?;
+            if host.starts_with('*') || host.parse::<std::net::IpAddr>().is_ok() {
+                return Err(Status::invalid_argument(
+                    "the dashboard needs a host name of its own; write one like muster.example.com",
+                ));
+            }
+            self.check_nodes_serve_routes()?;
+            self.check_route_ports(preflight, &state.routing().settings.proxy.ports())
+                .await?;
+        }
+        self.change_access(context, AccessCommand::Configure { port, host })
+            .await
+    }
+
+    async fn create_token(
+        &self,
+        request: Request<v1::CreateTokenRequest>,
+    ) -> RpcResult<v1::CreateTokenResponse> {
+        let (context, request) = (self.context(&request)?, request.into_inner());
+        let (role, ttl) = (
+            request.role().try_into().map_err(invalid)?,
+            request.ttl_ms.map(Duration::from_millis),
+        );
+        request
+            .stacks
+            .iter()
+            .try_for_each(|stack| check_stack(stack))?;
+        for (is_wrong, why) in [
+            (
+                role == AccessRole::Admin && !request.stacks.is_empty(),
+                "an admin has the whole cluster; leave out --stack, or choose the role deployer",
+            ),
+            (
+                request.stacks.len() > STACKS_MAX,
+                "a token has at most 100 stacks; leave out --stack for all of them",
+            ),
+            (
+                ttl.is_some_and(|ttl| ttl.is_zero() || ttl > DURATION_MAX),
+                "a token expires after up to ten years; leave out --expires for one that does not",
+            ),
+        ] {
+            if is_wrong {
+                return Err(Status::invalid_argument(why));
+            }
+        }
+        let name = access::check_name(&request.name).map_err(invalid)?;
+        let token = self
+            .new_token(context, (name, role, request.stacks), &request.hash, ttl)
+            .await?;
+        let certificate = ca::access::create(&self.handle.config.cluster_key)
+            .map_err(|error| Status::internal(error.to_string()))?;
+        self.change_access(
+            context,
+            AccessCommand::CreateToken {
+                token,
+                certificate: Some(certificate),
+            },
+        )
+        .await?;
+        let digest = self.handle.replica.read(|state| {
+            Some(
+                state
+                    .access()
+                    .certificates
+                    .get(&state.access().tokens.get(&context.token())?.root)?
+                    .digest,
+            )
+        });
+        let digest =
+            digest.ok_or_else(|| status::rejected(&AccessError::NoToken(request.name).into()))?;
+        Ok(Response::new(v1::CreateTokenResponse {
+            id: context.token().to_string(),
+            certificate_digest: digest.to_string(),
+        }))
+    }
+
+    async fn list_tokens(
+        &self,
+        _: Request<v1::ListTokensRequest>,
+    ) -> RpcResult<v1::ListTokensResponse> {
+        self.read(|state| {
+            let (used_at, now) = (
+                self.handle.access.used_at.locked(),
+                self.handle.platform.clock.now(),
+            );
+            let listed = state
+                .access()
+                .tokens
+                .values()
+                .filter(|token| token.kind == TokenKind::Token || !token.is_expired(now));
+            let tokens = listed.map(|token| v1::AccessToken {
+                id: token.id.to_string(),
+                name: token.name.clone(),
+                role: v1::AccessRole::from(token.role).into(),
+                stacks: token.stacks.iter().cloned().collect(),
+                created_at: token.created_at.millis(),
+                expires_at: token.expires_at.map(Timestamp::millis),
+                used_at: used_at.get(&token.id).map(|at| at.millis()),
+                is_session: token.kind != TokenKind::Token,
+            });
+            v1::ListTokensResponse {
+                tokens: tokens.collect(),
+            }
+        })
+        .await
+    }
+
+    async fn remove_token(
+        &self,
+        request: Request<v1::AccessObjectName>,
+    ) -> RpcResult<v1::AccessChanged> {
+        let (context, name) = (self.context(&request)?, request.into_inner().name);
+        self.up_to_date().await?;
+        let find = |state: &State| {
+            let is_it = |token: &&AccessToken| {
+                token.kind == TokenKind::Token && token.name == name || name.parse() == Ok(token.id)
+            };
+            let token = state.access().tokens.values().find(is_it);
+            token
+                .map(|token| token.id)
+                .ok_or_else(|| status::rejected(&AccessError::NoToken(name.clone()).into()))
+        };
+        match self.inspect(context.first(), find)? {
+            Repetition::New(id) => {
+                self.change_access(context, AccessCommand::RemoveToken { id })
+                    .await
+            }
+            Repetition::Done(_) => Ok(Response::new(v1::AccessChanged {})),
+        }
+    }
+
+    async fn create_login(
+        &self,
+        request: Request<v1::SecretHash>,
+    ) -> RpcResult<v1::CreateTokenResponse> {
+        let context = self.context(&request)?;
+        let mut token = self
+            .new_token(
+                context,
+                caller(&request),
+                &request.get_ref().hash,
+                Some(LOGIN_VALIDITY),
+            )
+            .await?;
+        (token.kind, token.parent) = (
+            TokenKind::LoginCode,
+            request
+                .extensions()
+                .get::<AccessToken>()
+                .map(|parent| parent.id),
+        );
+        self.change_access(
+            context,
+            AccessCommand::CreateToken {
+                token,
+                certificate: None,
+            },
+        )
+        .await?;
+        self.handle.replica.read(|state| {
+            self.handle
+                .access
+                .used_at
+                .locked()
+                .retain(|id, _| state.access().tokens.contains_key(id))
+        });
+        Ok(Response::new(v1::CreateTokenResponse {
+            id: context.token().to_string(),
+            certificate_digest: String::new(),
+        }))
+    }
+
+    async fn open_session(&self, request: Request<v1::SecretHash>) -> RpcResult<v1::AccessChanged> {
+        let (id, hash) = (
+            calling(&request, TokenKind::LoginCode)?.id,
+            request.get_ref().hash.parse().map_err(invalid)?,
+        );
+        self.change_access(
+            self.context(&request)?,
+            AccessCommand::OpenSession { id, hash },
+        )
+        .await
+    }
+
+    async fn close_session(
+        &self,
+        request: Request<v1::CloseSessionRequest>,
+    ) -> RpcResult<v1::AccessChanged> {
+        let id = calling(&request, TokenKind::Session)?.id;
+        self.change_access(self.context(&request)?, AccessCommand::RemoveToken { id })
+            .await
+    }
+
+    async fn list_grants(
+        &self,
+        request: Request<v1::AccessObjectName>,
+    ) -> RpcResult<v1::ListGrantsResponse> {
+        self.read(|state| v1::ListGrantsResponse {
+            grants: state
+                .access()
+                .grants
+                .get(&request.get_ref().name)
+                .into_iter()
+                .flatten()
+                .map(Into::into)
+                .collect(),
+        })
+        .await
+    }
+
+    async fn update_grants(
+        &self,
+        request: Request<v1::UpdateGrantsRequest>,
+    ) -> RpcResult<v1::AccessChanged> {
+        let (
+            context,
+            v1::UpdateGrantsRequest {
+                stack,
+                grants,
+                revoke,
+            },
+        ) = (self.context(&request)?, request.into_inner());
+        if stack != EVERY_STACK {
+            check_stack(&stack)?;
+        }
+        let grants = grants
+            .into_iter()
+            .map(Grant::try_from)
+            .collect::<Result<_, _>>()
+            .map_err(invalid)?;
+        self.change_access(
+            context,
+            if revoke {
+                AccessCommand::Revoke { stack, grants }
+            } else {
+                AccessCommand::Grant { stack, grants }
+            },
+        )
+        .await
+    }
+
+    async fn add_webhook(&self, request: Request<v1::Webhook>) -> RpcResult<v1::AccessChanged> {
+        let (context, request) = (self.context(&request)?, request.into_inner());
+        let webhook = Webhook {
+            format: request.format().try_into().map_err(invalid)?,
+            url_secret: request.url_secret,
+            delay: Duration::from_millis(request.delay_ms),
+            announced: [].into(),
+            failure: None,
+        };
+        if !DELAYS.contains(&webhook.delay) {
+            return Err(Status::invalid_argument(
+                "the delay is out of range; choose one from 1s to 24h",
+            ));
+        }
+        self.up_to_date().await?;
+        notifier::url(&self.handle, &webhook).map_err(Status::failed_precondition)?;
+        self.change_access(
+            context,
+            AccessCommand::AddWebhook {
+                name: access::check_name(&request.name).map_err(invalid)?,
+                webhook,
+            },
+        )
+        .await
+    }
+
+    async fn list_webhooks(
+        &self,
+        _: Request<v1::ListWebhooksRequest>,
+    ) -> RpcResult<v1::ListWebhooksResponse> {
+        let show = |(name, webhook): (&String, &Webhook)| v1::Webhook {
+            name: name.clone(),
+            format: v1::WebhookFormat::from(webhook.format).into(),
+            url_secret: webhook.url_secret.clone(),
+            delay_ms: webhook.delay.as_millis().try_into().unwrap_or(u64::MAX),
+            open_problems: webhook.announced.len().try_into().unwrap_or(u32::MAX),
+            failure: webhook.failure.clone().unwrap_or_default(),
+        };
+        self.read(|state| v1::ListWebhooksResponse {
+            webhooks: state.access().webhooks.iter().map(show).collect(),
+        })
+        .await
+    }
+
+    async fn remove_webhook(
+        &self,
+        request: Request<v1::AccessObjectName>,
+    ) -> RpcResult<v1::AccessChanged> {
+        let name = access::check_name(&request.get_ref().name).map_err(invalid)?;
+        self.change_access(
+            self.context(&request)?,
+            AccessCommand::RemoveWebhook { name },
+        )
+        .await
+    }
+
+    async fn test_webhook(
+        &self,
+        request: Request<v1::AccessObjectName>,
+    ) -> RpcResult<v1::AccessChanged> {
+        let (context, name) = (self.context(&request)?, request.into_inner().name);
+        let webhook = self
+            .read(|state| state.access().webhooks.get(&name).cloned())
+            .await?
+            .into_inner();
+        let webhook = webhook
+            .ok_or_else(|| status::rejected(&AccessError::NoWebhook(name.clone()).into()))?;
+        notifier::post(&self.handle, &webhook, &Default::default())
+            .await
+            .map_err(|why| {
+                Status::failed_precondition(format!(
+                    "webhook {name} has failed: {why}; check its server, and the URL in secret {}",
+                    webhook.url_secret
+                ))
+            })?;
+        self.change_access(
+            context,
+            AccessCommand::NoteDelivery {
+                name,
+                begun: [].into(),
+                ended: Vec::new(),
+                failure: None,
+            },
+        )
+        .await
+    }
+}

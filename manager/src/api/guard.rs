@@ -1,0 +1,227 @@
+//! Enforces the role and the stacks of a token, and audits the calls of all users.
+//!
+//! It wraps each service for users on the manager that serves the call, so a forwarded call is judged by the leader's
+//! state. [`requests`] checks the first message of a call, and [`responses`] removes what the token may not see. The
+//! handlers know nothing of tokens.
+
+mod frames;
+mod objects;
+mod requests;
+mod responses;
+
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use futures_util::future::BoxFuture;
+use muster_proto::{
+    metadata::REQUEST_ID_METADATA,
+    rights::{self, CallEffect, Right},
+};
+use muster_types::{
+    access::{AccessRole, AccessToken, TokenKind},
+    audit::{AuditResult, AuditedCall},
+    lock::MutexExt,
+};
+use tonic::{Code, Status, body::Body, server::NamedService};
+use tower::{Service, ServiceExt, util::BoxCloneSyncService};
+
+use self::objects::RequestCheck;
+use super::{
+    audit::Auditor,
+    authorization::{Caller, CallerName},
+    forward::PassedOn,
+};
+use crate::{handle::access::valid_token, replica::current_call, status};
+
+type BoxedService = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
+
+#[derive(Clone, Debug)]
+pub struct Guarded<S> {
+    auditor: Arc<Auditor>,
+    inner: S,
+}
+
+impl<S: NamedService> NamedService for Guarded<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S: PassedOn> PassedOn for Guarded<S> {
+    const REQUEST_BYTES_MAX: usize = S::REQUEST_BYTES_MAX;
+}
+
+impl<S> Service<http::Request<Body>> for Guarded<S>
+where
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
+    S::Future: Send,
+{
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let has_token = matches!(request.extensions().get(), Some(Caller::Token(_)));
+        // The authorization table keeps tokens from the RPCs that have no row.
+        match rights::of_path(request.uri().path())
+            .filter(|right| has_token || right.effect != CallEffect::Read)
+        {
+            Some(right) => Arc::clone(&self.auditor).serve(
+                right,
+                request,
+                BoxedService::new(self.inner.clone()),
+            ),
+            None => Box::pin(self.inner.clone().oneshot(request)),
+        }
+    }
+}
+
+impl Auditor {
+    pub fn guard<S>(self: &Arc<Self>, inner: S) -> Guarded<S> {
+        Guarded {
+            auditor: Arc::clone(self),
+            inner,
+        }
+    }
+
+    fn serve(
+        self: Arc<Self>,
+        mut right: Right,
+        request: http::Request<Body>,
+        inner: BoxedService,
+    ) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
+        Box::pin(async move {
+            let mut call = self.handle.new_call("", right.action);
+            let request = match self.admit(&mut right, request, &mut call).await {
+                Ok(request) => request,
+                Err(rejection) => {
+                    if rejection.code() == Code::PermissionDenied {
+                        self.deny(call, rejection.message()).await;
+                    }
+                    return Ok(rejection.into_http());
+                }
+            };
+            let has_token = request.extensions().get::<AccessToken>().is_some();
+            let token = request
+                .extensions()
+                .get::<AccessToken>()
+                .filter(|token| token.role < AccessRole::Admin)
+                .cloned();
+            if right.effect == CallEffect::Direct {
+                self.record(call.clone()).await;
+            }
+            let (Ok(response), has_proposed) =
+                current_call::scope(call.clone(), inner.oneshot(request)).await;
+            // The status is among the headers only if the call has failed.
+            if let Some(failure) = Status::from_header_map(response.headers()) {
+                // The client repeats a call that has found no leader. A message can quote a value.
+                if has_token
+                    && right.effect != CallEffect::Read
+                    && !has_proposed
+                    && failure.code() != Code::Unavailable
+                {
+                    self.record(AuditedCall {
+                        result: AuditResult::Failed,
+                        ..call
+                    })
+                    .await;
+                }
+                return Ok(response);
+            }
+            if right.effect == CallEffect::Change && !has_proposed {
+                self.record(call).await;
+            }
+            let Some(token) = token else {
+                return Ok(response);
+            };
+            let replica = self.handle.replica.clone();
+            Ok(response.map(|body| {
+                frames::map(body, move |message| {
+                    responses::filter(right.rpc, message, &token, &replica)
+                })
+            }))
+        })
+    }
+
+    /// Describes the call, and returns the request as its handler may see it.
+    async fn admit(
+        &self,
+        right: &mut Right,
+        request: http::Request<Body>,
+        call: &mut AuditedCall,
+    ) -> Result<http::Request<Body>, Status> {
+        let (mut parts, body) = request.into_parts();
+        let (message, rest) = frames::first(body).await?;
+        let name = parts
+            .extensions
+            .get()
+            .map(|CallerName(name)| name.clone())
+            .unwrap_or_default();
+        let caller = parts.extensions.get::<Caller>().copied();
+        let (replica, mut token) = (&self.handle.replica, None);
+        if let Some(Caller::Token(id)) = caller {
+            // A manager that is cut off does not know of removed tokens.
+            if replica.leading().is_some() || !self.handle.knows_leader() {
+                match replica.barrier().await {
+                    Ok(()) | Err(crate::replica::ProposeError::NotLeader { .. }) => {}
+                    Err(error) => return Err(status::unproposed(&error)),
+                }
+            }
+            let now = self.handle.platform.clock.now();
+            let known = replica.read(|state| valid_token(state, id, now).cloned())?;
+            self.handle
+                .access
+                .used_at
+                .locked()
+                .extend(known.parent.into_iter().chain([id]).map(|id| (id, now)));
+            call.from = if known.kind == TokenKind::Token {
+                name
+            } else {
+                format!("{name} (dashboard)")
+            };
+            call.by.clone_from(&known.name);
+            token = Some(known);
+        } else if let Some(Caller::Manager(node)) = caller {
+            call.by = self.handle.user_on(node, "");
+        } else {
+            // An older manager does not name the user whose call it forwards.
+            call.by = if name.is_empty() {
+                super::audit::UNKNOWN_CALLER.to_owned()
+            } else {
+                name
+            };
+        }
+        let id = parts
+            .headers
+            .get(REQUEST_ID_METADATA)
+            .and_then(|id| id.to_str().ok()?.parse().ok());
+        let message = replica.read(|state| {
+            let is_repeated = id.is_some_and(|id| state.first_outcome(id).is_some());
+            let checked = requests::check(
+                &mut RequestCheck::new(state, token.as_ref(), right, call, is_repeated),
+                message,
+            );
+            if is_repeated && right.effect == CallEffect::Change {
+                // The first attempt has the record. A further command carries its own.
+                right.effect = CallEffect::Read;
+            }
+            checked
+        })?;
+        if let Some(token) = token {
+            parts.extensions.insert(token);
+        }
+        Ok(http::Request::from_parts(
+            parts,
+            frames::prepend(&message, rest),
+        ))
+    }
+}

@@ -1,0 +1,339 @@
+//! The check of each RPC's request. An RPC without an arm here is denied to every role but admin.
+
+use bytes::Bytes;
+use muster_core::{operations::backups, state::BackupSubject};
+use muster_proto::{rights::CallEffect, v1};
+use muster_types::{
+    access::{AccessRole, EVERY_STACK, Grant, GrantKind},
+    stack::owner,
+};
+use prost::Message;
+use tonic::{Code, Status};
+
+use super::objects::{RequestCheck, Verdict, found};
+use crate::{
+    api::{control::lookup, events::exec},
+    status,
+};
+
+/// Returns the message for the handler.
+pub(super) fn check(check: &mut RequestCheck<'_>, mut message: Bytes) -> Result<Bytes, Status> {
+    let verdict = dispatch(check, &mut message);
+    check.role(check.right.role, &format!("`{}`", check.call.action))?;
+    match verdict {
+        // The handler reports the mistakes of a caller that may do everything.
+        _ if check.token.is_none() => {}
+        // The first attempt has removed or changed the object. The empty request cannot reach another one.
+        Err(error)
+            if check.is_repeated
+                && check.right.effect == CallEffect::Change
+                && matches!(error.code(), Code::NotFound | Code::Aborted) =>
+        {
+            return repetition(check.right.rpc).ok_or(error);
+        }
+        verdict => verdict.and_then(|()| check.check_grants())?,
+    }
+    Ok(message)
+}
+
+/// Returns a request that names no object, and for which the handler returns the outcome of the first attempt.
+fn repetition(rpc: &str) -> Option<Bytes> {
+    let spec = Some((&muster_types::service::ServiceSpec::new("none", "none")).into());
+    match rpc {
+        "Control/RemoveService" | "Control/RollbackService" | "Control/RemoveNetwork" => {
+            Some(Bytes::new())
+        }
+        "Control/RemoveFile" => Some(
+            v1::RemoveFileRequest {
+                kind: v1::FileKind::Secret.into(),
+                file: String::new(),
+            }
+            .encode_to_vec()
+            .into(),
+        ),
+        "Control/UpdateService" => Some(
+            v1::UpdateServiceRequest {
+                spec,
+                ..Default::default()
+            }
+            .encode_to_vec()
+            .into(),
+        ),
+        _ => None,
+    }
+}
+
+#[expect(clippy::too_many_lines, reason = "one arm for each RPC")]
+fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
+    macro_rules! with {
+        (|$request:ident: $kind:ident| $body:expr) => {{
+            let $request = &mut v1::$kind::decode(message.clone())
+                .map_err(|error| status::malformed(&error))?;
+            $body?;
+            if check.token.is_some() {
+                *message = $request.encode_to_vec().into();
+            }
+        }};
+    }
+    match check.right.rpc {
+        "Control/CreateService" => with!(|it: CreateServiceRequest| check.create_service(it)),
+        "Control/UpdateService" => with!(|it: UpdateServiceRequest| check.update_service(it)),
+        "Control/RollbackService" => {
+            with!(|it: RollbackServiceRequest| check.roll_back_service(it))
+        }
+        "Control/PreviewServices" => with!(|it: PreviewServicesRequest| preview(check, it)),
+        "Control/PauseRollout" | "Control/ResumeRollout" | "Control/PromoteService" => {
+            with!(|it: SteerRolloutRequest| check.service(&mut it.id))
+        }
+        "Control/RemoveService" => with!(|it: RemoveServiceRequest| check.service(&mut it.id)),
+        "Control/GetService" => with!(|it: GetServiceRequest| check.service(&mut it.service)),
+        "Control/WatchService" => with!(|it: WatchServiceRequest| check.service(&mut it.service)),
+        "Control/ListTasks" => with!(|it: ListTasksRequest| (!it.service_id.is_empty())
+            .then(|| check.service(&mut it.service_id))
+            .transpose()),
+        "Control/ServiceLogs" => with!(|it: ServiceLogsRequest| if it.stack.is_empty() {
+            check.service(&mut it.service_id).map(drop)
+        } else {
+            check.stack(&it.stack)
+        }),
+        "Control/CreateNetwork" => with!(|it: CreateNetworkRequest| {
+            let spec = it.spec.get_or_insert_default();
+            check.new_object(&spec.name, &mut spec.labels)?;
+            check.new_network(spec)
+        }),
+        "Control/RemoveNetwork" => {
+            with!(|it: RemoveNetworkRequest| network(check, &mut it.network))
+        }
+        "Control/GetNetwork" => with!(|it: GetNetworkRequest| network(check, &mut it.network)),
+        "Control/CreateFile" => with!(|it: CreateFileRequest| {
+            let spec = it.spec.get_or_insert_default();
+            check.file_kind(spec.kind())?;
+            check.new_object(&spec.name, &mut spec.labels)
+        }),
+        "Control/UpdateFile" => {
+            with!(|it: UpdateFileRequest| check.file(it.kind(), &mut it.file, Some(&it.labels)))
+        }
+        "Control/RemoveFile" => {
+            with!(|it: RemoveFileRequest| check.file(it.kind(), &mut it.file, None))
+        }
+        "Control/GetFile" => with!(|it: GetFileRequest| check.file(it.kind(), &mut it.file, None)),
+        "Containers/Exec" => with!(|it: ExecInput| command(check, it)),
+        "Stacks/PlanStack" | "Stacks/DeployStack" => {
+            with!(|it: DeployStackRequest| check.deploy(it))
+        }
+        "Stacks/WatchStack" => with!(|it: WatchStackRequest| check.stack(&it.stack)),
+        "Stacks/ForgetStack" => with!(|it: ForgetStackRequest| check.stack(&it.stack)),
+        "Overview/CompareRevision" => with!(|it: CompareRevisionRequest| check.stack(&it.stack)),
+        "Overview/GetUsage" => with!(|it: UsageRequest| it
+            .service_ids
+            .iter_mut()
+            .try_for_each(|id| check.service(id).map(drop))),
+        "Access/ListGrants" => with!(|it: AccessObjectName| check.stack(&it.name)),
+        "Volumes/CreateVolume" => with!(|it: CreateClusterVolumeRequest| {
+            let verdict = check.new_object(&it.name, &mut it.labels);
+            // A service of another stack may be about to create it.
+            check.policy().into_iter().for_each(|policy| {
+                policy.volume(owner(&it.labels).unwrap_or(EVERY_STACK), &it.name)
+            });
+            verdict
+        }),
+        "Volumes/DeleteVolume" => with!(|it: DeleteVolumeRequest| check.volume(&it.name)),
+        "Volumes/ListBackups" => with!(|it: ListBackupsRequest| check.volume(&it.name)),
+        "Volumes/BackUpVolume" => with!(|it: BackUpVolumeRequest| backup(check, it)),
+        "Volumes/GetVolumeOperation" => with!(|it: GetVolumeOperationRequest| {
+            let row = it
+                .id
+                .parse()
+                .ok()
+                .and_then(|id| check.state.operations().get(id));
+            row.map_or(Ok(()), |row| {
+                check.volume(row.spec.volumes.first().map_or("", String::as_str))
+            })
+        }),
+
+        // These name no object of a stack. Their responses are filtered.
+        "Control/ListServices"
+        | "Control/ListNetworks"
+        | "Control/ListFiles"
+        | "Control/ListProblems"
+        | "Control/GetNode"
+        | "Control/ListNodes"
+        | "Control/GetCluster"
+        | "Containers/Stats"
+        | "Events/Watch"
+        | "Stacks/ListStacks"
+        | "Volumes/ListVolumes"
+        | "Routes/ListRoutes"
+        | "Routes/GetRoutingSettings"
+        | "Routes/ListCertificates"
+        | "Routes/GetLocalRoot"
+        | "Overview/WatchOverview"
+        | "Access/GetAccess"
+        | "Access/CreateLogin"
+        | "Access/OpenSession"
+        | "Access/CloseSession" => {}
+
+        // These are for admins, and are only described.
+        "Control/UpdateNode" => with!(|it: UpdateNodeRequest| {
+            let availability = muster_types::node::Availability::try_from(it.availability());
+            check.call.detail = availability
+                .map(|it| format!("availability {it}"))
+                .unwrap_or_default();
+            check.node(&it.node)
+        }),
+        "Control/RemoveNode" => with!(|it: RemoveNodeRequest| check.node(&it.node)),
+        "Control/StoreLogin" => {
+            with!(|it: StoreLoginRequest| check.name(&it.login.get_or_insert_default().registry))
+        }
+        "Control/RemoveLogin" => with!(|it: RemoveLoginRequest| check.name(&it.registry)),
+        "Control/Rebalance" => with!(|it: RebalanceRequest| check.read_only_if(it.dry_run)),
+        "Control/RotateCa" => with!(|it: RotateCaRequest| check.read_only_if(!it.begin)),
+        "Control/GetJoinToken" => with!(|it: GetJoinTokenRequest| {
+            check.call.detail.extend(it.rotate.then_some("rotated"));
+            check.name(if it.role() == v1::Role::Manager {
+                "manager"
+            } else {
+                "worker"
+            })
+        }),
+        "Control/GetUnlockKey" => with!(|it: GetUnlockKeyRequest| check.name(match it.change() {
+            v1::LockChange::Unspecified => "",
+            v1::LockChange::On => "autolock on",
+            v1::LockChange::Off => "autolock off",
+            v1::LockChange::Rotate => "rotation",
+        })),
+        "Routes/RemoveCertificate" | "Routes/RenewCertificate" => {
+            with!(|it: CertificateRequest| check.name(&it.name))
+        }
+        "Routes/UpdateRoutingSettings" => check.name("routes")?,
+        "Volumes/ReplaceVolume" => with!(|it: ReplaceVolumeRequest| check.volume(&it.name)),
+        "Volumes/MoveVolume" => with!(|it: MoveVolumeRequest| check.volume(&it.name)),
+        "Volumes/RestoreVolume" => with!(|it: RestoreVolumeRequest| check.volume(&it.name)),
+        "Volumes/CancelVolumeOperation" => {
+            with!(|it: CancelVolumeOperationRequest| check.volume(&it.name))
+        }
+        "Volumes/PutBackupStore" => with!(|it: PutBackupStoreRequest| check.name(&it.name)),
+        "Volumes/DeleteBackupStore" => with!(|it: DeleteBackupStoreRequest| check.name(&it.name)),
+        "VolumeData/Export" => with!(|it: ExportVolumeRequest| check.volume(&it.name)),
+        "VolumeData/Upload" => with!(|it: UploadVolumeRequest| check.volume(&it.name)),
+        "Access/UpdateAccessSettings" => check.name("access")?,
+        "Access/CreateToken" => with!(|it: CreateTokenRequest| {
+            check.call.detail = AccessRole::try_from(it.role())
+                .map(|role| format!("{role} {}", it.stacks.join(",")))
+                .unwrap_or_default();
+            check.name(&it.name)
+        }),
+        "Access/UpdateGrants" => with!(|it: UpdateGrantsRequest| {
+            let grants = it
+                .grants
+                .iter()
+                .filter_map(|grant| Grant::try_from(grant.clone()).ok())
+                .map(|grant| grant.to_string());
+            check.call.detail = Vec::from_iter(
+                it.revoke
+                    .then(|| "--revoke".to_owned())
+                    .into_iter()
+                    .chain(grants),
+            )
+            .join(" ");
+            check.stack(&it.stack)
+        }),
+        "Access/AddWebhook" => with!(|it: Webhook| check.name(&it.name)),
+        "Access/RemoveToken" | "Access/RemoveWebhook" | "Access/TestWebhook" => {
+            with!(|it: AccessObjectName| {
+                // A user may have pasted a token or a URL instead of its name.
+                check.name(&muster_types::access::check_name(&it.name).unwrap_or_default())
+            })
+        }
+        _ => check.role(AccessRole::Admin, "this call")?,
+    }
+    Ok(())
+}
+
+fn preview(check: &mut RequestCheck<'_>, request: &mut v1::PreviewServicesRequest) -> Verdict {
+    use v1::service_request::Request;
+    request
+        .requests
+        .iter_mut()
+        .filter_map(|one| one.request.as_mut())
+        .try_for_each(|one| match one {
+            Request::Create(create) => check.create_service(create),
+            Request::Update(update) => check.update_service(update),
+            Request::Rollback(rollback) => check.roll_back_service(rollback),
+        })
+}
+
+fn network(check: &mut RequestCheck<'_>, wanted: &mut String) -> Verdict {
+    let network = found(lookup::network(check.state, wanted))?;
+    *wanted = network.id.to_string();
+    check.owned(&network.spec.name, owner(&network.spec.labels))
+}
+
+fn command(check: &mut RequestCheck<'_>, input: &v1::ExecInput) -> Verdict {
+    let unknown =
+        || Status::not_found("no such task; `muster service ps` lists the tasks of a service");
+    let Some(v1::exec_input::Message::Begin(begin)) = &input.message else {
+        return Err(unknown());
+    };
+    let (state, id) = (check.state, begin.task_id.parse().map_err(|_| unknown())?);
+    exec::describe(
+        check.call,
+        state,
+        id,
+        begin.command.first().map_or("", String::as_str),
+    );
+    let task = state.task(id).ok_or_else(unknown)?;
+    let service = &state.service(task.service_id).ok_or_else(unknown)?.spec;
+    check.owned(&task.name(), owner(&service.labels))?;
+    check
+        .policy()
+        .into_iter()
+        .for_each(|policy| policy.task(service, &task.template.spec));
+    if begin.privileged {
+        check.role(AccessRole::Admin, "a privileged command")
+    } else {
+        Ok(())
+    }
+}
+
+fn backup(check: &mut RequestCheck<'_>, request: &mut v1::BackUpVolumeRequest) -> Verdict {
+    let v1::BackUpVolumeRequest {
+        name,
+        store,
+        command,
+        keep,
+        method: _,
+        checks: _,
+        bytes_per_second: _,
+    } = request;
+    check.volume(name)?;
+    if name.is_empty() || command.is_some() || keep.is_some() {
+        check.role(
+            AccessRole::Admin,
+            "a backup of the cluster, or one with --command or --keep,",
+        )?;
+    }
+    if check.role(AccessRole::Deployer, "").is_err() {
+        // Repeated backups would otherwise expire the earlier ones.
+        *keep = Some("all".to_owned());
+    }
+    let subject = BackupSubject::Volume(check.call.object.clone());
+    let own = backups::policies(check.state)
+        .remove(&subject)
+        .map(|(policy, _)| policy.store);
+    let stores = &check.state.operations().stores;
+    if store.is_empty() && own.is_none() && stores.len() == 1 {
+        store.extend(stores.keys().cloned());
+    }
+    let stack = Some(check.call.stack.clone()).filter(|stack| !stack.is_empty());
+    if let Some(policy) = check
+        .policy()
+        .filter(|_| !store.is_empty() && own.as_ref() != Some(store))
+    {
+        policy.need(
+            stack.as_deref().unwrap_or(EVERY_STACK),
+            Grant::new(GrantKind::BackupStore, store),
+        );
+    }
+    Ok(())
+}

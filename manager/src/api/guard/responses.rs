@@ -1,0 +1,290 @@
+//! Removes from a response the objects of other stacks, and the values that only deployers may read.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use muster_core::state::State;
+use muster_proto::v1;
+use muster_types::{
+    access::{AccessRole, AccessToken},
+    route::wildcard_of,
+    stack::owner,
+};
+use prost::Message;
+use tonic::Status;
+
+use crate::replica::Replica;
+
+const HIDDEN: &str = "(hidden)";
+
+pub(super) fn filter(
+    rpc: &str,
+    message: Bytes,
+    token: &AccessToken,
+    replica: &Replica,
+) -> Result<Bytes, Status> {
+    macro_rules! with {
+        (|$view:ident, $response:ident: $kind:ident| $body:expr) => {{
+            let $response = &mut v1::$kind::decode(message)
+                .map_err(|error| Status::internal(error.to_string()))?;
+            replica.read(|state| {
+                let $view = TokenView { state, token };
+                $body;
+            });
+            $response.encode_to_vec().into()
+        }};
+    }
+    Ok(match rpc {
+        "Control/GetService" => with!(|view, it: GetServiceResponse| view.service(&mut it.service)),
+        "Control/ListServices" => with!(|view, it: ListServicesResponse| it
+            .services
+            .retain_mut(|one| view.service(&mut one.service))),
+        "Control/WatchService" => with!(|view, it: WatchServiceResponse| {
+            view.service(&mut it.service);
+            view.tasks(&mut it.tasks)
+        }),
+        "Control/ListTasks" => with!(|view, it: ListTasksResponse| view.tasks(&mut it.tasks)),
+        "Control/PreviewServices" => with!(|view, it: PreviewResponse| {
+            it.specs.iter_mut().for_each(|spec| redact(spec, token));
+            view.preview(&mut it.preview)
+        }),
+        "Control/GetFile" => with!(|view, it: GetFileResponse| {
+            it.content.take_if(|_| token.role < AccessRole::Deployer);
+            it.uses.retain(|user| view.has_named(&user.service_name))
+        }),
+        "Stacks/PlanStack" => with!(|view, it: StackPlan| view.plan(it)),
+        "Stacks/DeployStack" => with!(|view, it: DeployStackResponse| it
+            .plan
+            .iter_mut()
+            .for_each(|plan| view.plan(plan))),
+        "Overview/CompareRevision" => {
+            with!(|view, it: CompareRevisionResponse| view.changes(&mut it.changes))
+        }
+        "Events/Watch" => {
+            with!(|view, it: WatchEventsResponse| it.events.retain_mut(|event| view.event(event)))
+        }
+        // The remaining responses have no values.
+        _ if token.stacks.is_empty() => message,
+        "Control/UpdateFile" => {
+            with!(|view, it: UpdateFileResponse| it.services.retain(|id| view.has_id(id)))
+        }
+        "Control/ListFiles" => with!(|view, it: ListFilesResponse| it
+            .files
+            .retain(|file| file.spec.iter().all(|spec| view.has(&spec.labels)))),
+        "Control/ListNetworks" => with!(|view, it: ListNetworksResponse| it
+            .networks
+            .retain(|one| one.spec.iter().all(|spec| view.has(&spec.labels)))),
+        "Control/GetNetwork" => with!(|view, it: GetNetworkResponse| it
+            .services
+            .retain(|one| view.has_id(&one.service_id))),
+        "Control/ListProblems" => with!(|view, it: ListProblemsResponse| {
+            view.problems(&mut it.problems);
+            it.checked.iter_mut().for_each(|counts| view.counts(counts))
+        }),
+        "Containers/Stats" => {
+            with!(|view, it: StatsResponse| it.tasks.retain(|usage| view.has_task(&usage.task_id)))
+        }
+        "Stacks/ListStacks" => with!(|view, it: ListStacksResponse| view.stacks(&mut it.stacks)),
+        "Volumes/ListVolumes" => with!(|view, it: ListClusterVolumesResponse| it
+            .volumes
+            .retain_mut(|volume| view.volume(volume))),
+        "Routes/ListRoutes" => with!(|view, it: ListRoutesResponse| it
+            .routes
+            .retain(|route| view.has_named(&route.service))),
+        "Routes/ListCertificates" => {
+            with!(|view, it: ListCertificatesResponse| view.certificates(&mut it.certificates))
+        }
+        "Overview/GetUsage" => {
+            with!(|view, it: UsageHistory| it.services.retain(|id, _| view.has_id(id)))
+        }
+        "Overview/WatchOverview" => with!(|view, it: ClusterOverview| {
+            it.services
+                .retain(|service| token.covers(service.stack.as_deref()));
+            view.stacks(&mut it.stacks);
+            view.problems(&mut it.problems)
+        }),
+        _ => message,
+    })
+}
+
+pub(super) fn redact(spec: &mut v1::ServiceSpec, token: &AccessToken) {
+    if token.role < AccessRole::Deployer {
+        spec.as_written = None;
+        redact_labels(&mut spec.labels);
+        redact_task(&mut spec.task);
+    }
+}
+
+fn redact_labels(labels: &mut BTreeMap<String, String>) {
+    let has_credentials = |key: &str| key.to_ascii_lowercase().contains(".middlewares.");
+    labels
+        .iter_mut()
+        .filter(|(key, _)| has_credentials(key))
+        .for_each(|(_, value)| HIDDEN.clone_into(value));
+}
+
+fn redact_task(task: &mut Option<v1::TaskSpec>) {
+    let Some(container) = task.as_mut().and_then(|task| task.container.as_mut()) else {
+        return;
+    };
+    for variable in &mut container.env {
+        if let Some(end) = variable.find('=') {
+            variable.replace_range(end + 1.., HIDDEN);
+        }
+    }
+    redact_labels(&mut container.labels);
+    let of_volumes = container
+        .mounts
+        .iter_mut()
+        .filter_map(|mount| match &mut mount.source {
+            Some(v1::mount::Source::Volume(volume)) => Some(&mut volume.driver_options),
+            Some(v1::mount::Source::Bind(_) | v1::mount::Source::Tmpfs(_)) | None => None,
+        });
+    let options = of_volumes.chain(
+        container
+            .options
+            .as_mut()
+            .map(|options| &mut options.log_options),
+    );
+    options
+        .flatten()
+        .filter(|(key, _)| !key.starts_with("max-"))
+        .for_each(|(_, value)| HIDDEN.clone_into(value));
+}
+
+/// The methods that return a `bool` say whether the object stays.
+struct TokenView<'a> {
+    state: &'a State,
+    token: &'a AccessToken,
+}
+
+impl TokenView<'_> {
+    fn has(&self, labels: &BTreeMap<String, String>) -> bool {
+        self.token.covers(owner(labels))
+    }
+
+    fn has_id(&self, service: &str) -> bool {
+        self.token.covers(
+            service
+                .parse()
+                .ok()
+                .and_then(|id| owner(&self.state.service(id)?.spec.labels)),
+        )
+    }
+
+    fn has_named(&self, service: &str) -> bool {
+        self.token.covers(
+            self.state
+                .service_named(service)
+                .and_then(|service| owner(&service.spec.labels)),
+        )
+    }
+
+    fn has_task(&self, task: &str) -> bool {
+        task.parse()
+            .ok()
+            .and_then(|id| self.state.task(id))
+            .is_some_and(|task| self.has_id(&task.service_id.to_string()))
+    }
+
+    fn spec(&self, spec: &mut Option<v1::ServiceSpec>) -> bool {
+        spec.iter_mut().for_each(|spec| redact(spec, self.token));
+        spec.take_if(|spec| !self.has(&spec.labels)).is_none()
+    }
+
+    fn service(&self, service: &mut Option<v1::Service>) -> bool {
+        service
+            .take_if(|service| {
+                self.spec(&mut service.previous_spec);
+                !self.spec(&mut service.spec)
+            })
+            .is_none()
+    }
+
+    fn tasks(&self, tasks: &mut Vec<v1::Task>) {
+        tasks.retain(|task| self.has_id(&task.service_id));
+        if self.token.role < AccessRole::Deployer {
+            tasks
+                .iter_mut()
+                .for_each(|task| redact_task(&mut task.spec));
+        }
+    }
+
+    fn preview(&self, preview: &mut Option<v1::Preview>) {
+        if let Some(preview) = preview {
+            preview.tasks.retain(|task| {
+                self.state.service_named(&task.service).is_none() || self.has_named(&task.service)
+            });
+        }
+    }
+
+    fn changes(&self, changes: &mut Vec<v1::StackChange>) {
+        changes.retain_mut(|change| self.spec(&mut change.before) && self.spec(&mut change.after));
+    }
+
+    fn plan(&self, plan: &mut v1::StackPlan) {
+        self.changes(&mut plan.changes);
+        self.preview(&mut plan.tasks);
+    }
+
+    fn stacks(&self, stacks: &mut Vec<v1::Stack>) {
+        stacks.retain(|stack| self.token.covers(Some(&stack.name)));
+    }
+
+    fn event(&self, event: &mut v1::Event) -> bool {
+        redact_labels(&mut event.labels);
+        self.has(&event.labels) || event.r#type == "node" || event.action == "gap"
+    }
+
+    /// Problems of nodes and of the quorum concern every stack.
+    fn problems(&self, problems: &mut Vec<v1::Problem>) {
+        problems.retain(|problem| {
+            let is_shared = problem.subject_kind() == v1::SubjectKind::Node
+                && problem.tasks.is_empty()
+                || matches!(
+                    problem.kind(),
+                    v1::ProblemKind::QuorumAtRisk | v1::ProblemKind::RoutePortClosed
+                );
+            is_shared || self.token.covers(problem.stack.as_deref())
+        });
+    }
+
+    fn counts(&self, counts: &mut v1::ObjectCounts) {
+        let services = || self.state.services().map(|service| &service.spec.labels);
+        let stacks = self
+            .token
+            .stacks
+            .iter()
+            .filter(|stack| services().any(|labels| owner(labels) == Some(stack)));
+        let volumes = self
+            .state
+            .volumes()
+            .pinned()
+            .filter(|volume| self.has(&volume.labels));
+        [counts.stacks, counts.services, counts.volumes] = [
+            stacks.count(),
+            services().filter(|labels| self.has(labels)).count(),
+            volumes.count(),
+        ]
+        .map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+    }
+
+    fn volume(&self, volume: &mut v1::Volume) -> bool {
+        volume.services.retain(|service| self.has_named(service));
+        self.has(&volume.labels) || !volume.services.is_empty()
+    }
+
+    fn certificates(&self, certificates: &mut Vec<v1::CertificateInfo>) {
+        let routes = self
+            .state
+            .services()
+            .filter(|service| self.has(&service.spec.labels))
+            .flat_map(|service| &service.spec.endpoint.routes);
+        let hosts: std::collections::BTreeSet<_> = routes
+            .flat_map(|route| [Some(route.host.clone()), wildcard_of(&route.host)])
+            .flatten()
+            .collect();
+        certificates
+            .retain(|certificate| certificate.names.iter().any(|name| hosts.contains(name)));
+    }
+}

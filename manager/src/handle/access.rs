@@ -1,0 +1,130 @@
+//! Authenticates tokens against this manager's copy of the state, for the daemon's access port.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use muster_core::state::State;
+use muster_proto::{
+    access_token::{self, Bearer},
+    v1,
+};
+use muster_types::{access::AccessToken, id::TokenId, time::Timestamp};
+use rustls::sign::CertifiedKey;
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+
+use super::Handle;
+use crate::ca;
+
+/// Time for which an unknown token waits. It may be on its way from the leader, and a guess costs as long.
+const UNKNOWN_DELAY: Duration = Duration::from_secs(1);
+/// Interval at which an open stream checks for its token's expiry and for a leader.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without a leader after which streams end, because the removal of their token could be missed.
+const LEADERLESS_MAX: Duration = Duration::from_secs(10);
+
+/// What a manager keeps about its users besides the state.
+#[derive(Debug, Default)]
+pub(crate) struct AccessMemory {
+    pub(crate) used_at: Mutex<BTreeMap<TokenId, Timestamp>>,
+    /// The denied calls in the current minute, by caller.
+    pub(crate) denials: Mutex<BTreeMap<String, u32>>,
+    /// The last overview, and the time at which its state was read.
+    pub(crate) overview: tokio::sync::Mutex<Option<(Instant, Arc<v1::ClusterOverview>)>>,
+}
+
+/// Returns the token unless it was removed or has expired.
+pub(crate) fn valid_token(
+    state: &State,
+    id: TokenId,
+    now: Timestamp,
+) -> Result<&AccessToken, Status> {
+    match state.access().tokens.get(&id) {
+        Some(token) if token.is_expired(now) => Err(Status::unauthenticated(format!(
+            "token {} expired at {}; get a new one from `muster token create`",
+            token.name,
+            token.expires_at.unwrap_or(now)
+        ))),
+        Some(token) => Ok(token),
+        None => Err(unknown_token()),
+    }
+}
+
+fn unknown_token() -> Status {
+    Status::unauthenticated(
+        "the token is wrong or was removed; get a new one from `muster token create`",
+    )
+}
+
+impl Handle {
+    pub async fn authenticate(&self, bearer: Option<Bearer>) -> Result<AccessToken, Status> {
+        let mut changes = self.replica.changes();
+        let known = |state: &State| {
+            let Bearer { id, secret } = bearer?;
+            secret
+                .has_hash(&state.access().tokens.get(&id)?.hash)
+                .then(|| valid_token(state, id, self.platform.clock.now()).cloned())
+        };
+        let arrived = async {
+            loop {
+                if let Some(token) = self.replica.read(known) {
+                    return token;
+                }
+                changes
+                    .changed()
+                    .await
+                    .map_err(|_| crate::status::stopping())?;
+            }
+        };
+        timeout(UNKNOWN_DELAY, arrived)
+            .await
+            .unwrap_or_else(|_| Err(unknown_token()))
+    }
+
+    /// Returns when the calls of this token have to end, with the reason.
+    pub async fn revoked(&self, id: TokenId) -> Status {
+        let (mut changes, mut led_at) = (self.replica.changes(), Instant::now());
+        loop {
+            if let Err(why) = self
+                .replica
+                .read(|state| valid_token(state, id, self.platform.clock.now()).map(drop))
+            {
+                return why;
+            }
+            if self.knows_leader() {
+                led_at = Instant::now();
+            }
+            if led_at.elapsed() > LEADERLESS_MAX
+                || matches!(
+                    timeout(RECHECK_INTERVAL, changes.changed()).await,
+                    Ok(Err(_))
+                )
+            {
+                return Status::unavailable(
+                    "this manager has no leader; try again, or use another manager",
+                );
+            }
+        }
+    }
+
+    #[must_use]
+    pub fn knows_leader(&self) -> bool {
+        self.replica.leadership().borrow().is_known()
+    }
+
+    /// Returns the certificate that a client requests with these protocol names, or else any.
+    #[must_use]
+    pub fn access_certificate(&self, offered: &[&[u8]]) -> Option<Arc<CertifiedKey>> {
+        let stored = self.replica.read(|state| {
+            let all = state.access().certificates.values();
+            all.max_by_key(|one| offered.contains(&&access_token::alpn_of(one.digest)[..]))
+                .cloned()
+        })?;
+        ca::access::open(&self.config.cluster_key, &stored)
+            .ok()
+            .map(Arc::new)
+    }
+}

@@ -1,0 +1,163 @@
+//! Remote access: tokens with their roles, the grants of stacks, and webhooks.
+
+mod grant;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::grant::{Grant, GrantKind, GuardedSetting};
+use crate::{
+    id::{ServiceId, TokenId},
+    time::Timestamp,
+    trust::Digest,
+};
+
+/// The service behind the route of the access host. Its backends are the managers.
+pub const MANAGERS_SERVICE: ServiceId = ServiceId::from_bits(u128::MAX);
+/// The name under which grants apply to every stack, and to services without one.
+pub const EVERY_STACK: &str = "*";
+/// Maximum length of the name of a token or webhook.
+pub const NAME_BYTES_MAX: usize = 63;
+/// Time in which the link of `muster dashboard` has to be opened.
+pub const LOGIN_VALIDITY: Duration = Duration::from_secs(60);
+/// Life of a browser's session: one working day.
+pub const SESSION_VALIDITY: Duration = Duration::from_hours(12);
+
+/// Declares an enum whose variants users write by name.
+macro_rules! named_enum {
+    ($(#[$doc:meta])* $name:ident, $what:literal { $($variant:ident = $text:literal,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+        pub enum $name { $(#[serde(rename = $text)] $variant,)* }
+
+        impl std::fmt::Display for $name {
+            fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                out.pad(match self { $(Self::$variant => $text,)* })
+            }
+        }
+
+        impl std::str::FromStr for $name {
+            type Err = $crate::parse::ParseError;
+
+            fn from_str(text: &str) -> Result<Self, Self::Err> {
+                let accepted = || format!("write one of {}", [$($text),*].join(", "));
+                match text {
+                    $($text => Ok(Self::$variant),)*
+                    _ => Err($crate::parse::ParseError::new($what, text, "it is unknown", accepted())),
+                }
+            }
+        }
+    };
+}
+pub(crate) use named_enum;
+
+named_enum! {
+    /// Each role includes those before it.
+    AccessRole, "role" {
+        Viewer = "viewer",
+        Operator = "operator",
+        Deployer = "deployer",
+        Admin = "admin",
+    }
+}
+
+named_enum! {
+    /// The login code in a link becomes a browser's session when the link is opened.
+    TokenKind, "kind" {
+        Token = "token",
+        LoginCode = "link",
+        Session = "session",
+    }
+}
+
+named_enum! {
+    /// A heartbeat is sent at an interval, whatever the problems are.
+    WebhookFormat, "format" {
+        Json = "json",
+        Slack = "slack",
+        Ntfy = "ntfy",
+        Heartbeat = "heartbeat",
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessToken {
+    pub id: TokenId,
+    pub kind: TokenKind,
+    /// The caller in the audit log. A session has the name of the caller that opened it.
+    pub name: String,
+    pub role: AccessRole,
+    /// Empty for the whole cluster.
+    pub stacks: BTreeSet<String>,
+    /// SHA-256 of the secret.
+    pub hash: Digest,
+    /// The cluster's root at the token's creation. It selects the certificate that the token pins.
+    pub root: Digest,
+    /// The token with which a session ends.
+    pub parent: Option<TokenId>,
+    pub created_at: Timestamp,
+    pub expires_at: Option<Timestamp>,
+}
+
+impl AccessToken {
+    #[must_use]
+    pub fn is_expired(&self, now: Timestamp) -> bool {
+        self.expires_at.is_some_and(|end| end <= now)
+    }
+
+    /// Returns whether the token applies to an object of this stack, or of none.
+    #[must_use]
+    pub fn covers(&self, stack: Option<&str>) -> bool {
+        self.stacks.is_empty() || stack.is_some_and(|stack| self.stacks.contains(stack))
+    }
+}
+
+/// Where managers accept tokens. Both are closed by default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessSettings {
+    pub port: Option<u16>,
+    pub host: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Webhook {
+    pub format: WebhookFormat,
+    /// Name of the secret that holds the URL.
+    pub url_secret: String,
+    /// Time for which a problem has to hold, or the interval of a heartbeat.
+    pub delay: Duration,
+    /// The problems that were announced and have not ended.
+    pub announced: BTreeMap<String, AnnouncedProblem>,
+    /// Why the last delivery failed.
+    pub failure: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnnouncedProblem {
+    pub kind: String,
+    pub subject: String,
+    pub stack: Option<String>,
+    pub since: Timestamp,
+    pub reason: String,
+    pub next_step: String,
+}
+
+/// Checks the name of a token, webhook or context. It has no `@`, so it differs from a local user's.
+pub fn check_name(name: &str) -> Result<String, crate::parse::ParseError> {
+    if name.len() <= NAME_BYTES_MAX && crate::stack::is_valid_name(&name.replace('.', "-")) {
+        return Ok(name.to_owned());
+    }
+    let accepted = format!(
+        "use up to {NAME_BYTES_MAX} letters, digits, dots, - and _, with a letter or digit at the start"
+    );
+    Err(crate::parse::ParseError::new(
+        "name",
+        name,
+        "it is empty, too long or has other characters",
+        accepted,
+    ))
+}

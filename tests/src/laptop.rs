@@ -1,0 +1,196 @@
+//! Three test hosts with a cluster, and a fourth without a daemon, on which a user works.
+
+use std::{
+    env, fs,
+    os::unix::fs::symlink,
+    path::Path,
+    process::{Child, Command},
+};
+
+use muster_chaos::hosts::Hosts;
+use nix::{
+    sys::signal::{Signal, killpg},
+    unistd::Pid,
+};
+
+use crate::{
+    backup_store::output,
+    cluster::Cluster,
+    daemon::{Daemon, Engine},
+    wait,
+};
+
+pub const NODES: usize = 3;
+/// Debian's Python, for which the packages install their libraries.
+pub const PYTHON: &str = "/usr/bin/python3";
+
+#[derive(Debug)]
+pub struct Laptop {
+    pub cluster: Cluster,
+    pub hosts: Hosts,
+    home: tempfile::TempDir,
+}
+
+/// Kills its process group when it is dropped.
+#[derive(Debug)]
+pub struct Background(pub Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = killpg(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGKILL);
+        drop(self.0.wait());
+    }
+}
+
+impl Laptop {
+    #[must_use]
+    pub fn new(binary: &str, engine: &Engine, managers: usize) -> Self {
+        crate::machine::share();
+        let (hosts, home) = (
+            Hosts::make(NODES + 1),
+            tempfile::tempdir().expect("a directory"),
+        );
+        let cluster = Cluster::form(
+            (0..NODES)
+                .map(|host| Daemon::start_at(binary, engine.clone(), hosts.place(host)))
+                .collect(),
+            managers,
+        );
+        cluster.wait_ready(0);
+        // A daemon on a busy machine can stall for longer than the default lease.
+        cluster[0].ok(&["cluster", "update", "--lease", "15s"]);
+        output(hosts.command(NODES, "ip").args(["route", "del", "default"]));
+        symlink(binary, home.path().join("muster")).expect("a link");
+        Self {
+            cluster,
+            hosts,
+            home,
+        }
+    }
+
+    #[must_use]
+    pub fn home(&self) -> &Path {
+        self.home.path()
+    }
+
+    pub fn write(&self, name: &str, content: &str) {
+        fs::write(self.home().join(name), content).expect("a file");
+    }
+
+    /// A script has each node's address, socket and process in `$HOST0`, `$SOCKET0`, `$PID0` and so on. Its command
+    /// `admin` uses the first socket.
+    #[must_use]
+    pub fn shell(&self, host: usize, script: &str) -> Command {
+        let mut shell = self.hosts.command(host, "bash");
+        shell.args([
+            "-eo",
+            "pipefail",
+            "-c",
+            &format!("admin() {{ muster -H $SOCKET0 \"$@\"; }}\n{script}"),
+        ]);
+        let path = format!(
+            "{}:{}",
+            self.home().display(),
+            env::var("PATH").unwrap_or_default()
+        );
+        shell
+            .current_dir(self.home())
+            .env_clear()
+            .env("HOME", self.home())
+            .env("TMPDIR", self.home())
+            .env("PATH", path)
+            .stdin(std::process::Stdio::null());
+        for (number, node) in self.cluster.nodes().iter().enumerate() {
+            shell
+                .env(
+                    format!("HOST{number}"),
+                    self.hosts.address(number).to_string(),
+                )
+                .env(format!("SOCKET{number}"), node.socket());
+            shell.env(
+                format!("PID{number}"),
+                node.pid().unwrap_or_default().to_string(),
+            );
+        }
+        shell
+    }
+
+    /// Returns the output, or that of both streams if the script fails.
+    pub fn run(&self, script: &str) -> Result<String, String> {
+        let output = self.shell(NODES, script).output().expect("bash runs");
+        let [stdout, stderr] = [output.stdout, output.stderr]
+            .map(|bytes| String::from_utf8_lossy(&bytes).trim_end().to_owned());
+        if output.status.success() {
+            Ok(stdout)
+        } else {
+            Err(stdout + &stderr)
+        }
+    }
+
+    pub fn ok(&self, script: &str) -> String {
+        self.run(script)
+            .unwrap_or_else(|said| panic!("{script}: {said}"))
+    }
+
+    pub fn fails(&self, script: &str, reason: &str) -> String {
+        let said = self.run(script).expect_err(script);
+        assert!(said.contains(reason), "{script}: {said}");
+        said
+    }
+
+    pub fn until(&self, script: &str) -> String {
+        wait::until(script, || self.run(script))
+    }
+
+    #[must_use]
+    pub fn spawn(&self, host: usize, script: &str) -> Background {
+        Background(
+            std::os::unix::process::CommandExt::process_group(&mut self.shell(host, script), 0)
+                .spawn()
+                .expect("bash runs"),
+        )
+    }
+
+    /// Creates a token in the file `NAME`, and a context of that name. Returns the token.
+    pub fn add_token(&self, name: &str, flags: &str) -> String {
+        self.ok(&format!(
+            "admin cluster update --access-port 7443; admin token create {name} {flags} >{name}"
+        ));
+        self.ok(&format!(
+            "muster context add --token-file {name} {name} https://{{$HOST0,$HOST1,$HOST2}}:7443"
+        ));
+        self.until(&format!("for host in $HOST0 $HOST1 $HOST2; do MUSTER_TOKEN=$(<{name}) muster -H https://$host:7443 node ls; done"));
+        self.ok(&format!("cat {name}"))
+    }
+
+    /// Loads an image with busybox under each of these names.
+    pub fn load_busybox(&self, names: &[&str]) {
+        for name in names {
+            let image =
+                crate::busybox::ImageFiles::default().into_image(name, &serde_json::json!({}));
+            fs::write(
+                self.home().join("image.tar"),
+                image.archive(name).expect("an archive"),
+            )
+            .expect("a file");
+            self.ok("for socket in $SOCKET0 $SOCKET1 $SOCKET2; do muster -H $socket image load image.tar; done");
+        }
+    }
+
+    /// Runs a script of `tests/browser`, and returns its output.
+    pub fn browse(&self, script: &str) -> String {
+        let mut python = self.spawn(
+            NODES,
+            &format!(
+                "exec timeout 900 {PYTHON} -uB {}/browser/{script} &>browser.log",
+                env!("CARGO_MANIFEST_DIR")
+            ),
+        );
+        let (status, said) = (
+            python.0.wait().expect("python exits"),
+            self.ok("cat browser.log"),
+        );
+        assert!(status.success(), "{said}");
+        said
+    }
+}
