@@ -19,6 +19,7 @@ use tracing::{debug, info, warn};
 
 pub(crate) use self::ledger::ImageLedger;
 use self::ledger::RemovalRule;
+use crate::provisions::Provisions;
 use crate::{
     executor::{
         self, ContainerState, Executor, ExecutorError,
@@ -56,6 +57,7 @@ pub(crate) struct ImageCleanup(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
+    provisions: Arc<Provisions>,
     executor: Arc<dyn Executor>,
     directory: Arc<ContainerDirectory>,
     /// Has the channel of the present session.
@@ -74,6 +76,10 @@ struct CleanupState {
 }
 
 impl ImageCleanup {
+    pub(crate) fn provisions(&self) -> &Arc<Provisions> {
+        &self.0.provisions
+    }
+
     pub(crate) fn new(
         executor: Arc<dyn Executor>,
         directory: Arc<ContainerDirectory>,
@@ -87,6 +93,7 @@ impl ImageCleanup {
             files,
             images: Mutex::new(CleanupState { ledger, fresh }),
             passing: Mutex::default(),
+            provisions: Arc::default(),
         }))
     }
 
@@ -104,7 +111,16 @@ impl ImageCleanup {
         let mut held = store.held(spec).await?;
         let is_pulled = held.is_none();
         if is_pulled {
-            executor.fetch(assignment, &credentials, progress).await?;
+            if let Some(muster_types::pin::ImagePin::Cluster(digest)) = &spec.pin {
+                self.0
+                    .provisions
+                    .daemon()?
+                    .images
+                    .load(spec, digest, progress)
+                    .await?;
+            } else {
+                executor.fetch(assignment, &credentials, progress).await?;
+            }
             held = store.held(spec).await?;
         }
         if let Some(id) = held {

@@ -57,6 +57,7 @@ impl NodeDescriber {
         let engine = executor.describe().await;
         let engine_problems = engine.problems.clone();
         let description = NodeDescription {
+            devices: crate::devices::describe().await,
             networking: networking.borrow().clone(),
             ..describe(engine, &hostname, &muster_version)
         };
@@ -161,12 +162,14 @@ impl NodeDescriber {
             | (EngineHealth::Unavailable(_), EngineHealth::Unavailable(_)) => {}
         }
         self.engine_problems.clone_from(&engine.problems);
+        let devices = crate::devices::describe().await;
         self.publish(|description| {
             let problems = std::mem::take(&mut description.problems);
             let networking = std::mem::take(&mut description.networking);
             *description = NodeDescription {
                 problems,
                 networking,
+                devices,
                 ..describe(engine, &self.hostname, &self.muster_version)
             };
         });
@@ -196,5 +199,6 @@ fn describe(engine: EngineDescription, hostname: &str, version: &str) -> NodeDes
         networking: Networking::default(),
         takes_files: true,
         settings: SettingsLevel::NEWEST,
+        devices: Default::default(),
     }
 }

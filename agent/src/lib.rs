@@ -6,9 +6,11 @@
 
 pub mod agent;
 pub mod clock;
+mod devices;
 pub mod dial;
 pub mod executor;
 pub mod guard;
+mod provisions;
 mod volumes;
 
 mod api_sockets;
@@ -42,6 +44,7 @@ pub use isolation::sentinel::GuardCommand;
 pub use muster_engine::detach;
 pub use muster_ingress as ingress;
 pub use muster_network::Command as NetworkCommand;
+pub use provisions::ClusterImageLoader;
 pub use session::known_managers::LeftBehind;
 pub use shutdown::{ShutdownResult, stop_containers};
 pub use usage::history::UsageRecorder;

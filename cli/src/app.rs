@@ -15,7 +15,7 @@ use crate::{
     error::Error,
     events, exec, file, flags,
     help::{self, HelpLength},
-    image, join_token, local, network, node, notify,
+    image, import, job, join_token, local, network, node, notify,
     out::Out,
     rebalance, registry, route, service, stack,
     standalone::{self, StandaloneCommands},
@@ -72,6 +72,9 @@ enum Command {
     /// Manage stacks: whole applications from Compose files
     #[command(subcommand)]
     Stack(stack::Command),
+    /// Manage jobs with a schedule
+    #[command(subcommand)]
+    Job(job::Command),
     /// Manage nodes
     #[command(subcommand)]
     Node(node::Command),
@@ -90,7 +93,7 @@ enum Command {
     /// Manage the places that backups go to
     #[command(subcommand)]
     BackupStore(backup::store::Command),
-    /// Manage the images of this host
+    /// Manage the images of this host and of the cluster
     #[command(subcommand)]
     Image(image::Command),
     /// Manage secrets, which containers read as files
@@ -114,6 +117,9 @@ enum Command {
     /// Manage the webhooks that are notified of problems
     #[command(subcommand)]
     Notify(notify::Command),
+    /// Take over a running Docker Swarm
+    #[command(subcommand)]
+    Import(import::Command),
     Status(status::Args),
     Dashboard(standalone::dashboard::Args),
     Audit(audit::Args),
@@ -276,7 +282,7 @@ impl App {
             // These repair a choice that fails.
             Command::Context(contexts::Command::Ls(_)) => Ok(choose().unwrap_or_default()),
             Command::Context(_) => Ok(Host::usual()),
-            Command::Image(image::Command::Prune(ref args)) if args.cluster => choose(),
+            Command::Image(ref command) if command.concerns_cluster() => choose(),
             Command::Network(network::Command::Connect(_) | network::Command::Disconnect(_))
             | Command::Image(_)
             | Command::Unlock(_)
@@ -332,6 +338,8 @@ impl App {
             | Command::Backup(_)
             | Command::Info(_)
             | Command::Token(_)
+            | Command::Job(_)
+            | Command::Import(_)
             | Command::Notify(_)
             | Command::Audit(_)
             | Command::Dashboard(_)
@@ -371,6 +379,8 @@ fn execute(
         Command::Context(command) => return contexts::run(command, &mut context),
         Command::Dashboard(args) => return standalone.dashboard(args, &mut context),
         Command::Completion(args) => completion::run(args, &mut context).boxed_local(),
+        Command::Job(command) => job::run(command, &mut context).boxed_local(),
+        Command::Import(command) => import::run(command, standalone, &mut context).boxed_local(),
         Command::Token(args) => token::run(args, &mut context).boxed_local(),
         Command::Notify(args) => notify::run(args, &mut context).boxed_local(),
         Command::Audit(args) => audit::run(args, &mut context).boxed_local(),

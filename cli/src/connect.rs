@@ -217,6 +217,20 @@ impl Daemon {
         DoctorClient::new(self.channel.clone())
     }
 
+    #[must_use]
+    pub fn jobs(&self) -> v1::jobs_client::JobsClient<RetryingChannel> {
+        v1::jobs_client::JobsClient::new(RetryingChannel(self.channel.clone()))
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
+    #[must_use]
+    pub fn cluster_images(
+        &self,
+    ) -> v1::cluster_images_client::ClusterImagesClient<RetryingChannel> {
+        v1::cluster_images_client::ClusterImagesClient::new(RetryingChannel(self.channel.clone()))
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
     /// Returns a client for requests about this host.
     #[must_use]
     pub fn local(&self) -> LocalClient<Transport> {

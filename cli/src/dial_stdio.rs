@@ -40,17 +40,11 @@ pub(crate) fn as_docker(
     environment: &dyn CommandEnvironment,
 ) -> Result<Vec<OsString>, Error> {
     let path = environment.variable("PATH").unwrap_or_default();
-    let is_real = |docker: &std::path::PathBuf| {
-        docker.canonicalize().is_ok_and(|file| {
-            file.is_file()
-                && !file.ends_with("muster")
-                && Some(file) != std::env::current_exe().ok()
-        })
-    };
+
     if let Some(docker) = std::env::split_paths(&path)
         .filter(|dir| dir.is_absolute())
         .map(|dir| dir.join("docker"))
-        .find(is_real)
+        .find(|docker| is_other_program(docker))
     {
         let error = std::process::Command::new(&docker).args(&words[1..]).exec();
         return Err(Error::Failed(format!(
@@ -127,4 +121,11 @@ fn pump(mut from: impl Read, mut to: impl Write) -> io::Result<()> {
             count => to.write_all(&buffer[..count])?,
         }
     }
+}
+
+/// Returns false for the link from `docker` to this binary.
+pub(crate) fn is_other_program(path: &Path) -> bool {
+    path.canonicalize().is_ok_and(|file| {
+        file.is_file() && !file.ends_with("muster") && Some(file) != std::env::current_exe().ok()
+    })
 }

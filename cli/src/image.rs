@@ -1,11 +1,15 @@
 //! `muster image …`: images of this host's container engine. Only `prune --cluster` reaches other nodes.
 
+pub(crate) mod archive;
+pub(crate) mod builder;
 pub mod load;
 pub mod ls;
 pub(crate) mod progress;
 pub mod prune;
 pub mod pull;
+pub mod push;
 pub mod rm;
+pub(crate) mod share;
 
 use clap::Subcommand;
 use muster_proto::v1;
@@ -20,6 +24,7 @@ pub enum Command {
     Ls(ls::Args),
     Prune(prune::Args),
     Pull(pull::Args),
+    Push(push::Args),
     #[command(visible_alias = "remove")]
     Rm(rm::Args),
 }
@@ -30,7 +35,20 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Ls(args) => ls::run(args, context).await,
         Command::Prune(args) => prune::run(args, context).await,
         Command::Pull(args) => pull::run(args, context).await,
+        Command::Push(args) => push::run(args, context).await,
         Command::Rm(args) => rm::run(args, context).await,
+    }
+}
+
+impl Command {
+    pub(crate) fn concerns_cluster(&self) -> bool {
+        match self {
+            Self::Push(_) => true,
+            Self::Ls(args) => args.cluster,
+            Self::Rm(args) => args.cluster,
+            Self::Prune(args) => args.cluster,
+            Self::Load(_) | Self::Pull(_) => false,
+        }
     }
 }
 

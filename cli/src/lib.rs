@@ -30,6 +30,8 @@ pub mod flags;
 pub mod format;
 mod help;
 pub mod image;
+pub mod import;
+pub mod job;
 pub mod join_token;
 pub mod live;
 pub mod local;

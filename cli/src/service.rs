@@ -13,6 +13,7 @@ pub mod ps;
 pub mod resume;
 pub mod rm;
 pub mod rollback;
+pub mod run;
 pub mod scale;
 mod steer;
 pub mod tasks;
@@ -38,6 +39,7 @@ pub enum Command {
     #[command(visible_alias = "remove")]
     Rm(rm::Args),
     Rollback(rollback::Args),
+    Run(run::Args),
     Scale(scale::Args),
     Update(Box<update::Args>),
 }
@@ -54,6 +56,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Ps(args) => ps::run(args, context).await,
         Command::Rm(args) => rm::run(args, context).await,
         Command::Rollback(args) => rollback::run(args, context).await,
+        Command::Run(args) => run::run(args, context).await,
         Command::Scale(args) => scale::run(args, context).await,
         Command::Update(args) => update::run(*args, context).await,
     }

@@ -18,6 +18,7 @@ pub mod name;
 pub mod networks;
 pub mod order;
 pub mod rollout;
+pub mod runs;
 #[cfg(test)]
 mod tests;
 pub mod words;

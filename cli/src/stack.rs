@@ -1,6 +1,7 @@
 //! `muster stack …`: whole applications from Compose files.
 
 pub mod allow;
+pub mod build;
 pub mod check;
 pub mod config;
 pub mod deploy;
@@ -26,7 +27,8 @@ use crate::{connect::Daemon, context::Context, error::Error, object::Service};
 /// Each command's help is on its arguments.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    Allow(allow::Args),
+    Allow(Box<allow::Args>),
+    Build(build::Args),
     Check(check::Args),
     Config(config::Args),
     #[command(visible_alias = "up")]
@@ -44,7 +46,8 @@ pub enum Command {
 
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
     match command {
-        Command::Allow(args) => allow::run(args, context).await,
+        Command::Allow(args) => allow::run(*args, context).await,
+        Command::Build(args) => build::run(args, context).await,
         Command::Check(args) => check::run(&args, context),
         Command::Config(args) => config::run(&args, context),
         Command::Deploy(args) => deploy::run(args, context).await,

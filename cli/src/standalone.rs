@@ -16,6 +16,11 @@ use muster_proto::v1;
 use crate::{connect::Host, error::Error, local::doctor::DaemonOptions};
 
 pub trait StandaloneCommands {
+    /// Returns an archive with the demo app under this name, if the binary carries the app.
+    fn demo_archive(&self, _name: &str) -> Option<Vec<u8>> {
+        None
+    }
+
     /// The dashboard's crate depends on this one.
     fn dashboard(
         &self,

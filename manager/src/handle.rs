@@ -65,6 +65,7 @@ pub struct Config {
 /// Everything that the services of this manager need.
 #[derive(Clone, Debug)]
 pub struct Handle {
+    pub(crate) run_leases: crate::leader::runs::RunLeases,
     pub(crate) config: Config,
     pub(crate) platform: Platform,
     pub(crate) inbox: Inbox,

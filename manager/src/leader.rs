@@ -14,6 +14,7 @@ pub(crate) mod operations;
 mod planning;
 pub(crate) mod root_rotation;
 pub(crate) mod routes;
+pub(crate) mod runs;
 pub(crate) mod stacks;
 pub(crate) mod volumes;
 

@@ -70,6 +70,8 @@ pub(crate) fn rejected(rejection: &Rejection) -> Status {
         | Rejection::Operation(_)
         | Rejection::Routing(_)
         | Rejection::Access(_)
+        | Rejection::Image(_)
+        | Rejection::Run(_)
         | Rejection::LastManager(_)
         | Rejection::RotationUnderWay
         | Rejection::NotCertified(_)

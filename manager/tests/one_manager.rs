@@ -164,6 +164,7 @@ fn describe(id: NodeId, address: &str) -> Command {
         problems: Vec::new(),
         muster_version: "0.1.0".into(),
         takes_files: true,
+        devices: Default::default(),
         settings: SettingsLevel::NEWEST,
         networking: Default::default(),
     };

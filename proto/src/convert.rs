@@ -20,6 +20,7 @@ mod choice;
 mod cluster;
 mod container;
 mod credentials;
+mod delivery;
 mod event;
 mod field;
 mod file;

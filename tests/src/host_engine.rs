@@ -41,7 +41,15 @@ impl HostEngine {
         let dir = hosts.dir().join(hosts.namespace(host));
         fs::create_dir_all(&dir).expect("a directory for the engine");
         // Keeps the engine from reading the machine's settings.
-        fs::write(dir.join("engine.json"), settings).expect("a settings file");
+        let mut settings: serde_json::Map<_, _> = serde_json::from_str(settings).expect("JSON");
+        settings
+            .entry("storage-driver")
+            .or_insert_with(|| docker::storage_driver().into());
+        fs::write(
+            dir.join("engine.json"),
+            serde_json::Value::from(settings).to_string(),
+        )
+        .expect("a settings file");
         // Files that a killed engine leaves behind.
         for left in ["engine.pid", "docker.sock"] {
             drop(fs::remove_file(dir.join(left)));
@@ -153,12 +161,7 @@ fn spawn(mut through: Command, cgroup: &str, dir: &Path) -> Child {
             &format!("unix://{}", dir.join("docker.sock").display()),
         ])
         // The test hosts search for processes of containers in this cgroup.
-        .args([
-            "--storage-driver",
-            &docker::storage_driver(),
-            "--cgroup-parent",
-            &format!("/{cgroup}"),
-        ])
+        .args(["--cgroup-parent", &format!("/{cgroup}")])
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(log)

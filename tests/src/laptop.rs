@@ -14,9 +14,9 @@ use nix::{
 };
 
 use crate::{
-    backup_store::output,
     cluster::Cluster,
     daemon::{Daemon, Engine},
+    host_engine::HostEngine,
     wait,
 };
 
@@ -27,6 +27,8 @@ pub const PYTHON: &str = "/usr/bin/python3";
 #[derive(Debug)]
 pub struct Laptop {
     pub cluster: Cluster,
+    /// With Docker Engine, each node has its own.
+    pub engines: Vec<HostEngine>,
     pub hosts: Hosts,
     home: tempfile::TempDir,
 }
@@ -45,24 +47,48 @@ impl Drop for Background {
 impl Laptop {
     #[must_use]
     pub fn new(binary: &str, engine: &Engine, managers: usize) -> Self {
+        Self::with_nodes(binary, engine, NODES, managers)
+    }
+
+    /// The laptop is the host after the last node.
+    #[must_use]
+    pub fn with_nodes(binary: &str, engine: &Engine, nodes: usize, managers: usize) -> Self {
         crate::machine::share();
         let (hosts, home) = (
-            Hosts::make(NODES + 1),
+            Hosts::make(nodes + 1),
             tempfile::tempdir().expect("a directory"),
         );
-        let cluster = Cluster::form(
-            (0..NODES)
-                .map(|host| Daemon::start_at(binary, engine.clone(), hosts.place(host)))
-                .collect(),
-            managers,
+        // Each engine chooses its fastest driver.
+        let settings = format!(
+            r#"{{"storage-driver": "", "insecure-registries": ["{}:5000"]}}"#,
+            hosts.address(nodes)
         );
+        let engines: Vec<_> = (0..nodes)
+            .filter(|_| *engine == Engine::Docker)
+            .map(|host| HostEngine::start_with(&hosts, host, &settings))
+            .collect();
+        let start = |host| {
+            let own = engines
+                .get(host)
+                .map(|own: &HostEngine| Engine::DockerAt(own.socket()));
+            let mut daemon =
+                Daemon::prepare(binary, own.unwrap_or(engine.clone()), hosts.place(host));
+            if *engine == Engine::Embedded {
+                daemon.separate_images();
+            }
+            daemon.restart();
+            daemon
+        };
+        let cluster = Cluster::form((0..nodes).map(start).collect(), managers);
         cluster.wait_ready(0);
+        hosts.remove_routes_out();
         // A daemon on a busy machine can stall for longer than the default lease.
         cluster[0].ok(&["cluster", "update", "--lease", "15s"]);
-        output(hosts.command(NODES, "ip").args(["route", "del", "default"]));
+
         symlink(binary, home.path().join("muster")).expect("a link");
         Self {
             cluster,
+            engines,
             hosts,
             home,
         }
@@ -77,7 +103,8 @@ impl Laptop {
         fs::write(self.home().join(name), content).expect("a file");
     }
 
-    /// A script has each node's address, socket and process in `$HOST0`, `$SOCKET0`, `$PID0` and so on. Its command
+    /// A script has each node's address, socket and process in `$HOST0`, `$SOCKET0` and `$PID0`, its data in `$DATA0`, and its
+    /// Docker Engine in `$DOCKER0`. Its command
     /// `admin` uses the first socket.
     #[must_use]
     pub fn shell(&self, host: usize, script: &str) -> Command {
@@ -100,13 +127,21 @@ impl Laptop {
             .env("TMPDIR", self.home())
             .env("PATH", path)
             .stdin(std::process::Stdio::null());
+        shell.env("MUSTER_BUILDER", "none");
+        for (number, engine) in self.engines.iter().enumerate() {
+            shell.env(
+                format!("DOCKER{number}"),
+                format!("unix://{}", engine.socket().display()),
+            );
+        }
         for (number, node) in self.cluster.nodes().iter().enumerate() {
             shell
                 .env(
                     format!("HOST{number}"),
                     self.hosts.address(number).to_string(),
                 )
-                .env(format!("SOCKET{number}"), node.socket());
+                .env(format!("SOCKET{number}"), node.socket())
+                .env(format!("DATA{number}"), node.data_dir());
             shell.env(
                 format!("PID{number}"),
                 node.pid().unwrap_or_default().to_string(),
@@ -117,7 +152,10 @@ impl Laptop {
 
     /// Returns the output, or that of both streams if the script fails.
     pub fn run(&self, script: &str) -> Result<String, String> {
-        let output = self.shell(NODES, script).output().expect("bash runs");
+        let output = self
+            .shell(self.hosts.count() - 1, script)
+            .output()
+            .expect("bash runs");
         let [stdout, stderr] = [output.stdout, output.stderr]
             .map(|bytes| String::from_utf8_lossy(&bytes).trim_end().to_owned());
         if output.status.success() {
@@ -159,7 +197,7 @@ impl Laptop {
         self.ok(&format!(
             "muster context add --token-file {name} {name} https://{{$HOST0,$HOST1,$HOST2}}:7443"
         ));
-        self.until(&format!("for host in $HOST0 $HOST1 $HOST2; do MUSTER_TOKEN=$(<{name}) muster -H https://$host:7443 node ls; done"));
+        self.until(&format!("for host in $(echo $HOST0 $HOST1 $HOST2 | cut -d' ' -f-$(admin node ls -q --filter role=manager | wc -l)); do MUSTER_TOKEN=$(<{name}) muster -H https://$host:7443 node ls; done"));
         self.ok(&format!("cat {name}"))
     }
 

@@ -57,6 +57,7 @@ pub struct Definition {
     pub hosts: String,
     pub resolv_conf: String,
     pub log: LogLimits,
+    pub host: HostAccess,
 }
 
 /// Zero means no limit.
@@ -176,4 +177,31 @@ impl Default for LogLimits {
             files: 3,
         }
     }
+}
+
+/// What a container has of its host beyond the defaults.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostAccess {
+    pub devices: Vec<DeviceNode>,
+    /// It may open every device, and write to `/sys`.
+    pub is_privileged: bool,
+    pub lacks_seccomp: bool,
+    pub shows_system_paths: bool,
+    pub shares_pid: bool,
+    pub shares_ipc: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceNode {
+    /// In the container.
+    pub path: PathBuf,
+    pub is_block: bool,
+    pub major: u32,
+    pub minor: u32,
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    /// Some of the letters `rwm`.
+    pub access: String,
 }

@@ -23,6 +23,7 @@ const SHIFT_RIGHT: u8 = 0x77;
 const AND: u8 = 0x57;
 const JUMP_IF_EQUAL: u8 = 0x15;
 const JUMP_UNLESS_EQUAL: u8 = 0x55;
+const JUMP_IF_ANY_BIT: u8 = 0x45;
 const EXIT: u8 = 0x95;
 
 /// Values of `linux/bpf.h`.
@@ -31,7 +32,10 @@ const PROGRAM_ATTACH: i32 = 8;
 const TYPE_CGROUP_DEVICE: u32 = 15;
 const ATTACH_CGROUP_DEVICE: i32 = 6;
 const CHARACTER_DEVICE: i32 = 2;
+const BLOCK_DEVICE: i32 = 1;
 const MAKE_NODE: i32 = 1;
+const READ: i32 = 2;
+const WRITE: i32 = 4;
 
 const fn op(code: u8, to: u8, from: u8, offset: i16, value: i32) -> Instruction {
     Instruction {
@@ -43,7 +47,7 @@ const fn op(code: u8, to: u8, from: u8, offset: i16, value: i32) -> Instruction 
 }
 
 /// Allows to make every node, and to open those of [`DEVICES`].
-fn program() -> Vec<Instruction> {
+fn program(devices: &[crate::DeviceNode]) -> Vec<Instruction> {
     let mut rows = vec![
         op(LOAD_WORD, 2, 1, 0, 0), // r2 = access << 16 | type
         op(LOAD_WORD, 4, 1, 4, 0), // r4 = major number
@@ -54,10 +58,36 @@ fn program() -> Vec<Instruction> {
         op(SET, 0, 0, 0, 1),          // r0 = allowed
         op(JUMP_UNLESS_EQUAL, 3, 0, 1, MAKE_NODE),
         op(EXIT, 0, 0, 0, 0),
+    ];
+    for device in devices {
+        let forbidden = [('r', READ), ('w', WRITE)]
+            .into_iter()
+            .filter(|(letter, _)| !device.access.contains(*letter))
+            .map(|(_, bit)| bit)
+            .sum();
+        rows.extend([
+            op(
+                JUMP_UNLESS_EQUAL,
+                2,
+                0,
+                4,
+                if device.is_block {
+                    BLOCK_DEVICE
+                } else {
+                    CHARACTER_DEVICE
+                },
+            ),
+            op(JUMP_UNLESS_EQUAL, 4, 0, 3, device.major.cast_signed()),
+            op(JUMP_UNLESS_EQUAL, 5, 0, 2, device.minor.cast_signed()),
+            op(JUMP_IF_ANY_BIT, 3, 0, 1, forbidden),
+            op(EXIT, 0, 0, 0, 0),
+        ]);
+    }
+    rows.extend([
         op(JUMP_IF_EQUAL, 2, 0, 2, CHARACTER_DEVICE),
         op(SET, 0, 0, 0, 0),
         op(EXIT, 0, 0, 0, 0),
-    ];
+    ]);
     for (major, minor) in DEVICES {
         let major = i32::try_from(major).unwrap_or(-1);
         match minor.and_then(|minor| i32::try_from(minor).ok()) {
@@ -91,8 +121,11 @@ fn bpf(command: i32, attributes: &mut [u8; 128]) -> io::Result<i32> {
 }
 
 /// Restricts the processes of a cgroup. The program goes with the cgroup.
-pub(crate) fn restrict(cgroup: &Path) -> io::Result<()> {
-    let rows = program();
+pub(crate) fn restrict(cgroup: &Path, host: &crate::HostAccess) -> io::Result<()> {
+    if host.is_privileged {
+        return Ok(());
+    }
+    let rows = program(&host.devices);
     let licence = c"Apache-2.0";
     let mut load = [0; 128];
     load[0..4].copy_from_slice(&TYPE_CGROUP_DEVICE.to_ne_bytes());

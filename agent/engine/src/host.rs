@@ -78,7 +78,7 @@ pub(crate) fn check_cgroups() -> Result<(), String> {
         )
     })?;
     let restricted = if is_unified {
-        devices::restrict(&trial)
+        devices::restrict(&trial, &Default::default())
     } else {
         Ok(())
     };

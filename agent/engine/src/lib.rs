@@ -50,8 +50,8 @@ pub use self::{
     containers::{ContainerTimes, Containers, Exit, LossReason, State},
     control::{Control, ControlRequest, ShimMessage},
     definition::{
-        Definition, Interface, Limits, LogLimits, Mount, MountSource, Network, PortReservation,
-        Protocol, Rlimit,
+        Definition, DeviceNode, HostAccess, Interface, Limits, LogLimits, Mount, MountSource,
+        Network, PortReservation, Protocol, Rlimit,
     },
     detach::detach,
     log::{Line, Reader},

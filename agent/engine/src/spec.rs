@@ -147,12 +147,10 @@ pub(crate) fn container(
     late: &[LateMount],
     ids: &UserIds,
 ) -> Value {
-    let mut namespaces = vec![
-        json!({ "type": "mount" }),
-        json!({ "type": "uts" }),
-        json!({ "type": "pid" }),
-        json!({ "type": "ipc" }),
-    ];
+    let mut namespaces = vec![json!({ "type": "mount" }), json!({ "type": "uts" })];
+    let host = &definition.host;
+    namespaces.extend((!host.shares_pid).then(|| json!({ "type": "pid" })));
+    namespaces.extend((!host.shares_ipc).then(|| json!({ "type": "ipc" })));
     if let Network::Own(_) = definition.network {
         // By path, although the process is in it already: commands join only what the spec lists.
         let path = format!("/proc/{}/ns/net", std::process::id());
@@ -161,7 +159,7 @@ pub(crate) fn container(
     if cgroup::is_unified() {
         namespaces.push(json!({ "type": "cgroup" }));
     }
-    json!({
+    let mut spec = json!({
         "ociVersion": "1.0.2",
         "root": { "path": root, "readonly": definition.read_only },
         "hostname": definition.hostname,
@@ -185,7 +183,9 @@ pub(crate) fn container(
             "maskedPaths": MASKED,
             "readonlyPaths": read_only_paths(),
         },
-    })
+    });
+    open_host(&mut spec, host, late);
+    spec
 }
 
 /// Returns the process of a command in a container, from the container's own process.
@@ -341,4 +341,45 @@ fn mounts(late: &[LateMount]) -> Vec<Value> {
         json!({ "destination": mount.target, "type": "bind", "source": mount.source, "options": options })
     }));
     mounts
+}
+
+/// Adds the host's devices to a spec, and takes away the restrictions that the container is free of.
+fn open_host(spec: &mut Value, host: &crate::HostAccess, late: &[LateMount]) {
+    let linux = &mut spec["linux"];
+    if host.shows_system_paths {
+        (linux["maskedPaths"], linux["readonlyPaths"]) = (json!([]), json!([]));
+    }
+    let (mut rules, mut nodes) = (devices(), Vec::new());
+    for device in &host.devices {
+        let (kind, major, minor) = (
+            if device.is_block { "b" } else { "c" },
+            device.major,
+            device.minor,
+        );
+        rules.push(json!({ "allow": true, "type": kind, "major": major, "minor": minor, "access": device.access }));
+        // Below a bind mount, the file is there already.
+        if !late
+            .iter()
+            .any(|mount| device.path.starts_with(&mount.target))
+        {
+            nodes.push(json!({
+                "path": device.path, "type": kind, "major": major, "minor": minor,
+                "fileMode": device.mode, "uid": device.uid, "gid": device.gid,
+            }));
+        }
+    }
+    linux["devices"] = nodes.into();
+    linux["resources"]["devices"] = if host.is_privileged {
+        json!([{ "allow": true, "access": "rwm" }])
+    } else {
+        rules.into()
+    };
+    for mount in spec["mounts"].as_array_mut().into_iter().flatten() {
+        if host.is_privileged && (mount["type"] == "sysfs" || mount["type"] == "cgroup") {
+            mount["options"] = json!(["nosuid", "noexec", "nodev"]);
+        } else if host.shares_ipc && mount["type"] == "tmpfs" && mount["destination"] == "/dev/shm"
+        {
+            *mount = json!({ "destination": "/dev/shm", "type": "bind", "source": "/dev/shm", "options": ["rbind"] });
+        }
+    }
 }

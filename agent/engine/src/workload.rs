@@ -85,7 +85,11 @@ impl Workload {
             .iter()
             .any(|name| name == spec::SYS_ADMIN);
         Self {
-            filter: seccomp::filter(&definition.capabilities),
+            filter: if definition.host.lacks_seccomp {
+                Vec::new()
+            } else {
+                seccomp::filter(&definition.capabilities)
+            },
             drops_sys_admin: definition.allows_new_privileges && !is_admin,
             ..Self::default()
         }

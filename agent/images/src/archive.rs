@@ -94,6 +94,7 @@ impl Store {
             if self.has_layer(name) {
                 continue;
             }
+            let place = place.clone().map_err(LoadError::Archive)?;
             let input = reopen(archive, place.position).map_err(failed)?;
             let dir = scratch.path().join(format!("{number}-{index}"));
             let size = Some(place.size);

@@ -58,6 +58,25 @@ pub struct Handle {
 }
 
 impl Handle {
+    /// Gives the agent what only the daemon has. Call it before the agent runs.
+    pub fn provide(
+        &self,
+        images: std::sync::Arc<dyn crate::ClusterImageLoader>,
+        idle_program: fn() -> &'static [u8],
+    ) {
+        drop(
+            self.containers
+                .cleanup
+                .provisions()
+                .daemon
+                .set(crate::provisions::DaemonServices {
+                    dir: self.dir.clone(),
+                    images,
+                    idle_program,
+                }),
+        );
+    }
+
     /// Returns the description that the node last reported.
     #[must_use]
     pub fn description(&self) -> NodeDescription {

@@ -81,7 +81,9 @@ impl ImageLedger {
                 return false;
             };
             // Containerd's store lists digests among the tags.
-            let tags = image.tags.iter().filter(|tag| !tag.contains('@'));
+            let tags = image.tags.iter().filter(|tag| {
+                !tag.contains('@') && !tag.starts_with(&muster_types::cluster_image::engine_tag(""))
+            });
             let tags: BTreeSet<String> = tags.map(|tag| pin::full_tag(tag)).collect();
             let mut names = [&image.id].into_iter().chain(&entry.digests).chain(&tags);
             if image.is_used || names.any(|name| needed.contains(name)) {

@@ -12,6 +12,7 @@ mod journal;
 mod logs;
 mod mounts;
 mod outside;
+mod privileges;
 mod running;
 mod volumes;
 

@@ -169,7 +169,7 @@ impl Actor {
         let (executor, reporter) = (&self.context.executor, &self.reporter);
         let networks = &self.context.networks;
         let progress = |message| reporter.chat(message);
-        let mounted = self.context.api_sockets.mounted_in(assignment);
+        let mut mounted = self.context.api_sockets.mounted_in(assignment);
         let mut permit = None;
         let prepared = async {
             executor::check(assignment)?;
@@ -177,6 +177,11 @@ impl Actor {
             if let Err(why) = networks.ready(assignment, &|why| reporter.waits(why)).await {
                 return Ok(Preparation::Misplaced(why));
             }
+            self.context
+                .cleanup
+                .provisions()
+                .add_to(&mut mounted, &**executor, &progress)
+                .await?;
             permit = starts.acquire_owned().await.ok();
             self.context.volumes.claim_all(&self.assignment()).await?;
             executor
@@ -453,6 +458,11 @@ impl Actor {
         self.reporter.finalize(outcome, log_tail).await;
         self.context.networks.finish(self.task());
         self.context.files.release(self.task());
+        self.context
+            .cleanup
+            .provisions()
+            .claims
+            .release(self.task());
         self.context.ingress.set_mounts(self.task(), Vec::new());
         self.guarded = None;
         match self.leftover {

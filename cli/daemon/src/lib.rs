@@ -8,6 +8,7 @@ mod access;
 mod advertise;
 mod api_sockets;
 mod clock;
+mod cluster_images;
 mod component;
 mod containers;
 mod data_dir;
@@ -53,8 +54,9 @@ mod socket;
 mod stored_identity;
 
 use muster_proto::v1::{
-    routes_server::RoutesServer, stacks_server::StacksServer, volume_data_server::VolumeDataServer,
-    volumes_server::VolumesServer,
+    cluster_images_server::ClusterImagesServer, image_data_server::ImageDataServer,
+    jobs_server::JobsServer, routes_server::RoutesServer, stacks_server::StacksServer,
+    volume_data_server::VolumeDataServer, volumes_server::VolumesServer,
 };
 use std::sync::Arc;
 
@@ -129,6 +131,13 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
                 Arc::clone(&host),
             )))
             .add_service(host.proxy())
+            .add_service(proxy::ServiceProxy::<JobsServer<()>>::new(host.proxy()))
+            .add_service(proxy::ServiceProxy::<ClusterImagesServer<()>>::new(
+                host.proxy(),
+            ))
+            .add_service(proxy::ServiceProxy::<ImageDataServer<()>>::new(
+                host.proxy(),
+            ))
             .add_service(proxy::ServiceProxy::<AccessServer<()>>::new(host.proxy()))
             .add_service(proxy::ServiceProxy::<AuditServer<()>>::new(host.proxy()))
             .add_service(proxy::ServiceProxy::<OverviewServer<()>>::new(host.proxy()))

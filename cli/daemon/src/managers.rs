@@ -134,6 +134,25 @@ impl Managers {
         .await
     }
 
+    pub(super) async fn find_image(
+        &self,
+        digest: &str,
+    ) -> Result<v1::ClusterImage, ManagerCallError> {
+        self.call_any(|channel| {
+            let request = v1::BlobRequest {
+                digest: digest.to_owned(),
+                verify: false,
+            };
+            async move {
+                v1::image_data_client::ImageDataClient::new(channel)
+                    .find_image(request)
+                    .await
+                    .map(tonic::Response::into_inner)
+            }
+        })
+        .await
+    }
+
     pub(super) async fn note_call(&self, record: v1::AuditRecord) -> Result<(), ManagerCallError> {
         self.call_any(|channel| {
             let (mut client, record) =

@@ -36,6 +36,7 @@ use super::{
     record::{Lock, Record},
     recover,
 };
+use crate::cluster_images::NodeImageStore;
 use crate::{
     component::Component, containers::Containers, manager_addresses::ManagerAddresses,
     proxy::ManagerProxy, router::Router,
@@ -108,8 +109,9 @@ impl Member {
             handle.clone(),
             record.node_id,
         ));
+        let images = NodeImageStore::attach(&environment, &record, &keeper, &handle);
         let port = Port::new(
-            port_options(&keeper, &environment.proxy, &handle, &usage),
+            port_options(&keeper, &environment.proxy, &handle, &usage, images),
             listener,
         );
         let failures = environment.failures.clone();
@@ -346,10 +348,12 @@ impl Member {
         );
         let part = Component::run("manager", &self.environment.failures, |shutdown| {
             let gateway = Arc::clone(&gateway);
+            let images = handle.images(Arc::new(crate::dial::TlsDialer::new(self.keeper.clone())));
             async move {
                 tokio::select! {
                     exited = run_until_shutdown(manager, proxy, shutdown) => exited,
                     never = gateway.run() => match never {},
+                    never = images.keep_copies() => match never {},
                 }
             }
         });
@@ -415,6 +419,7 @@ fn port_options(
     proxy: &ManagerProxy,
     agent: &muster_agent::Handle,
     usage: &Arc<muster_agent::UsageRecorder>,
+    images: NodeImageStore,
 ) -> port::Options {
     let (ingress, carrier) = (agent.ingress(), agent.clone());
     let hops = match ingress.proxy().cloned() {
@@ -431,6 +436,7 @@ fn port_options(
             agent.clone(),
             keeper.clone(),
             Arc::clone(usage),
+            images,
         ))),
         access: Some(proxy.clone()),
         hops,

@@ -15,13 +15,14 @@ use muster_proto::v1::{
     self,
     node_containers_server::NodeContainersServer,
     node_doctor_server::NodeDoctorServer,
+    node_images_server::NodeImagesServer,
     node_usage_server::NodeUsageServer,
     whereabouts_server::{Whereabouts, WhereaboutsServer},
 };
 use tonic::{Request, Response, Status, body::Body, server::NamedService};
 use tower::Service;
 
-use crate::{doctor::probe::Responder, proxy::ManagerProxy};
+use crate::{cluster_images::NodeImageStore, doctor::probe::Responder, proxy::ManagerProxy};
 
 /// Maximum number of managers in one call, and maximum length of each address. Muster's own calls
 /// stay within both limits.
@@ -35,6 +36,7 @@ pub(super) struct Router {
     containers: NodeContainersServer<Containers>,
     volumes: NodeVolumeDataServer<VolumeData>,
     doctor: NodeDoctorServer<Responder>,
+    images: NodeImagesServer<NodeImageStore>,
     usage: NodeUsageServer<muster_agent::UsageRecorder>,
 }
 
@@ -50,6 +52,7 @@ impl Router {
         agent: muster_agent::Handle,
         keeper: IdentityKeeper,
         usage: std::sync::Arc<muster_agent::UsageRecorder>,
+        images: NodeImageStore,
     ) -> Self {
         Self {
             doctor: NodeDoctorServer::new(Responder {
@@ -58,6 +61,7 @@ impl Router {
             }),
             proxy,
             usage: NodeUsageServer::from_arc(usage),
+            images: NodeImagesServer::new(images),
             containers: NodeContainersServer::new(agent.containers()),
             volumes: NodeVolumeDataServer::new(agent.containers().volume_data()),
             everywhere: WhereaboutsServer::new(WhereaboutsService { agent }),
@@ -89,6 +93,8 @@ impl Service<http::Request<Body>> for Router {
             self.doctor.call(request).boxed()
         } else if service == Some(NodeUsageServer::<()>::NAME) {
             self.usage.call(request).boxed()
+        } else if service == Some(NodeImagesServer::<()>::NAME) {
+            self.images.call(request).boxed()
         } else {
             self.proxy.call(request)
         }

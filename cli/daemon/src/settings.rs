@@ -26,6 +26,8 @@ pub enum Engine {
 
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// Returns a static executable that waits, for `service run`.
+    pub idle_program: fn() -> &'static [u8],
     /// Directory for everything that must outlive the daemon.
     pub data_dir: PathBuf,
     /// Address for connections of other nodes. Published ports are opened on the same IP.
@@ -59,6 +61,7 @@ impl Settings {
     #[cfg(test)]
     pub(crate) fn for_tests(dir: &std::path::Path, address: &str) -> Self {
         Self {
+            idle_program: || &[],
             data_dir: dir.to_owned(),
             listen_addr: "127.0.0.1:0".parse().expect("an address"),
             advertise_addr: Some(address.to_owned()),

@@ -52,6 +52,10 @@ struct BuiltinProcesses {
 }
 
 impl StandaloneCommands for BuiltinProcesses {
+    fn demo_archive(&self, name: &str) -> Option<Vec<u8>> {
+        demo::image::Image::new(name).ok()?.archive(name).ok()
+    }
+
     fn dashboard(
         &self,
         args: standalone::dashboard::Args,
@@ -137,6 +141,7 @@ fn settings(args: standalone::daemon::Args, commit: Option<&'static str>) -> Set
         },
         log_level: args.log_level,
         dashboard: Some(muster_dashboard::hosted),
+        idle_program: demo::image::program,
         commit,
     }
 }

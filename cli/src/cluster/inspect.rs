@@ -39,8 +39,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             ) => {}
         response => {
             let settings = response?.into_inner().settings.unwrap_or_default();
-            shown["Spec"]["Access"] =
-                serde_json::json!({"Port": settings.port(), "Host": settings.host()});
+            shown["Spec"]["Access"] = serde_json::json!({"Port": settings.port(), "Host": settings.host(), "Privileges": settings.privileges()});
             lines
                 .heading("Access")
                 .under(
@@ -49,7 +48,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                         .port
                         .map_or("closed".to_owned(), |port| port.to_string()),
                 )
-                .under("Host", settings.host());
+                .under("Host", settings.host())
+                .under("Privileges", settings.privileges());
         }
     }
     args.shape.print(vec![shown], &[lines.text()], context.out)

@@ -97,6 +97,11 @@ pub struct Args {
     /// Host name of a route to the managers, for the dashboard and for tokens, or none (default)
     #[arg(long, value_name = "HOST")]
     pub access_host: Option<String>,
+
+    /// What services may have of their hosts: all, none (default), or a list of devices,
+    /// generic-resources, privileged, security-opt, pid and ipc
+    #[arg(long, value_name = "LIST", value_parser = privileges)]
+    pub allow_privileges: Option<String>,
     #[command(flatten)]
     pub routing: super::routing::RoutingFlags,
 }
@@ -129,6 +134,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let access = Some(v1::AccessSettings {
         port: args.access_port.map(Into::into),
         host,
+        privileges: args.allow_privileges.clone(),
     })
     .filter(|access| *access != v1::AccessSettings::default());
     if !args.names_anything() && routing.is_none() && access.is_none() {
@@ -149,6 +155,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 .await?;
         }
         if let Some(change) = &access {
+            if change.privileges.is_some() {
+                managers::check_settings(&daemon, SettingsLevel::Delivery).await?;
+            }
             daemon
                 .access()
                 .update_access_settings(change.clone())
@@ -229,4 +238,16 @@ impl Args {
         validate::cluster_spec(&spec).map_err(|invalid| Error::Usage(invalid.to_string()))?;
         Ok(spec)
     }
+}
+
+fn privileges(text: &str) -> Result<String, parse::ParseError> {
+    let kinds = match text {
+        "none" => Vec::new(),
+        "all" => muster_types::privileges::Privilege::ALL.into(),
+        list => list
+            .split(',')
+            .map(|kind| kind.trim().parse())
+            .collect::<Result<_, _>>()?,
+    };
+    Ok(Vec::from_iter(kinds.iter().map(ToString::to_string)).join(","))
 }

@@ -27,6 +27,10 @@ pub struct Args {
     /// Show full ids
     #[arg(long)]
     pub no_trunc: bool,
+
+    /// List the images that were pushed to the cluster
+    #[arg(long)]
+    pub cluster: bool,
 }
 
 const COLUMNS: &[Column] = &[
@@ -46,6 +50,20 @@ const DIGEST: &str = "sha256:";
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
+    if args.cluster {
+        let images = daemon
+            .cluster_images()
+            .list_cluster_images(v1::ImageNames::default())
+            .await?
+            .into_inner()
+            .images;
+        let rows = images
+            .into_iter()
+            .map(|image| cluster_row(image, args.no_trunc, context.environment.now()));
+        return args
+            .shape
+            .print(&List::new(CLUSTER_COLUMNS, rows.collect()), context.out);
+    }
     let mut images = daemon.listed_images().await?;
     images.sort_by(|a, b| (b.created_at, &a.id).cmp(&(a.created_at, &b.id)));
     let now = context.environment.now();
@@ -121,7 +139,43 @@ fn row(image: &v1::Image, name: ImageName<'_>, is_full: bool, now: Timestamp) ->
 }
 
 /// Returns an id as tables show it.
-pub(super) fn short(id: &str) -> String {
+pub(crate) fn short(id: &str) -> String {
     let digits = id.strip_prefix(DIGEST).unwrap_or(id);
     digits.chars().take(SHORT_ID_LEN).collect()
+}
+
+const CLUSTER_COLUMNS: &[Column] = &[
+    Column::new("Name", "NAME"),
+    Column::new("Digest", "DIGEST"),
+    Column::new("Pushed", "PUSHED"),
+    Column::new("Size", "SIZE"),
+    Column::new("Platforms", "PLATFORMS"),
+    Column::new("Holders", "HOLDERS"),
+    Column::new("Services", "SERVICES"),
+];
+
+fn cluster_row(image: v1::ClusterImage, is_full: bool, now: Timestamp) -> Vec<String> {
+    let platforms = image
+        .variants
+        .iter()
+        .map(|one| format!("{}/{}", one.os, one.architecture));
+    let mut holders: Vec<_> = image
+        .holders
+        .into_iter()
+        .map(|holder| holder.name)
+        .collect();
+    holders.sort();
+    vec![
+        image.name,
+        if is_full {
+            image.digest
+        } else {
+            short(&image.digest)
+        },
+        ago(Timestamp::from_millis(image.pushed_at), now),
+        show::bytes(image.size_bytes),
+        Vec::from_iter(platforms).join(","),
+        holders.join(","),
+        image.services.join(","),
+    ]
 }

@@ -16,6 +16,10 @@ use crate::{
   muster image rm myapp:1.0.0
   muster image rm $(muster image ls --quiet)")]
 pub struct Args {
+    /// Remove names of the cluster's images; services keep the images that they need
+    #[arg(long)]
+    pub cluster: bool,
+
     /// Names or ids of images
     #[arg(required = true, value_name = "IMAGE")]
     pub images: Vec<String>,
@@ -23,6 +27,17 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
+    if args.cluster {
+        let removed = daemon
+            .cluster_images()
+            .remove_cluster_images(v1::ImageNames { names: args.images })
+            .await?;
+        return removed
+            .get_ref()
+            .names
+            .iter()
+            .try_for_each(|name| context.out.line(name));
+    }
     let mut each = BatchOutcome::default();
     for image in args.images {
         let response = daemon

@@ -64,9 +64,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     if args.dry_run {
         return dry_run::create(&daemon, request, context.out).await;
     }
+    crate::image::share::local_images([image], &daemon, context).await?;
     let created = daemon.control().create_service(request).await?.into_inner();
     context.out.warn(&created.warnings);
     context.out.line(&created.id)?;
+    crate::job::note_next_times(&spec, context);
     let accepted = AcceptedChange {
         service_id: &created.id,
         name: &spec.name,

@@ -103,6 +103,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         let prepare_all = async || Ok(vec![prepare().await?]);
         return dry_run::update(&daemon, prepare_all, context.out).await;
     }
+    crate::image::share::local_images(args.flags.image.as_deref(), &daemon, context).await?;
     let (update, response) =
         retry::when_overtaken(async || prepare().await?.send(&daemon).await).await?;
     context.out.warn(&update.warnings);

@@ -178,6 +178,10 @@ pub fn spec(
     };
     flags.engine.apply(&mut spec.task.container.options);
     job::apply(flags.max_concurrent, &mut spec)?;
+    if flags.common.runs.has_schedule() {
+        // The next due time is the next attempt.
+        spec.task.restart.condition = muster_types::restart::RestartCondition::None;
+    }
     flags.network.apply(&mut spec);
     flags.files.apply(&mut spec.task.container);
     warnings.extend(flags.common.apply(&mut spec)?);
@@ -272,7 +276,12 @@ fn endpoint(flags: &CreateFlags) -> EndpointSpec {
 }
 
 fn mode(flags: &CreateFlags) -> Result<Mode, Error> {
-    match (flags.mode, flags.replicas) {
+    let mode = match (flags.mode, flags.common.runs.has_schedule()) {
+        (ModeFlag::Replicated, true) => ModeFlag::ReplicatedJob,
+        (ModeFlag::Global, true) => ModeFlag::GlobalJob,
+        (mode, _) => mode,
+    };
+    match (mode, flags.replicas) {
         (ModeFlag::Replicated, replicas) => Ok(Mode::Replicated {
             replicas: replicas.unwrap_or(REPLICAS_DEFAULT),
         }),

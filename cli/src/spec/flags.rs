@@ -31,6 +31,9 @@ pub struct CommonFlags {
     pub container: ContainerFlags,
     #[command(flatten)]
     pub engine: EngineFlags,
+
+    #[command(flatten)]
+    pub runs: super::runs::RunFlags,
     /// Let the service's name lead to one virtual address or to each task (default vip)
     ///
     /// With vip, connections are spread over the ready tasks. With dnsrr, the name leads to the
@@ -88,11 +91,10 @@ pub struct ContainerFlags {
     /// Run an init as PID 1 that forwards signals and reaps processes
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub init: Option<bool>,
-    /// Keep sudo and setuid binaries from gaining privileges: no-new-privileges[=true|false|default]
-    ///
-    /// `muster info` shows the cluster's default.
+    /// no-new-privileges[=false|default], seccomp=unconfined, systempaths=unconfined,
+    /// apparmor=PROFILE or label=VALUE; KEY=default removes one
     #[arg(long, value_name = "OPTION", value_parser = SecurityOption::parse)]
-    pub security_opt: Option<SecurityOption>,
+    pub security_opt: Vec<SecurityOption>,
     /// Signal to stop the container (default: the image's, else SIGTERM)
     #[arg(long, value_name = "SIGNAL", value_parser = SignalFlag::parse)]
     pub stop_signal: Option<SignalFlag>,
@@ -115,12 +117,38 @@ impl CommandWords {
 }
 
 /// The choice of no-new-privileges, or `None` for the cluster's default.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SecurityOption(Option<bool>);
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SecurityOption {
+    NoNewPrivileges(Option<bool>),
+    Set(String),
+    Remove(String),
+}
 
 impl SecurityOption {
     fn parse(text: &str) -> Result<Self, parse::ParseError> {
-        parse::no_new_privileges(text).map(Self)
+        match text.strip_suffix("default") {
+            _ if text.starts_with(parse::NO_NEW_PRIVILEGES) => {
+                parse::no_new_privileges(text).map(Self::NoNewPrivileges)
+            }
+            Some(key @ ("seccomp=" | "systempaths=" | "apparmor=" | "label=")) => {
+                Ok(Self::Remove(key.to_owned()))
+            }
+            Some(_) | None => muster_types::privileges::security_option(text).map(Self::Set),
+        }
+    }
+
+    fn apply(&self, container: &mut ContainerSpec) {
+        let all = &mut container.options.privileges.security_options;
+        match self {
+            Self::NoNewPrivileges(choice) => container.no_new_privileges = *choice,
+            Self::Set(option) => {
+                all.retain(|old| {
+                    !(old.starts_with("apparmor=") && option.starts_with("apparmor="))
+                });
+                all.insert(option.clone());
+            }
+            Self::Remove(key) => all.retain(|option| !option.starts_with(key)),
+        }
     }
 }
 
@@ -284,6 +312,7 @@ impl CommonFlags {
     /// Applies the flags to the spec and returns warnings.
     pub fn apply(&self, spec: &mut ServiceSpec) -> Result<Vec<String>, Error> {
         job::check(self, spec)?;
+        self.runs.apply(&mut spec.labels)?;
         self.container.apply(&mut spec.task.container);
         self.engine.apply(&mut spec.task.container.options);
         self.resources.apply(&mut spec.task.resources);
@@ -319,7 +348,7 @@ impl ContainerFlags {
             init,
             stop_signal,
             stop_grace_period,
-            no_new_privileges,
+            no_new_privileges: _,
             // Other groups of flags set these, for `create` and for `update`.
             image: _,
             pin: _,
@@ -343,15 +372,15 @@ impl ContainerFlags {
         set(entrypoint, self.entrypoint.as_ref().map(|words| &words.0));
         set(read_only, self.read_only.as_ref());
         set(init, self.init.as_ref());
-        set(
-            no_new_privileges,
-            self.security_opt.as_ref().map(|option| &option.0),
-        );
+
         set(
             stop_signal,
             self.stop_signal.as_ref().map(|signal| &signal.0),
         );
         set(stop_grace_period, self.stop_grace_period.as_ref());
+        self.security_opt
+            .iter()
+            .for_each(|option| option.apply(container));
     }
 }
 

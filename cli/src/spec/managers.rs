@@ -14,7 +14,15 @@ pub async fn check(daemon: &Daemon, spec: &ServiceSpec) -> Result<(), Error> {
     if let Some(new) = files.iter().find(|file| file.pin.is_none()) {
         daemon.files(new.kind).await?;
     }
-    check_settings(daemon, task.settings()).await
+    check_settings(daemon, level(spec)).await
+}
+
+/// An older leader rejects a mode that it does not know, and ignores the rest.
+#[must_use]
+pub fn level(spec: &ServiceSpec) -> SettingsLevel {
+    Some(spec.settings())
+        .filter(|level| *level >= SettingsLevel::Delivery)
+        .unwrap_or_else(|| spec.task.settings())
 }
 
 /// Fails if the leader does not know these settings.

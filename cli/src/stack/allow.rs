@@ -36,6 +36,14 @@ pub struct Args {
     /// This config of another stack, or of none
     #[arg(long, value_name = "CONFIG")]
     config: Vec<String>,
+    /// This device, as a path or a CDI name
+    #[arg(long, value_name = "DEVICE")]
+    device: Vec<String>,
+
+    /// Pushes of this image, without its tag
+    #[arg(long, value_name = "IMAGE")]
+    image: Vec<String>,
+
     /// This capability
     #[arg(long, value_name = "CAPABILITY")]
     cap_add: Vec<String>,
@@ -43,7 +51,8 @@ pub struct Args {
     #[arg(long, value_name = "STORE")]
     backup_store: Vec<String>,
     /// One of host-network, host-dns, volume-driver, log-driver, priority, sysctls, new-privileges,
-    /// device-files, subnets, aliases and traefik-labels
+    /// device-files, subnets, aliases, traefik-labels, generic-resources, privileged, security-opt,
+    /// pid and ipc
     #[arg(long, value_name = "SETTING")]
     setting: Vec<String>,
 
@@ -67,6 +76,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         (GrantKind::Capability, args.cap_add),
         (GrantKind::BackupStore, args.backup_store),
         (GrantKind::Setting, args.setting),
+        (GrantKind::Device, args.device),
+        (GrantKind::Image, args.image),
     ];
     let grants = flags.iter().flat_map(|(kind, values)| {
         values

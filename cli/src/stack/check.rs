@@ -39,6 +39,21 @@ pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut stack = project.stack(project.name().unwrap_or(read::ANY_NAME), &mut findings);
     stack.read_files(&ComposeEnvironment(context.environment), &mut findings);
     advice::add(&stack, &mut findings);
+    for (key, service) in &stack.services {
+        if let Some(build) = &service.build {
+            let (dir, path) = (
+                args.files.dir(context.environment),
+                format!("services.{key}.build"),
+            );
+            build.command(&stack, &dir, &path, &mut findings);
+            build.advise(
+                &dir,
+                &path,
+                &ComposeEnvironment(context.environment),
+                &mut findings,
+            );
+        }
+    }
     let list = findings.list();
     match args.format {
         CheckFormat::Text => {

@@ -13,6 +13,7 @@ use muster_types::{
 };
 use prost::Message as _;
 
+use super::build::Builds;
 use super::{
     deployment::{Deployment, DeploymentFlags},
     files::{ComposeEnvironment, FileFlags, usable},
@@ -52,6 +53,10 @@ pub struct Args {
     /// Remove services, networks, secrets and configs of the stack that the files do not have
     #[arg(long)]
     pub prune: bool,
+
+    /// Build and push the images of the services that have build:
+    #[arg(long)]
+    pub build: bool,
     #[command(flatten)]
     pub flags: DeploymentFlags,
     /// Look up the digests of these images again (default changed; Swarm: always)
@@ -71,10 +76,20 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let stack = read(&args, context)?;
+    crate::flags::apart(
+        ("--build", args.build),
+        &[
+            ("--dry-run", args.flags.dry_run),
+            (
+                "--resolve-image never",
+                matches!(args.resolve_image, ResolveImage::Never),
+            ),
+        ],
+    )?;
+    let (stack, builds) = read(&args, context)?;
     let daemon = context.connect().await?;
     let specs = || stack.services.values().map(|service| &service.spec);
-    let settings = specs().map(|spec| spec.task.settings()).max();
+    let settings = specs().map(managers::level).max();
     managers::check_settings(&daemon, settings.unwrap_or_default()).await?;
     if specs().any(|spec| spec.uses_routing()) {
         managers::check_routes(&daemon).await?;
@@ -96,6 +111,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             "the stack has {size} with its secrets and configs, and {max} are allowed; create large ones separately, and \
              mark them as external"
         )));
+    }
+    super::build::build_and_push(&builds, &daemon, context).await?;
+    if !args.flags.dry_run {
+        super::build::provide_others(&stack, &builds, &daemon, context).await?;
     }
     let deployment = Deployment {
         request,
@@ -146,7 +165,7 @@ fn spec(stack: &Stack, args: &Args, credentials: &DeployCredentials) -> v1::Stac
 }
 
 /// Reads the files without querying the cluster.
-fn read(args: &Args, context: &mut Context<'_>) -> Result<Stack, Error> {
+fn read(args: &Args, context: &mut Context<'_>) -> Result<(Stack, Builds), Error> {
     check_name(&args.stack)?;
     let mut findings = Findings::default();
     let project = args
@@ -155,7 +174,17 @@ fn read(args: &Args, context: &mut Context<'_>) -> Result<Stack, Error> {
     let mut stack = project.stack(&args.stack, &mut findings);
     stack.read_files(&ComposeEnvironment(context.environment), &mut findings);
     muster_compose::volumes::warn(&stack, &mut findings);
+    let builds = if args.build {
+        super::build::commands(&stack, &args.files.dir(context.environment), &mut findings)
+    } else {
+        Builds::new()
+    };
     usable(&findings, context.out)?;
+    check_context(&stack, context)?;
+    Ok((stack, builds))
+}
+
+pub(super) fn check_context(stack: &Stack, context: &Context<'_>) -> Result<(), Error> {
     let used = crate::contexts::name_of(&context.host);
     if let Some(wanted) = stack.context.as_ref().filter(|wanted| **wanted != used) {
         return Err(Error::Failed(format!(
@@ -163,7 +192,7 @@ fn read(args: &Args, context: &mut Context<'_>) -> Result<Stack, Error> {
             QuotedInput(wanted)
         )));
     }
-    Ok(stack)
+    Ok(())
 }
 
 /// Checks a name that becomes the beginning of other names.

@@ -26,6 +26,16 @@ pub struct FileFlags {
 }
 
 impl FileFlags {
+    /// Returns the directory of the first file.
+    pub fn dir(&self, environment: &dyn CommandEnvironment) -> PathBuf {
+        environment.dir().unwrap_or_default().join(
+            self.compose_file
+                .first()
+                .and_then(|file| file.parent())
+                .unwrap_or(Path::new("")),
+        )
+    }
+
     pub fn load(
         &self,
         name: Option<&str>,

@@ -83,6 +83,7 @@ impl TestJudge {
                 .iter()
                 .filter(|task| task.status.state == TaskState::Complete);
             service.run = Some(Arc::new(JobRun {
+                schedule: None,
                 since: service.template_version,
                 started_at: service.updated_at,
                 completed: finished.map(|task| task.slot).collect(),
@@ -203,6 +204,7 @@ fn read_rollout(rollout: &v1::Rollout) -> Rollout {
         PauseReason::Canary,
     ];
     Rollout {
+        hook: None,
         analysis: None,
         state: object::service::rollout_state(&rollout.state).expect("a state"),
         target: TemplateVersion(rollout.target),

@@ -21,9 +21,8 @@ const ENGINE: Equivalent = Missing(
 const COPY: Equivalent = Missing(
     "copy with `muster exec SERVICE tar -C DIRECTORY -c . | tar -x`, or `tar -c . | muster exec -i SERVICE tar -C DIRECTORY -x`",
 );
-const IMAGES: Equivalent = Missing(
-    "use docker for this; `muster image load` and `muster image pull` bring images to a host",
-);
+const IMAGES: Equivalent =
+    Missing("use docker for this; `muster image push` sends an image to the cluster");
 const ADVERTISED: Equivalent = Missing(
     "networks use the advertised address of each node; set that one with `--advertise-addr`",
 );
@@ -59,11 +58,9 @@ pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
     ("image history", IMAGES),
     ("image import", IMAGES),
     ("image inspect", IMAGES),
-    ("image push", IMAGES),
     ("image save", IMAGES),
     ("image tag", IMAGES),
     ("images", Command("image ls")),
-    ("import", IMAGES),
     (
         "inspect",
         Missing("use `muster service inspect` or `muster node inspect`"),
@@ -83,7 +80,7 @@ pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
         Missing("use `muster service ps`, or `muster node ps` for every task of a node"),
     ),
     ("pull", Command("image pull")),
-    ("push", IMAGES),
+    ("push", Command("image push")),
     ("rename", ENGINE),
     ("restart", Command("service update --force")),
     ("rm", Missing("use `muster service rm` or `muster node rm`")),
@@ -265,7 +262,6 @@ const NETWORK: Flags = &[
 /// Flags of `docker service create` and `docker service update`.
 const SERVICE: Flags = &[
     ("credential-spec", NOT_YET),
-    ("generic-resource", NOT_YET),
     ("health-start-interval", NOT_YET),
     ("isolation", NOT_YET),
     ("memory-swap", NOT_YET),
@@ -280,10 +276,8 @@ const SERVICE: Flags = &[
 const RUN: Flags = &[
     ("cpu-shares", NOT_YET),
     ("cpus", Flag("limit-cpu")),
-    ("device", NOT_YET),
     ("dns-opt", Flag("dns-option")),
     ("expose", Flag("publish")),
-    ("gpus", NOT_YET),
     ("i", NOT_YET),
     ("interactive", NOT_YET),
     (
@@ -309,10 +303,6 @@ const RUN: Flags = &[
     ("P", Flag("publish")),
     ("pids-limit", Flag("limit-pids")),
     ("platform", Flag("constraint")),
-    (
-        "privileged",
-        Missing("containers cannot be privileged yet; `--cap-add` gives them single capabilities"),
-    ),
     ("publish-all", Flag("publish")),
     ("pull", BY_ITSELF),
     ("restart", Flag("restart-condition")),

@@ -135,9 +135,20 @@ fn adapt_task(shown: &mut Value, task: &TaskSpec) {
 fn adapt_container(shown: &mut Value, container: &ContainerSpec) {
     add_unset_fields::<docker::container::ContainerSpec>(shown, "Isolation");
     match &container.pin {
-        Some(ImagePin::Digest(digest)) => shown["ImageDigest"] = json!(digest),
+        Some(ImagePin::Digest(digest) | ImagePin::Cluster(digest)) => {
+            shown["ImageDigest"] = json!(digest)
+        }
         Some(ImagePin::LocalId(id)) => shown["ImageID"] = json!(id),
         None => {}
+    }
+    if !container.options.privileges.is_empty() {
+        shown["HostAccess"] = container
+            .options
+            .privileges
+            .list()
+            .into_iter()
+            .map(|(_, text)| text)
+            .collect();
     }
     // Docker's form leaves empty labels out, and keeps an empty `DNSConfig`.
     shown["Labels"] = json!(container.labels);

@@ -59,7 +59,7 @@ pub(super) fn step(operation: &v1::VolumeOperation) -> (&'static str, &'static s
     }
 }
 
-pub(super) fn is_active(operation: &v1::VolumeOperation) -> bool {
+pub(crate) fn is_active(operation: &v1::VolumeOperation) -> bool {
     !matches!(operation.step(), Step::Done | Step::Failed)
 }
 

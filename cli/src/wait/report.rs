@@ -74,6 +74,12 @@ pub fn removed(name: &str) -> String {
 }
 
 fn converged(service: &Service, views: &[SlotTasks<'_>]) -> String {
+    if service.spec.labels.contains_key(muster_types::runs::CRON) {
+        return format!(
+            "job {} runs on its schedule; `muster job ls` shows it",
+            service.spec.name
+        );
+    }
     if service.spec.mode.is_job() {
         let tasks = counted(count(views, SlotPhase::Complete), "task");
         return format!("job {} is complete: {tasks} succeeded", service.spec.name);

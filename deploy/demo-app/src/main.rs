@@ -358,6 +358,15 @@ fn run(args: &[String]) -> io::Result<i32> {
             Ok(code.parse().unwrap_or(1))
         }
         ["echo"] => echo(),
+        // The first process of `muster service run`, and the reader of secrets in `muster import swarm`.
+        ["idle"] => {
+            wait_for_stop();
+            Ok(0)
+        }
+        ["cat", path] => {
+            io::copy(&mut std::fs::File::open(path)?, &mut io::stdout())?;
+            io::stdout().flush().map(|()| 0)
+        }
         ["alloc", mib] => {
             allocate(mib.parse().unwrap_or(1));
             wait_for_stop();

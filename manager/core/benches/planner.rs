@@ -139,6 +139,7 @@ impl World {
             problems: Vec::new(),
             muster_version: "0.1.0".to_owned(),
             takes_files: true,
+            devices: Default::default(),
             settings: SettingsLevel::NEWEST,
             networking: Networking::default(),
         });

@@ -11,12 +11,14 @@ mod attach;
 mod credentials;
 mod execute;
 mod file;
+mod image;
 mod job;
 mod network;
 mod node;
 mod operation;
 mod report;
 mod routing;
+mod run;
 mod service;
 mod stack;
 mod steer;
@@ -255,6 +257,8 @@ fn dispatch(
         Command::AdoptFormat(_) => stamp.version(),
         Command::Stack(command) => stack::apply(state, stamp, command, touched)?,
         Command::Access(command) => access::apply(state, stamp, command, touched)?,
+        Command::Images(command) => image::apply(state, stamp, command)?,
+        Command::Run { service, command } => run::apply(state, stamp, *service, command, touched)?,
         Command::Routing(command) => routing::apply(state, stamp, command, touched)?,
         Command::Volumes(command) => volume::apply(state, stamp, command, touched)?,
         Command::NoteExec { task, program } => {

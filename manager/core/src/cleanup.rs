@@ -34,9 +34,14 @@ pub fn needed_images(state: &State) -> BTreeSet<String> {
 /// that has given up.
 #[must_use]
 pub fn old_tasks(state: &State, node: NodeId, now: Timestamp, retention: Duration) -> Vec<TaskId> {
+    // The logs of a schedule's last runs stay, however rare those are.
     let is_old = |task: &&Task| {
         task.status.state.is_final()
             && !task.status.removed
+            && (retention.is_zero()
+                || state
+                    .service(task.service_id)
+                    .is_none_or(|service| service.schedule().is_none()))
             && now.since(task.status.at) >= retention
             && state
                 .tasks_of_slot(task.service_id, task.slot)

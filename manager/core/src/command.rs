@@ -3,6 +3,7 @@
 mod access;
 mod applications;
 mod compatibility;
+mod delivery;
 mod docker_api;
 mod formats;
 mod operations;
@@ -29,12 +30,13 @@ use muster_types::{
 use serde::{Deserialize, Serialize};
 
 pub use self::formats::{
-    ACCESS, APPLICATIONS, COMPATIBILITY, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE,
+    ACCESS, APPLICATIONS, COMPATIBILITY, DELIVERY, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE,
     HEALTH_TIMING, KEPT_CONTAINERS, LAST_SEEN, LOG_FORMAT, NETWORKS, OPERATIONS, ROUTES, STACKS,
     SWARMS_MEANINGS, VOLUMES,
 };
 pub use self::{
     access::AccessCommand,
+    delivery::{ImageCommand, RunCommand},
     operations::OperationCommand,
     routing::RoutingCommand,
     stacks::{BeginDeployment, ReleasePart, ReleaseSource, Schedule, StackCommand, StepEvent},
@@ -262,6 +264,11 @@ pub enum Command {
     Stack(StackCommand),
     Routing(Box<RoutingCommand>),
     Access(Box<AccessCommand>),
+    Images(Box<ImageCommand>),
+    Run {
+        service: ServiceId,
+        command: Box<RunCommand>,
+    },
     /// Stores the reports of agents about their tasks. A report under a superseded fence is skipped
     /// without affecting the others.
     ReportTasks {
@@ -337,9 +344,11 @@ impl Command {
             Command::AdoptFormat(format) => COMPATIBILITY.max(*format),
             Command::Volumes(VolumeCommand::Operation(_)) => OPERATIONS,
             Command::Volumes(_) => VOLUMES,
+            Command::Images(_) | Command::Run { .. } => DELIVERY,
+            command if delivery::are_in(command) => DELIVERY,
             Command::Access(_) => ACCESS,
             Command::Routing(_) => ROUTES,
-            command if routing::are_in(command) => ROUTES,
+            command if services::any(command, ServiceSpec::uses_routing) => ROUTES,
             Command::Stack(_) => STACKS,
             command if compatibility::are_in(command) => COMPATIBILITY,
             command if docker_api::are_in(command) => DOCKER_API,

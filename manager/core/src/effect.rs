@@ -167,6 +167,7 @@ pub(crate) fn begin_rollout(
         canaries: BTreeSet::new(),
         unfit: BTreeSet::new(),
         analysis: None,
+        hook: None,
     }
 }
 

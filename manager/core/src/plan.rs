@@ -40,7 +40,7 @@ mod reap;
 pub mod rebalance;
 mod restart;
 pub(crate) mod rollout;
-mod rollout_condition;
+pub(crate) mod rollout_condition;
 mod room;
 pub mod schedule;
 pub mod shutdown;
@@ -145,7 +145,10 @@ fn plan_service(pass: &mut PlanPass<'_, '_>, id: ServiceId, part: &PlanScope) {
                 pass.again.insert(id);
                 return;
             }
-            if slot::release_volumes(pass, &service, slot.view) {
+            if service.hook().is_some()
+                && goal::goal(pass, &service, slot.view) == service.template_version
+                || slot::release_volumes(pass, &service, slot.view)
+            {
                 continue;
             }
             if budget.replaces(slot.view.slot) {
@@ -156,6 +159,14 @@ fn plan_service(pass: &mut PlanPass<'_, '_>, id: ServiceId, part: &PlanScope) {
         }
     }
     reap::reap(pass, id, &rows);
+}
+
+/// Returns whether no further attempt follows a task that has terminated.
+pub(crate) fn is_given_up(
+    task: &muster_types::task::Task,
+    now: muster_types::time::Timestamp,
+) -> bool {
+    matches!(restart::after_exit(task, now), restart::AfterExit::Stay(_))
 }
 
 #[cfg(test)]

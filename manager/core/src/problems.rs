@@ -61,6 +61,8 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.extend(state.stacks().filter_map(of_stack));
     problems.extend(of_volumes(state, facts, &down));
     problems.extend(of_backups(state));
+    problems.extend(crate::images::problems(state, &down));
+    problems.extend(state.services().filter_map(crate::runs::problem));
     problems.extend(crate::notifications::problems(state));
     problems.extend(crate::routing::problems(state, facts));
     problems.sort_by(|one, other| one.subject.cmp(&other.subject));

@@ -305,6 +305,7 @@ mod tests {
         let mut job = fixture::service(2);
         job.spec.mode = Mode::GlobalJob;
         job.run = Some(Arc::new(JobRun {
+            schedule: None,
             since: job.template_version,
             started_at: NOW,
             completed: [gone, other].map(Slot::Node).into(),

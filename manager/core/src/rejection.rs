@@ -329,4 +329,8 @@ pub enum Rejection {
     Routing(#[from] crate::routing::RoutingError),
     #[error(transparent)]
     Access(#[from] crate::access::AccessError),
+    #[error(transparent)]
+    Image(#[from] crate::images::ImageError),
+    #[error(transparent)]
+    Run(#[from] crate::runs::RunError),
 }

@@ -32,6 +32,7 @@ use std::{
     sync::Arc,
 };
 
+use muster_types::cluster_image::ClusterImage;
 use muster_types::{
     cluster::Cluster,
     file::{FileKind, StoredFile},
@@ -76,6 +77,8 @@ pub struct State {
     pub(crate) operations: Arc<Operations>,
     pub(crate) routing: Arc<Routing>,
     pub(crate) access: Arc<AccessState>,
+    /// In the order of their pushes.
+    pub(crate) images: Arc<Vec<ClusterImage>>,
     pub(crate) stacks: stacks::Stacks,
     pub(crate) authority: Option<CertificateAuthority>,
     pub(crate) tokens: Tokens,
@@ -220,6 +223,16 @@ impl State {
     #[must_use]
     pub fn uses_routes(&self) -> bool {
         self.newest_entry >= ROUTES
+    }
+
+    #[must_use]
+    pub fn uses_delivery(&self) -> bool {
+        self.newest_entry >= crate::command::DELIVERY
+    }
+
+    #[must_use]
+    pub fn images(&self) -> &[ClusterImage] {
+        &self.images
     }
 
     #[must_use]

@@ -55,6 +55,7 @@ const MEMBERSHIP: &str = "muster.v1.Membership";
 const RAFT: &str = "muster.v1.Raft";
 const WHEREABOUTS: &str = "muster.v1.Whereabouts";
 const EVENTS: &str = "muster.v1.Events";
+const NODE_IMAGES: &str = "muster.v1.NodeImages";
 const NODE_CONTAINERS: &str = "muster.v1.NodeContainers";
 const NODE_VOLUME_DATA: &str = "muster.v1.NodeVolumeData";
 
@@ -82,6 +83,12 @@ const TABLE: &[(&str, &str, Audience)] = &[
     ("muster.v1.NodeUsage", "GetUsage", Audience::Managers),
     (NODE_VOLUME_DATA, "Export", Audience::Managers),
     (NODE_VOLUME_DATA, "Upload", Audience::Managers),
+    ("muster.v1.ImageData", "FindImage", Audience::Nodes),
+    (NODE_IMAGES, "GetBlob", Audience::Nodes),
+    (NODE_IMAGES, "PutBlob", Audience::Managers),
+    (NODE_IMAGES, "CopyBlobs", Audience::Managers),
+    (NODE_IMAGES, "RetainBlobs", Audience::Managers),
+    (NODE_IMAGES, "IdentifyImages", Audience::Managers),
     (DOCTOR, "Examine", Audience::Host),
     (NODE_DOCTOR, "Probe", Audience::Nodes),
     (LOCAL, "Init", Audience::Host),

@@ -229,7 +229,7 @@ fn nodes(state: &State, wanted: &[TaskId]) -> Vec<(Peer, Vec<String>)> {
 }
 
 /// Replaces errors of the connection to the node by a sentence that names the node.
-fn explained(node: &str, error: &Status) -> Status {
+pub(super) fn explained(node: &str, error: &Status) -> Status {
     if error.code() == Code::Unimplemented {
         return Status::failed_precondition(format!(
             "the muster on node {node} is too old for this; upgrade it, and try again"

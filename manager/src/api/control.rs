@@ -14,6 +14,8 @@ mod closed_ports;
 mod cluster;
 mod draining;
 mod files;
+mod images;
+mod jobs;
 mod listing;
 mod lock;
 pub(crate) mod lookup;

@@ -438,14 +438,11 @@ pub(super) async fn start(
         operations,
         latest: Arc::default(),
         access: Arc::default(),
+        run_leases: Arc::default(),
         manager_changes: Arc::new(Semaphore::new(1)),
         streams: Streams::default(),
     };
-    tasks.spawn(
-        handle
-            .platform
-            .run(crate::api::notifier::run(handle.clone(), stop.clone())),
-    );
+    tasks.spawn(handle.platform.run(loops_of(handle.clone(), stop.clone())));
     Ok(Manager {
         handle,
         raft,
@@ -454,4 +451,17 @@ pub(super) async fn start(
         failure,
         dismissed,
     })
+}
+
+async fn loops_of(handle: Handle, stop: CancellationToken) {
+    let starter = crate::leader::runs::RunStarter {
+        replica: handle.replica.clone(),
+        leases: handle.leases.clone(),
+        platform: handle.platform.clone(),
+        clients: Arc::clone(&handle.run_leases),
+    };
+    tokio::join!(
+        starter.run(stop.clone()),
+        crate::api::notifier::run(handle, stop)
+    );
 }

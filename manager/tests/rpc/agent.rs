@@ -53,6 +53,7 @@ pub(crate) fn description(hostname: &str) -> v1::NodeDescription {
         engine_version: "1".to_owned(),
         muster_version: "0.1.0".to_owned(),
         takes_files: true,
+        devices: Default::default(),
         settings: 1,
         ..v1::NodeDescription::default()
     }

@@ -39,6 +39,14 @@ pub fn add(stack: &Stack, findings: &mut Findings) {
             let Some(breach) = practice.breach(&service.spec) else {
                 continue;
             };
+            if practice == Practice::PinnedImages
+                && service
+                    .build
+                    .as_ref()
+                    .is_some_and(|build| build.is_required)
+            {
+                continue;
+            }
             // The file says that there is none, or another service waits for the tasks to finish.
             let is_off = service.spec.task.container.health == HealthPolicy::Disabled;
             if breach == PracticeViolation::NoHealthCheck

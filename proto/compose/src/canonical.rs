@@ -186,6 +186,9 @@ fn service(node: &mut Node, path: &str, origin: &FileContext, findings: &mut Fin
             origin.absolute(file);
         }
     }
+    if let Some(node) = map.get_mut("build") {
+        build(node, &format!("{path}.build"), origin, findings);
+    }
     ports::all(map, path, findings);
     volumes::all(map, path, origin, findings);
 }
@@ -340,6 +343,32 @@ pub fn is_rewritten(text: &str) -> bool {
         Err(_) => plain.parse::<f64>().ok().map(|number| number.to_string()),
     };
     is_in_base || written.is_some_and(|written| written != text)
+}
+
+fn build(node: &mut Node, path: &str, origin: &FileContext, findings: &mut Findings) {
+    wrap(node, "context");
+    let Some(map) = node.as_map_mut() else { return };
+    for key in ["args", "labels", "ssh", "additional_contexts"] {
+        mapping(map, key, path, findings);
+    }
+    for (key, node) in map {
+        let contexts = match key.as_str() {
+            "context" => vec![node],
+            "additional_contexts" => node
+                .as_map_mut()
+                .into_iter()
+                .flat_map(Map::values_mut)
+                .collect(),
+            _ => continue,
+        };
+        // The others are URLs and images.
+        for context in contexts
+            .into_iter()
+            .filter(|context| context.as_text().is_some_and(|text| !text.contains(':')))
+        {
+            origin.absolute(context);
+        }
+    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@
 //! Everything outside of the process is behind [`ProjectInputs`].
 
 pub mod advice;
+pub mod build;
 pub mod canonical;
 pub mod dotenv;
 pub mod finding;

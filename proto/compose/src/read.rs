@@ -9,7 +9,9 @@ mod keys;
 mod mounts;
 mod networks;
 mod ports;
+mod privileges;
 mod routes;
+mod runs;
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,6 +114,7 @@ impl Project {
             .collect();
         stack.networks = networks;
         stack.volumes = volumes;
+        stack.build_secrets = crate::build::secrets(root.get("secrets"));
         if let Some(own) = root.below("x-muster", keys::ROOT_MUSTER, findings) {
             stack.pauses_on_failure = pauses_on_failure(&own, findings).unwrap_or_default();
             stack.context = own.text("context", findings).map(str::to_owned);

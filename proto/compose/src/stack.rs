@@ -26,6 +26,8 @@ pub struct Stack {
     pub pauses_on_failure: bool,
     /// The only context through which the stack may be deployed.
     pub context: Option<String>,
+    /// The sources of the secrets, by their keys, as the option `--secret` of builders takes them.
+    pub build_secrets: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -36,6 +38,7 @@ pub struct StackService {
     pub depends_on: Vec<Dependency>,
     /// The file names the number of replicas. Otherwise, a deployment keeps the service's scale.
     pub has_replicas: bool,
+    pub build: Option<crate::build::Build>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

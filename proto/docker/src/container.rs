@@ -105,6 +105,8 @@ pub(crate) fn write(spec: &domain::container::ContainerSpec, ids: &dyn ObjectIds
         // Docker has these two in the template.
         log: _,
         host_network: _,
+        // Swarm has no such fields. `keep_own` keeps them.
+        privileges: _,
     } = options;
     ContainerSpec {
         image: image.clone(),
@@ -258,6 +260,7 @@ fn read_options(template: &TaskTemplate) -> EngineOptions {
         groups: written.groups.clone(),
         oom_score_adj: written.oom_score_adj,
         host_network: template.networks.iter().any(|one| one.target == HOST),
+        privileges: Default::default(),
     }
 }
 

@@ -261,6 +261,11 @@ pub fn read(
 /// Keeps the settings for which Docker's API has no place.
 fn keep_own(spec: &mut domain::service::ServiceSpec, base: &domain::service::ServiceSpec) {
     spec.task.on_isolation = base.task.on_isolation;
+    spec.task
+        .container
+        .options
+        .privileges
+        .clone_from(&base.task.container.options.privileges);
     spec.endpoint.routes.clone_from(&base.endpoint.routes);
     for (config, own) in [
         (&mut spec.update, &base.update),

@@ -1,5 +1,6 @@
 //! Enums. On the wire, the value zero means that the field was not set, and is rejected.
 
+use muster_types::runs;
 use muster_types::{
     access, audit, endpoint, event, file, isolation, mount, node, practice, progress, restart,
     rollout, task_state, waiting,
@@ -34,8 +35,9 @@ macro_rules! same_variants {
 same_variants! {
     access::AccessRole => AccessRole { Viewer, Operator, Deployer, Admin }
     access::WebhookFormat => WebhookFormat { Json, Slack, Ntfy, Heartbeat }
+    runs::RunResult => RunResult { Running, Succeeded, Failed, TimedOut, Replaced, Skipped, Missed }
     access::GrantKind => GrantKind {
-        Route, Port, Bind, Network, Volume, Secret, Config, Capability, BackupStore, Setting,
+        Route, Port, Bind, Network, Volume, Secret, Config, Capability, BackupStore, Setting, Device, Image,
     }
     audit::AuditResult => AuditResult { Ok, Denied, Failed }
     restart::RestartCondition => RestartCondition { None, OnFailure, Any }

@@ -111,6 +111,7 @@ impl From<&EngineOptions> for v1::EngineOptions {
             groups,
             oom_score_adj,
             host_network,
+            privileges,
         } = domain;
         Self {
             sysctls: sysctls.clone(),
@@ -121,6 +122,7 @@ impl From<&EngineOptions> for v1::EngineOptions {
             groups: groups.clone(),
             oom_score_adj: *oom_score_adj,
             host_network: *host_network,
+            privileges: (!privileges.is_empty()).then(|| privileges.into()),
         }
     }
 }
@@ -138,6 +140,7 @@ impl From<v1::EngineOptions> for EngineOptions {
             groups: wire.groups,
             oom_score_adj: wire.oom_score_adj,
             host_network: wire.host_network,
+            privileges: wire.privileges.unwrap_or_default().into(),
         }
     }
 }
@@ -169,9 +172,12 @@ impl From<&ImagePin> for v1::ImagePin {
     fn from(domain: &ImagePin) -> Self {
         let pin = match domain {
             ImagePin::Digest(digest) => image_pin::Pin::Digest(digest.clone()),
-            ImagePin::LocalId(id) => image_pin::Pin::LocalId(id.clone()),
+            ImagePin::LocalId(id) | ImagePin::Cluster(id) => image_pin::Pin::LocalId(id.clone()),
         };
-        Self { pin: Some(pin) }
+        Self {
+            pin: Some(pin),
+            is_of_cluster: matches!(domain, ImagePin::Cluster(_)),
+        }
     }
 }
 
@@ -180,6 +186,7 @@ impl TryFrom<v1::ImagePin> for ImagePin {
     fn try_from(wire: v1::ImagePin) -> Result<Self> {
         Ok(match field::present("pin", wire.pin)? {
             image_pin::Pin::Digest(digest) => ImagePin::Digest(digest),
+            image_pin::Pin::LocalId(id) if wire.is_of_cluster => ImagePin::Cluster(id),
             image_pin::Pin::LocalId(id) => ImagePin::LocalId(id),
         })
     }

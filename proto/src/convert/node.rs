@@ -32,6 +32,8 @@ impl From<&NodeDescription> for v1::NodeDescription {
             networking: (!domain.networking.is_default()).then(|| (&domain.networking).into()),
             takes_files: domain.takes_files,
             settings: domain.settings.number(),
+            devices: domain.devices.names.iter().cloned().collect(),
+            generic_resources: domain.devices.resources.clone(),
         }
     }
 }
@@ -55,6 +57,10 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             networking: field::optional("networking", wire.networking)?.unwrap_or_default(),
             takes_files: wire.takes_files,
             settings: SettingsLevel::known(wire.settings),
+            devices: muster_types::privileges::NodeDevices {
+                names: wire.devices.into_iter().collect(),
+                resources: wire.generic_resources,
+            },
         })
     }
 }

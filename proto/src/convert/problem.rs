@@ -104,6 +104,8 @@ causes! {
     RoutePortClosed { port, nodes }
     RoutesUnsupported {}
     WebhookFailed { webhook, detail }
+    RunFailed { detail }
+    ImageUnavailable { detail }
     AcmeNotConfigured { route }
     WildcardNotCertified { route }
     OrderFailed { route, detail, retry_at }

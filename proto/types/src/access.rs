@@ -121,6 +121,9 @@ impl AccessToken {
 pub struct AccessSettings {
     pub port: Option<u16>,
     pub host: Option<String>,
+    /// What services may have of their hosts.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub privileges: BTreeSet<crate::privileges::Privilege>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

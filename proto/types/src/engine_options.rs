@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::privileges::Privileges;
+
 /// The kernel accepts adjustments from minus this number to this number.
 pub const OOM_SCORE_MAX: i32 = 1000;
 
@@ -23,6 +25,8 @@ pub struct EngineOptions {
     pub oom_score_adj: i32,
     /// The container has the network of its node instead of one of its own.
     pub host_network: bool,
+    #[serde(skip_serializing_if = "Privileges::is_empty")]
+    pub privileges: Privileges,
 }
 
 impl EngineOptions {

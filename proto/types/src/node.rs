@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
+use crate::privileges::NodeDevices;
 use crate::{
     as_written::AsWritten,
     id::NodeId,
@@ -89,6 +90,8 @@ pub struct NodeDescription {
     /// Newest settings of tasks that the node's version knows.
     #[serde(default, skip_serializing_if = "SettingsLevel::is_first")]
     pub settings: SettingsLevel,
+    #[serde(default, skip_serializing_if = "NodeDevices::is_empty")]
+    pub devices: NodeDevices,
 }
 
 #[expect(

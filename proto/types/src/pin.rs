@@ -15,6 +15,8 @@ pub enum ImagePin {
     /// image can run it. The id is the digest of the image's configuration, or of the manifest if
     /// the engine uses containerd's image store.
     LocalId(String),
+    /// The digest of an image that the cluster keeps. No registry is queried for it.
+    Cluster(String),
 }
 
 /// A resolved tag.
@@ -55,7 +57,9 @@ pub enum ResolveError {
 impl fmt::Display for ImagePin {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ImagePin::Digest(digest) | ImagePin::LocalId(digest) => out.write_str(digest),
+            ImagePin::Digest(digest) | ImagePin::LocalId(digest) | ImagePin::Cluster(digest) => {
+                out.write_str(digest)
+            }
         }
     }
 }

@@ -72,7 +72,8 @@ impl Platform {
     }
 }
 
-fn go_architecture(name: &str) -> &str {
+#[must_use]
+pub fn go_architecture(name: &str) -> &str {
     match name {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

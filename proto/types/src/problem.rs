@@ -114,6 +114,14 @@ pub enum ProblemCause {
         tasks: Vec<String>,
         detail: String,
     },
+    /// The last run of a schedule has failed, or did not start.
+    RunFailed {
+        detail: String,
+    },
+    /// No holder of the service's image is up.
+    ImageUnavailable {
+        detail: String,
+    },
     /// The tasks take too long to start.
     ReplicasMissing {
         tasks: Vec<String>,
@@ -266,6 +274,8 @@ impl ProblemCause {
             Self::OrderFailed { .. } => "order-failed",
             Self::OwnCertificateExpires { .. } => "own-certificate-expires",
             Self::WebhookFailed { .. } => "webhook-failed",
+            Self::RunFailed { .. } => "run-failed",
+            Self::ImageUnavailable { .. } => "image-unavailable",
             Self::Unknown => "unknown",
         }
     }
@@ -315,6 +325,8 @@ impl ProblemCause {
             | Self::OrderFailed { .. }
             | Self::OwnCertificateExpires { .. }
             | Self::WebhookFailed { .. }
+            | Self::RunFailed { .. }
+            | Self::ImageUnavailable { .. }
             | Self::Unknown => &[],
         }
     }

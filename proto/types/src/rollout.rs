@@ -201,6 +201,8 @@ pub struct Rollout {
     /// A rollback keeps that of the update which has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub analysis: Option<AnalysisState>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hook: Option<crate::runs::HookState>,
 }
 
 impl Rollout {

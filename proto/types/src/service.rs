@@ -7,6 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use crate::runs::{HELD, HookState, ScheduleState};
 use crate::{
     as_written::AsWritten,
     container::ContainerSpec,
@@ -104,15 +105,17 @@ impl ServiceSpec {
         let ServiceSpec {
             task,
             mode,
+            labels,
             name: _,
-            labels: _,
             update: _,
             rollback: _,
             endpoint: _,
             as_written: _,
             credentials: _,
         } = self;
-        let of_mode = if mode.is_job() {
+        let of_mode = if crate::runs::are_in(labels) {
+            SettingsLevel::Delivery
+        } else if mode.is_job() {
             SettingsLevel::Applications
         } else {
             SettingsLevel::First
@@ -209,6 +212,30 @@ pub struct JobRun {
     pub started_at: Timestamp,
     /// Slots with a task that succeeded.
     pub completed: BTreeSet<Slot>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<Box<ScheduleState>>,
+}
+
+impl Service {
+    #[must_use]
+    pub fn schedule(&self) -> Option<&ScheduleState> {
+        self.run.as_ref()?.schedule.as_deref()
+    }
+
+    /// Returns whether the service should have no tasks now: it waits for its schedule, or for its switch from Swarm.
+    #[must_use]
+    pub fn is_dormant(&self) -> bool {
+        self.spec.labels.contains_key(HELD)
+            || self
+                .schedule()
+                .is_some_and(|schedule| schedule.running().is_none())
+    }
+
+    /// While this is set, no task of the present template starts.
+    #[must_use]
+    pub fn hook(&self) -> Option<&HookState> {
+        self.rollout.as_ref()?.hook.as_ref()
+    }
 }
 
 impl JobRun {

@@ -36,10 +36,12 @@ pub enum SettingsLevel {
     /// The choice of no-new-privileges, an empty entrypoint, options of a tmpfs, and conditions in
     /// placeholders.
     Compatibility,
+    /// Devices and privileges, images of the cluster, schedules and single runs.
+    Delivery,
 }
 
 impl SettingsLevel {
-    pub const NEWEST: SettingsLevel = SettingsLevel::Compatibility;
+    pub const NEWEST: SettingsLevel = SettingsLevel::Delivery;
 
     /// Returns the number of the generation on the wire.
     #[must_use]
@@ -48,6 +50,7 @@ impl SettingsLevel {
             SettingsLevel::First => 0,
             SettingsLevel::Applications => 1,
             SettingsLevel::Compatibility => 2,
+            SettingsLevel::Delivery => 3,
         }
     }
 
@@ -57,7 +60,8 @@ impl SettingsLevel {
         match number {
             0 => SettingsLevel::First,
             1 => SettingsLevel::Applications,
-            _ => SettingsLevel::Compatibility,
+            2 => SettingsLevel::Compatibility,
+            _ => SettingsLevel::Delivery,
         }
     }
 
@@ -118,10 +122,10 @@ impl TaskSpec {
             files,
             options,
             no_new_privileges,
+            pin,
+            entrypoint,
             image: _,
-            pin: _,
             labels: _,
-            entrypoint: _,
             args: _,
             env: _,
             workdir: _,
@@ -148,7 +152,16 @@ impl TaskSpec {
             groups: _,
             oom_score_adj: _,
             host_network: _,
+            privileges,
         } = options;
+        if !privileges.is_empty()
+            || matches!(pin, Some(crate::pin::ImagePin::Cluster(_)))
+            || entrypoint
+                .first()
+                .is_some_and(|path| path == crate::runs::IDLE_PATH)
+        {
+            return SettingsLevel::Delivery;
+        }
         if no_new_privileges.is_some()
             || container.clears_entrypoint()
             || mounts.iter().any(Mount::has_tmpfs_options)

@@ -125,6 +125,10 @@ fn rules(spec: &ServiceSpec) -> Result {
     resources::check(resources)?;
     restart(spec)?;
     job::check(spec)?;
+    crate::runs::check(spec).map_err(|text| ValidationError {
+        field: "runs".to_owned(),
+        text,
+    })?;
     placement::check(placement, *mode)?;
     rollout::check("update", update, *on_isolation)?;
     rollout::check("rollback", rollback, *on_isolation)?;

@@ -38,6 +38,10 @@ pub enum FilterFailure {
     },
     Constraint(Constraint),
     HostPort(u16),
+    /// The node lacks a device, or has too few of a generic resource.
+    Device(String),
+    /// Other tasks have the node's devices of this class.
+    DevicesTaken(String),
     MaxReplicas(u32),
     /// The node cannot take tasks in networks.
     NetworksUnavailable(String),
@@ -226,6 +230,10 @@ impl FilterFailure {
             }
             FilterFailure::NetworksUnavailable(why) => {
                 format!("cannot have the task's networks ({why})")
+            }
+            FilterFailure::Device(name) => format!("{} {name}", if one { "lacks" } else { "lack" }),
+            FilterFailure::DevicesTaken(class) => {
+                format!("{has} too few free devices of the kind {class}")
             }
             FilterFailure::TooOld => format!(
                 "{has} a muster that does not know all settings of the task yet; update muster there if this lasts"

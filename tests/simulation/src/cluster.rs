@@ -118,7 +118,7 @@ impl Cluster {
         self.propose(command).await
     }
 
-    async fn propose(&self, command: Command) -> Result<(), String> {
+    pub(crate) async fn propose(&self, command: Command) -> Result<(), String> {
         let leader = self.leader().ok_or("nobody leads")?;
         match leader.replica().propose(command).await {
             Ok(CommandOutcome::Done { .. }) => Ok(()),
@@ -190,6 +190,7 @@ fn describe(id: NodeId) -> Command {
         problems: Vec::new(),
         muster_version: "0.1.0".into(),
         takes_files: true,
+        devices: Default::default(),
         settings: SettingsLevel::NEWEST,
         networking: Default::default(),
     };

@@ -19,5 +19,6 @@ pub mod host;
 pub mod invariants;
 pub mod network;
 pub mod run;
+pub mod schedules;
 pub mod trace;
 pub mod volumes;

@@ -19,6 +19,9 @@ struct Args {
     /// Plant a bug, which an invariant should find
     #[arg(long, value_enum)]
     plant: Option<PlantedBug>,
+    /// Follows a nightly job through these days of a year, instead of the usual run.
+    #[arg(long, num_args = 2, value_names = ["FIRST", "END"])]
+    schedule_days: Vec<u32>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -65,11 +68,18 @@ fn main() -> anyhow::Result<()> {
             .without_time()
             .init();
     }
-    limit();
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()?;
+    if let [first, end] = args.schedule_days[..] {
+        let result = runtime.block_on(muster_simulation::schedules::run(args.seed, first..end));
+        let (Ok(said) | Err(said)) = &result;
+        println!("seed {}: {said}", args.seed);
+        std::process::exit(i32::from(result.is_err()));
+    }
+    limit();
     let report = runtime.block_on(run(args.seed, args.print.into(), args.plant));
     let (requested, acknowledged, reads) = report.counts;
     let (hash, lines) = report.trace;

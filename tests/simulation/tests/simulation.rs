@@ -122,3 +122,11 @@ fn the_invariants_of_volumes_find_planted_bugs() {
         assert!(found.is_some(), "no seed finds the bug {bug}");
     }
 }
+
+#[test]
+fn a_due_time_starts_one_run_across_elections_and_daylight_saving_time() {
+    for (seed, first, end) in [(1, "82", "92"), (2, "292", "302")] {
+        let output = run(seed, &["--schedule-days", first, end]);
+        assert!(output.status.success(), "{}", said(&output));
+    }
+}

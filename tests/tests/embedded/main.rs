@@ -19,6 +19,8 @@ mod crash;
 mod daemon_restarts;
 #[path = "../e2e/database.rs"]
 mod database;
+#[path = "../e2e/delivery.rs"]
+mod delivery;
 #[path = "../e2e/docker_engine_api.rs"]
 mod docker_engine_api;
 #[path = "../e2e/docker_socket.rs"]

@@ -5,7 +5,6 @@
 
 use std::{
     fs,
-    os::unix::fs::symlink,
     path::{Path, PathBuf},
 };
 
@@ -34,7 +33,7 @@ const RUN: &[&str] = &[
     "cp -r /usr/share/doc/muster/",
     "mkdir secrets",
     "openssl ",
-    "for image in /var/tmp/shop/",
+    "for name in postgres ",
 ];
 
 /// Commands that are not run, and what covers them instead.
@@ -54,7 +53,7 @@ const NOT_RUN: &[(&str, &str)] = &[
 /// Shell functions in place of the executables that test hosts lack.
 const PRELUDE: &str = r#"muster() { "$MUSTER" "$@"; }
 sudo() { "$@"; }
-ssh() { MUSTER_HOST=$SOCKETS/$1 "${@:2}"; }"#;
+"#;
 
 /// Entry point of all stand-ins. The shop's migration exits. Everything else serves HTTP on port 80.
 const STAND_IN: &str =
@@ -157,8 +156,7 @@ impl Shell {
             daemon.add_flag(&advertise);
             daemon.separate_images();
             daemon.restart();
-            let link = shell.hosts.dir().join(address.to_string());
-            symlink(daemon.socket(), link).expect("a link to the socket");
+
             shell.substitute(&format!("10.0.0.{}", host + 1), &address.to_string());
             shell.daemons.push(daemon);
         }
@@ -177,7 +175,14 @@ impl Shell {
             files = files.file(&format!("bin/{health_check}"), 0o755, b"#!/bin/sh\n");
         }
         let image = files.into_image(name, &json!({"Entrypoint": ["stand-in"]}));
-        let file = format!("{}.tar", name.replace(['/', ':'], "-"));
+        // As `images.sh` names it.
+        let short = name.trim_start_matches("shop/");
+        let short = if short.starts_with("api:") {
+            short
+        } else {
+            short.trim_end_matches(":1.0.0")
+        };
+        let file = format!("{}.tar", short.replace(':', "-"));
         let path = self.hosts.dir().join(file);
         fs::write(&path, image.archive(name).expect("an archive")).expect("a file");
         path
@@ -197,7 +202,6 @@ impl Shell {
             .current_dir(&self.working_directory)
             .env("MUSTER", MUSTER)
             .env("MUSTER_HOST", self.daemons[host].host())
-            .env("SOCKETS", self.hosts.dir())
             .env("no_proxy", "*");
         let output = bash.output().expect("bash runs");
         self.daemons[host].note_cluster();

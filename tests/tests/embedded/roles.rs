@@ -112,6 +112,8 @@ async fn request(admin: &Daemon, caller: &Daemon, rpc: &str, stack: &str) -> Opt
             message!(RemoveServiceRequest { id: new })
         }
         "GetService" | "WatchService" | "ListTasks" | "ServiceLogs" => message!(GetServiceRequest { service: web.id }),
+        "ListJobs" | "StartJob" | "PauseJob" | "ResumeJob" | "CreateRun" | "KeepRun" => message!(JobRequest { service: web.id }),
+        "BeginPush" | "FinishPush" => message!(PushRequest { name: new }),
         "GetUsage" => message!(UsageRequest { service_ids: [web.id] }),
         "CreateNetwork" => message!(CreateNetworkRequest { spec: v1::NetworkSpec { name: new, labels, ..Default::default() } }),
         "GetNetwork" | "RemoveNetwork" => message!(GetNetworkRequest { network: network }),
@@ -218,7 +220,7 @@ fn every_rpc_needs_its_role_and_its_stack_on_every_manager() {
                 futures_util::future::join_all(tokens.iter().map(|token| connect(&address, token)))
                     .await;
             let mut table = format!(
-                "{:32}{:12}{}\n",
+                "{:36}{:12}{}\n",
                 "least role for", "own stack", "other stack"
             );
             for rpc in muster_manager::api::authorization::rpcs() {
@@ -231,7 +233,7 @@ fn every_rpc_needs_its_role_and_its_stack_on_every_manager() {
                 } else {
                     "-".to_owned()
                 };
-                writeln!(table, "{rpc:32}{own:12}{other}").expect("memory");
+                writeln!(table, "{rpc:36}{own:12}{other}").expect("memory");
             }
             table
         });
@@ -279,6 +281,12 @@ const GUARDED: &[(&str, &str, &str)] = &[
     ("volumes: ['v:/x']", "volumes: {v: {x-muster: {backup: {store: offsite}}}}", "--backup-store offsite"),
     ("tmpfs: ['/x:dev']", "", "--setting device-files"),
     ("cap_add: [CAP_SYS_ADMIN]", "", "--cap-add SYS_ADMIN"),
+    ("devices: [/dev/sda]", "", "--device /dev/sda"),
+    ("gpus: all", "", "--setting generic-resources"),
+    ("privileged: true", "", "--setting privileged"),
+    ("security_opt: ['seccomp:unconfined']", "", "--setting security-opt"),
+    ("pid: host", "", "--setting pid"),
+    ("ipc: host", "", "--setting ipc"),
     ("network_mode: host", "", "--setting host-network"),
     ("logging: {driver: syslog}", "", "--setting log-driver"),
     ("oom_score_adj: -500", "", "--setting priority"),
@@ -338,6 +346,7 @@ fn a_deployer_reaches_neither_the_host_nor_another_stack_without_a_grant() {
         muster service create -d --name shop_own --mount 'src={{.Service.Name}}-data,dst=/x' app:1");
     for (command, reason) in [
         ("exec shop_agent id", "--bind /"),
+        ("service run shop_agent id", "--bind /"),
         (
             "service create --name shop_shop_other_web --network proxy app:1",
             "--setting aliases",

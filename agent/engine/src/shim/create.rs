@@ -103,7 +103,7 @@ fn start(
     if cgroup::is_unified()
         && let Some(own) = cgroup::dirs(&definition.id).first()
     {
-        devices::restrict(own)
+        devices::restrict(own, &definition.host)
             .map_err(|error| Error::failed("cannot set the device rules", error))?;
         if definition.limits.memory_bytes > 0 {
             cgroup::forbid_swap(own)

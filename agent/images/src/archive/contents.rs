@@ -37,7 +37,8 @@ pub(crate) struct ArchivedImage {
     pub(crate) names: Vec<Name>,
     pub(crate) config: Vec<u8>,
     /// Lowest first.
-    pub(crate) layers: Vec<Extent>,
+    /// An archive may lack the layers that the store has. The error is for the case that it does not.
+    pub(crate) layers: Vec<Result<Extent, String>>,
 }
 
 /// Position of a file in the archive.
@@ -135,7 +136,10 @@ impl<R: Read + Seek> Contents<R> {
         let rows: Vec<ManifestRow> = parse(&self.document("manifest.json")?)?;
         let image = |row: ManifestRow| {
             let names = row.repo_tags.iter();
-            let layers = row.layers.iter().map(|layer| self.place(layer));
+            let layers = row.layers.iter().map(|layer| match self.place(layer) {
+                Err(LoadError::Archive(missing)) if self.has_end_marker => Ok(Err(missing)),
+                found => found.map(Ok),
+            });
             let layers = layers.collect::<Result<_, _>>()?;
             Ok(ArchivedImage {
                 names: names.filter_map(|name| Name::parse(name).ok()).collect(),
@@ -161,7 +165,7 @@ impl<R: Read + Seek> Contents<R> {
             let blobs = manifest
                 .layers
                 .iter()
-                .map(|layer| self.place(blob(&layer.digest)?));
+                .map(|layer| self.place(blob(&layer.digest)?).map(Ok));
             let layers = blobs.collect::<Result<_, LoadError>>()?;
             images.push(ArchivedImage {
                 names: name(member).into_iter().collect(),

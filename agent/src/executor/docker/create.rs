@@ -22,6 +22,7 @@ use muster_types::{
     engine_options::{EngineOptions, LogDriver},
     id::TaskId,
     mount::{Mount, MountSource, Propagation, VolumeOptions},
+    privileges::Privileges,
     resources::Limits,
     task::TaskSpec,
 };
@@ -151,6 +152,7 @@ fn host_config(
         log,
         groups,
         oom_score_adj,
+        privileges,
         // `body` handles these.
         tty: _,
         stdin_open: _,
@@ -177,9 +179,7 @@ fn host_config(
         readonly_rootfs: Some(spec.read_only),
         cap_add: some(spec.cap_add.clone()),
         cap_drop: some(spec.cap_drop.clone()),
-        security_opt: assignment
-            .no_new_privileges
-            .then(|| vec!["no-new-privileges".to_owned()]),
+
         tmpfs: pairs(&spec.mounts.iter().filter_map(tmpfs_with_options).collect()),
         ulimits: some(ulimits.collect()),
         mounts: some(mounts(spec, resolv_conf, setting.files, task)),
@@ -200,7 +200,7 @@ fn host_config(
             name: Some(RestartPolicyNameEnum::NO),
             maximum_retry_count: None,
         }),
-        ..HostConfig::default()
+        ..rights(privileges, assignment.no_new_privileges)
     }
 }
 
@@ -368,6 +368,46 @@ fn propagation(propagation: Propagation) -> MountBindOptionsPropagationEnum {
         Propagation::RecursiveShared => Engine::RSHARED,
         Propagation::Slave => Engine::SLAVE,
         Propagation::RecursiveSlave => Engine::RSLAVE,
+    }
+}
+
+fn rights(all: &Privileges, no_new_privileges: bool) -> HostConfig {
+    // The agent has turned the resources into devices.
+    let Privileges {
+        devices,
+        is_privileged,
+        security_options,
+        host_pid,
+        host_ipc,
+        resources: _,
+    } = all;
+    let devices = devices
+        .iter()
+        .cloned()
+        .map(|device| bollard::models::DeviceMapping {
+            path_on_host: Some(device.source),
+            path_in_container: Some(device.target),
+            cgroup_permissions: Some(device.permissions),
+        });
+    // Docker's command line translates this option, and its API does not know it.
+    let options = security_options
+        .iter()
+        .filter(|option| !option.starts_with("systempaths="))
+        .cloned();
+    let no_paths = all.is_unconfined("systempaths").then(Vec::new);
+    HostConfig {
+        devices: some(devices.collect()),
+        privileged: is_privileged.then_some(true),
+        security_opt: some(
+            options
+                .chain(no_new_privileges.then(|| "no-new-privileges".to_owned()))
+                .collect(),
+        ),
+        masked_paths: no_paths.clone(),
+        readonly_paths: no_paths,
+        pid_mode: host_pid.then(|| "host".to_owned()),
+        ipc_mode: host_ipc.then(|| "host".to_owned()),
+        ..HostConfig::default()
     }
 }
 

@@ -165,6 +165,11 @@ pub(super) async fn held(client: &Client, spec: &ContainerSpec) -> Result<Option
     let reference = ImageReference::parse(&spec.image);
     let names = match &spec.pin {
         Some(ImagePin::LocalId(id)) => vec![id.clone()],
+        // The host that has built the image has it under its id.
+        Some(ImagePin::Cluster(digest)) => vec![
+            muster_types::cluster_image::engine_tag(digest),
+            digest.clone(),
+        ],
         // Containerd's image store forgets the name of an image once its tag has moved to another
         // image. The digest is the image's id there.
         Some(ImagePin::Digest(digest)) => vec![reference.at(digest), digest.clone()],
@@ -198,6 +203,12 @@ pub(super) async fn ensure(
             )));
         }
         Some(ImagePin::Digest(digest)) => digest,
+        Some(ImagePin::Cluster(_)) => {
+            return Err(ExecutorError::Failed(format!(
+                "image {} was removed right after it was fetched; keep it on this host",
+                spec.image
+            )));
+        }
         None => reference.digest.unwrap_or(reference.tag_or_default()),
     };
     let source = (reference.name, version);

@@ -115,6 +115,7 @@ pub(super) fn definition(
         groups,
         oom_score_adj,
         host_network,
+        privileges,
     } = options;
     let (config, id) = (&image.config, assignment.task_id.to_string());
     let by_default = || ContainerSpec::default_hostname(assignment.task_id);
@@ -152,6 +153,7 @@ pub(super) fn definition(
             processes: assignment.limits.pids,
         },
         rlimits: rlimits(spec),
+        host: super::privileges::host_access(privileges)?,
         sysctls: sysctls.clone(),
         oom_score_adj: *oom_score_adj,
         mounts: mounts::all(inner, assignment, config)?,
@@ -314,6 +316,9 @@ fn capabilities(spec: &ContainerSpec) -> Result<Vec<String>> {
         }
         Ok(found)
     };
+    if spec.options.privileges.is_privileged {
+        return Ok(muster_engine::capabilities().map(str::to_owned).collect());
+    }
     let (added, dropped) = (named(&spec.cap_add)?, named(&spec.cap_drop)?);
     let mut all: BTreeSet<String> = match (added.contains(ALL), dropped.contains(ALL)) {
         (true, _) => muster_engine::capabilities().map(str::to_owned).collect(),

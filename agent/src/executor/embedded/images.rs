@@ -160,6 +160,7 @@ fn wanted(spec: &ContainerSpec) -> String {
     let (name, digest) = parts(&spec.image);
     match (&spec.pin, digest) {
         (Some(ImagePin::LocalId(id)), _) => id.clone(),
+        (Some(ImagePin::Cluster(digest)), _) => muster_types::cluster_image::engine_tag(digest),
         (Some(ImagePin::Digest(digest)), _) => format!("{name}@{digest}"),
         (None, Some(digest)) => format!("{name}@{digest}"),
         (None, None) => spec.image.clone(),
@@ -191,6 +192,9 @@ pub(super) async fn pull(
             "image {image} is known only by its local id {id} and is not on this node; push it to a registry, or load it \
              here with `muster image load`"
         )));
+    }
+    if let Some(ImagePin::Cluster(_)) = spec.pin {
+        return Err(vanished(spec));
     }
     // People know the image by the name that they wrote.
     let named = |text: String| progress(text.replace(&wanted(spec), image));

@@ -89,6 +89,7 @@ pub(super) async fn run_until_shutdown(
 pub(super) fn services(manager: &muster_manager::Handle, keeper: &IdentityKeeper) -> Inner {
     let connect: Arc<dyn Connect> = Arc::new(TlsDialer::new(keeper.clone()));
     let auditor = manager.auditor(Arc::clone(&connect));
+    let (images, blobs) = manager.images(Arc::clone(&connect)).servers();
     let routes =
         Routes::new(manager.forward(Arc::clone(&connect), auditor.guard(manager.control())))
             .add_service(manager.forward(Arc::clone(&connect), manager.membership()))
@@ -103,7 +104,10 @@ pub(super) fn services(manager: &muster_manager::Handle, keeper: &IdentityKeeper
                 auditor.guard(manager.overview(Arc::clone(&connect))),
             ))
             .add_service(auditor.guard(auditor.server()))
-            .add_service(auditor.guard(manager.events(connect)))
+            .add_service(auditor.guard(manager.events(Arc::clone(&connect))))
+            .add_service(manager.forward(Arc::clone(&connect), auditor.guard(manager.jobs())))
+            .add_service(manager.forward(connect, auditor.guard(images)))
+            .add_service(auditor.guard(blobs))
             .add_service(manager.dispatcher())
             .add_service(manager.raft());
     BoxCloneSyncService::new(routes.prepare())

@@ -13,6 +13,7 @@ pub(super) fn show(lines: &mut Lines, options: &EngineOptions) {
         stdin_open,
         groups,
         oom_score_adj,
+        privileges,
         // It is shown with the networks.
         host_network: _,
     } = options;
@@ -24,6 +25,7 @@ pub(super) fn show(lines: &mut Lines, options: &EngineOptions) {
         .collect();
     lines
         .under("Groups", groups.join(", "))
+        .under("Host access", privileges.to_string())
         .under("Sysctls", joined(&pairs(sysctls).collect::<Vec<_>>()))
         .under("Log driver", log.join(", "))
         .under("Terminal", if *tty { "true" } else { "" })

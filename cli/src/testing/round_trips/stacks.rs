@@ -115,10 +115,9 @@ fn files_are_checked_without_a_cluster() {
             compose.yml:3:3: advice: services.web: there is no health check, so connections go to a task as soon as it runs; add healthcheck, unless the image has one
             compose.yml:3:3: advice: services.web: there is no memory limit, so the cluster's default applies; set deploy.resources.limits.memory
             compose.yml:3:3: advice: services.web.environment: everyone who can inspect the service can read PASSWORD; put the values into secrets, and let the application read their files
-            compose.yml:8:5: warning: services.web.privileged: this has no effect: containers run without these rights; name the capabilities that the application needs in cap_add
             compose.yml:9:3: warning: services.db.volumes: the data in /var/lib/postgresql is in no volume, and is lost with each task; mount a named volume there
             stderr: volume stack_data is pinned to the node of its first task
-            stderr: 2 warnings and 3 pieces of advice
+            stderr: 1 warning and 3 pieces of advice
             exit code 0
         "#]],
     );

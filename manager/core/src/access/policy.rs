@@ -10,6 +10,7 @@ mod mounts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_types::privileges::Privileges;
 use muster_types::{
     access::{AccessToken, EVERY_STACK, Grant, GrantKind, GuardedSetting},
     backup,
@@ -25,6 +26,7 @@ use muster_types::{
     stack::owner,
     task::TaskSpec,
 };
+use muster_types::{cluster_image::short_name, pin::full_tag};
 
 use self::mounts::volume_name;
 use super::{foreign::ForeignNames, is_cluster_secret};
@@ -380,6 +382,7 @@ impl<'a> PolicyCheck<'a> {
                     log,
                     oom_score_adj,
                     host_network,
+                    privileges,
                     tty: _,
                     stdin_open: _,
                     groups: _,
@@ -409,6 +412,7 @@ impl<'a> PolicyCheck<'a> {
         cap_add
             .iter()
             .for_each(|name| self.need(stack, Grant::new(GrantKind::Capability, name)));
+        self.privileges(stack, privileges);
         for file in files {
             self.file(stack, file.kind, &file.name);
             if let Some(pinned) = file.pin.and_then(|pin| self.state.file(pin.file_id)) {
@@ -452,6 +456,60 @@ impl<'a> PolicyCheck<'a> {
             ),
         ] {
             self.need_if(is_used, stack, setting);
+        }
+    }
+
+    fn privileges(&mut self, stack: &str, privileges: &Privileges) {
+        let Privileges {
+            devices,
+            resources,
+            is_privileged,
+            security_options,
+            host_pid,
+            host_ipc,
+        } = privileges;
+        devices
+            .iter()
+            .for_each(|device| self.need(stack, Grant::new(GrantKind::Device, &device.source)));
+        self.need_if(!resources.is_empty(), stack, GuardedSetting::Resources);
+        self.need_if(*is_privileged, stack, GuardedSetting::Privileged);
+        self.need_if(
+            !security_options.is_empty(),
+            stack,
+            GuardedSetting::SecurityOptions,
+        );
+        self.need_if(*host_pid, stack, GuardedSetting::HostPid);
+        self.need_if(*host_ipc, stack, GuardedSetting::HostIpc);
+    }
+
+    /// Checks a push. It decides what every service with that image runs after its next deployment.
+    pub fn image(&mut self, name: &str) {
+        let tag = full_tag(name);
+        let repository = short_name(
+            tag.rsplit_once(':')
+                .map_or(&tag, |(repository, _)| repository),
+        );
+        let mut is_shared = false;
+        for spec in self
+            .state
+            .services()
+            .map(|service| &service.spec)
+            .filter(|spec| full_tag(&spec.task.container.image) == tag)
+        {
+            is_shared |= !self.token.covers(owner(&spec.labels));
+            self.present(spec);
+        }
+        let (grant, stacks) = (Grant::new(GrantKind::Image, repository), &self.token.stacks);
+        let may_push = |stack: &String| {
+            !is_shared && self.may_name(&stack.to_ascii_lowercase(), repository)
+                || self
+                    .state
+                    .access()
+                    .grants_of(stack)
+                    .any(|granted| *granted == grant)
+        };
+        if let Some(stack) = stacks.first().filter(|_| !stacks.iter().any(may_push)) {
+            self.need(stack, grant);
         }
     }
 

@@ -30,13 +30,20 @@ pub(super) fn apply(
     command: &AccessCommand,
     touched: &mut TouchedObjects,
 ) -> Result<Version, AccessError> {
-    if let AccessCommand::Configure { port, host } = command {
+    if let AccessCommand::Configure { port, host, .. } = command {
         check_settings(state, *port, host.as_deref())?;
     }
     let access = Arc::make_mut(&mut state.access);
     match command {
-        AccessCommand::Configure { port, host } => {
+        AccessCommand::Configure {
+            port,
+            host,
+            privileges,
+        } => {
             let settings = &mut access.settings;
+            if let Some(privileges) = privileges {
+                settings.privileges.clone_from(privileges);
+            }
             settings.port = port.or(settings.port).filter(|port| *port != 0);
             if host.is_some() && *host != settings.host {
                 settings.host = host.clone().filter(|host| !host.is_empty());

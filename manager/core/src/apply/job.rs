@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use muster_types::runs::CRON;
 use muster_types::{
     id::NodeId,
     service::{JobRun, Mode, Service, ServiceSpec},
@@ -16,7 +17,9 @@ use crate::{plan::schedule, state::State};
 
 /// Returns the first run if `spec` is a job.
 pub(super) fn first_run(spec: &ServiceSpec, stamp: EntryStamp) -> Option<Arc<JobRun>> {
-    spec.mode.is_job().then(|| begun(stamp))
+    spec.mode
+        .is_job()
+        .then(|| with_schedule(begun(stamp), spec))
 }
 
 fn begun(stamp: EntryStamp) -> Arc<JobRun> {
@@ -24,6 +27,7 @@ fn begun(stamp: EntryStamp) -> Arc<JobRun> {
         since: TemplateVersion(stamp.position.index),
         started_at: stamp.at,
         completed: BTreeSet::new(),
+        schedule: None,
     })
 }
 
@@ -43,15 +47,29 @@ pub(super) fn with_newest_files(before: &Service, spec: &ServiceSpec) -> Option<
 /// containers.
 pub(super) fn run_after(
     before: &Service,
+    spec: &ServiceSpec,
     template: &Template,
     stamp: EntryStamp,
 ) -> Option<Arc<JobRun>> {
     let run = before.run.as_ref()?;
-    Some(if template.has_container_of(&before.template) {
-        Arc::clone(run)
-    } else {
-        begun(stamp)
-    })
+    // With a schedule, a change waits for the next run.
+    let goes_on = spec.labels.contains_key(CRON) || template.has_container_of(&before.template);
+    Some(with_schedule(
+        if goes_on {
+            Arc::clone(run)
+        } else {
+            begun(stamp)
+        },
+        spec,
+    ))
+}
+
+fn with_schedule(mut run: Arc<JobRun>, spec: &ServiceSpec) -> Arc<JobRun> {
+    let is_scheduled = spec.labels.contains_key(CRON);
+    if is_scheduled != run.schedule.is_some() {
+        Arc::make_mut(&mut run).schedule = is_scheduled.then(Box::default);
+    }
+    run
 }
 
 /// Counts the job's run as complete, so no task is created for it.
@@ -66,7 +84,7 @@ pub(super) fn count_as_complete(state: &State, job: &mut Service) {
         }
         Mode::Replicated { .. } | Mode::Global => Vec::new(),
     };
-    if let Some(run) = &mut job.run {
+    if let Some(run) = job.run.as_mut().filter(|run| run.schedule.is_none()) {
         Arc::make_mut(run).completed = slots.into_iter().collect();
     }
 }

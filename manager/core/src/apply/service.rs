@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use muster_types::runs::{HOOK_COMMAND, HOOK_TIMEOUT, HookState};
 use muster_types::{
     canary::AnalysisState,
     id::{ServiceId, TaskId},
@@ -66,7 +67,7 @@ pub(super) fn created(
         template_version: TemplateVersion(stamp.position.index),
         spec: spec.clone(),
         previous: None,
-        rollout: None,
+        rollout: first_rollout(spec, stamp),
         run: job::first_run(spec, stamp),
     })
 }
@@ -101,27 +102,38 @@ pub(super) fn updated(
     check_identity(&before.spec, spec)?;
     let allocation = allocate::service(state, before.id, spec)?;
     let (template, template_version) = number_template(before, spec, stamp);
-    let rollout = match &before.run {
+    let mut rollout = match &before.run {
         Some(_) => None,
         None => rollout_after(before, spec, template_version, stamp.at),
     };
+    if let Some(rollout) = &mut rollout {
+        super::run::hold(rollout, Some(before), spec);
+    }
     if before.spec == *spec && before.rollout == rollout {
         return Ok(None);
     }
-    Ok(Some(Service {
+    let mut after = Service {
         id: before.id,
         version: stamp.version(),
         created_at: before.created_at,
         updated_at: stamp.at,
         previous: previous_after(before, spec, template_version),
-        run: job::run_after(before, &template, stamp),
+        run: job::run_after(before, spec, &template, stamp),
         spec: spec.clone(),
         template,
         template_version,
         ports: allocation.ports,
         virtual_addresses: allocation.virtual_addresses,
         rollout,
-    }))
+    };
+    // The removal of a schedule starts no run.
+    if before
+        .schedule()
+        .is_some_and(|schedule| schedule.running().is_none())
+    {
+        job::count_as_complete(state, &mut after);
+    }
+    Ok(Some(after))
 }
 
 /// Rolls the service back to its previous spec on request. As in Swarm, the current spec becomes
@@ -145,7 +157,11 @@ pub(super) fn roll_back(
     crate::routing::check_secrets(state, &previous.spec)?;
     let allocation = allocate::service(state, id, &previous.spec)?;
     let mut after = effect::restore(&before, previous, allocation);
-    after.previous = Some(Arc::new(previous_of(&before)));
+    // A further rollback must not start a version whose `before_update` has not succeeded.
+    after.previous = before
+        .hook()
+        .is_none()
+        .then(|| Arc::new(previous_of(&before)));
     after.version = stamp.version();
     after.updated_at = stamp.at;
     if after.template_version != before.template_version {
@@ -275,7 +291,11 @@ fn rollout_after(
         before.spec.update != spec.update || before.spec.rollback != spec.rollback;
     // Canaries have to be promoted. An update that changes nothing does not release them.
     let unchanged = does_the_same(&before.spec, spec) && rollout.hold != Some(PauseReason::Canary);
-    if unchanged || rolls_out_otherwise {
+    let corrects_hook = matches!(rollout.hook, Some(HookState::Failed(_)))
+        && [HOOK_COMMAND, HOOK_TIMEOUT]
+            .iter()
+            .any(|key| before.spec.labels.get(*key) != spec.labels.get(*key));
+    if unchanged || rolls_out_otherwise || corrects_hook {
         Some(Box::new(taken_up_again(&rollout, at)))
     } else {
         Some(rollout)
@@ -324,6 +344,7 @@ pub(super) fn taken_up_again(rollout: &Rollout, at: Timestamp) -> Rollout {
         done: rollout.done.clone(),
         canaries: rollout.canaries.clone(),
         trust: rollout.trust,
+        hook: rollout.hook.as_ref().map(|_| HookState::Pending),
         ..fresh
     }
 }
@@ -375,4 +396,16 @@ pub(super) fn previous_of(service: &Service) -> PreviousSpec {
         template: Arc::clone(&service.template),
         template_version: service.template_version,
     }
+}
+
+/// A new service has a rollout only for `before_update`.
+fn first_rollout(spec: &ServiceSpec, stamp: EntryStamp) -> Option<Box<Rollout>> {
+    let mut rollout = effect::begin_rollout(
+        RolloutState::Updating,
+        TemplateVersion(stamp.position.index),
+        stamp.at,
+        String::new(),
+    );
+    super::run::hold(&mut rollout, None, spec);
+    (rollout.hook.is_some() && !spec.mode.is_job()).then(|| Box::new(rollout))
 }

@@ -18,6 +18,8 @@ pub enum AccessCommand {
     Configure {
         port: Option<u16>,
         host: Option<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        privileges: Option<BTreeSet<muster_types::privileges::Privilege>>,
     },
     /// The certificate is stored unless the token's root has one.
     CreateToken {

@@ -6,7 +6,7 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Command, ReleasePart, ReleaseSource, StackCommand};
+use super::Command;
 use crate::state::{AcmeAccount, ManagedCertificate, StoredCertificate};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -51,20 +51,4 @@ impl From<RoutingCommand> for Command {
     fn from(command: RoutingCommand) -> Self {
         Command::Routing(Box::new(command))
     }
-}
-
-/// Returns whether a spec in the command needs the log format [`super::ROUTES`].
-pub(super) fn are_in(command: &Command) -> bool {
-    let in_parts = |parts: &[ReleasePart]| {
-        parts.iter().any(
-            |part| matches!(part, ReleasePart::Service(service) if service.spec.uses_routing()),
-        )
-    };
-    if let Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } = command {
-        return spec.uses_routing();
-    }
-    if let Command::Stack(StackCommand::Begin(begin)) = command {
-        return matches!(&begin.source, ReleaseSource::New { parts, .. } if in_parts(parts));
-    }
-    matches!(command, Command::Stack(StackCommand::Upload { parts, .. }) if in_parts(parts))
 }

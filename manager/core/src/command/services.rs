@@ -4,6 +4,7 @@ use muster_types::{
     endpoint::PortConfig, network::EndpointMode, placeholder, service::ServiceSpec,
 };
 
+use super::{Command, ReleasePart, ReleaseSource, StackCommand};
 use super::{FILES, FIRST_RELEASE, HEALTH_TIMING, NETWORKS, SWARMS_MEANINGS};
 
 pub(super) fn format(spec: &ServiceSpec) -> u16 {
@@ -44,4 +45,20 @@ fn has_swarms_meanings(spec: &ServiceSpec) -> bool {
         || constraints
             .iter()
             .any(|constraint| constraint.value.is_empty())
+}
+
+/// Returns whether the command carries a spec that passes the test.
+pub(super) fn any(command: &Command, test: fn(&ServiceSpec) -> bool) -> bool {
+    let in_parts = |parts: &[ReleasePart]| {
+        parts
+            .iter()
+            .any(|part| matches!(part, ReleasePart::Service(service) if test(&service.spec)))
+    };
+    if let Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } = command {
+        return test(spec);
+    }
+    if let Command::Stack(StackCommand::Begin(begin)) = command {
+        return matches!(&begin.source, ReleaseSource::New { parts, .. } if in_parts(parts));
+    }
+    matches!(command, Command::Stack(StackCommand::Upload { parts, .. }) if in_parts(parts))
 }

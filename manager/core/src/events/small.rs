@@ -54,7 +54,7 @@ impl PriorRows {
             Command::AdoptFormat(_)
             | Command::Volumes(_)
             // It adds the events of its networks, secrets and configs itself.
-            | Command::Routing(_) | Command::Access(_)| Command::Stack(_)
+            | Command::Routing(_) | Command::Access(_) | Command::Images(_) | Command::Run { .. }| Command::Stack(_)
             | Command::CreateService { .. }
             | Command::UpdateService { .. }
             | Command::RollbackService { .. }

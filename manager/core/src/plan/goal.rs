@@ -42,7 +42,7 @@ pub(super) fn goal(
     }
     let is_paused = rollout.is_some_and(|rollout| rollout.state == RolloutState::Paused);
     let waits_for_canaries = !view.exists() && rollout::waits_for_canaries(service);
-    if is_paused || waits_for_canaries {
+    if is_paused || waits_for_canaries || service.hook().is_some() {
         before.unwrap_or(target)
     } else {
         target

@@ -133,7 +133,8 @@ fn next_slots(
 ) -> BTreeSet<Slot> {
     let is_outdated = |slot: &&ClassifiedSlot<'_, '_>| slot.state == SlotState::Outdated;
     let is_paused = service.rollout.as_deref().is_some_and(rollout::is_paused);
-    if is_paused || !slots.iter().any(|slot| is_outdated(&slot)) {
+    // The tasks of a scheduled run finish with the version that they have.
+    if is_paused || service.schedule().is_some() || !slots.iter().any(|slot| is_outdated(&slot)) {
         return BTreeSet::new();
     }
     let is_over = service.rollout.as_deref().is_none_or(rollout::is_over);

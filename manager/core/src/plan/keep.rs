@@ -115,6 +115,7 @@ pub(super) fn follow_run(pass: &mut PlanPass<'_, '_>, service: &Service) -> bool
             .is_some_and(|row| row.desired <= DesiredState::Running);
         if !is_wanted
             || !run.has(task)
+            || run.schedule.is_some() && !service.template.has_container_of(&task.template)
             || task.template_version == service.template_version
             || task.status.state == TaskState::Complete
         {
@@ -228,6 +229,7 @@ fn demands_beyond(cluster: &ClusterSpec, old: &Template, new: &Template) -> Opti
         new.spec.resources.reservations,
     );
     let raised = |before: u64, after: u64| if after > before { after } else { 0 };
+    beyond.spec.container.options.privileges.resources.clear();
     beyond.spec.resources.reservations = Resources {
         nano_cpus: raised(before.nano_cpus, after.nano_cpus),
         memory_bytes: raised(before.memory_bytes, after.memory_bytes),

@@ -66,6 +66,12 @@ pub(super) fn orchestrate<'a>(
     part: &PlanScope,
 ) -> DesiredSlots<'a> {
     let slots = slots_of(pass, service, rows);
+    if service.is_dormant() {
+        return DesiredSlots {
+            left: slots.into_values().collect(),
+            ..DesiredSlots::default()
+        };
+    }
     if let Some(run) = service.run.as_deref() {
         return of_job(pass, service, run, slots, part);
     }
@@ -289,6 +295,8 @@ fn is_for_good(rejection: &FilterFailure) -> bool {
         | FilterFailure::HostPort(_)
         | FilterFailure::MaxReplicas(_)
         | FilterFailure::NetworksUnavailable(_)
+        | FilterFailure::Device(_)
+        | FilterFailure::DevicesTaken(_)
         | FilterFailure::TooOld => false,
     }
 }

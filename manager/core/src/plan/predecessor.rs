@@ -112,6 +112,8 @@ pub(super) fn in_the_way<'t>(
 pub(super) fn cannot_run_twice(template: &Template) -> bool {
     template.spec.on_isolation == OnIsolation::Stop
         || !template.host_ports.is_empty()
+        // Most devices can be opened once.
+        || !template.spec.container.options.privileges.devices.is_empty()
         // Both would open the same ports of the node.
         || template.spec.container.options.host_network
         || template

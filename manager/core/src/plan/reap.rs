@@ -107,7 +107,18 @@ fn history_limit(pass: &PlanPass<'_, '_>, service: ServiceId) -> usize {
         || ClusterSpec::default().task_history_limit,
         |cluster| cluster.spec.task_history_limit,
     );
-    usize::try_from(limit).unwrap_or(usize::MAX)
+    let is_scheduled = pass
+        .draft
+        .state()
+        .service(service)
+        .is_some_and(|service| service.schedule().is_some());
+    usize::try_from(limit)
+        .unwrap_or(usize::MAX)
+        .max(if is_scheduled {
+            muster_types::runs::RUNS_KEPT
+        } else {
+            0
+        })
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub(crate) fn is_over(rollout: &Rollout) -> bool {
 
 /// Returns whether the rollout waits for a user.
 pub(super) fn is_paused(rollout: &Rollout) -> bool {
-    !rollout.state.is_moving() && !is_over(rollout)
+    rollout.hook.is_some() || !rollout.state.is_moving() && !is_over(rollout)
 }
 
 /// Returns whether an update waits for the promotion of its canaries. Until then, new slots get the

@@ -97,7 +97,7 @@ pub(super) fn keep_evidence(rollout: &mut Rollout, failure: RolloutFailure) {
     }
 }
 
-pub(super) fn failure_of(task: &Task, error: String) -> RolloutFailure {
+pub(crate) fn failure_of(task: &Task, error: String) -> RolloutFailure {
     RolloutFailure {
         task_id: task.id,
         slot: task.slot,

@@ -82,6 +82,7 @@ fn is_about_room(rejection: &FilterFailure) -> bool {
     match rejection {
         FilterFailure::Cpu { .. }
         | FilterFailure::Memory { .. }
+        | FilterFailure::DevicesTaken(_)
         | FilterFailure::HostPort(_)
         | FilterFailure::MaxReplicas(_) => true,
         FilterFailure::NodeDown
@@ -92,6 +93,7 @@ fn is_about_room(rejection: &FilterFailure) -> bool {
         | FilterFailure::Constraint(_)
         | FilterFailure::Platform(_)
         | FilterFailure::NetworksUnavailable(_)
+        | FilterFailure::Device(_)
         | FilterFailure::TooOld => false,
     }
 }

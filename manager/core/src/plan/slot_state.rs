@@ -199,6 +199,7 @@ fn takes_nothing_new(pass: &PlanPass<'_, '_>, service: &Service, view: &SlotView
         Err(
             FilterFailure::EngineUnavailable(_)
             | FilterFailure::NetworksUnavailable(_)
+            | FilterFailure::Device(_)
             | FilterFailure::TooOld,
         ) => true,
         Err(FilterFailure::NodePaused) => !begun(),
@@ -211,6 +212,7 @@ fn takes_nothing_new(pass: &PlanPass<'_, '_>, service: &Service, view: &SlotView
             | FilterFailure::Platform(_)
             | FilterFailure::Cpu { .. }
             | FilterFailure::Memory { .. }
+            | FilterFailure::DevicesTaken(_)
             | FilterFailure::HostPort(_)
             | FilterFailure::MaxReplicas(_),
         ) => false,

@@ -135,6 +135,9 @@ fn would_reject(rejection: &FilterFailure, before: Option<&Template>, now: &Temp
             let was_in = |name| old.spec.network_names().any(|old| old == name);
             now.spec.network_names().all(was_in)
         }),
+        FilterFailure::Device(_) | FilterFailure::DevicesTaken(_) => rejects(&|old| {
+            old.spec.container.options.privileges == now.spec.container.options.privileges
+        }),
         FilterFailure::TooOld => {
             rejects(&|old| old.host_ports.iter().any(PortConfig::is_of_second_release))
         }

@@ -3,6 +3,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
+use muster_types::runs::HookState;
 use muster_types::{
     canary::AnalysisState,
     restart::RestartCondition,
@@ -68,6 +69,14 @@ fn advance_once(pass: &mut PlanPass<'_, '_>, service: Service, slots: &Slots<'_>
     let Some(stored) = service.rollout.as_deref() else {
         return AdvanceResult::Kept(service);
     };
+    match stored.hook.clone() {
+        Some(HookState::Pending) => return AdvanceResult::Kept(service),
+        Some(HookState::Failed(reason)) => {
+            let record = stored.clone();
+            return fail(pass, service, record, &reason);
+        }
+        None => {}
+    }
     // A new leader is about to learn which nodes are there. A judgement before that would be a guess.
     if slots.values().any(|view| view.has_unseen_node(pass)) {
         return AdvanceResult::Kept(service);

@@ -147,6 +147,12 @@ impl ServiceJudge {
         if service.version < self.change.version {
             return ServiceProgress::default();
         }
+        if service.is_dormant() || service.schedule().is_some() {
+            return ServiceProgress {
+                outcome: Some(ServiceOutcome::Served),
+                ..ServiceProgress::default()
+            };
+        }
         self.proven.get_or_insert_with(|| {
             let serving = view.tasks.iter().filter(|task| is_serving(task, view.down));
             serving.map(|task| task.id).collect()

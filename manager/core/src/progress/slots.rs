@@ -79,6 +79,9 @@ pub(crate) fn of<'a>(
     down: &Down,
     versions: VersionFilter,
 ) -> Vec<SlotTasks<'a>> {
+    if service.is_dormant() {
+        return Vec::new();
+    }
     let mut by_slot: BTreeMap<Slot, Vec<&Task>> = BTreeMap::new();
     let wanted = || {
         tasks.iter().filter(|task| {

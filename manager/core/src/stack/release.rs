@@ -30,6 +30,7 @@ pub(crate) fn current(state: &State, stack: &str) -> Release {
             depends_on: earlier.map_or_else(Vec::new, |one| one.depends_on.clone()),
             keeps_scale: false,
             is_unfinished: service.run.is_some()
+                && service.schedule().is_none()
                 && !progress::summary(state, service, &Down::new()).is_ready(),
         };
         (name.clone(), Arc::new(recorded))
@@ -48,6 +49,7 @@ pub(crate) fn current(state: &State, stack: &str) -> Release {
         services: state
             .services()
             .filter(|service| owner(&service.spec.labels) == Some(stack))
+            .filter(|service| !service.spec.labels.contains_key(muster_types::runs::RUN_OF))
             .map(of_service)
             .collect(),
         networks: state

@@ -34,6 +34,8 @@ pub(crate) struct NodeUse {
     /// Number of tasks that hold each port. Two tasks can hold one port for a moment, while one of
     /// them leaves a lost host.
     pub(crate) host_ports: BTreeMap<PortConfig, u32>,
+    /// Generic resources, by class.
+    pub(crate) devices: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,6 +59,9 @@ impl NodeUse {
         self.memory_bytes += u128::from(requested.memory_bytes);
         self.active += u32::from(is_active);
         self.bind_ports(template);
+        for (class, count) in &template.spec.container.options.privileges.resources {
+            *self.devices.entry(class.clone()).or_default() += u64::from(*count);
+        }
     }
 
     pub(crate) fn give_back(&mut self, template: &Template, is_active: bool) {
@@ -67,6 +72,12 @@ impl NodeUse {
             .saturating_sub(requested.memory_bytes.into());
         self.active = self.active.saturating_sub(is_active.into());
         self.free_ports(template);
+        for (class, count) in &template.spec.container.options.privileges.resources {
+            self.devices
+                .entry(class.clone())
+                .and_modify(|taken| *taken = taken.saturating_sub((*count).into()));
+            self.devices.retain(|_, taken| *taken > 0);
+        }
     }
 
     pub(crate) fn bind_ports(&mut self, template: &Template) {

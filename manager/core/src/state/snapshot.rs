@@ -41,7 +41,7 @@ use crate::command::{APPLICATIONS, DOCKER_API, FILES, LogPosition, NETWORKS, OPE
 /// Newest snapshot format. It is raised when managers of the previous release could not read a
 /// snapshot, and only together with the log format: a leader sends its snapshots to such managers
 /// too.
-pub const SNAPSHOT_FORMAT: u16 = 13;
+pub const SNAPSHOT_FORMAT: u16 = 14;
 
 /// Format that the first release reads and writes.
 const FIRST_RELEASE: u16 = 2;
@@ -66,12 +66,15 @@ const BEFORE_OPERATIONS: u16 = 10;
 const BEFORE_ROUTES: u16 = 11;
 /// Format of the versions without access tokens.
 const BEFORE_ACCESS: u16 = 12;
+const BEFORE_DELIVERY: u16 = 13;
 
 /// Returns the lowest format that can represent the state. Going back to the previous release thus
 /// works until a new feature is used.
 fn format(state: &State) -> u16 {
-    if state.newest_entry >= crate::command::ACCESS {
+    if state.uses_delivery() {
         SNAPSHOT_FORMAT
+    } else if state.newest_entry >= crate::command::ACCESS {
+        BEFORE_DELIVERY
     } else if state.uses_routes() {
         BEFORE_ACCESS
     } else if state.newest_entry >= OPERATIONS {
@@ -129,6 +132,8 @@ pub struct Snapshot {
     routing: Arc<Routing>,
     #[serde(default, skip_serializing_if = "super::AccessState::is_empty")]
     access: Arc<super::AccessState>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    images: Arc<Vec<muster_types::cluster_image::ClusterImage>>,
 }
 
 fn is_zero(format: &u16) -> bool {
@@ -216,6 +221,7 @@ impl Snapshot {
             operations: Arc::clone(&state.operations),
             routing: Arc::clone(&state.routing),
             access: Arc::clone(&state.access),
+            images: Arc::clone(&state.images),
         }
     }
 
@@ -243,6 +249,7 @@ impl Snapshot {
             operations: self.operations,
             routing: self.routing,
             access: self.access,
+            images: self.images,
             ..State::default()
         };
         for node in self.nodes {

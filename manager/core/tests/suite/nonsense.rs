@@ -3,6 +3,7 @@
 //! must cope with every resulting state.
 
 mod access;
+mod delivery;
 mod routing;
 mod stacks;
 mod volumes;
@@ -170,6 +171,7 @@ fn rollout() -> impl Strategy<Value = Rollout> {
         RolloutState::RollbackCompleted,
     ]);
     (state, index(), at(), slot()).prop_map(|(state, target, at, slot)| Rollout {
+        hook: None,
         analysis: None,
         state,
         target: TemplateVersion(target),
@@ -545,6 +547,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         3 => volumes::command().prop_map(Command::Volumes),
         2 => routing::command().prop_map(Command::from),
         2 => access::command().prop_map(Command::from),
+        2 => (id().prop_map(ServiceId::from_bits), 0..9_u8, at()).prop_map(delivery::command),
         1 => id().prop_map(|task| Command::NoteExec { task: TaskId::from_bits(task), program: "sh".to_owned() }),
         4 => prop::collection::vec(report(), 0..6).prop_map(|reports| Command::ReportTasks { reports }),
         2 => prop::collection::vec((id(), index(), id()), 0..4).prop_map(|moves| Command::MoveTasks {
@@ -640,6 +643,8 @@ pub(crate) fn informed(state: &State, mut command: Command) -> Command {
         Command::CreateCluster { .. }
         | Command::Routing(_)
         | Command::Access(_)
+        | Command::Images(_)
+        | Command::Run { .. }
         | Command::CreateService { .. }
         | Command::RemoveService { .. }
         | Command::CreateNetwork { .. }

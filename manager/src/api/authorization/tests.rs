@@ -115,6 +115,11 @@ fn each_method_lists_its_allowed_callers() {
         Access/UpdateGrants: manager, local
         Audit/ListAudit: manager, local
         Audit/NoteCall: new worker, new manager, worker, demoted, manager
+        ClusterImages/BeginPush: manager, local
+        ClusterImages/FinishPush: manager, local
+        ClusterImages/ListClusterImages: manager, local
+        ClusterImages/LocateImages: manager, local
+        ClusterImages/RemoveClusterImages: manager, local
         Containers/CleanUp: manager, local
         Containers/Exec: manager, local
         Containers/Stats: manager, local
@@ -179,6 +184,8 @@ fn each_method_lists_its_allowed_callers() {
         HostEngine/Stats: local
         HostEngine/Wait: local
         HostEngine/Write: local
+        ImageData/FindImage: new worker, new manager, worker, demoted, manager
+        ImageData/PutBlob: manager, local
         Images/CheckLogin: local
         Images/Describe: local
         Images/List: local
@@ -186,6 +193,12 @@ fn each_method_lists_its_allowed_callers() {
         Images/Prune: local
         Images/Pull: local
         Images/Remove: local
+        Jobs/CreateRun: manager, local
+        Jobs/KeepRun: manager, local
+        Jobs/ListJobs: manager, local
+        Jobs/PauseJob: manager, local
+        Jobs/ResumeJob: manager, local
+        Jobs/StartJob: manager, local
         Local/ConnectContainer: local
         Local/DisconnectContainer: local
         Local/Info: local
@@ -205,6 +218,11 @@ fn each_method_lists_its_allowed_callers() {
         NodeContainers/Exec: new manager, demoted, manager
         NodeContainers/Stats: new manager, demoted, manager
         NodeDoctor/Probe: new worker, new manager, worker, demoted, manager
+        NodeImages/CopyBlobs: new manager, demoted, manager
+        NodeImages/GetBlob: new worker, new manager, worker, demoted, manager
+        NodeImages/IdentifyImages: new manager, demoted, manager
+        NodeImages/PutBlob: new manager, demoted, manager
+        NodeImages/RetainBlobs: new manager, demoted, manager
         NodeUsage/GetUsage: new manager, demoted, manager
         NodeVolumeData/Export: new manager, demoted, manager
         NodeVolumeData/Upload: new manager, demoted, manager

@@ -100,20 +100,24 @@ fn caller<T>(request: &Request<T>) -> (String, AccessRole, Vec<String>) {
 }
 
 impl Control {
+    /// Does what the log format of the command implies for networks and volumes, unless the command would be rejected.
+    pub(super) async fn prepare_format(&self, command: &Command) -> Result<(), Status> {
+        self.handle
+            .replica
+            .readable_by_all(command)
+            .map_err(|error| status::unproposed(&error))?;
+        self.check_first(command)?;
+        self.describe_hosts(None).await?;
+        self.begin_volumes().await
+    }
+
     async fn change_access(
         &self,
         context: RequestContext,
         command: AccessCommand,
     ) -> RpcResult<v1::AccessChanged> {
         let command = Command::from(command);
-        self.handle
-            .replica
-            .readable_by_all(&command)
-            .map_err(|error| status::unproposed(&error))?;
-        self.check_first(&command)?;
-        // This log format implies those of networks and volumes.
-        self.describe_hosts(None).await?;
-        self.begin_volumes().await?;
+        self.prepare_format(&command).await?;
         self.propose(context.first(), command).await?;
         Ok(Response::new(v1::AccessChanged {}))
     }
@@ -146,7 +150,7 @@ impl Control {
         }))
     }
 
-    async fn read<T>(&self, read: impl FnOnce(&State) -> T) -> RpcResult<T> {
+    pub(super) async fn read<T>(&self, read: impl FnOnce(&State) -> T) -> RpcResult<T> {
         self.up_to_date().await?;
         Ok(Response::new(self.handle.replica.read(read)))
     }
@@ -169,6 +173,9 @@ impl Access for Control {
             let settings = Some(v1::AccessSettings {
                 port: settings.port.map(Into::into),
                 host: settings.host.clone(),
+                privileges: (!settings.privileges.is_empty()).then(|| {
+                    Vec::from_iter(settings.privileges.iter().map(ToString::to_string)).join(",")
+                }),
             });
             v1::GetAccessResponse {
                 caller,
@@ -186,7 +193,15 @@ impl Access for Control {
         request: Request<v1::AccessSettings>,
     ) -> RpcResult<v1::AccessChanged> {
         let (context, state) = (self.context(&request)?, self.handle.state().await?);
-        let v1::AccessSettings { port, mut host } = request.into_inner();
+        let v1::AccessSettings {
+            port,
+            mut host,
+            privileges,
+        } = request.into_inner();
+        let privileges = privileges
+            .map(|list| list.split_terminator(',').map(str::parse).collect())
+            .transpose()
+            .map_err(invalid)?;
         let (port, preflight) = (
             port.map(u16::try_from).transpose().map_err(invalid)?,
             &*self.handle.config.preflight,
@@ -212,8 +227,15 @@ impl Access for Control {
             self.check_route_ports(preflight, &state.routing().settings.proxy.ports())
                 .await?;
         }
-        self.change_access(context, AccessCommand::Configure { port, host })
-            .await
+        self.change_access(
+            context,
+            AccessCommand::Configure {
+                port,
+                host,
+                privileges,
+            },
+        )
+        .await
     }
 
     async fn create_token(

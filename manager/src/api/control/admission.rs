@@ -91,8 +91,12 @@ pub(super) async fn admit(
     let image = &spec.task.container.image;
     let before = current.map(|service| &service.spec.task);
     let kept = before.filter(|before| before.container.image == *image);
+    let of_cluster = host
+        .known
+        .filter(|known| matches!(known.pin, ImagePin::Cluster(_)));
     let resolved = match (kept, resolve) {
         (Some(kept), ResolvePolicy::IfChanged | ResolvePolicy::Never) => resolution_of(kept),
+        (_, _) if of_cluster.is_some() => of_cluster.cloned(),
         (None, ResolvePolicy::Never) => None,
         (Some(kept), ResolvePolicy::Always) => {
             pin_anew(host, image, resolution_of(kept), &mut warnings).await
@@ -131,6 +135,9 @@ pub(super) fn known_image(
     let is_kept = current.is_some_and(|service| service.spec.task.container.image == *image);
     if is_kept && resolve == ResolvePolicy::IfChanged {
         return None;
+    }
+    if let Some(pushed) = muster_core::images::resolve(state, image) {
+        return Some(pushed);
     }
     let with_digest = state.services().filter(|service| {
         let container = &service.spec.task.container;

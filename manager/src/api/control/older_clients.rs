@@ -36,6 +36,8 @@ const LABELS: &str = "labels";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KnownFields {
     Everything,
+    /// All but privileges.
+    Compatibility,
     /// All but [`OF_COMPATIBILITY`].
     Applications,
     These(&'static [&'static str]),
@@ -47,7 +49,8 @@ impl KnownFields {
     /// has no effect.
     pub(super) fn of(settings: u32, names_files: bool) -> Self {
         match (SettingsLevel::known(settings), names_files) {
-            (SettingsLevel::Compatibility, _) => KnownFields::Everything,
+            (SettingsLevel::Delivery, _) => KnownFields::Everything,
+            (SettingsLevel::Compatibility, _) => KnownFields::Compatibility,
             (SettingsLevel::Applications, _) => KnownFields::Applications,
             (SettingsLevel::First, true) => KnownFields::These(OF_FIRST_SETTINGS),
             (SettingsLevel::First, false) => KnownFields::These(&[]),
@@ -56,7 +59,7 @@ impl KnownFields {
 
     fn has(self, parent: &str, field: &str) -> bool {
         match self {
-            KnownFields::Everything => true,
+            KnownFields::Everything | KnownFields::Compatibility => true,
             KnownFields::Applications => !OF_COMPATIBILITY.contains(&(parent, field)),
             KnownFields::These(fields) => fields.contains(&field),
         }
@@ -93,16 +96,30 @@ fn meant(sent: Mode, current: Mode) -> Mode {
 
 /// Returns the spec with the settings of `current` that the client does not know.
 pub(super) fn complete(
-    spec: ServiceSpec,
+    mut spec: ServiceSpec,
     current: &ServiceSpec,
     knows: KnownFields,
 ) -> serde_json::Result<ServiceSpec> {
     if knows == KnownFields::Everything {
         return Ok(spec);
     }
+    let privileges = &current.task.container.options.privileges;
+    if knows == KnownFields::Compatibility {
+        spec.task
+            .container
+            .options
+            .privileges
+            .clone_from(privileges);
+        return Ok(spec);
+    }
     let mut value = serde_json::to_value(&spec)?;
     keep("", &mut value, &serde_json::to_value(current)?, knows);
     let mut spec: ServiceSpec = serde_json::from_value(value)?;
+    spec.task
+        .container
+        .options
+        .privileges
+        .clone_from(privileges);
     if knows != KnownFields::Applications {
         spec.mode = meant(spec.mode, current.mode);
     }

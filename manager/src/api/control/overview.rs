@@ -169,6 +169,7 @@ fn of_service(
         image: service.spec.task.container.image.clone(),
         running: completed.unwrap_or_else(|| listing::running(state, down, service)),
         desired: match service.spec.mode {
+            _ if service.is_dormant() => completed.unwrap_or(0),
             Mode::ReplicatedJob { completions, .. } => completions,
             Mode::Replicated { .. } | Mode::Global | Mode::GlobalJob => {
                 listing::desired(state, down, service) + completed.unwrap_or(0)

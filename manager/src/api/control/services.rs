@@ -1,6 +1,7 @@
 //! Changes to services: admit, propose, respond.
 
 mod credentials;
+pub(super) mod delivery;
 mod network_warnings;
 
 use muster_core::{
@@ -74,6 +75,9 @@ impl Control {
             Repetition::Done(version) => Ok(updated(version, Vec::new())),
             Repetition::New(change) => {
                 self.check_first(&change.command)?;
+                if change.command.format() >= muster_core::command::DELIVERY {
+                    self.prepare_format(&change.command).await?;
+                }
                 let version = self.propose(context.first(), change.command).await?;
                 Ok(updated(version, change.warnings))
             }
@@ -228,6 +232,7 @@ impl Control {
             is_dry_run,
         } = candidate;
         let replica = &self.handle.replica;
+        let of_privileges = replica.read(|state| delivery::admit(state, &mut spec, current))?;
         let of_routes = self.admit_routes(&spec, current, preflight).await?;
         let mut warnings = self.admit_volumes(id, &spec, current, is_dry_run).await?;
         let credentials = self
@@ -242,6 +247,7 @@ impl Control {
         let mut admitted = admission::admit(host, spec, current, resolve).await?;
         admitted.warnings.append(&mut warnings);
         admitted.warnings.extend(of_routes);
+        admitted.warnings.extend(of_privileges);
         let needs_shared_names = replica.read(|state| {
             admitted
                 .warnings
@@ -271,8 +277,11 @@ impl Control {
         request: v1::RollbackServiceRequest,
     ) -> Result<Repetition<AdmittedChange>, Status> {
         let inspect = |state: &State| {
-            let Service { id, version, .. } =
-                current(state, &request.id, Version(request.version))?;
+            let service = current(state, &request.id, Version(request.version))?;
+            if let Some(previous) = &service.previous {
+                delivery::check(state, &previous.spec, Some(&service))?;
+            }
+            let Service { id, version, .. } = service;
             Ok(AdmittedChange {
                 id,
                 command: Command::RollbackService { id, version },

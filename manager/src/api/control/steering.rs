@@ -62,6 +62,7 @@ mod tests {
         let mut spec = ServiceSpec::new("web", "app:1");
         spec.update.canary = canary;
         let rollout = Rollout {
+            hook: None,
             analysis: None,
             state: RolloutState::Paused,
             target: TemplateVersion(1),

@@ -117,6 +117,25 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
             with!(|it: RemoveFileRequest| check.file(it.kind(), &mut it.file, None))
         }
         "Control/GetFile" => with!(|it: GetFileRequest| check.file(it.kind(), &mut it.file, None)),
+        "Jobs/ListJobs" => with!(|it: JobRequest| (!it.service.is_empty())
+            .then(|| check.service(&mut it.service))
+            .transpose()),
+        "Jobs/StartJob" | "Jobs/PauseJob" | "Jobs/ResumeJob" | "Jobs/KeepRun" => {
+            with!(|it: JobRequest| check.service(&mut it.service))
+        }
+        "Jobs/CreateRun" => with!(|it: JobRequest| check
+            .service(&mut it.service)
+            .map(|service| check.policy().map(|policy| policy.present(&service.spec)))),
+        "ClusterImages/BeginPush" | "ClusterImages/FinishPush" => with!(|it: PushRequest| {
+            check
+                .policy()
+                .into_iter()
+                .for_each(|policy| policy.image(&it.name));
+            check.name(&it.name)
+        }),
+        "ClusterImages/RemoveClusterImages" => {
+            with!(|it: ImageNames| check.name(&it.names.join(" ")))
+        }
         "Containers/Exec" => with!(|it: ExecInput| command(check, it)),
         "Stacks/PlanStack" | "Stacks/DeployStack" => {
             with!(|it: DeployStackRequest| check.deploy(it))
@@ -160,6 +179,9 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         | "Control/ListNodes"
         | "Control/GetCluster"
         | "Containers/Stats"
+        | "ClusterImages/ListClusterImages"
+        | "ClusterImages/LocateImages"
+        | "ImageData/PutBlob"
         | "Events/Watch"
         | "Stacks/ListStacks"
         | "Volumes/ListVolumes"
@@ -216,7 +238,14 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         "Volumes/DeleteBackupStore" => with!(|it: DeleteBackupStoreRequest| check.name(&it.name)),
         "VolumeData/Export" => with!(|it: ExportVolumeRequest| check.volume(&it.name)),
         "VolumeData/Upload" => with!(|it: UploadVolumeRequest| check.volume(&it.name)),
-        "Access/UpdateAccessSettings" => check.name("access")?,
+        "Access/UpdateAccessSettings" => with!(|it: AccessSettings| {
+            check.call.detail.extend(
+                it.privileges
+                    .as_ref()
+                    .map(|list| format!("privileges {list}")),
+            );
+            check.name("access")
+        }),
         "Access/CreateToken" => with!(|it: CreateTokenRequest| {
             check.call.detail = AccessRole::try_from(it.role())
                 .map(|role| format!("{role} {}", it.stacks.join(",")))

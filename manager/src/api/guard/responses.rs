@@ -65,6 +65,16 @@ pub(super) fn filter(
         }
         // The remaining responses have no values.
         _ if token.stacks.is_empty() => message,
+        "Jobs/ListJobs" => {
+            with!(|view, it: ListJobsResponse| it.jobs.retain(|job| view.has_id(&job.id)))
+        }
+        "ClusterImages/ListClusterImages" => with!(|view, it: ListClusterImagesResponse| it
+            .images
+            .retain_mut(|image| {
+                let is_unused = image.services.is_empty();
+                image.services.retain(|name| view.has_named(name));
+                is_unused || !image.services.is_empty()
+            })),
         "Control/UpdateFile" => {
             with!(|view, it: UpdateFileResponse| it.services.retain(|id| view.has_id(id)))
         }

@@ -49,7 +49,9 @@ impl Session {
     /// back to such a version.
     fn propose_description(&mut self, mut description: NodeDescription) {
         let (networks, files, settings) = self.replica.read(|state| {
-            let settings = if state.uses_compatibility() {
+            let settings = if state.uses_delivery() {
+                SettingsLevel::Delivery
+            } else if state.uses_compatibility() {
                 SettingsLevel::Compatibility
             } else if state.uses_applications() {
                 SettingsLevel::Applications
@@ -64,6 +66,9 @@ impl Session {
             description.networking = Networking::default();
         }
         description.takes_files &= files;
+        if settings < SettingsLevel::Delivery {
+            description.devices = Default::default();
+        }
         description.settings = description.settings.min(settings);
         if self.described.as_ref() == Some(&description) {
             return;

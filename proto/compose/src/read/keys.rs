@@ -25,7 +25,22 @@ pub(super) const ROOT: Keys = &[
 
 pub(super) const ROOT_MUSTER: Keys = &[("context", Read), ("on_failure", Read)];
 
-pub(super) const SERVICE_MUSTER: Keys = &[("routes", Read), ("canary", Read)];
+pub(super) const SERVICE_MUSTER: Keys = &[
+    ("routes", Read),
+    ("canary", Read),
+    ("schedule", Read),
+    ("before_update", Read),
+];
+
+pub(super) const SCHEDULE: Keys = &[
+    ("cron", Read),
+    ("time_zone", Read),
+    ("overlap", Read),
+    ("timeout", Read),
+    ("catch_up", Read),
+];
+
+pub(super) const BEFORE_UPDATE: Keys = &[("command", Read), ("timeout", Read)];
 
 pub(super) const ROUTE: Keys = &[
     ("host", Read),
@@ -189,16 +204,8 @@ pub(super) const LIMITS: Keys = &[("cpus", Read), ("memory", Read), ("pids", Rea
 pub(super) const RESERVATIONS: Keys = &[
     ("cpus", Read),
     ("memory", Read),
-    (
-        "generic_resources",
-        NoEffect("muster counts CPUs and memory only; choose the nodes with a constraint"),
-    ),
-    (
-        "devices",
-        Unsupported(
-            "muster cannot give devices to containers yet; remove the key if the application works without",
-        ),
-    ),
+    ("generic_resources", Read),
+    ("devices", Read),
 ];
 
 pub(super) const RESTART_POLICY: Keys = &[

@@ -21,6 +21,7 @@ pub(super) fn read(
     let Some(own) = service.below("x-muster", keys::SERVICE_MUSTER, findings) else {
         return;
     };
+    super::runs::read(service, &own, spec, findings);
     let path = own.path("routes");
     for node in own.list("routes", findings) {
         let Some(text) = node

@@ -48,7 +48,24 @@ pub(super) fn read(
         }
         return None;
     };
-    let image = image(&fields, findings)?;
+    let (named, built) = (
+        fields
+            .text("image", findings)
+            .filter(|image| !image.is_empty()),
+        known.scoped(key).to_ascii_lowercase(),
+    );
+    let build = fields.get("build").map(|node| crate::build::Build {
+        node: node.clone(),
+        is_required: named.is_none(),
+    });
+    let Some(image) = named.or(build.as_ref().map(|_| built.as_str())) else {
+        findings.unsupported(
+            fields.at,
+            &fields.path,
+            "the service has no image; name one, like image: nginx:1.29",
+        );
+        return None;
+    };
     let mut spec = ServiceSpec {
         name: known.scoped(key),
         task: TaskSpec {
@@ -97,34 +114,13 @@ pub(super) fn read(
     Some(StackService {
         at: node.key,
         spec,
+        build,
         depends_on: dependencies(&fields, findings),
         has_replicas: node
             .get("scale")
             .or_else(|| node.get("deploy")?.get("replicas"))
             .is_some_and(|node| !node.is_null()),
     })
-}
-
-fn image<'a>(fields: &FieldReader<'a>, findings: &mut Findings) -> Option<&'a str> {
-    let image = fields
-        .text("image", findings)
-        .filter(|image| !image.is_empty());
-    match (image, fields.get("build")) {
-        (Some(_), Some(build)) => {
-            let text = "muster builds no images, and takes the image from its registry; build and push it before you deploy";
-            findings.warning(build.key, &fields.path("build"), text);
-        }
-        (None, Some(build)) => {
-            let text = "muster builds no images; build and push it, then name it in image:";
-            findings.unsupported(build.key, &fields.path("build"), text);
-        }
-        (None, None) => {
-            let text = "the service has no image; name one, like image: nginx:1.29";
-            findings.unsupported(fields.at, &fields.path, text);
-        }
-        (Some(_), None) => {}
-    }
-    image
 }
 
 fn container(fields: &FieldReader<'_>, image: &str, findings: &mut Findings) -> ContainerSpec {
@@ -186,6 +182,7 @@ fn engine_options(fields: &FieldReader<'_>, findings: &mut Findings) -> EngineOp
         groups: fields.words("group_add", findings),
         oom_score_adj: score.unwrap_or_default(),
         host_network: false,
+        privileges: super::privileges::read(fields, findings),
     }
 }
 
@@ -220,13 +217,8 @@ fn no_new_privileges(fields: &FieldReader<'_>, findings: &mut Findings) -> Optio
             Err(error) if text.starts_with(parse::NO_NEW_PRIVILEGES) => {
                 findings.warning(at, &path, error.to_string())
             }
-            Err(_) => {
-                let text = format!(
-                    "{} has no effect: containers have the engine's default profiles",
-                    QuotedInput(text)
-                );
-                findings.warning(at, &path, text);
-            }
+            // `privileges::read` reads the others.
+            Err(_) => {}
         }
     }
     choice
@@ -412,6 +404,7 @@ const ORIGINS: &[(&str, &str)] = &[
     ("task.container.workdir", "working_dir"),
     ("task.networks", "networks"),
     ("ports", "ports"),
+    ("runs", "x-muster"),
 ];
 
 /// Checks the spec by the rules for all services.

@@ -72,6 +72,14 @@ fn a_small_service_has_defaults() {
                                     groups: [],
                                     oom_score_adj: 0,
                                     host_network: false,
+                                    privileges: Privileges {
+                                        devices: [],
+                                        resources: {},
+                                        is_privileged: false,
+                                        security_options: {},
+                                        host_pid: false,
+                                        host_ipc: false,
+                                    },
                                 },
                                 no_new_privileges: None,
                             },
@@ -146,6 +154,7 @@ fn a_small_service_has_defaults() {
                     },
                     depends_on: [],
                     has_replicas: false,
+                    build: None,
                 },
             },
             networks: {
@@ -172,6 +181,7 @@ fn a_small_service_has_defaults() {
             files: [],
             pauses_on_failure: false,
             context: None,
+            build_secrets: {},
         }
     "#]]
     .assert_debug_eq(&stack);
@@ -431,6 +441,14 @@ fn every_key_reaches_the_spec() {
                                     ],
                                     oom_score_adj: -5,
                                     host_network: false,
+                                    privileges: Privileges {
+                                        devices: [],
+                                        resources: {},
+                                        is_privileged: false,
+                                        security_options: {},
+                                        host_pid: false,
+                                        host_ipc: false,
+                                    },
                                 },
                                 no_new_privileges: None,
                             },
@@ -559,6 +577,7 @@ fn every_key_reaches_the_spec() {
                     },
                     depends_on: [],
                     has_replicas: true,
+                    build: None,
                 },
             },
             networks: {
@@ -613,6 +632,7 @@ fn every_key_reaches_the_spec() {
             files: [],
             pauses_on_failure: false,
             context: None,
+            build_secrets: {},
         }
     "#]]
     .assert_debug_eq(&stack);
@@ -643,11 +663,9 @@ services:
 ";
     expect![[r#"
         compose.yml:6:5: warning: services.web.container_name: this has no effect: tasks have names of their own; other services reach this one by the name of the service
-        compose.yml:7:5: warning: services.web.privileged: this has no effect: containers run without these rights; name the capabilities that the application needs in cap_add
         compose.yml:11:5: warning: services.web.network_mode: this has no effect: the service is in the network default; use a network with internal: true to cut it off from the outside
         compose.yml:13:13: warning: services.web.ports: the address 127.0.0.1 has no effect: the port is open on every address of every node; add mode: host to the long form, or publish no port and use a network
-        compose.yml:14:24: warning: services.web.volumes.bind.selinux: this has no effect: the labels of the files stay as they are; change them on the node
-        compose.yml:18:5: warning: services.old.build: muster builds no images, and takes the image from its registry; build and push it before you deploy"#]].assert_eq(&FakeInputs::of(text).says());
+        compose.yml:14:24: warning: services.web.volumes.bind.selinux: this has no effect: the labels of the files stay as they are; change them on the node"#]].assert_eq(&FakeInputs::of(text).says());
 }
 
 #[test]
@@ -731,7 +749,6 @@ secrets: {password: {}}
         compose.yml:17:5: error: services.db: the service has no image; name one, like image: nginx:1.29
         compose.yml:19:8: error: services.api: it is a single value, but has to be a mapping; write key: value below it
         compose.yml:20:3: error: services: a service cannot be called "a.b"; use letters, digits, - and _
-        compose.yml:21:23: error: services.gpu.gpus: muster cannot give GPUs to containers yet; remove the key if the application works without
         compose.yml:22:28: error: networks.front.driver: there is no driver macvlan for networks of a cluster; write overlay, or leave it out
         compose.yml:24:11: error: secrets.password: the secret has no content; give it with file: or environment:, or write external: true"#]].assert_eq(&FakeInputs::of(text).says());
 }

@@ -56,6 +56,12 @@ pub(super) fn engine_options() -> impl Strategy<Value = EngineOptions> {
     let switches = any::<(bool, bool, i32, bool)>();
     (labels(), log, switches, vec(text(), 0..3)).prop_map(
         |(sysctls, log, (tty, stdin_open, oom_score_adj, host_network), groups)| EngineOptions {
+            privileges: muster_types::privileges::Privileges {
+                host_pid: tty,
+                is_privileged: stdin_open,
+                host_ipc: host_network,
+                ..Default::default()
+            },
             sysctls,
             log,
             tty,

@@ -27,6 +27,8 @@ named_enum! {
         Capability = "cap-add",
         BackupStore = "backup-store",
         Setting = "setting",
+        Device = "device",
+        Image = "image",
     }
 }
 
@@ -44,6 +46,11 @@ named_enum! {
         Subnets = "subnets",
         Aliases = "aliases",
         TraefikLabels = "traefik-labels",
+        Resources = "generic-resources",
+        Privileged = "privileged",
+        SecurityOptions = "security-opt",
+        HostPid = "pid",
+        HostIpc = "ipc",
     }
 }
 
@@ -104,6 +111,8 @@ impl Grant {
             | GrantKind::Secret
             | GrantKind::Config
             | GrantKind::Capability
+            | GrantKind::Device
+            | GrantKind::Image
             | GrantKind::BackupStore => Ok(Self::new(kind, value)),
         }
     }
@@ -128,6 +137,8 @@ impl Grant {
                     | GrantKind::Secret
                     | GrantKind::Config
                     | GrantKind::Capability
+                    | GrantKind::Device
+                    | GrantKind::Image
                     | GrantKind::BackupStore
                     | GrantKind::Setting => false,
                 }

@@ -103,6 +103,14 @@ impl Problem {
                 with(&format!("the job failed, because {affected} {} no attempt left", verb("has", "have")), detail),
                 format!("{logs}, then run it again with `muster service update --force {name}`"),
             ),
+            Cause::RunFailed { detail } => (
+                detail.clone(),
+                format!("read `muster job runs {name}`, then run it again with `muster job start {name}`"),
+            ),
+            Cause::ImageUnavailable { detail } => (
+                format!("no node that is up holds its image {detail}"),
+                format!("start a holder, or run `muster image push {detail}`"),
+            ),
             Cause::ReplicasMissing { detail, .. } => (
                 with(&format!("{affected} {} still not running", verb("is", "are")), detail),
                 format!("read `muster service ps --no-trunc {name}`"),

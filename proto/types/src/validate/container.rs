@@ -91,7 +91,9 @@ fn image(container: &ContainerSpec) -> Result {
         text: error.to_string(),
     })?;
     match &container.pin {
-        Some(ImagePin::Digest(digest) | ImagePin::LocalId(digest)) if !is_digest(digest) => {
+        Some(ImagePin::Digest(digest) | ImagePin::LocalId(digest) | ImagePin::Cluster(digest))
+            if !is_digest(digest) =>
+        {
             Err(ValidationError::new(
                 "task.container.pin",
                 format!(

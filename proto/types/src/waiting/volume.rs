@@ -134,6 +134,8 @@ impl fmt::Display for NextStep<'_> {
             FilterFailure::NodeUnknown
             | FilterFailure::EngineUnavailable(_)
             | FilterFailure::NetworksUnavailable(_)
+            | FilterFailure::Device(_)
+            | FilterFailure::DevicesTaken(_)
             | FilterFailure::TooOld => Ok(()),
         }
     }

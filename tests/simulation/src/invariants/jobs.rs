@@ -11,7 +11,11 @@ pub fn run_once(raft_id: u64, state: &State) -> Result<(), String> {
             continue;
         };
         for slot in &run.completed {
-            let tasks = || state.tasks_of_slot(service.id, *slot);
+            let tasks = || {
+                state
+                    .tasks_of_slot(service.id, *slot)
+                    .filter(|task| run.has(task))
+            };
             let completed = tasks().filter(|task| task.status.state == TaskState::Complete);
             let Some(first) = completed.map(|task| task.status.at).min() else {
                 continue;

@@ -172,6 +172,12 @@ async fn every_rpc_by_every_caller() {
         NodeUsage/GetUsage: new manager, demoted, manager
         NodeVolumeData/Export: new manager, demoted, manager
         NodeVolumeData/Upload: new manager, demoted, manager
+        ImageData/FindImage: new worker, new manager, worker, another worker, promoted, demoted, manager
+        NodeImages/GetBlob: new worker, new manager, worker, another worker, promoted, demoted, manager
+        NodeImages/PutBlob: new manager, demoted, manager
+        NodeImages/CopyBlobs: new manager, demoted, manager
+        NodeImages/RetainBlobs: new manager, demoted, manager
+        NodeImages/IdentifyImages: new manager, demoted, manager
         Doctor/Examine: local
         NodeDoctor/Probe: new worker, new manager, worker, another worker, promoted, demoted, manager
         Local/Init: local
@@ -223,6 +229,18 @@ async fn every_rpc_by_every_caller() {
         Overview/WatchOverview: manager, local
         Overview/CompareRevision: manager, local
         Overview/GetUsage: manager, local
+        Jobs/ListJobs: manager, local
+        Jobs/StartJob: manager, local
+        Jobs/PauseJob: manager, local
+        Jobs/ResumeJob: manager, local
+        Jobs/CreateRun: manager, local
+        Jobs/KeepRun: manager, local
+        ClusterImages/BeginPush: manager, local
+        ClusterImages/FinishPush: manager, local
+        ClusterImages/ListClusterImages: manager, local
+        ClusterImages/RemoveClusterImages: manager, local
+        ClusterImages/LocateImages: manager, local
+        ImageData/PutBlob: manager, local
         Events/Watch: manager, local
         Containers/Exec: manager, local
         Containers/Stats: manager, local

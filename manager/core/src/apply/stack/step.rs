@@ -201,6 +201,10 @@ impl StepRun<'_> {
         let paused = before.filter(|before| {
             file::is_paused_by_hand(before) && release::repinned(&before.spec, &self.target) == spec
         });
+        if before.is_none() && self.is_rollback {
+            // A rollback runs no `before_update`.
+            after.rollout = None;
+        }
         if restores_job {
             job::count_as_complete(state, &mut after);
         } else if let Some(before) = paused {
@@ -218,7 +222,10 @@ impl StepRun<'_> {
                 message,
             );
             after.rollout = Some(Box::new(rollout));
-            after.previous = Some(Arc::new(service::previous_of(before)));
+            after.previous = before
+                .hook()
+                .is_none()
+                .then(|| Arc::new(service::previous_of(before)));
         }
         let next = if restores_job || paused.is_some() {
             StepState::Done

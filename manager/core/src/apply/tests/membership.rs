@@ -68,6 +68,7 @@ fn description() -> NodeDescription {
         problems: Vec::new(),
         muster_version: "0.2.0".to_owned(),
         takes_files: true,
+        devices: Default::default(),
         settings: SettingsLevel::NEWEST,
         networking: Networking::default(),
     }

@@ -184,6 +184,8 @@ fn without_free(rejection: FilterFailure) -> (FilterFailure, u64) {
         | FilterFailure::HostPort(_)
         | FilterFailure::MaxReplicas(_)
         | FilterFailure::NetworksUnavailable(_)
+        | FilterFailure::Device(_)
+        | FilterFailure::DevicesTaken(_)
         | FilterFailure::TooOld => (rejection, 0),
     }
 }
@@ -214,6 +216,8 @@ fn with_free(cause: FilterFailure, free_max: u64) -> FilterFailure {
         | FilterFailure::HostPort(_)
         | FilterFailure::MaxReplicas(_)
         | FilterFailure::NetworksUnavailable(_)
+        | FilterFailure::Device(_)
+        | FilterFailure::DevicesTaken(_)
         | FilterFailure::TooOld => cause,
     }
 }

@@ -6,6 +6,7 @@
 
 mod availability;
 mod constraint;
+mod devices;
 mod host_port;
 mod max_replicas;
 mod networks;
@@ -27,16 +28,22 @@ type RoomFilter = fn(&PlacementRequest<'_>, &NodeOffer<'_>) -> Result<(), Filter
 
 /// Filters that decide from the node's spec and description whether the task belongs there. The
 /// most permanent reasons come first.
-const FITNESS: [NodeFilter; 5] = [
+const FITNESS: [NodeFilter; 6] = [
     constraint::check,
     platform::check,
     availability::check,
     networks::check,
     version::check,
+    devices::check,
 ];
 
 /// Filters that decide whether the node can take the task now. The cheap ones come first.
-const ROOM: [RoomFilter; 3] = [max_replicas::check, resources::check, host_port::check];
+const ROOM: [RoomFilter; 4] = [
+    max_replicas::check,
+    resources::check,
+    host_port::check,
+    devices::check_free,
+];
 
 /// Applies all filters except those for room. A drain or an unmet constraint is reported even for a
 /// node that is down.

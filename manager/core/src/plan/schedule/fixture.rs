@@ -82,6 +82,7 @@ pub(crate) fn node(number: u128) -> Node {
             problems: Vec::new(),
             muster_version: "0.1.0".into(),
             takes_files: true,
+            devices: Default::default(),
             settings: SettingsLevel::NEWEST,
             networking: Networking {
                 unavailable: None,

@@ -26,6 +26,7 @@ pub(super) fn command() -> impl Strategy<Value = AccessCommand> {
                 0 => AccessCommand::Configure {
                     port: number,
                     host: Some(name),
+                    privileges: None,
                 },
                 1 => AccessCommand::OpenSession { id, hash },
                 2 => AccessCommand::RemoveToken { id },

@@ -180,6 +180,22 @@ impl Control {
         ) {
             service.spec.mode = mode;
         }
+        let (dropped, is_pushed) = self.handle.replica.read(|state| {
+            (
+                super::super::services::delivery::drop_forbidden(
+                    state,
+                    &mut service.spec,
+                    current.as_ref(),
+                ),
+                muster_core::images::named(state, &service.spec.task.container.image).is_some(),
+            )
+        });
+        // A new build keeps its name.
+        let resolve = if is_pushed && resolve == ResolvePolicy::IfChanged {
+            ResolvePolicy::Always
+        } else {
+            resolve
+        };
         let candidate = Candidate {
             id: current
                 .as_ref()
@@ -194,7 +210,10 @@ impl Control {
         let admitted = self.admit(candidate).await;
         let admitted = admitted.map_err(|error| about(&format!("service {name}"), &error))?;
         service.spec = admitted.spec;
-        Ok((service, admitted.warnings))
+        Ok((
+            service,
+            dropped.into_iter().chain(admitted.warnings).collect(),
+        ))
     }
 
     /// Content that equals the newest revision keeps that revision.

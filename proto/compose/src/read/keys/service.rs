@@ -57,23 +57,12 @@ pub(in super::super) const SERVICE: Keys = &[
     ("ulimits", Read),
     ("oom_score_adj", Read),
     ("logging", Read),
-    (
-        "privileged",
-        NoEffect(
-            "containers run without these rights; name the capabilities that the application needs in cap_add",
-        ),
-    ),
-    (
-        "devices",
-        NoEffect("containers have no devices of their node"),
-    ),
+    ("privileged", Read),
+    ("devices", Read),
     ("security_opt", Read),
     ("userns_mode", NoEffect("the engine's own setting applies")),
-    ("ipc", NoEffect("each container has its own shared memory")),
-    (
-        "pid",
-        NoEffect("each container sees its own processes only"),
-    ),
+    ("ipc", Read),
+    ("pid", Read),
     ("cgroup_parent", NoEffect("the engine chooses the group")),
     (
         "cgroupns_mode",
@@ -116,7 +105,7 @@ pub(in super::super) const SERVICE: Keys = &[
     ),
     (
         "device_cgroup_rules",
-        NoEffect("containers have no devices of their node"),
+        NoEffect("containers may open only what devices: names"),
     ),
     (
         "oom_kill_disable",
@@ -142,12 +131,7 @@ pub(in super::super) const SERVICE: Keys = &[
         NoEffect("an image is resolved once for all nodes, and pulled where it is missing"),
     ),
     ("profiles", Harmless),
-    (
-        "gpus",
-        Unsupported(
-            "muster cannot give GPUs to containers yet; remove the key if the application works without",
-        ),
-    ),
+    ("gpus", Read),
     (
         "runtime",
         Unsupported("muster uses the engine's default runtime; set that one, and remove the key"),

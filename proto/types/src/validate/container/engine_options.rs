@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::super::{LIST_MAX, Result, ValidationError, count, no_zero_byte};
+use crate::privileges::{self, Device, Privilege, Privileges};
 use crate::{
     engine_options::{EngineOptions, LogDriver, OOM_SCORE_MAX},
     parse::QuotedInput,
@@ -28,6 +29,7 @@ pub(super) fn check(options: &EngineOptions) -> Result {
         log,
         groups,
         oom_score_adj,
+        privileges,
         // Every value is valid.
         tty: _,
         stdin_open: _,
@@ -37,6 +39,7 @@ pub(super) fn check(options: &EngineOptions) -> Result {
     check_sysctls(sysctls)?;
     check_log(log)?;
     check_groups(groups)?;
+    check_privileges(privileges, sysctls)?;
     let score = *oom_score_adj;
     if !(-OOM_SCORE_MAX..=OOM_SCORE_MAX).contains(&score) {
         return Err(ValidationError::new(
@@ -101,5 +104,39 @@ fn check_groups(groups: &[String]) -> Result {
             format!("{} is not a group", QuotedInput(group)),
             "write a name or a number, like video or 998",
         )),
+    }
+}
+
+fn check_privileges(all: &Privileges, sysctls: &BTreeMap<String, String>) -> Result {
+    let (field, list) = ("task.container.options.privileges", all.list());
+    count(field, "devices and privileges", list.len(), LIST_MAX)?;
+    for (kind, text) in list {
+        let is_normal = match kind {
+            Privilege::Devices => Device::parse(&text).map(|device| all.devices.contains(&device)),
+            Privilege::Resources => privileges::resource(&text)
+                .map(|(class, count)| count > 0 && all.resources.contains_key(&class)),
+            Privilege::SecurityOptions => {
+                privileges::security_option(&text).map(|option| option == text)
+            }
+            Privilege::Privileged | Privilege::HostPid | Privilege::HostIpc => Ok(true),
+        };
+        if is_normal != Ok(true) {
+            return Err(ValidationError::new(
+                field,
+                format!("{} is not valid for {kind}", QuotedInput(&text)),
+                "see `muster service create --help`",
+            ));
+        }
+    }
+    match sysctls
+        .keys()
+        .find(|name| all.host_ipc && !name.starts_with("net.") && *name != "kernel.domainname")
+    {
+        Some(name) => Err(ValidationError::new(
+            field,
+            format!("the sysctl {name} would change the host's IPC namespace"),
+            "set it on the host",
+        )),
+        None => Ok(()),
     }
 }

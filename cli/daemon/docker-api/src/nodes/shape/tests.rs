@@ -38,6 +38,7 @@ fn node(role: Role) -> Node {
             muster_version: "0.1.0".to_owned(),
             networking: Default::default(),
             takes_files: true,
+            devices: Default::default(),
             settings: Default::default(),
         }),
         address: "10.0.0.1:7377".to_owned(),

@@ -1,0 +1,157 @@
+//! A client of Docker Engine on a Swarm manager. Objects stay JSON, so Swarm gets back the fields that Muster does not know.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Bytes;
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use tower::BoxError;
+
+use crate::{error::Error, format::text::one_line};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+#[derive(Debug)]
+pub(super) struct SwarmEngine {
+    socket: PathBuf,
+    pub(super) node_id: String,
+    pub(super) cluster_id: String,
+    /// Keeps a second import on this host out.
+    _lock: Option<File>,
+}
+
+pub(super) fn string(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub(super) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+pub(super) fn labels(spec: &Value) -> BTreeMap<String, String> {
+    serde_json::from_value(spec["Labels"].clone()).unwrap_or_default()
+}
+
+/// Returns whether a task of Swarm has a container that runs or is about to.
+pub(super) fn may_run(task: &Value) -> bool {
+    matches!(
+        string(&task["Status"]["State"]),
+        "assigned" | "accepted" | "preparing" | "ready" | "starting" | "running"
+    )
+}
+
+impl SwarmEngine {
+    pub(super) async fn open(socket: &Path) -> Result<Self, Error> {
+        let lock = File::open(socket.with_file_name(".")).ok();
+        if lock
+            .as_ref()
+            .is_some_and(|dir| matches!(dir.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
+        {
+            return Err(Error::Failed(
+                "another import runs on this host; wait for it".to_owned(),
+            ));
+        }
+        let engine = Self {
+            socket: socket.to_owned(),
+            node_id: String::new(),
+            cluster_id: String::new(),
+            _lock: lock,
+        };
+        let swarm = &engine.get("/info").await?["Swarm"];
+        if swarm["ControlAvailable"] != true {
+            return Err(Error::Failed(
+                "this Docker Engine is not a Swarm manager; run the command on one".to_owned(),
+            ));
+        }
+        Ok(Self {
+            node_id: string(&swarm["NodeID"]).to_owned(),
+            cluster_id: string(&swarm["Cluster"]["ID"]).to_owned(),
+            ..engine
+        })
+    }
+
+    /// An object that is gone already counts as deleted.
+    pub(super) async fn call(
+        &self,
+        method: &str,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<Bytes, Error> {
+        let exchange = async {
+            let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(
+                tokio::net::UnixStream::connect(&self.socket).await?,
+            ))
+            .await?;
+            tokio::spawn(connection);
+            let request = http::Request::builder()
+                .method(method)
+                .uri(path)
+                .header("host", "docker")
+                .header("content-type", "application/json");
+            let (head, body) = sender
+                .send_request(request.body(Full::<Bytes>::from(body))?)
+                .await?
+                .into_parts();
+            Ok::<_, BoxError>((
+                head.status,
+                Limited::new(body, RESPONSE_BYTES_MAX)
+                    .collect()
+                    .await?
+                    .to_bytes(),
+            ))
+        };
+        match tokio::time::timeout(CALL_TIMEOUT, exchange)
+            .await
+            .map_err(BoxError::from)
+            .flatten()
+        {
+            Ok((status, body)) if status.is_success() || status == 404 && method == "DELETE" => {
+                Ok(body)
+            }
+            Ok((_, body)) => Err(Error::Failed(format!(
+                "Docker Engine has rejected {method} {path}: {}; fix that, and repeat the command",
+                one_line(string(
+                    &serde_json::from_slice::<Value>(&body).unwrap_or_default()["message"]
+                ))
+            ))),
+            Err(error) => Err(Error::Failed(format!(
+                "cannot reach Docker Engine at {}: {error}; run this as root on a Swarm manager, or use --docker-socket",
+                self.socket.display()
+            ))),
+        }
+    }
+
+    async fn json(&self, method: &str, path: &str, body: Vec<u8>) -> Result<Value, Error> {
+        serde_json::from_slice(&self.call(method, path, body).await?).map_err(|_| {
+            Error::Failed(format!(
+                "{} does not respond like Docker Engine; check --docker-socket",
+                self.socket.display()
+            ))
+        })
+    }
+
+    pub(super) async fn get(&self, path: &str) -> Result<Value, Error> {
+        self.json("GET", path, Vec::new()).await
+    }
+
+    pub(super) async fn list(&self, path: &str) -> Result<Vec<Value>, Error> {
+        Ok(items(&self.get(path).await?).to_vec())
+    }
+
+    pub(super) async fn post(&self, path: &str, body: &Value) -> Result<Value, Error> {
+        self.json("POST", path, body.to_string().into_bytes()).await
+    }
+
+    pub(super) async fn delete(&self, kind: &str, id: &str) -> Result<(), Error> {
+        self.call("DELETE", &format!("/{kind}/{id}"), Vec::new())
+            .await
+            .map(drop)
+    }
+}

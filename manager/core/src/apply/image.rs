@@ -1,0 +1,110 @@
+//! Applies the commands about the cluster's images.
+
+use std::sync::Arc;
+
+use muster_types::{cluster_image::ClusterImage, pin, version::Version};
+
+use super::EntryStamp;
+use crate::{
+    command::ImageCommand,
+    images::{self, ImageError},
+    state::State,
+};
+
+/// The number of the last images of a name, and of a repository, that stay without a user.
+const KEPT_OF_NAME: usize = 5;
+const KEPT_OF_REPOSITORY: usize = 30;
+const UNTAGGED: &str = "<none>";
+/// Keeps the snapshot small.
+const IMAGES_MAX: usize = 5_000;
+
+pub(super) fn apply(
+    state: &mut State,
+    stamp: EntryStamp,
+    command: &ImageCommand,
+) -> Result<Version, ImageError> {
+    match command {
+        ImageCommand::Push(image) => state.images = Arc::new(after_push(state, image)?),
+        ImageCommand::ChangeHolders {
+            digest,
+            added,
+            removed,
+        } => {
+            for image in Arc::make_mut(&mut state.images)
+                .iter_mut()
+                .filter(|image| image.digest == *digest)
+            {
+                image.holders = &(&image.holders | added) - removed;
+            }
+        }
+        ImageCommand::Remove { names } => {
+            let (users, mut kept) = (images::users(state), state.images().to_vec());
+            for name in names {
+                let tag = pin::full_tag(name);
+                let removed: Vec<_> = kept.extract_if(.., |image| image.name == tag).collect();
+                if removed.is_empty() {
+                    return Err(ImageError::NoImage(name.clone()));
+                }
+                // The name is free at once. The image stays under its digest for the services that need it.
+                let needed = removed
+                    .into_iter()
+                    .filter(|image| users.contains_key(image.digest.as_str()));
+                kept.splice(
+                    ..0,
+                    needed.map(|image| ClusterImage {
+                        name: format!("{}:{UNTAGGED}", image.repository()),
+                        ..image
+                    }),
+                );
+            }
+            kept.retain(|image| {
+                !image.name.ends_with(UNTAGGED) || users.contains_key(image.digest.as_str())
+            });
+            state.images = Arc::new(kept);
+        }
+    }
+    Ok(stamp.version())
+}
+
+fn after_push(state: &State, pushed: &ClusterImage) -> Result<Vec<ClusterImage>, ImageError> {
+    let (users, mut kept, mut newer, mut namesakes) =
+        (images::users(state), vec![pushed.clone()], 0, 0);
+    let mut dropped = std::collections::BTreeSet::new();
+    for image in state
+        .images()
+        .iter()
+        .rev()
+        .filter(|image| (&image.name, &image.digest) != (&pushed.name, &pushed.digest))
+    {
+        let is_related = image.repository() == pushed.repository();
+        newer += usize::from(is_related);
+        namesakes += usize::from(image.name == pushed.name);
+        let is_old = is_related && newer >= KEPT_OF_REPOSITORY
+            || image.name == pushed.name && namesakes >= KEPT_OF_NAME
+            || image.name.ends_with(UNTAGGED);
+        if !is_old || users.contains_key(image.digest.as_str()) {
+            let holders = if image.digest == pushed.digest {
+                &pushed.holders
+            } else {
+                &image.holders
+            };
+            kept.push(ClusterImage {
+                holders: holders.clone(),
+                // A name must not fall back to an earlier image.
+                name: if dropped.contains(&image.name) {
+                    format!("{}:{UNTAGGED}", image.repository())
+                } else {
+                    image.name.clone()
+                },
+                ..image.clone()
+            });
+        } else {
+            dropped.insert(&image.name);
+        }
+    }
+    kept.reverse();
+    if kept.len() > IMAGES_MAX {
+        return Err(ImageError::TooMany(IMAGES_MAX));
+    }
+    Ok(kept)
+}

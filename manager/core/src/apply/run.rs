@@ -1,0 +1,275 @@
+//! Applies the commands about scheduled runs and about `before_update`.
+
+use std::sync::Arc;
+
+use muster_types::{
+    id::ServiceId,
+    rollout::{Rollout, RolloutState},
+    runs::{
+        self, HELD, HookState, JobSchedule, OverlapPolicy, RUNS_KEPT, RunRecord, RunResult,
+        ScheduleState,
+    },
+    schedule::DueRun,
+    service::{Service, ServiceSpec},
+    time::Timestamp,
+    version::{TemplateVersion, Version},
+};
+
+use super::{EntryStamp, TouchedObjects, service};
+use crate::{
+    command::RunCommand,
+    rejection::Rejection,
+    runs::{RunError, single},
+    state::State,
+};
+
+/// Holds a rollout for `before_update` if the spec has that, and its container is new or has not passed it yet.
+pub(super) fn hold(rollout: &mut Rollout, before: Option<&Service>, spec: &ServiceSpec) {
+    let is_new = before.is_none_or(|before| {
+        before.hook().is_some() || before.spec.task.container != spec.task.container
+    });
+    let is_reverted = before.is_some_and(|before| {
+        before.hook().is_some()
+            && before
+                .previous
+                .as_ref()
+                .is_some_and(|running| running.template_version == rollout.target)
+    });
+    if runs::hook_command(&spec.labels).is_none() || is_reverted {
+        rollout.hook = None;
+    } else if is_new && rollout.hook.is_none() && rollout.state == RolloutState::Updating {
+        rollout.hook = Some(HookState::Pending);
+        "running before_update".clone_into(&mut rollout.message);
+    }
+}
+
+pub(super) fn apply(
+    state: &mut State,
+    stamp: EntryStamp,
+    id: ServiceId,
+    command: &RunCommand,
+    touched: &mut TouchedObjects,
+) -> Result<Version, Rejection> {
+    let before = state
+        .service(id)
+        .ok_or(Rejection::NoSuchService(id))?
+        .clone();
+    let mut after = Service {
+        version: stamp.version(),
+        ..before.clone()
+    };
+    let (hook_id, pending) = (
+        single::hook_id(&before),
+        after
+            .rollout
+            .as_deref_mut()
+            .filter(|rollout| rollout.hook == Some(HookState::Pending)),
+    );
+    match command {
+        RunCommand::StartHook => {
+            let rollout = pending
+                .filter(|_| state.service(hook_id).is_none())
+                .ok_or(RunError::Stale)?;
+            let spec = single::hook(state, &before);
+            match service::create(state, stamp, hook_id, &spec, touched) {
+                Ok(_) => rollout.message = format!("running before_update as job {}", spec.name),
+                Err(why) => {
+                    rollout.hook = Some(HookState::Failed(format!(
+                        "before_update cannot start: {why}"
+                    )))
+                }
+            }
+        }
+        RunCommand::FinishHook { run, .. } if *run == id => return Err(RunError::Stale.into()),
+        RunCommand::FinishHook { run, error, task } => {
+            service::remove(state, stamp, *run, touched)?;
+            if let Some(rollout) = pending.filter(|_| *run == hook_id) {
+                (rollout.hook, rollout.progressed_at) =
+                    (error.clone().map(HookState::Failed), stamp.at);
+                rollout.failures.extend(task.clone());
+                if rollout.state.is_moving() {
+                    rollout.message = error.clone().unwrap_or_else(|| {
+                        "before_update has succeeded; replacing tasks by the new version".to_owned()
+                    });
+                }
+            }
+        }
+        RunCommand::Plan {
+            replaces,
+            cursor,
+            at,
+        } => {
+            let schedule = schedule_of(&mut after)?;
+            if schedule.is_paused || schedule.cursor.as_ref().map(|cursor| cursor.next) != *replaces
+            {
+                return Err(RunError::Stale.into());
+            }
+            (schedule.cursor, schedule.moved_at) = (Some(cursor.clone()), *at);
+        }
+        RunCommand::SetPaused(is_paused) => {
+            let schedule = schedule_of(&mut after)?;
+            if schedule.is_paused != *is_paused {
+                (schedule.is_paused, schedule.cursor, schedule.moved_at) =
+                    (*is_paused, None, stamp.at);
+            }
+        }
+        RunCommand::Finish {
+            number,
+            result,
+            detail,
+            at,
+        } => {
+            let schedule = schedule_of(&mut after)?;
+            schedule
+                .running()
+                .filter(|run| run.number == *number)
+                .ok_or(RunError::Stale)?;
+            finish(schedule, *result, detail, *at);
+        }
+        RunCommand::Miss { due, at } => {
+            let schedule = advance(&mut after, Some(*due), *at)?;
+            record(
+                schedule,
+                Some(due.due),
+                *at,
+                Err((
+                    RunResult::Missed,
+                    "it could not start within its time to catch up",
+                )),
+            );
+        }
+        RunCommand::Start { due, at } => {
+            start(&mut after, stamp, *due, *at)?;
+            if after.template_version != before.template_version {
+                renew_files(state, &mut after)?;
+            }
+        }
+    }
+    touched.service(Some(&before), Some(&after));
+    state.put_service(after);
+    Ok(stamp.version())
+}
+
+fn schedule_of(service: &mut Service) -> Result<&mut ScheduleState, RunError> {
+    if service.spec.labels.contains_key(HELD) {
+        return Err(RunError::Held(service.spec.name.clone()));
+    }
+    let schedule = service
+        .run
+        .as_mut()
+        .and_then(|run| Arc::make_mut(run).schedule.as_deref_mut());
+    schedule.ok_or_else(|| RunError::NoSchedule(service.spec.name.clone()))
+}
+
+/// Moves the cursor past the due time.
+fn advance(
+    service: &mut Service,
+    due: Option<DueRun>,
+    at: Timestamp,
+) -> Result<&mut ScheduleState, RunError> {
+    let schedule = schedule_of(service)?;
+    if let Some(due) = due {
+        if !schedule
+            .cursor
+            .as_mut()
+            .is_some_and(|cursor| cursor.start(due))
+        {
+            return Err(RunError::Stale);
+        }
+        schedule.moved_at = at;
+    }
+    Ok(schedule)
+}
+
+fn start(
+    service: &mut Service,
+    stamp: EntryStamp,
+    due: Option<DueRun>,
+    at: Timestamp,
+) -> Result<(), RunError> {
+    let overlap = JobSchedule::from_labels(&service.spec.labels)
+        .ok()
+        .flatten()
+        .map_or(OverlapPolicy::Skip, |settings| settings.overlap);
+    let (name, since) = (
+        service.spec.name.clone(),
+        TemplateVersion(stamp.position.index),
+    );
+    let (schedule, due) = (advance(service, due, at)?, due.map(|run| run.due));
+    match overlap {
+        _ if schedule.running().is_none() => {}
+        OverlapPolicy::Replace => finish(
+            schedule,
+            RunResult::Replaced,
+            "it has not finished before the next one",
+            at,
+        ),
+        OverlapPolicy::Skip if due.is_some() => {
+            record(
+                schedule,
+                due,
+                at,
+                Err((RunResult::Skipped, "the last run has not finished")),
+            );
+            return Ok(());
+        }
+        OverlapPolicy::Skip | OverlapPolicy::Queue => return Err(RunError::Running(name)),
+    }
+    record(schedule, due, at, Ok(since));
+    service.template_version = since;
+    if let Some(run) = service.run.as_mut().map(Arc::make_mut) {
+        (run.since, run.started_at) = (since, stamp.at);
+        run.completed.clear();
+    }
+    Ok(())
+}
+
+fn finish(schedule: &mut ScheduleState, result: RunResult, detail: &str, at: Timestamp) {
+    for run in schedule
+        .records
+        .iter_mut()
+        .filter(|run| run.result == RunResult::Running)
+    {
+        (run.result, run.detail, run.finished_at) = (result, detail.to_owned(), Some(at));
+    }
+}
+
+/// Of several runs in a row that did not start, only the last is kept.
+fn record(
+    schedule: &mut ScheduleState,
+    due: Option<Timestamp>,
+    at: Timestamp,
+    started: Result<TemplateVersion, (RunResult, &str)>,
+) {
+    let (records, (result, detail)) = (
+        &mut schedule.records,
+        started.err().unwrap_or((RunResult::Running, "")),
+    );
+    let number = records.last().map_or(1, |last| last.number + 1);
+    records.pop_if(|last| last.since.is_none() && started.is_err());
+    records.push(RunRecord {
+        number,
+        due,
+        since: started.ok(),
+        started_at: at,
+        finished_at: started.is_err().then_some(at),
+        result,
+        detail: detail.to_owned(),
+    });
+    while records.iter().filter(|run| run.since.is_some()).count() > RUNS_KEPT {
+        records.remove(0);
+    }
+}
+
+/// Each run gets the newest content of its secrets and configs.
+fn renew_files(state: &State, job: &mut Service) -> Result<(), Rejection> {
+    job.spec
+        .task
+        .container
+        .files
+        .iter_mut()
+        .for_each(|file| file.pin = None);
+    job.spec = super::file::pinned(state, &job.spec)?.into_owned();
+    job.template = Arc::new(job.spec.template());
+    Ok(())
+}

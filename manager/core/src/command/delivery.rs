@@ -1,0 +1,101 @@
+//! Commands about the cluster's images, and about runs of services.
+
+use std::collections::BTreeSet;
+
+use muster_types::{
+    access::GrantKind,
+    cluster_image::ClusterImage,
+    id::{NodeId, ServiceId},
+    rollout::RolloutFailure,
+    runs::RunResult,
+    schedule::{DueRun, ScheduleCursor},
+    task::SettingsLevel,
+    time::Timestamp,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{AccessCommand, Command, services};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ImageCommand {
+    Push(ClusterImage),
+    ChangeHolders {
+        digest: String,
+        added: BTreeSet<NodeId>,
+        removed: BTreeSet<NodeId>,
+    },
+    Remove {
+        names: Vec<String>,
+    },
+}
+
+/// Times are those of the leader's clock. Unlike the log's, it goes back when it is corrected.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum RunCommand {
+    /// Sets the next due time, if it is still `replaces`.
+    Plan {
+        replaces: Option<Timestamp>,
+        cursor: ScheduleCursor,
+        at: Timestamp,
+    },
+    /// Starts a run at its due time, or by hand.
+    Start {
+        due: Option<DueRun>,
+        at: Timestamp,
+    },
+    /// Passes over due times that are too long ago.
+    Miss {
+        due: DueRun,
+        at: Timestamp,
+    },
+    Finish {
+        number: u64,
+        result: RunResult,
+        detail: String,
+        at: Timestamp,
+    },
+    SetPaused(bool),
+    StartHook,
+    FinishHook {
+        run: ServiceId,
+        error: Option<String>,
+        task: Option<RolloutFailure>,
+    },
+}
+
+impl RunCommand {
+    #[must_use]
+    pub fn of(self, service: ServiceId) -> Command {
+        Command::Run {
+            service,
+            command: Box::new(self),
+        }
+    }
+}
+
+impl From<ImageCommand> for Command {
+    fn from(command: ImageCommand) -> Self {
+        Command::Images(Box::new(command))
+    }
+}
+
+pub(super) fn are_in(command: &Command) -> bool {
+    if let Command::Access(command) = command {
+        if let AccessCommand::Grant { grants, .. } | AccessCommand::Revoke { grants, .. } =
+            &**command
+        {
+            return grants
+                .iter()
+                .any(|grant| matches!(grant.kind, GrantKind::Device | GrantKind::Image));
+        }
+        return matches!(
+            **command,
+            AccessCommand::Configure {
+                privileges: Some(_),
+                ..
+            }
+        );
+    }
+    matches!(command, Command::DescribeNode { description, .. } if description.settings >= SettingsLevel::Delivery)
+        || services::any(command, |spec| spec.settings() >= SettingsLevel::Delivery)
+}

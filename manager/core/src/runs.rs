@@ -1,0 +1,309 @@
+//! Decides when runs start and finish: those of schedules, and those of `before_update`.
+//!
+//! The leader proposes what [`agenda`] returns. `apply` accepts a due time only while the cursor is at it, so no leader
+//! repeats a run. A single run is a job of its own beside its service ([`single`]).
+
+pub mod single;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use muster_types::{
+    problem::{Problem, ProblemCause, SubjectKind},
+    progress::SlotPhase,
+    runs::{
+        HELD, HOOK_TIMEOUT, HookState, JobSchedule, OverlapPolicy, RUN_OF, RunResult,
+        ScheduleState, hook_timeout,
+    },
+    schedule::{DueRun, ScheduleCursor},
+    service::Service,
+    show,
+    stack::owner,
+    task::Task,
+    task_state::TaskState,
+    time::Timestamp,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    command::{Command, RunCommand},
+    plan::{is_given_up, rollout_condition, words},
+    progress::{
+        Down,
+        slots::{self, VersionFilter},
+    },
+    state::State,
+};
+
+/// A clock that goes back further was wrong, and schedules follow it. Below that, no due time repeats.
+const CLOCK_STEP_MAX: Duration = Duration::from_hours(3);
+/// Time in which the planner gives a global job its tasks.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum RunError {
+    #[error("service {0} has no schedule; `muster job ls` lists those that have one")]
+    NoSchedule(String),
+    #[error("job {0} is still running; wait for it, or give it `--schedule-overlap replace`")]
+    Running(String),
+    #[error("service {0} still runs in Docker Swarm; take it over with `muster import switch`")]
+    Held(String),
+    #[error("the run has changed meanwhile; try again")]
+    Stale,
+}
+
+#[derive(Debug)]
+pub struct RunAgenda {
+    pub commands: Vec<Command>,
+    /// Nothing else is due before this time, unless the state changes.
+    pub wake_at: Timestamp,
+    now: Timestamp,
+}
+
+#[must_use]
+pub fn agenda(state: &State, down: &Down, now: Timestamp) -> RunAgenda {
+    let mut agenda = RunAgenda {
+        commands: Vec::new(),
+        wake_at: Timestamp::MAX,
+        now,
+    };
+    let mut with_hook = BTreeSet::new();
+    for service in state
+        .services()
+        .filter(|service| !service.spec.labels.contains_key(HELD))
+    {
+        let labels = &service.spec.labels;
+        if let Some(schedule) = service.schedule() {
+            let command = agenda.of_schedule(state, down, service, schedule);
+            agenda
+                .commands
+                .extend(command.map(|command| command.of(service.id)));
+        } else if let Some(of) = labels.get(RUN_OF).and_then(|id| id.parse().ok()) {
+            let is_obsolete = state.service(of).is_none_or(|of| {
+                labels.contains_key(HOOK_TIMEOUT)
+                    && single::hook_id(of) != service.id
+                    && state
+                        .tasks_of_service(service.id)
+                        .all(|task| task.status.state < TaskState::Starting)
+            });
+            if is_obsolete {
+                agenda
+                    .commands
+                    .push(Command::RemoveService { id: service.id });
+            } else if labels.contains_key(HOOK_TIMEOUT) {
+                with_hook.insert(of);
+                if let Some((result, detail, task)) = agenda.outcome(
+                    state,
+                    down,
+                    service,
+                    service.created_at,
+                    Some(hook_timeout(labels)),
+                ) {
+                    let task = task.map(|task| rollout_condition::failure_of(task, detail.clone()));
+                    let error = (result != RunResult::Succeeded)
+                        .then(|| format!("before_update {result}: {detail}"));
+                    agenda.commands.push(
+                        RunCommand::FinishHook {
+                            run: service.id,
+                            error,
+                            task,
+                        }
+                        .of(of),
+                    );
+                }
+            }
+        }
+    }
+    // The migration of an earlier update is not interrupted.
+    let waiting = state.services().filter(|service| {
+        service.hook() == Some(&HookState::Pending)
+            && service
+                .rollout
+                .as_ref()
+                .is_some_and(|rollout| rollout.state.is_moving())
+            && !with_hook.contains(&service.id)
+            && !service.is_dormant()
+    });
+    agenda
+        .commands
+        .extend(waiting.map(|service| RunCommand::StartHook.of(service.id)));
+    agenda
+}
+
+impl RunAgenda {
+    fn has_reached(&mut self, time: Timestamp) -> bool {
+        if time > self.now {
+            self.wake_at = self.wake_at.min(time);
+        }
+        time <= self.now
+    }
+
+    fn of_schedule(
+        &mut self,
+        state: &State,
+        down: &Down,
+        service: &Service,
+        progress: &ScheduleState,
+    ) -> Option<RunCommand> {
+        let (settings, at) = (
+            JobSchedule::from_labels(&service.spec.labels).ok()??,
+            self.now,
+        );
+        if let Some(run) = progress.running()
+            && let Some((result, detail, _)) =
+                self.outcome(state, down, service, run.started_at, settings.timeout)
+        {
+            return Some(RunCommand::Finish {
+                number: run.number,
+                result,
+                detail,
+                at,
+            });
+        }
+        if progress.is_paused {
+            return None;
+        }
+        let Some(cursor) = progress.cursor.as_ref().filter(|cursor| {
+            cursor.schedule == settings.schedule && progress.moved_at.since(at) <= CLOCK_STEP_MAX
+        }) else {
+            return Some(RunCommand::Plan {
+                replaces: progress.cursor.as_ref().map(|cursor| cursor.next),
+                cursor: ScheduleCursor::new(
+                    &settings.schedule,
+                    service.updated_at.max(progress.moved_at).min(at),
+                ),
+                at,
+            });
+        };
+        if !self.has_reached(cursor.next)
+            || settings.overlap == OverlapPolicy::Queue && progress.running().is_some()
+        {
+            return None;
+        }
+        let due: DueRun = cursor.due(at)?;
+        let earliest = Timestamp::EPOCH + at.since(Timestamp::EPOCH + settings.catch_up);
+        Some(
+            if cursor
+                .schedule
+                .next_after(earliest)
+                .is_some_and(|time| time <= at)
+            {
+                RunCommand::Start { due: Some(due), at }
+            } else {
+                RunCommand::Miss { due, at }
+            },
+        )
+    }
+
+    /// Returns the result of a job's run with its reason and its task, or `None` while it goes on.
+    fn outcome<'a>(
+        &mut self,
+        state: &'a State,
+        down: &Down,
+        job: &Service,
+        started_at: Timestamp,
+        timeout: Option<Duration>,
+    ) -> Option<(RunResult, String, Option<&'a Task>)> {
+        let tasks: Vec<_> = state.tasks_of_service(job.id).collect();
+        let slots = slots::of(job, &tasks, down, VersionFilter::Present);
+        let open: Vec<_> = slots
+            .iter()
+            .filter(|slot| slot.phase != SlotPhase::Complete)
+            .collect();
+        // A global job gets its task on a node when that of the last run has stopped.
+        let is_stopping = tasks.iter().any(|task| {
+            task.holds_resources() && task.node_id.is_some_and(|node| !down.contains(&node))
+        });
+        if open.is_empty() && !is_stopping {
+            return if slots.is_empty() && job.spec.mode.is_global() {
+                let since = tasks
+                    .iter()
+                    .map(|task| task.status.at.min(self.now))
+                    .fold(started_at, Timestamp::max);
+                self.has_reached(since + SETTLE_TIME).then(|| {
+                    (
+                        RunResult::Failed,
+                        "no node takes its tasks".to_owned(),
+                        None,
+                    )
+                })
+            } else {
+                Some((RunResult::Succeeded, String::new(), None))
+            };
+        }
+        let is_over = open.iter().all(|slot| {
+            slot.task
+                .is_none_or(|task| slot.phase == SlotPhase::GivenUp && is_given_up(task, self.now))
+        });
+        if let Some(task) = open
+            .iter()
+            .filter_map(|slot| slot.task)
+            .max_by_key(|task| task.status.at)
+            .filter(|_| is_over)
+        {
+            return Some((RunResult::Failed, words::cause(task), Some(task)));
+        }
+        let limit = timeout.filter(|limit| self.has_reached(started_at + *limit))?;
+        let waiting = open
+            .iter()
+            .find_map(|slot| slot.task?.waiting.as_ref())
+            .map(|why| format!(" ({why})"));
+        Some((
+            RunResult::TimedOut,
+            format!(
+                "it has not finished within {}{}",
+                show::duration(limit),
+                waiting.unwrap_or_default()
+            ),
+            None,
+        ))
+    }
+}
+
+pub(crate) fn problem(service: &Service) -> Option<Problem> {
+    let schedule = service.schedule()?;
+    let last = schedule
+        .records
+        .iter()
+        .rfind(|record| match record.result {
+            // A run that hangs would otherwise keep all later ones from starting, unseen.
+            RunResult::Skipped => schedule
+                .running()
+                .is_some_and(|run| run.number + 2 < record.number),
+            RunResult::Replaced => {
+                schedule
+                    .records
+                    .iter()
+                    .rev()
+                    .take(4)
+                    .filter(|run| run.result == RunResult::Replaced)
+                    .count()
+                    >= 3
+            }
+            RunResult::Running => false,
+            RunResult::Succeeded | RunResult::Failed | RunResult::TimedOut | RunResult::Missed => {
+                true
+            }
+        })
+        .filter(|last| last.result != RunResult::Succeeded)?;
+    Some(Problem {
+        stack: owner(&service.spec.labels).map(str::to_owned),
+        since: last.finished_at,
+        ..Problem::new(
+            SubjectKind::Service,
+            &service.spec.name,
+            ProblemCause::RunFailed {
+                detail: format!(
+                    "run {} {}{}: {}",
+                    last.number,
+                    if last.since.is_none() || last.result == RunResult::Replaced {
+                        "was "
+                    } else {
+                        ""
+                    },
+                    last.result,
+                    last.detail
+                ),
+            },
+        )
+    })
+}

@@ -1,0 +1,115 @@
+//! The job that runs one command with a service's image, secrets, networks and volumes.
+
+use muster_types::{
+    health::HealthPolicy,
+    id::ServiceId,
+    mount::MountSource,
+    network::EndpointMode,
+    restart::{RestartCondition, RestartPolicy},
+    runs::{self, HOOK_TIMEOUT, IDLE_PATH, RUN_OF},
+    service::{Mode, Service, ServiceSpec},
+    volume::{Pinning, SCOPE_LABEL, SCOPE_NODE},
+};
+
+use crate::state::State;
+
+/// Leaves room for the suffix in a name of 63 bytes.
+const NAME_CHARS_MAX: usize = 50;
+
+/// Returns a job without traffic, ports or health check.
+fn spec(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
+    let name: String = of.spec.name.chars().take(NAME_CHARS_MAX).collect();
+    let mut spec = ServiceSpec {
+        labels: of.spec.labels.clone(),
+        task: of.spec.task.clone(),
+        credentials: of.spec.credentials.clone(),
+        mode: Mode::ReplicatedJob {
+            completions: 1,
+            max_concurrent: None,
+        },
+        ..ServiceSpec::new(format!("{name}-run-{:06x}", id.bits() & 0xff_ffff), "")
+    };
+    spec.endpoint.mode = EndpointMode::RoundRobin;
+    spec.task.restart = RestartPolicy {
+        condition: RestartCondition::None,
+        ..RestartPolicy::default()
+    };
+    spec.task
+        .networks
+        .iter_mut()
+        .for_each(|network| network.aliases.clear());
+    let container = &mut spec.task.container;
+    (
+        container.health,
+        container.health_timing,
+        container.hostname,
+    ) = (HealthPolicy::Disabled, Default::default(), None);
+    let fill = |text: &mut String| {
+        for (field, value) in [("Name", &of.spec.name), ("ID", &of.id.to_string())] {
+            for space in ["", " "] {
+                *text = text.replace(&format!("{{{{{space}.Service.{field}{space}}}}}"), value);
+            }
+        }
+    };
+    container.env.iter_mut().for_each(fill);
+    for mount in &mut container.mounts {
+        // A volume of which each node has its own must not become pinned.
+        let is_per_node =
+            Pinning::of(mount, of.spec.mode).is_some_and(|pinning| pinning != Pinning::Always);
+        if let MountSource::Volume { name, options } = &mut mount.source {
+            fill(name);
+            if is_per_node && state.volumes().get(name).is_none() {
+                options
+                    .labels
+                    .insert(SCOPE_LABEL.to_owned(), SCOPE_NODE.to_owned());
+            }
+        }
+    }
+    for labels in [&mut spec.labels, &mut container.labels] {
+        labels.retain(|key, _| {
+            !["muster.", "traefik.", "caddy"]
+                .iter()
+                .any(|prefix| key.starts_with(prefix))
+        });
+    }
+    spec.labels.insert(RUN_OF.to_owned(), of.id.to_string());
+    spec
+}
+
+/// Returns the job of `service run`.
+#[must_use]
+pub fn idle(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
+    let mut spec = spec(state, of, id);
+    let container = &mut spec.task.container;
+    (container.entrypoint, container.args, container.stop_signal) = (
+        vec![IDLE_PATH.to_owned()],
+        vec!["idle".to_owned()],
+        Some("SIGKILL".to_owned()),
+    );
+    spec
+}
+
+/// Returns the job of `before_update`.
+pub(crate) fn hook(state: &State, of: &Service) -> ServiceSpec {
+    let mut spec = spec(state, of, hook_id(of));
+    // The old tasks keep theirs until it has finished.
+    spec.task.container.options.privileges.resources.clear();
+    spec.task.resources.reservations = Default::default();
+    spec.task.container.args = runs::hook_command(&of.spec.labels).unwrap_or_default();
+    spec.labels.insert(
+        HOOK_TIMEOUT.to_owned(),
+        format!("{}ms", runs::hook_timeout(&of.spec.labels).as_millis()),
+    );
+    spec
+}
+
+/// Each attempt at a rollout has its own.
+pub(crate) fn hook_id(of: &Service) -> ServiceId {
+    let attempt = of
+        .rollout
+        .as_ref()
+        .map_or(0, |rollout| rollout.started_at.millis());
+    ServiceId::from_bits(
+        of.id.bits() ^ (u128::from(of.template_version.0) << 64 | u128::from(attempt)),
+    )
+}

@@ -1,0 +1,361 @@
+//! The services for the cluster's images. Blobs pass through a manager to a node, and from there to the other holders.
+
+mod holders;
+
+use std::{collections::BTreeSet, future::ready, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt, future::join_all, stream};
+use muster_core::{
+    command::{Command, ImageCommand},
+    images::{self, ImageError},
+    state::State,
+    volumes::node_name,
+};
+use muster_proto::{
+    digest::digest_of,
+    v1::{
+        self,
+        cluster_images_server::{ClusterImages, ClusterImagesServer},
+        image_data_server::{ImageData, ImageDataServer},
+        locate_images_response::Location,
+    },
+};
+use muster_types::{
+    cluster_image::{self, ClusterImage, ImageVariant, LAYERS_MAX, VARIANTS_MAX},
+    id::NodeId,
+    parse, pin,
+};
+use tokio::time::timeout;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{Control, RpcResult};
+use crate::{
+    api::{containers::explained, forward::PassedOn},
+    handle::Handle,
+    platform::connect::Connect,
+    status,
+};
+
+/// Limits of the search for an image, which precedes each deployment.
+const LOCATE_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCATE_NODES_MAX: usize = 16;
+
+#[derive(Debug)]
+pub struct ImageService {
+    control: Control,
+    connect: Arc<dyn Connect>,
+}
+
+impl PassedOn for ClusterImagesServer<ImageService> {
+    const REQUEST_BYTES_MAX: usize = 256 << 10;
+}
+
+impl Handle {
+    #[must_use]
+    pub fn images(&self, connect: Arc<dyn Connect>) -> Arc<ImageService> {
+        Arc::new(ImageService {
+            control: Control {
+                handle: self.clone(),
+            },
+            connect,
+        })
+    }
+}
+
+impl ImageService {
+    #[must_use]
+    pub fn servers(self: Arc<Self>) -> (ClusterImagesServer<Self>, ImageDataServer<Self>) {
+        (
+            ClusterImagesServer::from_arc(Arc::clone(&self)),
+            ImageDataServer::from_arc(self),
+        )
+    }
+
+    /// Returns the image without holders.
+    async fn admit(&self, request: &v1::PushRequest) -> Result<(Arc<State>, ClusterImage), Status> {
+        let (handle, variants) = (
+            &self.control.handle,
+            request.variants.iter().cloned().map(ImageVariant::from),
+        );
+        let mut variants: Vec<_> = variants.collect();
+        variants.sort_by(|one, other| one.platform.cmp(&other.platform));
+        let digest = match variants.as_slice() {
+            [only] => only.config.clone(),
+            all => format!(
+                "sha256:{}",
+                digest_of(String::from_iter(all.iter().map(|one| one.config.as_str())).as_bytes())
+            ),
+        };
+        let image = ClusterImage {
+            name: pin::full_tag(&request.name),
+            digest,
+            variants,
+            size_bytes: 0,
+            holders: BTreeSet::new(),
+            pushed_at: handle.platform.clock.now(),
+        };
+        let (state, reference) = (
+            handle.state().await?,
+            parse::image(&request.name).map_err(|error| status::malformed(&error))?,
+        );
+        let is_word = |word: &String| {
+            (1..=32).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        };
+        let is_valid = |one: &ImageVariant| {
+            one.layers.len() <= LAYERS_MAX
+                && is_word(&one.platform.os)
+                && is_word(&one.platform.architecture)
+        };
+        if reference.digest.is_some() || !(1..=VARIANTS_MAX).contains(&image.variants.len()) || !image.variants.iter().all(is_valid) || image.blobs().any(|blob| cluster_image::digits(blob).is_none())
+// Services of other stacks may run this digest.
+|| state.images().iter().any(|known| known.digest == image.digest && known.variants != image.variants)
+        {
+            return Err(Status::invalid_argument(format!(
+                "the image is invalid; push one by its tag, with up to {VARIANTS_MAX} platforms of {LAYERS_MAX} layers"
+            )));
+        }
+        let nodes: Vec<_> = state
+            .nodes()
+            .filter_map(|node| node.description.as_ref())
+            .collect();
+        if let Some(first) = nodes.first()
+            && !nodes.iter().any(|node| {
+                image
+                    .variants
+                    .iter()
+                    .any(|one| one.platform.runs_on(&node.os, &node.arch))
+            })
+        {
+            return Err(Status::failed_precondition(format!(
+                "image {} is for {}, and no node has that platform; build it with `--platform {}/{}`",
+                request.name,
+                image.variants[0].platform,
+                first.os,
+                muster_types::placement::go_architecture(&first.arch)
+            )));
+        }
+        handle
+            .replica
+            .readable_by_all(&ImageCommand::Push(image.clone()).into())
+            .map_err(|error| status::unproposed(&error))?;
+        Ok((state, image))
+    }
+}
+
+fn holders_of(state: &State, nodes: impl IntoIterator<Item = NodeId>) -> Vec<v1::ImageHolder> {
+    nodes
+        .into_iter()
+        .filter_map(|id| state.node(id))
+        .map(|node| v1::ImageHolder {
+            node_id: node.id.to_string(),
+            name: node_name(state, node.id),
+            address: node.address.clone(),
+        })
+        .collect()
+}
+
+fn show(state: &State, image: &ClusterImage) -> v1::ClusterImage {
+    v1::ClusterImage {
+        name: cluster_image::short_name(&image.name).to_owned(),
+        digest: image.digest.clone(),
+        variants: image.variants.iter().map(Into::into).collect(),
+        size_bytes: image.size_bytes,
+        holders: holders_of(state, image.holders.clone()),
+        pushed_at: image.pushed_at.millis(),
+        services: Vec::new(),
+    }
+}
+
+#[tonic::async_trait]
+impl ClusterImages for ImageService {
+    async fn begin_push(
+        &self,
+        request: Request<v1::PushRequest>,
+    ) -> RpcResult<v1::BeginPushResponse> {
+        let (state, image) = self.admit(request.get_ref()).await?;
+        self.choose_receiver(&state, &image)
+            .await
+            .map(Response::new)
+    }
+
+    async fn finish_push(&self, request: Request<v1::PushRequest>) -> RpcResult<v1::ClusterImage> {
+        let (context, (state, mut image)) = (
+            self.control.context(&request)?,
+            self.admit(request.get_ref()).await?,
+        );
+        image.holders.insert(
+            request
+                .get_ref()
+                .node_id
+                .parse()
+                .map_err(|error| status::malformed(&error))?,
+        );
+        let copies = self.replicate(&state, &image).await;
+        if copies.holders.len() < state.nodes().count().min(2) {
+            let why = copies.failures.into_values().next().unwrap_or_else(|| {
+                "no second node is up; start one, or remove those that are lost".to_owned()
+            });
+            return Err(Status::failed_precondition(format!(
+                "too few nodes have stored the image: {why}"
+            )));
+        }
+        (image.holders, image.size_bytes) = (copies.holders, copies.size_bytes);
+        let (shown, command) = (
+            show(&state, &image),
+            Command::from(ImageCommand::Push(image)),
+        );
+        self.control.prepare_format(&command).await?;
+        self.control.propose(context.first(), command).await?;
+        Ok(Response::new(shown))
+    }
+
+    async fn list_cluster_images(
+        &self,
+        _: Request<v1::ImageNames>,
+    ) -> RpcResult<v1::ListClusterImagesResponse> {
+        self.control
+            .read(|state| {
+                let users = images::users(state);
+                let images = state.images().iter().rev().map(|image| v1::ClusterImage {
+                    services: users
+                        .get(image.digest.as_str())
+                        .into_iter()
+                        .flatten()
+                        .map(|name| (*name).to_owned())
+                        .collect(),
+                    ..show(state, image)
+                });
+                v1::ListClusterImagesResponse {
+                    images: images.collect(),
+                }
+            })
+            .await
+    }
+
+    async fn remove_cluster_images(
+        &self,
+        request: Request<v1::ImageNames>,
+    ) -> RpcResult<v1::ImageNames> {
+        let command = Command::from(ImageCommand::Remove {
+            names: request.get_ref().names.clone(),
+        });
+        self.control.up_to_date().await?;
+        self.control.prepare_format(&command).await?;
+        self.control
+            .propose(self.control.context(&request)?.first(), command)
+            .await?;
+        Ok(Response::new(request.into_inner()))
+    }
+
+    async fn locate_images(
+        &self,
+        request: Request<v1::ImageNames>,
+    ) -> RpcResult<v1::LocateImagesResponse> {
+        let (request, state, down) = (
+            request.into_inner(),
+            self.control.handle.state().await?,
+            self.control.handle.leases.down_now(),
+        );
+        if state.log_format() < muster_core::command::DELIVERY {
+            return Err(Status::unimplemented(
+                "a manager keeps no images; upgrade all managers",
+            ));
+        }
+        let nodes = state
+            .nodes()
+            .filter(|node| !down.contains(&node.id))
+            .take(LOCATE_NODES_MAX);
+        let queries: Vec<_> = nodes
+            .filter_map(|node| self.client(&state, node.id).ok())
+            .map(|mut client| {
+                let request = request.clone();
+                async move {
+                    Some(
+                        timeout(LOCATE_TIMEOUT, client.identify_images(request))
+                            .await
+                            .ok()?
+                            .ok()?
+                            .into_inner()
+                            .names,
+                    )
+                }
+            })
+            .collect();
+        let responses: Vec<_> = join_all(queries).await.into_iter().flatten().collect();
+        let locations = request.names.iter().enumerate().map(|(at, name)| {
+            let ids: BTreeSet<_> = responses
+                .iter()
+                .filter_map(|ids| ids.get(at).cloned())
+                .collect();
+            Location {
+                configs: images::named(&state, name)
+                    .filter(|image| {
+                        image
+                            .holders
+                            .iter()
+                            .any(|node| state.node(*node).is_some() && !down.contains(node))
+                    })
+                    .iter()
+                    .flat_map(|image| &image.variants)
+                    .map(|one| one.config.clone())
+                    .collect(),
+                common_id: (ids.len() <= 1 && !ids.contains("")).then(|| ids.into_iter().collect()),
+            }
+        });
+        Ok(Response::new(v1::LocateImagesResponse {
+            locations: locations.collect(),
+        }))
+    }
+}
+
+#[tonic::async_trait]
+impl ImageData for ImageService {
+    type PutBlobStream = super::Streamed<v1::BlobStatus>;
+
+    async fn put_blob(
+        &self,
+        request: Request<Streaming<v1::BlobChunk>>,
+    ) -> RpcResult<Self::PutBlobStream> {
+        let (handle, mut chunks) = (&self.control.handle, request.into_inner());
+        let (place, first) = (
+            handle.streams.admit()?,
+            chunks.message().await?.unwrap_or_default(),
+        );
+        let node = first
+            .node_id
+            .parse()
+            .map_err(|error| status::malformed(&error))?;
+        let (client, name) = handle
+            .replica
+            .read(|state| (self.client(state, node), node_name(state, node)));
+        // A broken connection truncates the blob, and the node discards it.
+        let rest = chunks.scan((), |(), chunk| ready(chunk.ok()));
+        let (mut client, chunks) = (client?, stream::iter([first]).chain(rest));
+        let stored = async move {
+            let _place = place;
+            client
+                .put_blob(chunks)
+                .await
+                .map(Response::into_inner)
+                .map_err(|error| explained(&name, &error))
+        };
+        Ok(Response::new(Box::pin(stream::once(stored))))
+    }
+
+    async fn find_image(&self, request: Request<v1::BlobRequest>) -> RpcResult<v1::ClusterImage> {
+        let digest = request.into_inner().digest;
+        let found = self.control.handle.replica.read(|state| {
+            Some(show(
+                state,
+                state
+                    .images()
+                    .iter()
+                    .rfind(|image| image.digest == digest)?,
+            ))
+        });
+        // This manager may lag behind, so the node tries the next one.
+        found
+            .map(Response::new)
+            .ok_or_else(|| Status::unavailable(ImageError::NoImage(digest).to_string()))
+    }
+}

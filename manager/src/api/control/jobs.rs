@@ -1,0 +1,199 @@
+//! The Jobs service: schedules, and the jobs of `service run`.
+
+use muster_core::{
+    command::{Command, RunCommand},
+    runs::{RunError, single},
+    state::State,
+};
+use muster_proto::v1::{
+    self,
+    jobs_server::{Jobs, JobsServer},
+};
+use muster_types::{
+    id::ServiceId,
+    lock::MutexExt,
+    runs::{HELD, JobSchedule, RUN_OF, RunResult},
+    service::Service,
+    time::Timestamp,
+    version::{TemplateVersion, Version},
+};
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use super::{Control, RpcResult, lookup};
+use crate::{api::forward::PassedOn, handle::Handle, status};
+
+impl PassedOn for JobsServer<Control> {
+    const REQUEST_BYTES_MAX: usize = 4 << 10;
+}
+
+impl Handle {
+    #[must_use]
+    pub fn jobs(&self) -> JobsServer<Control> {
+        JobsServer::new(Control {
+            handle: self.clone(),
+        })
+    }
+}
+
+fn show(state: &State, service: &Service, with_tasks: bool) -> Option<v1::ScheduledJob> {
+    let (progress, settings) = (
+        service.schedule()?,
+        JobSchedule::from_labels(&service.spec.labels).ok()??,
+    );
+    let mut tasks: Vec<_> = state.tasks_of_service(service.id).collect();
+    tasks.sort_by_key(|task| task.created_at);
+    let runs = progress.records.iter().rev().map(|run| {
+        let own: Vec<_> = tasks
+            .extract_if(.., |task| {
+                run.since
+                    .is_some_and(|since| task.template_version >= since)
+            })
+            .collect();
+        let waiting = own
+            .iter()
+            .filter(|_| run.result == RunResult::Running)
+            .find_map(|task| task.waiting.as_ref());
+        v1::RunRecord {
+            number: run.number,
+            due: run.due.map(Timestamp::millis),
+            started_at: run.started_at.millis(),
+            finished_at: run.finished_at.map(Timestamp::millis),
+            result: v1::RunResult::from(run.result).into(),
+            detail: waiting.map_or_else(|| run.detail.clone(), ToString::to_string),
+            task_ids: own
+                .iter()
+                .filter(|_| with_tasks)
+                .map(|task| task.id.to_string())
+                .collect(),
+        }
+    });
+    let mut runs: Vec<_> = runs.collect();
+    runs.reverse();
+    Some(v1::ScheduledJob {
+        id: service.id.to_string(),
+        name: service.spec.name.clone(),
+        schedule: settings.schedule.to_string(),
+        is_paused: progress.is_paused,
+        next: progress.cursor.as_ref().map(|cursor| cursor.next.millis()),
+        runs,
+    })
+}
+
+impl Control {
+    async fn steer_job(
+        &self,
+        request: &Request<v1::JobRequest>,
+        command: RunCommand,
+    ) -> Result<(ServiceId, Version), Status> {
+        let id = self
+            .read(|state| {
+                lookup::service(state, &request.get_ref().service).map(|service| service.id)
+            })
+            .await?
+            .into_inner()?;
+        let command = command.of(id);
+        self.check_first(&command)?;
+        Ok((
+            id,
+            self.propose(self.context(request)?.first(), command)
+                .await?,
+        ))
+    }
+}
+
+#[tonic::async_trait]
+impl Jobs for Control {
+    async fn list_jobs(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::ListJobsResponse> {
+        let jobs = self.read(|state| match request.get_ref().service.as_str() {
+            "" => Ok(state
+                .services()
+                .filter_map(|service| show(state, service, false))
+                .collect()),
+            wanted => {
+                let service = lookup::service(state, wanted)?;
+                show(state, service, true)
+                    .map(|job| vec![job])
+                    .ok_or_else(|| {
+                        status::rejected(&RunError::NoSchedule(service.spec.name.clone()).into())
+                    })
+            }
+        });
+        Ok(Response::new(v1::ListJobsResponse {
+            jobs: jobs.await?.into_inner()?,
+        }))
+    }
+
+    async fn start_job(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {
+        let start = RunCommand::Start {
+            due: None,
+            at: self.handle.platform.clock.now(),
+        };
+        let (id, version) = self.steer_job(&request, start).await?;
+        let number = self.handle.replica.read(|state| {
+            Some(
+                state
+                    .service(id)?
+                    .schedule()?
+                    .records
+                    .iter()
+                    .find(|run| run.since == Some(TemplateVersion(version.0)))?
+                    .number,
+            )
+        });
+        Ok(Response::new(v1::JobChanged {
+            number: number.unwrap_or_default(),
+            ..Default::default()
+        }))
+    }
+
+    async fn pause_job(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {
+        self.steer_job(&request, RunCommand::SetPaused(true))
+            .await?;
+        Ok(Response::new(Default::default()))
+    }
+
+    async fn resume_job(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {
+        self.steer_job(&request, RunCommand::SetPaused(false))
+            .await?;
+        Ok(Response::new(Default::default()))
+    }
+
+    async fn create_run(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {
+        let context = self.context(&request)?;
+        let spec = self.read(|state| {
+            let service = lookup::service(state, &request.get_ref().service)?;
+            if service.spec.labels.contains_key(HELD) {
+                return Err(status::rejected(
+                    &RunError::Held(service.spec.name.clone()).into(),
+                ));
+            }
+            Ok(Box::new(single::idle(state, service, context.service())))
+        });
+        let command = Command::CreateService {
+            id: context.service(),
+            spec: spec.await?.into_inner()?,
+        };
+        self.prepare_format(&command).await?;
+        self.propose(context.first(), command).await?;
+        Ok(Response::new(v1::JobChanged {
+            service_id: context.service().to_string(),
+            ..Default::default()
+        }))
+    }
+
+    async fn keep_run(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {
+        let run = self
+            .read(|state| {
+                lookup::service(state, &request.get_ref().service)
+                    .map(|job| job.spec.labels.contains_key(RUN_OF).then_some(job.id))
+            })
+            .await?
+            .into_inner()?;
+        self.handle
+            .run_leases
+            .locked()
+            .extend(run.map(|id| (id, Instant::now())));
+        Ok(Response::new(Default::default()))
+    }
+}

@@ -1,0 +1,271 @@
+//! A service's `build`, which becomes the arguments of a builder, and advice on its Dockerfile.
+//!
+//! It is read only when it is needed, so a mistake in it does not stop a deployment without `--build`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
+
+use muster_types::parse;
+
+use crate::{Findings, ProjectInputs, Stack, yaml::Node};
+
+const DOCKERFILE_BYTES_MAX: u64 = 1 << 20;
+
+#[derive(Clone, Debug)]
+pub struct Build {
+    pub(crate) node: Node,
+    /// Whether the service names no image.
+    pub is_required: bool,
+}
+
+/// What docker, podman and buildah take alike.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BuildCommand {
+    /// A directory or a URL.
+    pub context: String,
+    pub flags: Vec<String>,
+    pub inline_dockerfile: Option<String>,
+    /// Empty for those of the nodes.
+    pub platforms: Vec<String>,
+}
+
+impl Build {
+    fn context(&self, dir: &Path) -> PathBuf {
+        self.node
+            .text_of("context")
+            .map_or(dir, Path::new)
+            .to_owned()
+    }
+
+    /// `dir` is that of the first Compose file, and `path` names the key in findings.
+    pub fn command(
+        &self,
+        stack: &Stack,
+        dir: &Path,
+        path: &str,
+        findings: &mut Findings,
+    ) -> BuildCommand {
+        let context = self.context(dir);
+        let mut command = BuildCommand {
+            context: context.display().to_string(),
+            ..BuildCommand::default()
+        };
+        if self.node.as_map().is_none() {
+            findings.error(
+                self.node.at,
+                path,
+                "this is a list; write a directory, or keys such as context",
+            );
+        }
+        for (key, node) in self
+            .node
+            .as_map()
+            .into_iter()
+            .flatten()
+            .filter(|(key, node)| !key.starts_with("x-") && !node.is_null())
+        {
+            let (flags, path, flag) = (
+                &mut command.flags,
+                format!("{path}.{key}"),
+                key.replace('_', "-"),
+            );
+            let items = || node.as_list().unwrap_or(std::slice::from_ref(node)).iter();
+            let mut pairs = |flag: &str| {
+                flags.extend(node.as_map().into_iter().flatten().map(|(name, value)| {
+                    value.as_text().map_or_else(
+                        || format!("--{flag}={name}"),
+                        |value| format!("--{flag}={name}={value}"),
+                    )
+                }))
+            };
+            match (key.as_str(), node.as_text()) {
+                ("context", Some(_)) => {}
+                ("dockerfile", Some(file)) if context.is_absolute() => {
+                    flags.push(format!("--file={}", context.join(file).display()))
+                }
+                ("dockerfile", Some(file)) => flags.push(format!("--file={file}")),
+                ("dockerfile_inline", Some(text)) => {
+                    command.inline_dockerfile = Some(text.to_owned())
+                }
+                ("target" | "network" | "shm_size", Some(value)) => {
+                    flags.push(format!("--{flag}={value}"))
+                }
+                ("no_cache" | "pull", Some(value)) => {
+                    flags.extend((parse::truth(value) == Ok(true)).then(|| format!("--{flag}")))
+                }
+                ("args", None) => pairs("build-arg"),
+                ("labels", None) => pairs("label"),
+                ("ssh", None) => pairs("ssh"),
+                ("additional_contexts", None) => pairs("build-context"),
+                ("cache_from" | "cache_to", _) => flags.extend(
+                    items()
+                        .filter_map(Node::as_text)
+                        .map(|value| format!("--{flag}={value}")),
+                ),
+                ("platforms", _) => command
+                    .platforms
+                    .extend(items().filter_map(Node::as_text).map(str::to_owned)),
+                ("secrets", _) => {
+                    for item in items() {
+                        let name = item
+                            .as_text()
+                            .or(item.text_of("source"))
+                            .unwrap_or_default();
+                        match stack.build_secrets.get(name) {
+Some(source) => flags.push(format!("--secret=id={},{source}", item.text_of("target").unwrap_or(name))),
+None => findings.error(item.at, &path, "there is no such secret with a file or an environment variable; add it below secrets: at the top level"),
+}
+                    }
+                }
+                (_, _) => findings.warning(
+                    node.key,
+                    &path,
+                    "this has no effect: muster does not pass it to the builder",
+                ),
+            }
+        }
+        command
+    }
+
+    /// Reads the Dockerfile, unless the context is a URL.
+    pub fn advise(
+        &self,
+        dir: &Path,
+        path: &str,
+        inputs: &dyn ProjectInputs,
+        findings: &mut Findings,
+    ) {
+        let (context, at) = (self.context(dir), self.node.key);
+        if !context.is_absolute() {
+            return;
+        }
+        let files = self
+            .node
+            .text_of("dockerfile")
+            .map_or(vec!["Dockerfile", "Containerfile"], |file| vec![file]);
+        let read = || {
+            files.iter().find_map(|file| {
+                parse::decode(
+                    &inputs
+                        .read(&context.join(file), DOCKERFILE_BYTES_MAX)
+                        .ok()?,
+                )
+                .ok()
+            })
+        };
+        let Some(text) = self
+            .node
+            .text_of("dockerfile_inline")
+            .map(str::to_owned)
+            .or_else(read)
+        else {
+            let text = format!(
+                "{} cannot be read, so --build would fail; check context and dockerfile",
+                findings.name(&context.join(files[0]))
+            );
+            return findings.warning(at, path, text);
+        };
+        for image in unpinned_bases(&text, self.node.get("args")) {
+            findings.advice(at, None, path, format!("the base image {image} names no version, so two builds can differ; name one in FROM"));
+        }
+        let ignores = [
+            ".dockerignore",
+            ".containerignore",
+            &format!("{}.dockerignore", files[0]),
+        ];
+        if ignores.iter().all(|name| {
+            inputs
+                .read(&context.join(name), DOCKERFILE_BYTES_MAX)
+                .is_err()
+        }) {
+            findings.advice(at, None, path, "the context has no .dockerignore, so .git and secrets can get into the image; add one");
+        }
+    }
+}
+
+/// Returns the sources of the secrets that a builder can read.
+pub(crate) fn secrets(all: Option<&Node>) -> BTreeMap<String, String> {
+    let source = |node: &Node| {
+        node.text_of("file")
+            .map(|file| format!("src={file}"))
+            .or_else(|| Some(format!("env={}", node.text_of("environment")?)))
+    };
+    all.and_then(Node::as_map)
+        .into_iter()
+        .flatten()
+        .filter_map(|(key, node)| Some((key.clone(), source(node)?)))
+        .collect()
+}
+
+fn unpinned_bases(dockerfile: &str, given: Option<&Node>) -> BTreeSet<String> {
+    let (mut stages, mut arguments, mut found) = (
+        BTreeSet::from(["scratch".to_owned()]),
+        BTreeMap::new(),
+        BTreeSet::new(),
+    );
+    let joined = dockerfile.replace("\r\n", "\n").replace("\\\n", " ");
+    for line in joined.lines() {
+        let words: Vec<_> = line
+            .split_whitespace()
+            .filter(|word| !word.starts_with("--"))
+            .collect();
+        match words[..] {
+            [verb, argument] if verb.eq_ignore_ascii_case("ARG") => {
+                let (name, default) = argument.split_once('=').unwrap_or((argument, "$"));
+                arguments.entry(name).or_insert(
+                    given
+                        .and_then(|all| all.text_of(name))
+                        .unwrap_or(default.trim_matches(['"', '\''])),
+                );
+            }
+            [verb, image] | [verb, image, "AS" | "as" | "As", _]
+                if verb.eq_ignore_ascii_case("FROM") =>
+            {
+                let filled = image.split_once('$').and_then(|(start, name)| {
+                    Some(format!(
+                        "{start}{}",
+                        arguments.get(name.trim_matches(['{', '}']))?
+                    ))
+                });
+                let image = filled.unwrap_or_else(|| image.to_owned());
+                if !stages.contains(&image.to_ascii_lowercase())
+                    && parse::image(&image).is_ok_and(|reference| reference.is_unpinned())
+                {
+                    found.insert(image);
+                }
+                stages.extend(words.get(3).map(|stage| stage.to_ascii_lowercase()));
+            }
+            _ => {}
+        }
+    }
+    found
+}
+
+/// The positions in the files do not count.
+impl PartialEq for Build {
+    fn eq(&self, other: &Self) -> bool {
+        let command = |build: &Self| {
+            build.command(
+                &Stack::default(),
+                Path::new(""),
+                "",
+                &mut Findings::default(),
+            )
+        };
+        self.is_required == other.is_required && command(self) == command(other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_base_images_without_a_version_are_found() {
+        let text = "ARG TAG=latest\r\nFROM --platform=x node:${TAG} AS Build\r\nfrom \\\r\n debian\nFROM build\nFROM scratch\nFROM a:1\nFROM $X\nfrom os import path\n# FROM b";
+        assert_eq!(
+            Vec::from_iter(super::unpinned_bases(text, None)),
+            ["debian", "node:latest"]
+        );
+    }
+}
