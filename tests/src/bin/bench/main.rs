@@ -11,6 +11,7 @@ mod backends;
 mod commands;
 mod converge;
 mod dashboard;
+mod delivery;
 mod docker_api;
 mod engine;
 mod etcd;
@@ -55,6 +56,11 @@ enum Benchmark {
         /// Number of pairs of runs
         #[arg(long, default_value_t = 3)]
         rounds: usize,
+    },
+    /// Images beside a registry and Swarm, 1,000 schedules, or the shop's switch from Swarm
+    Delivery {
+        #[arg(value_parser = ["images", "schedules", "switch"])]
+        part: String,
     },
     /// Single commands from end to end
     Commands {
@@ -202,6 +208,7 @@ fn main() -> anyhow::Result<()> {
         Some(Benchmark::VolumeData(size)) => volume_data::run(&binary, &size)?,
         Some(Benchmark::Routes(size)) => routes::run(&binary, &size)?,
         Some(Benchmark::Dashboard { services }) => dashboard::run(&binary, services),
+        Some(Benchmark::Delivery { part }) => delivery::run(&binary, &part),
         Some(Benchmark::Ports(size)) => ports::run(&binary, &size)?,
         Some(Benchmark::Engine(size)) => engine::run(&binary, size)?,
         Some(Benchmark::Backends(size)) => backends::run(&binary, size)?,

@@ -1,0 +1,125 @@
+# shellcheck shell=bash
+# The parts of `bench delivery`. The environment comes from tests/src/laptop.rs.
+export MUSTER_HOST=$SOCKET0 DOCKER_HOST=${DOCKER0:-}
+
+now() { date +%s%3N; }
+ratio() { awk "BEGIN { printf \"%.2f\", $1 / $2 }"; }
+await() {
+    local end=$((SECONDS + 300))
+    until eval "$1" &>said; do
+        [ $SECONDS -lt $end ] || { echo "waited in vain: $1: $(<said)"; exit 1; }
+        sleep 0.2
+    done
+}
+on() {
+    local socket=DOCKER$1
+    docker -H "${!socket}" "${@:2}"
+}
+swarm() {
+    docker swarm init --advertise-addr "$HOST0" --dispatcher-heartbeat 20s
+    for ((host = 1; host < NODES; host++)); do on $host swarm join --token "$(docker swarm join-token -q worker)" "$HOST0"; done
+} >/dev/null
+
+# build NAME: an image of 200 MB that no other host has.
+build() {
+    [ -n "${2:-}" ] || head -c 199000000 /dev/urandom >app/large
+    head -c 1000000 /dev/urandom >app/small
+    docker build -q -t "$1" app &>said
+    sync
+}
+
+images() {
+    swarm
+    echo "{version: 0.1, storage: {filesystem: {rootdirectory: $HOME/registry}}, http: {addr: '$LAPTOP:5000'}}" >registry.yml
+    docker-registry serve registry.yml &>registry.log &
+    mkdir app && cp root.tar app
+    printf '%s\n' 'FROM scratch' 'ADD root.tar /' 'COPY large /' 'COPY small /' 'CMD ["/bin/serve"]' >app/Dockerfile
+    for round in 1 2 3; do
+        build "$LAPTOP:5000/app:$round"
+        began=$(now)
+        docker push -q "$LAPTOP:5000/app:$round" >said
+        pushed=$(now)
+        docker service create -d --name app --mode global "$LAPTOP:5000/app:$round" &>said
+        await 'docker service ls | grep 5/5'
+        peer=$(($(now) - began))
+        echo "registry and Swarm $peer ms (push $((pushed - began)))"
+        docker service rm app >said
+
+        build "app:$round"
+        began=$(now)
+        MUSTER_BUILDER=docker muster image push "app:$round" &>said
+        pushed=$(now)
+        muster service create -d --name app --mode global "app:$round" >said
+        await 'muster service ls | grep 5/5'
+        own=$(($(now) - began))
+        echo "muster             $own ms (push $((pushed - began)))  $(ratio $own $peer) of that"
+        muster service rm app >said
+    done
+    build app:4 only-the-last-layer
+    muster cluster update --access-port 7443 >said
+    export MUSTER_TOKEN
+    MUSTER_TOKEN=$(muster token create ci --role deployer)
+    sent() { awk 'NR > 2 && $1 != "lo:" { sum += $10 } END { printf "%.0f", sum }' /proc/net/dev; }
+    before=$(sent)
+    MUSTER_BUILDER=docker muster -H "https://$HOST0:7443" image push app:4 &>said
+    echo "a new last layer of 1 MB: $(($(sent) - before)) bytes leave the laptop"
+}
+
+schedules() {
+    cpu() { cat /proc/"$PID0"/task/*/schedstat | awk '{ sum += $1 } END { printf "%.0f", sum / 1e6 }'; }
+    idle() {
+        { echo services:; seq 1000 | sed "s/.*/  s&: {image: 'app:1', network_mode: host, $1}/"; } >compose.yml
+        muster stack deploy --quiet -c compose.yml many &>said
+        sleep 15
+        before=$(cpu)
+        sleep 30
+        echo $(($(cpu) - before))
+    }
+    without=$(idle 'deploy: {mode: replicated-job, replicas: 0}')
+    with=$(idle "x-muster: {schedule: '@yearly'}")
+    echo "CPU time of the leader in 30 s: $without ms with 1,000 idle jobs, $with ms with their schedules  $(ratio "$with" "$without")"
+    muster service create --name minutely --schedule '* * * * *' --schedule-overlap replace app:1 &>said
+    await 'muster events --since 3m --until 0s | grep -c "task start minutely" | grep -x 2'
+    muster events --since 3m --until 0s | sed -n 's/.*:\([0-9.]*\)Z task start minutely.*/a task runs \1 s after its time/p'
+}
+
+switch() {
+    swarm
+    cp -r "$ROOT/deploy/examples/shop/config" .
+    mkdir secrets && openssl rand -hex 16 >secrets/db_password
+    for ((host = 0; host < NODES; host++)); do
+        for image in postgres redis nginx worker api-1.0.0; do on $host load -qi "$ROOT/target/shop/$image.tar" >said; done
+    done
+    # Swarm has no conditions, and its virtual addresses need IPVS, which not every kernel has.
+    /usr/bin/python3 - "$ROOT/deploy/examples/shop/compose.yml" >compose.yml <<'END'
+import json, sys, yaml
+file = yaml.safe_load(open(sys.argv[1]))
+for name, service in file["services"].items():
+    for key in ["depends_on", "ports", "x-muster", "shm_size", "restart"]:
+        service.pop(key, None)
+    service.setdefault("deploy", {})["endpoint_mode"] = "dnsrr"
+file["services"]["migrate"]["deploy"]["restart_policy"] = {"condition": "on-failure"}
+file["services"]["web"].update(ports=[{"target": 80, "published": 8080, "mode": "host"}], deploy={"mode": "global", "endpoint_mode": "dnsrr"})
+print(json.dumps({"version": "3.8", **file}))
+END
+    docker stack deploy --resolve-image never -c compose.yml shop &>said
+    await 'docker service ps shop_migrate | grep Complete'
+    order() { for _ in {1..20}; do await "curl -fsm 5 -XPOST -HHost:shop.test $HOST0:8080/late/orders"; done; }
+    checksums() {
+        for ((host = 0; host < NODES; host++)); do
+            for id in $(on $host ps -qf name=shop_db); do
+                on $host exec "$id" sh -ec "md5sum </run/secrets/db_password
+                    psql -U shop -Atc 'select count(*), md5(string_agg(o::text, chr(10) order by o::text)) from orders o'"
+            done
+        done | xargs
+    }
+    order
+    muster import swarm --docker-socket "$DOCKER0"
+    for flags in '' --undo ''; do
+        before=$(checksums)
+        muster import switch $flags --docker-socket "$DOCKER0" shop
+        [ -n "$before" ] && [ "$(checksums)" = "$before" ] || exit 1
+        echo "the secret and the orders are the same: $before"
+        order
+    done
+}
