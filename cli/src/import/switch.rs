@@ -39,18 +39,9 @@ pub(super) async fn run(
     is_dry_run: bool,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
-    let in_swarm = |name: &str| {
-        survey
-            .services
-            .iter()
-            .find(|service| name_of(service) == name)
-    };
-    let runs_here = |name: &str| {
-        survey
-            .own_services
-            .get(name)
-            .is_some_and(|own| !is_held(own))
-    };
+    let (services, own) = (&survey.services, &survey.own_services);
+    let in_swarm = |name: &str| services.iter().find(|service| name_of(service) == name);
+    let runs_here = |name: &str| own.get(name).is_some_and(|own| !is_held(own));
     let mut journal = SwitchJournal::find(survey, stack)?;
     // Swarm may have newer specs by now.
     let unused = journal.take_if(|journal| {

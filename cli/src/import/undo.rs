@@ -15,6 +15,20 @@ use super::{
 };
 use crate::{error::Error, out::Out, retry, service::update::PreparedUpdate};
 
+/// Describes a service whose tasks Swarm does not run yet.
+async fn late_service(
+    survey: &SwarmSurvey,
+    journal: &SwitchJournal,
+) -> Result<Option<String>, Error> {
+    let services = survey.engine.list("/services?status=true").await?;
+    let late = services.iter().find(|one| {
+        journal.has(name_of(one))
+            && one["ServiceStatus"]["RunningTasks"].as_u64()
+                < one["ServiceStatus"]["DesiredTasks"].as_u64()
+    });
+    Ok(late.map(name_of).map(|name| { format!("Swarm has the services again, but some tasks do not run; read `docker service ps {name}`") }))
+}
+
 pub(super) async fn run(
     survey: &SwarmSurvey,
     journal: &SwitchJournal,
@@ -116,11 +130,7 @@ pub(super) async fn run(
                 .map_err(|_| error)?;
         }
     }
-    wait(timeout, async || {
-let services = survey.engine.list("/services?status=true").await?;
-let late = services.iter().find(|one| journal.has(name_of(one)) && one["ServiceStatus"]["RunningTasks"].as_u64() < one["ServiceStatus"]["DesiredTasks"].as_u64());
-Ok(late.map(|service| format!("Swarm has the services again, but some tasks do not run; read `docker service ps {}`", name_of(service))))
-}).await?;
+    wait(timeout, async || late_service(survey, journal).await).await?;
     journal.remove(survey).await?;
     out.line(format_args!(
         "Swarm runs {names} again after a pause of {:.1} s",
