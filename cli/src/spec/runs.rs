@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_types::{
     backup::BackupMethod,
+    parse::{self, ParseError},
     runs::{HOOK, HOOK_COMMAND, HOOK_TIMEOUT, SCHEDULE, SCHEDULE_KEYS},
 };
 
@@ -25,11 +26,11 @@ pub struct RunFlags {
     pub schedule_overlap: Option<String>,
 
     /// Stop a run after this time (default never)
-    #[arg(long, value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub schedule_timeout: Option<String>,
 
     /// Start a run that is at most this late (default 1h)
-    #[arg(long, value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub schedule_catch_up: Option<String>,
 
     /// Command that must succeed before the tasks of a new version start; none removes it
@@ -37,7 +38,7 @@ pub struct RunFlags {
     pub before_update: Option<String>,
 
     /// Time after which that command has failed (default 10m)
-    #[arg(long, value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub before_update_timeout: Option<String>,
 }
 
@@ -77,4 +78,9 @@ impl RunFlags {
         }
         Ok(())
     }
+}
+
+/// Checks a duration and keeps its text, for a label.
+fn duration(text: &str) -> Result<String, ParseError> {
+    parse::duration(text).map(|_| text.to_owned())
 }
