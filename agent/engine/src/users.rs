@@ -133,4 +133,19 @@ mod tests {
         assert!(matches!(ids("nobody", &[]), Err(Error::Rejected(_))));
         assert!(matches!(ids("web:none", &[]), Err(Error::Rejected(_))));
     }
+
+    #[test]
+    fn fuzz_users_and_groups() {
+        let target = |passwd: &str, groups: &str, user: &str| {
+            let Ok(ids) = resolve(passwd, groups, user, &[]) else {
+                return false;
+            };
+            assert!(ids.others.contains(&ids.group));
+            assert!(!ids.home.is_empty() && !ids.home.contains('\0'));
+            true
+        };
+        muster_fuzz::text(&[PASSWD], |input| target(input, GROUP, "web"));
+        muster_fuzz::text(&[GROUP], |input| target(PASSWD, input, "web"));
+        muster_fuzz::text(&["web:logs", "101:7"], |input| target(PASSWD, GROUP, input));
+    }
 }

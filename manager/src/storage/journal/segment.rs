@@ -328,4 +328,20 @@ mod tests {
         assert!(batch_at(&framed(b"\x01\0\0\0\x01\0\0\0\x01kv"), 0, 1).is_some());
         assert!(batch_at(&framed(b"\x01\0\0\0\x01\xff\xff\xff\xffkv"), 0, 1).is_none());
     }
+
+    #[test]
+    fn fuzz_batches() {
+        let put_and_delete = b"\x01\0\0\0\x03\0\0\0\x05keyvalue\0\0\0\0\x03\0\0\0\0key";
+        let target = |input: &[u8]| {
+            let Some((batch, end)) = batch_at(input, 0, 1) else {
+                return false;
+            };
+            for (offset, length) in batch.into_iter().filter_map(|(_, value)| value) {
+                assert!(offset + u64::from(length) <= end as u64);
+            }
+            true
+        };
+        muster_fuzz::bytes(&[framed(put_and_delete)], target);
+        muster_fuzz::bytes(&[put_and_delete], |writes| target(&framed(writes)));
+    }
 }
