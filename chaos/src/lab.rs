@@ -109,7 +109,10 @@ impl Lab {
 
     /// Copies or unpacks a binary into the lab, where a build cannot replace it.
     pub(crate) fn import(&self, binary: &Path, name: &str) -> Result<PathBuf> {
-        let copy = self.hosts.dir().join(name);
+        // The embedded engine mounts the binary's directory, which must not contain its data.
+        let dir = self.hosts.dir().join("bin");
+        fs::create_dir_all(&dir)?;
+        let copy = dir.join(name);
         let script = r#"case $1 in *.xz) xz -dc "$1" >"$2"; chmod +x "$2" ;; *) ln -L "$1" "$2" || cp "$1" "$2" ;; esac"#;
         shell(
             script,

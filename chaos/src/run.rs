@@ -237,6 +237,9 @@ impl Run {
         })?;
         self.lab.form_cluster()?;
         self.recorder.print("five hosts form a cluster");
+        if selection.upgrade {
+            faults::upgrade::prepare(self)?;
+        }
         services::create(self)?;
         thread::scope(|scope| {
             let _stop = StopOnDrop(&self.stopped);
@@ -245,7 +248,7 @@ impl Run {
                 faults::upgrade::upgrade(self, &binary)?;
             }
             services::extend(self)?;
-            rounds::play(self, selection, seed, options.minutes)
+            rounds::play(self, selection, seed, options)
         })?;
         checks::coverage(self, selection);
         checks::rows::read_back(self)?;

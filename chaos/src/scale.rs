@@ -26,6 +26,8 @@ use crate::{
 /// Port of the first manager.
 const PORT: u16 = 7401;
 const REPLICAS: u32 = 100;
+/// Clients that create the services.
+const CLIENTS: u32 = 16;
 /// Time in which an idle cluster is measured, and in which late effects of a failure must show.
 const REST: Duration = Duration::from_secs(10);
 
@@ -95,12 +97,20 @@ fn measure(options: &ScaleOptions, managers: &mut Managers) -> Result<bool> {
 
     let api = Http::new()?.at_socket(&managers.0[1].dir.join("docker.sock"))?;
     let began = Instant::now();
-    for service in 0..options.tasks.div_ceil(REPLICAS) {
+    let create = |service: u32| {
+        if service % 200 == 199 {
+            eprintln!("          creating service {}", service + 1);
+        }
         let ports = Vec::from_iter((service % 100 == 0).then(|| json!({"TargetPort": 80})));
         api.api("services/create", Some(&json!({"Name": format!("s{service}"), "EndpointSpec": {"Ports": ports},
             "TaskTemplate": {"ContainerSpec": {"Image": "sim:1"}},
-            "Mode": {"Replicated": {"Replicas": REPLICAS.min(options.tasks - service * REPLICAS)}}})))?;
-    }
+            "Mode": {"Replicated": {"Replicas": REPLICAS.min(options.tasks - service * REPLICAS)}}}))).map(drop)
+    };
+    lab::each(0..CLIENTS, |client| {
+        (client..options.tasks.div_ceil(REPLICAS))
+            .step_by(CLIENTS as usize)
+            .try_for_each(create)
+    })?;
     wait("tasks run", began, options.tasks, || {
         Ok(sum(&agents, running))
     })?;
@@ -186,7 +196,8 @@ impl Managers {
             let address = SocketAddr::from(([10, 0, 0, 1], port));
             let place = DaemonAddress {
                 listen: ([0; 4], port).into(),
-                ..address.into()
+                address,
+                prefix: ["setpriv", "--pdeathsig", "KILL"].map(Into::into).into(),
             };
             let mut daemon = Daemon::new(binary, &dir.join(format!("manager{index}")), place);
             daemon.flags = ["--engine", "sim", "--advertise-addr", &address.to_string()]

@@ -31,16 +31,16 @@ pub(super) fn start<'scope>(run: &'scope Run, scope: &'scope Scope<'scope, '_>) 
     };
     for host in 0..HOSTS {
         for entry in requests::Entry::ALL {
-            every(600, Box::new(requests::client(run, entry, host)?));
+            every(1_000, Box::new(requests::client(run, entry, host)?));
         }
     }
     for manager in 0..MANAGERS {
-        every(500, Box::new(register::client(run, manager)));
+        every(1_000, Box::new(register::client(run, manager)));
     }
     every(100, Box::new(database::client(run)));
     every(50, Box::new(witness::server(run)?));
     every(200, Box::new(|| observer::tasks(run)));
-    every(1_000, Box::new(|| observer::leader(run)));
-    every(5_000, Box::new(|| observer::usage(run)));
+    every(2_000, Box::new(|| observer::leader(run)));
+    every(10_000, Box::new(|| observer::usage(run)));
     Ok(())
 }

@@ -72,7 +72,7 @@ pub(super) static ALL: &[Fault] = &[
 pub(super) struct Fault {
     pub name: &'static str,
     pub victim: Victim,
-    /// It can restart processes, which would hide a leak from a soak.
+    /// It can restart processes or expire data, which would hide a leak from a soak.
     pub restarts: bool,
     /// Returns `None` if the fault has missed its process.
     inject: for<'a> fn(&'a Strike<'a>) -> Result<Option<Undo<'a>>>,

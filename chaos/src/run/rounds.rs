@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
 use super::{
-    Run, Selection,
+    Run, RunOptions, Selection,
     checks::{self, convergence},
     faults::{self, Fault, Strike, Victim},
     operations::{self, Operation, Operator},
@@ -14,8 +14,11 @@ use super::{
 };
 use crate::lab::{self, HOSTS, ProcessKind, until};
 
-/// Durations of faults: shorter than the lease, about as long, and longer than a failover.
-const LASTS_MS: [u64; 5] = [1_000, 2_500, 3_500, 5_000, 9_000];
+/// Durations of faults: shorter than the lease, about as long, longer than a failover, and longer than the
+/// timeouts of connections. A run whose time is over uses only the first three.
+const LASTS_MS: [u64; 6] = [1_000, 2_500, 4_000, 6_000, 10_000, 20_000];
+/// Time between the rounds of a soak. Most samples are then taken at rest, and can be compared.
+const SOAK_REST: Duration = Duration::from_secs(20);
 /// Limit for faults that are dealt again because their process was gone.
 const MISSES_MAX: usize = 10;
 
@@ -58,7 +61,12 @@ struct Dealer<'a> {
     misses: usize,
 }
 
-pub(super) fn play(run: &Run, selection: &Selection, seed: u64, minutes: u32) -> Result<()> {
+pub(super) fn play(
+    run: &Run,
+    selection: &Selection,
+    seed: u64,
+    options: &RunOptions,
+) -> Result<()> {
     let mut planned = Deck::new(selection.operations.clone());
     let mut dealer = Dealer {
         run,
@@ -75,7 +83,7 @@ pub(super) fn play(run: &Run, selection: &Selection, seed: u64, minutes: u32) ->
         version: 1,
         misses: 0,
     };
-    let has_time = || run.recorder.now() < f64::from(minutes) * 60.0;
+    let has_time = || run.recorder.now() < f64::from(options.minutes) * 60.0;
     while has_time() || !planned.is_dealt() || !dealer.faults.is_dealt() {
         if (has_time() || !planned.is_dealt())
             && let Some(operation) = planned.draw(&mut dealer.rng, |_| true)
@@ -83,7 +91,14 @@ pub(super) fn play(run: &Run, selection: &Selection, seed: u64, minutes: u32) ->
             dealer.planned_round(operation)?;
         }
         if has_time() || !dealer.faults.is_dealt() {
-            dealer.fault_round()?;
+            dealer.fault_round(if has_time() {
+                &LASTS_MS
+            } else {
+                &LASTS_MS[..3]
+            })?;
+        }
+        if options.soak {
+            thread::sleep(SOAK_REST);
         }
     }
     Ok(())
@@ -205,12 +220,13 @@ impl<'a> Dealer<'a> {
         strikes
     }
 
-    fn fault_round(&mut self) -> Result<()> {
+    fn fault_round(&mut self, lasts_ms: &[u64]) -> Result<()> {
         let (run, strikes) = (self.run, self.strikes());
         if strikes.is_empty() {
             return convergence::wait(run);
         }
-        let lasts = Duration::from_millis(LASTS_MS[self.rng.random_range(0..LASTS_MS.len())]);
+        let lasts =
+            Duration::from_millis(lasts_ms[self.rng.random::<u16>() as usize % lasts_ms.len()]);
         let lead = Duration::from_millis(self.rng.random_range(0..700));
         let is_failover =
             matches!(strikes[..], [(fault, _)] if fault.name == faults::power_loss::FAULT.name);

@@ -1,7 +1,8 @@
 # Lists what a machine has, one item a line.
 ps -eo comm= | grep -vxE 'bash|sh|timeout|ps|grep|sed' | sed 's/^/process /'
-findmnt -rn -o TARGET | sed 's/^/mount /'
-ip -o link | awk '{print "link", $2}'
+# Docker Engine keeps the host's network namespace mounted.
+findmnt -rn -o TARGET | grep -vx /run/docker/netns/default | sed 's/^/mount /'
+ip -o link | awk '{sub(/[@:].*/, "", $2); print "link", $2}'
 ip -o -4 address | awk '{print "address", $2, $4}'
 ip rule | sed 's/^/rule /'
 nft -s list ruleset | sed -n 's/^\s*\([a-z0-9]\)/rule \1/p'

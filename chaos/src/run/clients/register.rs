@@ -42,7 +42,7 @@ fn read_and_swap(run: &Run, manager: usize, to: u64) -> Result<()> {
     note(began, CallEffect::Read(from));
 
     // The delay lets other clients come between the read and the swap.
-    std::thread::sleep(std::time::Duration::from_millis(rand::random_range(0..100)));
+    std::thread::sleep(std::time::Duration::from_millis(rand::random_range(0..500)));
     service["Spec"]["Labels"]["value"] = to.to_string().into();
     let path = format!(
         "services/register/update?version={}",

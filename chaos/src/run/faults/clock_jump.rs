@@ -9,7 +9,7 @@ use super::{Fault, Strike, Undo, Victim, undo};
 pub(in crate::run) const FAULT: Fault = Fault {
     name: "clock-jump",
     victim: Victim::Any,
-    restarts: false,
+    restarts: true,
     inject,
 };
 

@@ -12,9 +12,15 @@ use crate::{
 
 pub(in crate::run) const NAME: &str = "upgrade";
 
+/// Extends the lease, as docs/upgrades.md says. If a restart outlasted it, the released leader would start the
+/// database on another host, with an empty volume.
+pub(in crate::run) fn prepare(run: &Run) -> Result<()> {
+    run.lab.machines[0]
+        .sh("muster cluster update --lease 12s")
+        .map(drop)
+}
+
 pub(in crate::run) fn upgrade(run: &Run, binary: &Path) -> Result<()> {
-    // As in docs/upgrades.md. The released leader would start the database elsewhere, on an empty volume.
-    run.lab.machines[0].sh("muster cluster update --lease 30s")?;
     for host in run.lab.machines.iter().rev() {
         let began = run.recorder.now();
         run.recorder.print(&format!("fault: {NAME} {}", host.name));
