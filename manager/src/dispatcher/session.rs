@@ -4,7 +4,7 @@
 
 mod description;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{
     FutureExt, Stream, StreamExt,
@@ -214,12 +214,15 @@ impl Session {
         out: &mpsc::Sender<Result<v1::ManagerMessage, Status>>,
     ) -> Result<(), Status> {
         let mut leadership = self.replica.leadership();
+        // All sessions share these channels, so each waits at them once and not for each event.
+        let mut stopping_now = pin!(self.streams.stop().clone().cancelled_owned());
+        let mut leadership_lost = pin!(lost(&mut leadership));
         let mut silent_at = Instant::now() + SILENCE_MAX;
         loop {
             let event = tokio::select! {
-                () = self.streams.stop().cancelled() => Event::Stopping,
+                () = &mut stopping_now => Event::Stopping,
                 () = self.seated.replaced.cancelled() => Event::Replaced,
-                now = lost(&mut leadership) => Event::LeadershipLost(now),
+                now = &mut leadership_lost => Event::LeadershipLost(now),
                 received = timeout_at(silent_at, inbound.next()), if self.may_listen() => {
                     received.map_or(Event::Silent, |received| Event::Received(received.map(|received| received.map(Box::new))))
                 }
