@@ -148,4 +148,11 @@ mod tests {
         muster_fuzz::text(&[GROUP], |input| target(PASSWD, input, "web"));
         muster_fuzz::text(&["web:logs", "101:7"], |input| target(PASSWD, GROUP, input));
     }
+
+    #[test]
+    fn a_group_member_matches_by_its_whole_name() {
+        let groups = "disk:x:6:webadmin\nlogs:x:7:other,web\n";
+        let ids = resolve("web:x:100:100::/:/bin/sh\n", groups, "web", &[]).unwrap();
+        assert_eq!(ids.others, [100, 7]);
+    }
 }
