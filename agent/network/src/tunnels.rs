@@ -31,7 +31,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use muster_types::{id::NodeId, lock::MutexExt, network::Presence};
+use muster_types::{id::NodeId, lock::MutexExt};
 use tokio::{
     sync::{mpsc, watch},
     time::sleep,
@@ -192,9 +192,7 @@ impl State {
         let services = networks
             .iter()
             .flat_map(|network| view.services_of(network.id));
-        let tasks = services
-            .flat_map(|service| &service.tasks)
-            .filter(|task| task.presence != Presence::Gone);
+        let tasks = services.flat_map(|service| &service.tasks);
         let busy: BTreeSet<_> = tasks.map(|task| task.node_id).collect();
         remote.retain(|id, _| *id < shared.node || busy.contains(id));
         links.problems.retain(|subject| match subject {

@@ -15,9 +15,9 @@ use muster_types::{
 
 use crate::state::State;
 
-/// Heartbeats that a leader can handle beside its other work. With TLS and its acknowledgement, one costs
-/// about 200 µs in a virtual machine, so this is a fifth of one core.
-pub const HEARTBEATS_PER_SECOND_MAX: u32 = 1_000;
+/// Heartbeats that a leader can handle beside its other work. One costs about 20 µs, so this is a
+/// tenth of one core.
+pub const HEARTBEATS_PER_SECOND_MAX: u32 = 5_000;
 /// Minimum number of heartbeats in a lease. A lease counts from the last heartbeat that was
 /// acknowledged. A node therefore survives network failures up to its lease minus the time since that
 /// heartbeat.
@@ -137,11 +137,11 @@ mod tests {
     #[test]
     fn large_clusters_send_heartbeats_less_often() {
         let default = |nodes| stretched(SECOND, SECOND * 3, nodes);
-        assert_eq!(default(300), (SECOND * 3 / 10, SECOND * 3));
-        assert_eq!(default(301), (SECOND * 6 / 10, SECOND * 6));
-        assert_eq!(default(1_000), (SECOND * 12 / 10, SECOND * 12));
+        assert_eq!(default(1_500), (SECOND * 3 / 10, SECOND * 3));
+        assert_eq!(default(1_501), (SECOND * 6 / 10, SECOND * 6));
+        assert_eq!(default(10_000), (SECOND * 24 / 10, SECOND * 24));
         assert_eq!(
-            stretched(SECOND * 5, SECOND * 60, 5_000),
+            stretched(SECOND * 5, SECOND * 60, 10_000),
             (SECOND * 5, SECOND * 60),
             "who beats slowly is not"
         );

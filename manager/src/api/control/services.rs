@@ -93,6 +93,9 @@ impl Control {
         let mut spec = admission::read_spec(request.spec)?;
         validate::new_variables(&spec.task.container.env)
             .map_err(|error| status::malformed(&error))?;
+        if is_dry_run {
+            self.up_to_date().await?;
+        }
         let id = context.service();
         // `apply` has the final word. The name is checked here before this host is queried so that a
         // rejection for a taken name does not wait for a slow registry.
