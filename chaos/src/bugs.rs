@@ -189,6 +189,7 @@ impl Check {
         cargo
             .current_dir(root())
             .env("CARGO_INCREMENTAL", "1")
+            .env("CARGO_TARGET_DIR", root().join("target"))
             .env_remove("CI")
             .env_remove("UPDATE_EXPECT")
             .stderr(log.try_clone()?);

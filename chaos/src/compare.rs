@@ -32,6 +32,9 @@ pub struct CompareOptions {
     /// Number of turns of each scheduler
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=50))]
     rounds: u16,
+    /// Seconds between the heartbeats of Swarm's nodes, of which three may be missed
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=15))]
+    swarm_heartbeat: u16,
     /// Measure only these, for a profile; no report is written
     #[arg(long, value_delimiter = ',')]
     only: Vec<Software>,
@@ -66,9 +69,9 @@ pub fn run(options: &CompareOptions) -> Result<()> {
         for (software, name) in &order {
             println!("round {round} of {}: {name}", options.rounds);
             figures.extend(
-                turn::take(&lab, *software, &binary).with_context(|| {
-                    format!("{name} failed; the logs are in {}", logs.display())
-                })?,
+                turn::take(&lab, *software, &binary, options.swarm_heartbeat).with_context(
+                    || format!("{name} failed; the logs are in {}", logs.display()),
+                )?,
             );
             for machine in &lab.machines {
                 let path = logs.join(format!("{}-docker.log", machine.name));

@@ -53,6 +53,7 @@ pub fn present() -> Result<(), String> {
         ("nft", "nftables"),
         ("nginx", "nginx"),
         ("redis-check-rdb", "redis-tools"),
+        ("pgrep", "procps"),
         ("xz", "xz-utils"),
     ];
     let is_missing = |program: &str| shell("command -v \"$1\"", &[program]).is_err();
@@ -81,6 +82,15 @@ impl Lab {
     /// Creates machines that are powered off. They write their logs to `logs`.
     pub(crate) fn make(logs: &Path, disk: Disk) -> Result<Self> {
         present().map_err(anyhow::Error::msg)?;
+        for dir in [logs, &std::env::temp_dir()] {
+            ensure!(
+                !["/var/lib", "/run", "/dev/shm"]
+                    .iter()
+                    .any(|own| dir.starts_with(own)),
+                "the test hosts cannot see {}; choose another directory with --out or TMPDIR",
+                dir.display()
+            );
+        }
         isolate()?;
         // The further host has the registry.
         let hosts = Arc::new(Hosts::make(HOSTS + 1));

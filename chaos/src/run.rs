@@ -12,6 +12,7 @@ mod rounds;
 mod services;
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
     sync::{
@@ -21,7 +22,7 @@ use std::{
     thread,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use self::{
     faults::Fault,
@@ -67,7 +68,7 @@ pub struct RunOptions {
     /// Leave out the upgrade
     #[arg(long, conflicts_with_all = ["released", "faults"])]
     no_upgrade: bool,
-    /// Directory for the page and the logs (default: target/chaos/SEED)
+    /// Directory for the page and the logs (default: a new one in target/chaos)
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
@@ -168,7 +169,7 @@ pub fn run(options: &RunOptions) -> Result<bool> {
         &options
             .out
             .clone()
-            .unwrap_or_else(|| format!("target/chaos/{seed}").into()),
+            .unwrap_or_else(|| format!("target/chaos/{seed}-{}", std::process::id()).into()),
     )?;
     println!("seed {seed}");
     let logs = out.join("logs");
@@ -179,7 +180,17 @@ pub fn run(options: &RunOptions) -> Result<bool> {
         logs,
         stopped: AtomicBool::new(false),
     };
-    if let Err(error) = run.execute(options, &selection, seed, &binary) {
+    let binary = run.lab.import(&binary, "current")?;
+    let pristine = run.boot(options, &selection, &binary).with_context(|| {
+        format!(
+            "cannot set up the cluster; the logs are in {}",
+            run.logs.display()
+        )
+    })?;
+    if let Err(error) = run
+        .execute(options, &selection, seed, &binary)
+        .and_then(|()| checks::leftovers::check(&run, &pristine))
+    {
         let invariant = error
             .downcast_ref()
             .copied()
@@ -217,18 +228,17 @@ impl Drop for StopOnDrop<'_> {
 }
 
 impl Run {
-    fn execute(
+    /// Returns what each host had before the cluster.
+    fn boot(
         &self,
         options: &RunOptions,
         selection: &Selection,
-        seed: u64,
         binary: &Path,
-    ) -> Result<()> {
-        let binary = self.lab.import(binary, "current")?;
+    ) -> Result<Vec<BTreeSet<String>>> {
         let first = if selection.upgrade {
             self.lab.import(&options.released, "released")?
         } else {
-            binary.clone()
+            binary.to_owned()
         };
         let pristine = lab::each(&self.lab.machines, |machine| {
             machine.install(options.engine.of(machine.index), &first)?;
@@ -237,6 +247,16 @@ impl Run {
         })?;
         self.lab.form_cluster()?;
         self.recorder.print("five hosts form a cluster");
+        Ok(pristine)
+    }
+
+    fn execute(
+        &self,
+        options: &RunOptions,
+        selection: &Selection,
+        seed: u64,
+        binary: &Path,
+    ) -> Result<()> {
         if selection.upgrade {
             faults::upgrade::prepare(self)?;
         }
@@ -245,7 +265,7 @@ impl Run {
             let _stop = StopOnDrop(&self.stopped);
             clients::start(self, scope)?;
             if selection.upgrade {
-                faults::upgrade::upgrade(self, &binary)?;
+                faults::upgrade::upgrade(self, binary)?;
             }
             services::extend(self)?;
             rounds::play(self, selection, seed, options)
@@ -253,7 +273,7 @@ impl Run {
         checks::coverage(self, selection);
         checks::rows::read_back(self)?;
         self.save_state("before the removal");
-        checks::leftovers::check(self, &pristine)
+        Ok(())
     }
 
     /// Adds what each host reports and has to the logs.

@@ -42,6 +42,9 @@ pub struct ScaleOptions {
     /// Number of nodes that are lost at once
     #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u32).range(1..))]
     lost: u32,
+    /// Seconds of the nodes' lease, which has ten heartbeats
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u32).range(1..=120))]
+    lease: u32,
     /// The binary under test (default: `muster` beside this one, which `cargo run` builds)
     #[arg(long, value_name = "PATH")]
     muster: Option<PathBuf>,
@@ -55,17 +58,26 @@ pub fn run(options: &ScaleOptions) -> Result<bool> {
         options.lost < options.nodes.div_ceil(2),
         "--lost must be less than half of --nodes, or no task is replaced"
     );
+    crate::hosts::present().map_err(anyhow::Error::msg)?;
     let binary = options::binary(options.muster.as_deref())?;
     lab::isolate()?;
     // A connection to one of these addresses also comes from it. Managers limit the handshakes of each address.
-    lab::shell("ip route add local 10.0.0.0/8 dev lo", &[])?;
+    lab::shell("ip route add local 10.0.0.0/15 dev lo", &[])?;
     let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
-    let dir = tempfile::Builder::new().prefix("muster-scale-").tempdir()?;
-    let result = Managers::start(&binary, dir.path())
-        .and_then(|mut managers| measure(options, &mut managers));
+    // The guardian of a host removes the directory, however this process exits.
+    let hosts = crate::hosts::Hosts::make(1);
+    let mut managers = Managers::start(&binary, hosts.dir())?;
+    let result = measure(options, &mut managers);
     if !matches!(result, Ok(true)) {
-        println!("FAILED; the logs are in {}", dir.keep().display());
+        let kept = tempfile::Builder::new()
+            .prefix("muster-scale-")
+            .tempdir()?
+            .keep();
+        for (index, daemon) in managers.0.iter().enumerate() {
+            fs::write(kept.join(format!("manager{index}.log")), daemon.log())?;
+        }
+        println!("FAILED; the logs are in {}", kept.display());
     }
     result
 }
@@ -75,6 +87,13 @@ fn measure(options: &ScaleOptions, managers: &mut Managers) -> Result<bool> {
         .worker_threads(1)
         .enable_all()
         .build()?;
+    managers.command(
+        0,
+        &format!(
+            "cluster update --lease {0}s --heartbeat {0}00ms",
+            options.lease
+        ),
+    )?;
     let (terms, token) = (
         managers.logged("this manager leads term"),
         managers.command(0, "join-token -q worker")?.parse()?,
@@ -161,7 +180,10 @@ fn measure(options: &ScaleOptions, managers: &mut Managers) -> Result<bool> {
     )?;
     managers.print_usage()?;
 
-    let elections = managers.logged("this manager leads term") - terms - 1;
+    let elections = managers
+        .logged("this manager leads term")
+        .checked_sub(terms + 1)
+        .context("the logs show no new leader")?;
     let replaced = sum(&agents, |counters| counters.stopped.load(Relaxed));
     println!(
         "elections without a fault: {elections}\ntasks of healthy nodes that were replaced: {replaced}"

@@ -25,15 +25,22 @@ fn all_invariants_hold_through_each_fault_and_operation() {
     require!(muster_require::command(&["dockerd", "--version"]));
     let released = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
     let released = format!("--released={}", released.path().display());
-    let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/chaos");
-    drop(std::fs::remove_dir_all(out));
+    let dir = tempfile::tempdir().unwrap().keep();
+    let out = dir.to_str().unwrap();
     let words = ["run", "--minutes=0", "--seed=1", "--out", out, &released];
     assert!(passes::<RunOptions>(muster_chaos::run::run, &words));
+    std::fs::remove_dir_all(dir).unwrap();
 }
 
 #[test]
 fn simulated_agents_survive_the_loss_of_nodes_and_of_the_leader() {
     require!(muster_chaos::hosts::present());
-    let words = ["scale", "--nodes=20", "--tasks=450", "--lost=3"];
+    let words = [
+        "scale",
+        "--nodes=20",
+        "--tasks=450",
+        "--lost=3",
+        "--lease=5",
+    ];
     assert!(passes::<ScaleOptions>(muster_chaos::scale::run, &words));
 }

@@ -3,11 +3,12 @@
 
 use std::{
     path::Path,
+    sync::mpsc,
     thread,
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::Figure;
@@ -24,7 +25,12 @@ struct Turn<'a> {
     images: Vec<String>,
 }
 
-pub(super) fn take(lab: &Lab, software: Software, binary: &Path) -> Result<Vec<Figure>> {
+pub(super) fn take(
+    lab: &Lab,
+    software: Software,
+    binary: &Path,
+    swarm_heartbeat: u16,
+) -> Result<Vec<Figure>> {
     lab::each(&lab.machines, |machine| {
         machine.wipe()?;
         machine.install(software, binary)?;
@@ -44,7 +50,7 @@ pub(super) fn take(lab: &Lab, software: Software, binary: &Path) -> Result<Vec<F
         figures: Vec::new(),
         images: images.collect::<Result<_>>()?,
     };
-    turn.form_cluster()?;
+    turn.form_cluster(swarm_heartbeat)?;
     turn.rollouts()?;
     turn.outages()?;
     turn.api_calls()?;
@@ -140,8 +146,13 @@ impl Turn<'_> {
         })
     }
 
-    fn form_cluster(&self) -> Result<()> {
+    fn form_cluster(&self, swarm_heartbeat: u16) -> Result<()> {
         self.lab.form_cluster()?;
+        if self.software == Software::Swarm {
+            self.lab.machines[0].sh(&format!(
+                "docker swarm update --dispatcher-heartbeat {swarm_heartbeat}s"
+            ))?;
+        }
         self.wait_for_nodes()?;
         // Each host pulls both versions before the measurements.
         for version in 1..=2 {
@@ -241,26 +252,27 @@ impl Turn<'_> {
     fn power_losses(&mut self) -> Result<()> {
         let machines = &self.lab.machines;
         self.create("app", 20, 1)?;
-        let began = self.power_off(HOSTS - 1)?;
+        let began = self.before_power_loss(HOSTS - 1)?;
+        machines[HOSTS - 1].power_off()?;
         self.wait("app@1", 20)?;
         self.note_time("a worker loses power, until 20 replicas run", began);
 
         let leader = self.lab.leader(0)?;
-        let survivor = machines[(leader + 1) % MANAGERS].api_socket();
-        // A short timeout keeps a request to the lost leader from hiding the next one.
-        let api = self.lab.http.with(|builder| {
-            builder
-                .unix_socket(survivor)
-                .timeout(Duration::from_millis(500))
+        let survivor = (leader + 1) % MANAGERS;
+        let (began, written) = thread::scope(|scope| {
+            let began = self.before_power_loss(leader)?;
+            self.lab.hosts.cut(leader);
+            let off = scope.spawn(|| machines[leader].power_off());
+            let written = self.first_write(survivor)?;
+            off.join()
+                .expect("it does not panic")
+                .map(|()| (began, written))
         })?;
-        let began = self.power_off(leader)?;
-        until(10, || {
-            api.api(
-                "services/create",
-                Some(&self.spec(&format!("after{}", rand::random::<u32>()), 0, 1)),
-            )
-        })?;
-        self.note_time("the leader's host loses power, until the next write", began);
+        self.note(
+            "the leader's host loses power, until the next write",
+            "s",
+            (written - began).as_secs_f64(),
+        );
         self.wait("app@1", 20)?;
         self.note_time(
             "the leader's host loses power, until 20 replicas run",
@@ -269,8 +281,26 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Returns the moment of the power loss. It comes at a random point between two heartbeats.
-    fn power_off(&self, host: usize) -> Result<Instant> {
+    /// Returns the time of the first success. Attempts overlap, so one that waits for the lost leader hides nothing.
+    fn first_write(&self, host: usize) -> Result<Instant> {
+        let (api, (succeeded, first)) = (self.api(host)?, mpsc::channel());
+        let written = until(0, || {
+            let (api, succeeded, spec) = (
+                api.clone(),
+                succeeded.clone(),
+                self.spec(&format!("after{}", rand::random::<u32>()), 0, 1),
+            );
+            thread::spawn(move || {
+                api.api("services/create", Some(&spec))
+                    .map(|_| succeeded.send(Instant::now()))
+            });
+            first.recv_timeout(Duration::from_millis(200))
+        });
+        written.context("no write succeeds")
+    }
+
+    /// Waits for a random moment between two heartbeats, and returns it.
+    fn before_power_loss(&self, host: usize) -> Result<Instant> {
         let machine = &self.lab.machines[host];
         ensure!(
             !machine.find(ProcessKind::Task).is_empty(),
@@ -280,8 +310,6 @@ impl Turn<'_> {
         // The kernel syncs the shared disk when the host's mounts vanish, which would stall the other hosts.
         lab::shell("sync", &[])?;
         thread::sleep(Duration::from_millis(rand::random_range(500..5_500)));
-        let began = Instant::now();
-        machine.power_off()?;
-        Ok(began)
+        Ok(Instant::now())
     }
 }

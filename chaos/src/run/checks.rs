@@ -97,6 +97,11 @@ fn uncovered(record: &Record, selection: &Selection) -> Vec<String> {
             }
         )
     });
+    let has_run = record
+        .executions
+        .values()
+        .any(|execution| execution.job == super::services::SCHEDULE);
+    let is_due = matches!(record.converged[..], [first, .., last] if last - first > 150.0);
     let faults = selection
         .faults
         .iter()
@@ -111,6 +116,7 @@ fn uncovered(record: &Record, selection: &Selection) -> Vec<String> {
         .chain([
             ("a write to the database", !record.rows.is_empty()),
             ("a write through the API", has_swap),
+            ("a scheduled run", has_run || !is_due),
         ])
         .filter(|(_, has_happened)| !has_happened)
         .map(|(name, _)| format!("{name} never happened"))

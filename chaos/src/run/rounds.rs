@@ -192,13 +192,13 @@ impl<'a> Dealer<'a> {
                 })
             };
             let fits = |fault: &&Fault| {
-                strikes.iter().all(|(first, _)| {
-                    first.name != fault.name
-                        && !is_alone(first)
-                        && !is_alone(fault)
-                        && first.operation().and(fault.operation()).is_none()
-                        && victim(fault).is_some()
-                })
+                victim(fault).is_some()
+                    && strikes.iter().all(|(first, _)| {
+                        first.name != fault.name
+                            && !is_alone(first)
+                            && !is_alone(fault)
+                            && first.operation().and(fault.operation()).is_none()
+                    })
             };
             if !strikes.is_empty() && self.faults.left.is_empty() {
                 break;
@@ -223,6 +223,17 @@ impl<'a> Dealer<'a> {
     fn fault_round(&mut self, lasts_ms: &[u64]) -> Result<()> {
         let (run, strikes) = (self.run, self.strikes());
         if strikes.is_empty() {
+            if !self.faults.all.is_empty() {
+                self.misses += 1;
+                ensure!(
+                    self.misses <= MISSES_MAX,
+                    "no host has the process for {}",
+                    self.faults
+                        .left
+                        .first()
+                        .map_or("a fault", |fault| fault.name)
+                );
+            }
             return convergence::wait(run);
         }
         let lasts =

@@ -9,6 +9,7 @@ use crate::{
     run::{
         Run,
         clients::{database::Database, requests::Entry},
+        faults::upgrade,
         record::{Invariant, SpanKind},
         services::DesiredState,
     },
@@ -55,8 +56,7 @@ fn converged(run: &Run, desired: &DesiredState) -> Result<()> {
         .recorder
         .record()
         .spans(SpanKind::Fault)
-        .next()
-        .is_some();
+        .any(|span| span.name != upgrade::NAME);
     let reported = services(manager, desired).and_then(|()| {
         let mut problems = problems(manager)?;
         problems.retain(|problem| {

@@ -1,17 +1,18 @@
-//! Each slot of a job and each due time runs once. A second task may follow only one whose host was disturbed,
+//! Each slot of a job and each due time runs once. A second task may follow only after a fault of its host or of a manager,
 //! because the managers cannot know whether that has finished. One task never runs twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::lab::MANAGERS;
 use crate::run::{
     faults::clock_jump,
     operations::JOB_SLOTS,
-    record::{Execution, Record},
+    record::{Execution, Record, Span, SpanKind},
     services::SCHEDULE,
 };
 
-/// Time in which a converged cluster starts a run that is due, in seconds.
-const START: f64 = 30.0;
+/// A run must have started if the cluster has converged at one of these seconds after its due time.
+const START: std::ops::Range<f64> = 10.0..50.0;
 
 pub(super) fn check(record: &Record) -> Vec<String> {
     let (mut violations, mut tasks) = (Vec::new(), BTreeSet::new());
@@ -54,7 +55,7 @@ pub(super) fn check(record: &Record) -> Vec<String> {
             || record
                 .converged
                 .iter()
-                .any(|at| (due..due + START).contains(at))
+                .any(|at| (due + START.start..due + START.end).contains(at))
     };
     for due in (0..)
         .map(|minute| first_due + f64::from(minute) * 60.0)
@@ -92,10 +93,16 @@ fn is_repeated(record: &Record, executions: &[&Execution]) -> bool {
             .iter()
             .map(|execution| execution.at)
             .fold(0.0, f64::max);
+        // A manager with a bad link can let the lease of any node expire.
+        let affects = |span: &Span| {
+            span.host.is_some_and(|host| {
+                host == execution.host || host < MANAGERS && span.kind == SpanKind::Fault
+            })
+        };
         record
             .spans
             .iter()
-            .any(|span| span.host == Some(execution.host) && span.overlaps(from, to))
+            .any(|span| affects(span) && span.overlaps(from, to))
     };
     executions
         .iter()
@@ -107,7 +114,6 @@ fn is_repeated(record: &Record, executions: &[&Execution]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::record::{Span, SpanKind};
 
     /// Runs are due at 60 and 120 s. Execution N is on host N.
     fn record(times: &[f64]) -> Record {
@@ -140,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_fault_of_its_own_host_excuses_a_repeated_run() {
+    fn a_fault_of_another_worker_excuses_no_repeated_run() {
         let mut record = record(&[61.0, 65.0, 121.0]);
         record.spans.push(Span {
             kind: SpanKind::Fault,
