@@ -13,7 +13,7 @@ mod responder;
 mod socket;
 
 #[cfg(test)]
-pub(crate) mod fixture;
+mod fixture;
 #[cfg(test)]
 mod tests;
 

@@ -138,12 +138,9 @@ impl LogRelay {
                 Timestamps::Hidden
             },
             handle: handle.clone(),
-            debounce: Debouncer::new(
-                handle
-                    .replica
-                    .watch_for(move |touched| watched.is_affected_by(touched)),
-                INTERVAL,
-            ),
+            debounce: Debouncer::new(handle.replica.watch(), INTERVAL, move |touched| {
+                watched.is_affected_by(touched)
+            }),
             stop: handle.streams.stop().clone(),
             handled: BTreeSet::new(),
             lines: Merge::new(if follow {

@@ -25,8 +25,7 @@ use tracing::{info, warn};
 use super::define;
 use crate::executor::{ExecutorError, Identity, Result, labels};
 
-/// Interval between two checks whether somebody has removed the bridge or its nftables rules. The kernel
-/// reports the removal of a whole table at once.
+/// Interval between two checks whether somebody has removed the bridge or its nftables rules.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Beginning of the names of bridges of the cluster's networks.
@@ -188,7 +187,6 @@ impl ExternalNetwork {
     pub(super) fn keep_up(&self) {
         let shared = Arc::downgrade(&self.0);
         tokio::spawn(async move {
-            let mut removals = plumbing::RemovalWatcher::of_tables();
             while let Some(shared) = Weak::upgrade(&shared) {
                 let mut state = shared.state.lock().await;
                 if std::mem::take(&mut state.has_rules)
@@ -201,10 +199,7 @@ impl ExternalNetwork {
                 }
                 drop(state);
                 drop(shared);
-                tokio::select! {
-                    () = removals.next() => {}
-                    () = sleep(POLL_INTERVAL) => {}
-                }
+                sleep(POLL_INTERVAL).await;
             }
         });
     }
