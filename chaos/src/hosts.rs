@@ -84,6 +84,8 @@ impl Hosts {
             "dev",
             &bridge,
         ]);
+        // Without an address of its own, a bridge changes its address when ports come and go.
+        done(&["ip", "link", "set", &bridge, "address", "02:00:00:00:01:00"]);
         done(&["ip", "link", "set", &bridge, "up"]);
         // Docker configures the kernel to drop forwarded packets that are not Docker's own, on
         // bridges too.
@@ -101,7 +103,18 @@ impl Hosts {
         let [a, b] = self.network;
         done(&["ip", "netns", "add", &namespace]);
         done(&[
-            "ip", "link", "add", &cable, "type", "veth", "peer", "name", "eth0", "netns",
+            "ip",
+            "link",
+            "add",
+            &cable,
+            "type",
+            "veth",
+            "peer",
+            "name",
+            "eth0",
+            "address",
+            &format!("02:00:00:00:00:{number:02x}"),
+            "netns",
             &namespace,
         ]);
         done(&[
@@ -124,6 +137,17 @@ impl Hosts {
         inside(&["link", "set", "eth0", "up"]);
         inside(&["route", "add", "default", "via", &format!("10.{a}.{b}.1")]);
         Host { namespace, cable }
+    }
+
+    /// Replaces the namespace of a host without processes, so it loses its interfaces and rules as in a reboot.
+    pub(crate) fn renew(&self, host: usize) {
+        done(&["ip", "link", "del", self.cable(host)]);
+        done(&["ip", "netns", "del", self.namespace(host)]);
+        self.make_host(host);
+    }
+
+    pub(crate) fn cable(&self, host: usize) -> &str {
+        &self.hosts[host].cable
     }
 
     #[must_use]

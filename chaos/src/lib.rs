@@ -6,19 +6,26 @@
 //! freely, so the same seed repeats the load but not the interleaving. Only a recorded history
 //! replays exactly, with `check FILE`.
 //!
-//! This crate deliberately knows nothing about Muster except its command line.
+//! The checks deliberately know only Muster's command line and Docker's API. The agents of [`scale`] also
+//! speak the protocol between nodes.
 
+pub mod bugs;
+mod chart;
 mod check;
 mod cli;
+pub mod compare;
 mod daemon;
 mod fault;
 mod history;
 pub mod hosts;
 pub mod kill_daemon;
+pub mod lab;
 pub mod managers;
 mod model;
 mod options;
 mod report;
+pub mod run;
+pub mod scale;
 mod trio;
 mod workload;
 mod writers;

@@ -3,12 +3,12 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::{Parser, Subcommand};
-use muster_chaos::{Options, kill_daemon, managers};
+use muster_chaos::{Options, bugs, compare, kill_daemon, managers, run, scale};
 
 #[derive(Debug, Parser)]
 #[command(
     name = "muster-chaos",
-    about = "injects faults into real muster processes and checks that no acknowledged write is lost"
+    about = "injects faults into real muster processes and checks that they keep their promises"
 )]
 struct Args {
     #[command(subcommand)]
@@ -17,6 +17,14 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Run real programs on five hosts through faults and planned changes; needs root
+    Run(run::RunOptions),
+    /// Plant each bug of the bank in the source tree, and report what catches it
+    Bugs(bugs::BugsOptions),
+    /// Measure the same work with Docker Swarm and with both engines of Muster; needs root
+    Compare(compare::CompareOptions),
+    /// Measure three managers with many simulated agents; needs root
+    Scale(scale::ScaleOptions),
     /// Kill a daemon with SIGKILL at random moments while clients write through it
     KillDaemon(Options),
     /// Kill a random one of three managers while clients write through all of them
@@ -49,6 +57,10 @@ fn run(command: Command) -> anyhow::Result<bool> {
         .enable_all()
         .build()?;
     match command {
+        Command::Run(options) => run::run(&options),
+        Command::Bugs(options) => bugs::run(&options, &runtime),
+        Command::Compare(options) => compare::run(&options).map(|()| true),
+        Command::Scale(options) => scale::run(&options),
         Command::KillDaemon(options) => runtime.block_on(kill_daemon::run(&options)),
         Command::KillManager(options) => {
             runtime.block_on(managers::run(managers::FaultKind::Kill, &options))

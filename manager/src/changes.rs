@@ -20,10 +20,25 @@ pub enum ChangeScope {
     Some(TouchedObjects),
 }
 
-#[derive(Debug)]
+/// What a reader wants to know about changes.
+enum Interest {
+    /// The touched objects, without the hints for plans, which can be long lists.
+    Objects,
+    Plans,
+    /// Only that a change has matched. Each session is such a reader, so nothing is copied for it.
+    Matching(Box<dyn Fn(&TouchedObjects) -> bool + Send + Sync>),
+}
+
+impl std::fmt::Debug for PendingChanges {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("PendingChanges")
+            .field("changed", &self.changed)
+            .finish_non_exhaustive()
+    }
+}
+
 struct PendingChanges {
-    /// Set if the reader plans. Other readers get no hints for plans, which can be long lists.
-    plans: bool,
+    interest: Interest,
     changed: Mutex<Option<ChangeScope>>,
     wake: Notify,
 }
@@ -40,17 +55,25 @@ pub struct Watcher(Arc<PendingChanges>);
 
 impl Publisher {
     pub(crate) fn watch(&self) -> Watcher {
-        self.add_watcher(false)
+        self.add_watcher(Interest::Objects)
     }
 
     /// Returns a watcher that also collects [`TouchedObjects::dirty`].
     pub(crate) fn watch_to_plan(&self) -> Watcher {
-        self.add_watcher(true)
+        self.add_watcher(Interest::Plans)
     }
 
-    fn add_watcher(&self, plans: bool) -> Watcher {
+    /// Returns a watcher that only matching changes wake, each as [`ChangeScope::Everything`].
+    pub(crate) fn watch_for(
+        &self,
+        matches: impl Fn(&TouchedObjects) -> bool + Send + Sync + 'static,
+    ) -> Watcher {
+        self.add_watcher(Interest::Matching(Box::new(matches)))
+    }
+
+    fn add_watcher(&self, interest: Interest) -> Watcher {
         let gathered = Arc::new(PendingChanges {
-            plans,
+            interest,
             changed: Mutex::new(Some(ChangeScope::Everything)),
             wake: Notify::new(),
         });
@@ -64,7 +87,16 @@ impl Publisher {
         let watchers = self.watchers.locked();
         for watcher in watchers.iter().filter_map(Weak::upgrade) {
             let mut held = watcher.changed.locked();
-            *held = Some(merge(held.take(), changed, watcher.plans));
+            *held = Some(match (&watcher.interest, changed) {
+                (Interest::Objects, _) => merge(held.take(), changed, false),
+                (Interest::Plans, _) => merge(held.take(), changed, true),
+                (Interest::Matching(matches), ChangeScope::Some(touched))
+                    if held.is_some() || !matches(touched) =>
+                {
+                    continue;
+                }
+                (Interest::Matching(_), _) => ChangeScope::Everything,
+            });
             watcher.wake.notify_one();
         }
     }

@@ -19,6 +19,7 @@ pub mod reports;
 pub(crate) mod route_table;
 mod session;
 pub(crate) mod sessions;
+mod views;
 pub(crate) mod volume_requests;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -67,6 +68,7 @@ pub struct Dispatcher {
     pub(crate) sessions: Sessions,
     pub(crate) route_tables: Arc<route_table::RouteTables>,
     pub(crate) streams: Streams,
+    pub(crate) views: Arc<views::SharedViews>,
 }
 
 impl Dispatcher {

@@ -228,6 +228,7 @@ impl Handle {
             reports: self.reports.clone(),
             sessions: self.sessions.clone(),
             route_tables: self.route_tables.clone(),
+            views: Arc::default(),
             streams: self.streams.clone(),
         };
         dispatcher.into_server()

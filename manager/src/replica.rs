@@ -7,6 +7,7 @@ pub mod digest;
 use std::{sync::Arc, time::Duration};
 
 use muster_core::{
+    apply::TouchedObjects,
     command::{Command, CommandOutcome, DEPARTURES, DOCKER_API, Departure},
     state::State,
 };
@@ -214,6 +215,14 @@ impl Replica {
     #[must_use]
     pub fn watch(&self) -> Watcher {
         self.0.shared.changes.watch()
+    }
+
+    /// Like [`Replica::watch`], for a reader that only needs to know that a change has matched.
+    pub(crate) fn watch_for(
+        &self,
+        matches: impl Fn(&TouchedObjects) -> bool + Send + Sync + 'static,
+    ) -> Watcher {
+        self.0.shared.changes.watch_for(matches)
     }
 
     /// Like [`Replica::watch`], with the hints for plans.

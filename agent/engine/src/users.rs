@@ -133,4 +133,26 @@ mod tests {
         assert!(matches!(ids("nobody", &[]), Err(Error::Rejected(_))));
         assert!(matches!(ids("web:none", &[]), Err(Error::Rejected(_))));
     }
+
+    #[test]
+    fn fuzz_users_and_groups() {
+        let target = |passwd: &str, groups: &str, user: &str| {
+            let Ok(ids) = resolve(passwd, groups, user, &[]) else {
+                return false;
+            };
+            assert!(ids.others.contains(&ids.group));
+            assert!(!ids.home.is_empty() && !ids.home.contains('\0'));
+            true
+        };
+        muster_fuzz::text(&[PASSWD], |input| target(input, GROUP, "web"));
+        muster_fuzz::text(&[GROUP], |input| target(PASSWD, input, "web"));
+        muster_fuzz::text(&["web:logs", "101:7"], |input| target(PASSWD, GROUP, input));
+    }
+
+    #[test]
+    fn a_group_member_matches_by_its_whole_name() {
+        let groups = "disk:x:6:webadmin\nlogs:x:7:other,web\n";
+        let ids = resolve("web:x:100:100::/:/bin/sh\n", groups, "web", &[]).unwrap();
+        assert_eq!(ids.others, [100, 7]);
+    }
 }

@@ -461,6 +461,9 @@ fn a_killed_shim_takes_its_container_along() {
     kill(Pid::from_raw(started.shim.cast_signed()), Signal::SIGKILL).unwrap();
     let exit = engine.wait(&definition.id);
     assert_eq!((exit.code, exit.lost), (137, Some(LossReason::ShimKilled)));
+    for parent in ["/sys/fs/cgroup/muster", "/sys/fs/cgroup/memory/muster"] {
+        assert!(!PathBuf::from(parent).join(&definition.id).exists());
+    }
     assert_eq!(processes_with(&definition.id), 0);
 }
 

@@ -246,4 +246,20 @@ mod tests {
             assert!(error.to_string().contains(words), "{error}");
         }
     }
+
+    #[test]
+    fn fuzz_configurations() {
+        let sample = json!({"created": "2026-01-02T03:04:05.5+01:00", "rootfs": {"diff_ids": [layer()]},
+            "config": {"Env": ["A=1"], "Cmd": null, "ExposedPorts": {"80/tcp": {}},
+                "Healthcheck": {"Test": ["NONE"], "Interval": 5, "Retries": 3}}});
+        muster_fuzz::bytes(&[sample.to_string()], |input| {
+            let Ok(file) = ConfigFile::parse(input) else {
+                return false;
+            };
+            assert!(file.diff_ids.iter().all(|id| !id.contains(['/', '.'])));
+            let health = file.config.healthcheck.unwrap_or_default();
+            assert_ne!(health.interval, Some(Duration::ZERO));
+            true
+        });
+    }
 }

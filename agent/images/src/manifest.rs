@@ -272,4 +272,19 @@ mod tests {
             "{ranks:?}"
         );
     }
+
+    #[test]
+    fn fuzz_manifests() {
+        let blob = json!({"digest": "sha256:a", "size": 1});
+        let platform = json!({"os": OS, "architecture": ARCHITECTURE, "variant": "v1"});
+        let samples = [
+            json!({"config": blob, "layers": [blob]}).to_string(),
+            json!({"manifests": [{"digest": "sha256:a", "platform": platform}]}).to_string(),
+        ];
+        muster_fuzz::bytes(&samples, |input| match Document::parse(input) {
+            Ok(Document::Index(index)) => index.own().is_ok(),
+            Ok(Document::Image(_)) => true,
+            Err(_) => false,
+        });
+    }
 }

@@ -150,6 +150,8 @@ pub(super) async fn respond(
 mod tests {
     use std::net::Ipv4Addr;
 
+    use futures_util::FutureExt;
+
     use super::*;
 
     const HEADER: HopHeader = HopHeader {
@@ -206,5 +208,27 @@ mod tests {
                 .kind(),
             io::ErrorKind::InvalidData
         );
+    }
+
+    #[test]
+    fn fuzz_hop_headers() {
+        fn encode(header: HopHeader) -> Vec<u8> {
+            let mut stream = tokio::io::join(&[0_u8][..], Vec::<u8>::new());
+            request(&mut stream, header)
+                .now_or_never()
+                .unwrap()
+                .unwrap();
+            stream.into_inner().1
+        }
+        fn decode(mut bytes: &[u8]) -> Option<HopHeader> {
+            receive(&mut bytes).now_or_never().unwrap().ok().flatten()
+        }
+        muster_fuzz::bytes(&[encode(HEADER)], |input| {
+            let Some(header) = decode(input) else {
+                return false;
+            };
+            assert_eq!(decode(&encode(header)), Some(header));
+            true
+        });
     }
 }

@@ -106,3 +106,25 @@ fn taken_addresses(view: &View) -> BTreeSet<Ipv4Addr> {
     let local = local.flat_map(|task| &task.addresses).map(|at| at.address);
     of_services.chain(of_nodes).chain(local).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::names::fixture;
+
+    #[test]
+    fn a_kept_address_is_released_when_a_task_receives_it() {
+        let (mut departed, now) = (DepartedTasks::default(), Instant::now());
+        let mut kept = |addresses: &[&str]| {
+            let mut view = fixture::view();
+            view.networks = vec![fixture::network(1, "10.0.0.1")];
+            view.services = vec![fixture::service(1, &["web"], None, addresses)];
+            let completed = departed.complete(&view, &BTreeSet::new(), now);
+            let tasks = completed.services[0].tasks.iter();
+            tasks.filter(|task| task.presence == Presence::Gone).count()
+        };
+        assert_eq!(kept(&["10.0.0.5"]), 0);
+        assert_eq!(kept(&[]), 1);
+        assert_eq!(kept(&["10.0.0.5"]), 0);
+    }
+}

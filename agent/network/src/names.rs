@@ -13,7 +13,7 @@ mod responder;
 mod socket;
 
 #[cfg(test)]
-mod fixture;
+pub(crate) mod fixture;
 #[cfg(test)]
 mod tests;
 

@@ -40,7 +40,15 @@ use std::{
 
 use muster_types::id::{NetworkId, NodeId};
 
-pub(crate) use self::changes::RemovalWatcher;
+pub use self::{
+    changes::RemovalWatcher,
+    firewall::Firewalls,
+    host_bridge::{HostBridge, host_bridge, remove_host_bridge},
+    probe::{probe, probe_modules, probe_nft, probe_tap},
+    published::{PublishedPort, publish},
+    redirect::redirect_names,
+    routes::{default_mtu, path_mtu, routes_of_host},
+};
 use self::{
     desired::DesiredNetwork,
     entries::ForwardingEntries,
@@ -48,14 +56,6 @@ use self::{
     network::NetworkState,
     peers::{HostAddressCache, PeerLocations},
     rules::{Gateways, Rules},
-};
-pub use self::{
-    firewall::Firewalls,
-    host_bridge::{HostBridge, host_bridge, remove_host_bridge},
-    probe::{probe, probe_modules, probe_nft, probe_tap},
-    published::{PublishedPort, publish},
-    redirect::redirect_names,
-    routes::{default_mtu, path_mtu, routes_of_host},
 };
 use crate::view::{View, bridge};
 

@@ -271,11 +271,12 @@ async fn follow(
     loop {
         let latest = orders.borrow_and_update().clone();
         if let Some((number, view)) = latest {
+            devices.mark_unchanged();
+            // The addresses of departed tasks are on this host, and need no tunnel.
+            tunnels.set(view.clone());
             let view =
                 Arc::new(departed.complete(&view, &lost.borrow_and_update(), Instant::now()));
-            devices.mark_unchanged();
             names.set(view.clone());
-            tunnels.set(view.clone());
             let applied = plumbing.apply(&view).await;
             repairs.note(applied.repaired);
             flows.follow(&view).await;

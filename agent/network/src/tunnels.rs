@@ -24,7 +24,7 @@ mod table;
 mod tap;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     fmt, io,
     sync::{Arc, Mutex},
     time::Duration,
@@ -174,7 +174,7 @@ struct State {
 
 impl State {
     async fn apply(&mut self, shared: &TunnelContext, view: &View) {
-        let remote = hosts::remote_peers(view).await;
+        let mut remote = hosts::remote_peers(view).await;
         let links = &shared.links;
         let networks: Vec<_> = view
             .networks
@@ -187,6 +187,14 @@ impl State {
                     .any(|p| remote.contains_key(&p.node_id))
             })
             .collect();
+        // A node keeps its gateway after its last task, but rejects tunnels then. Dialing it would report a false
+        // problem, and the backoff would delay the tunnel for its next task.
+        let services = networks
+            .iter()
+            .flat_map(|network| view.services_of(network.id));
+        let tasks = services.flat_map(|service| &service.tasks);
+        let busy: BTreeSet<_> = tasks.map(|task| task.node_id).collect();
+        remote.retain(|id, _| *id < shared.node || busy.contains(id));
         links.problems.retain(|subject| match subject {
             ProblemSource::Device(id) => networks.iter().any(|network| network.id == id),
             ProblemSource::Peer(id) => remote.contains_key(&id),

@@ -9,6 +9,7 @@ use std::{
     net::{TcpListener, TcpStream},
     sync::Arc,
     thread,
+    time::Duration,
 };
 
 use muster_chaos::hosts;
@@ -47,6 +48,24 @@ fn transfer(lab: &Lab, from: usize) {
     sender.join().expect("the sender is done");
     let received = receiver.join().expect("the receiver is done");
     assert!(received == *data, "{} bytes arrived", received.len());
+}
+
+#[tokio::test]
+async fn a_peer_without_tasks_is_not_dialed() {
+    require!(hosts::present());
+    let lab = Lab::start(1).await;
+    let mut problems = lab.tunnels[0].problems();
+    lab.tunnels[1].set(View::empty(node(1)).into());
+    let reported = problems.wait_for(|sentences| !sentences.is_empty()).await;
+    drop(reported.expect("the tunnels run"));
+
+    let mut view = lab.view(0);
+    view.services[0].tasks.truncate(1);
+    lab.tunnels[0].set(view.into());
+    let solved =
+        tokio::time::timeout(Duration::from_secs(60), problems.wait_for(Vec::is_empty)).await;
+    drop(solved.expect("the problem goes with the task"));
+    lab.stop();
 }
 
 #[tokio::test]

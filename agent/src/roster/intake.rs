@@ -130,3 +130,22 @@ async fn write(store: Store, batch: Vec<Arc<Assignment>>) -> CompletedWrite {
     let result = store.assign(batch.clone()).await;
     CompletedWrite { batch, result }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::task::fixture::assignment;
+
+    #[test]
+    fn an_assignment_that_arrives_during_a_write_waits_for_its_own() {
+        let (mut intake, older, newer) = (Intake::default(), assignment(1), assignment(1));
+        let undelivered = DeliveryState::NotYet {
+            ordered_after: None,
+        };
+        intake.put(older.clone(), undelivered);
+        intake.put(newer.clone(), undelivered);
+        assert!(intake.settle(vec![older]).is_empty());
+        assert_eq!(intake.settle(vec![newer]).len(), 1);
+        assert!(intake.is_empty());
+    }
+}

@@ -212,3 +212,40 @@ fn a_write_during_the_last_pass_fails_it() {
         "{error}"
     );
 }
+
+#[test]
+fn retention_keeps_the_backups_of_other_owners() {
+    use rustic_core::repofile::{MasterKey, SnapshotFile};
+
+    let (root, control) = (directory(), Control::default());
+    let job = v1::VolumeJob {
+        owner: "own".to_owned(),
+        keep: [("last".to_owned(), 1)].into(),
+        repository: Some(v1::BackupRepository {
+            url: root.path().display().to_string(),
+            path: muster_types::backup::STATE_REPOSITORY.to_owned(),
+            secrets: Some(v1::StoreSecrets {
+                key: serde_json::to_vec(&MasterKey::new()).unwrap(),
+                ..v1::StoreSecrets::default()
+            }),
+        }),
+        ..v1::VolumeJob::default()
+    };
+    repository::prepare(&job, &control).unwrap();
+    repository::with_store(&job, &control, |store| {
+        let opened = repository::open(&job, store)?;
+        for owner in ["other", "own", "own"] {
+            let mut snapshot = SnapshotFile::default();
+            snapshot.tags.add(format!("owner={owner}"));
+            opened.save_snapshots(vec![snapshot])?;
+        }
+        let mut earlier = repository::snapshots(&opened)?;
+        let newest = earlier.pop().unwrap();
+        repository::maintenance::retain(&opened, &job, earlier, &newest)?;
+        let kept = repository::snapshots(&opened)?;
+        let owners = kept.iter().filter_map(|one| repository::tag(one, "owner"));
+        assert_eq!(owners.collect::<Vec<_>>(), ["other", "own"]);
+        Ok(())
+    })
+    .unwrap();
+}

@@ -14,6 +14,8 @@ processes() {
 rounds=0
 while found=$(processes 2>/dev/null | sort -u) && [ -n "$found" ] && [ $rounds -lt 250 ]; do
     kill -9 $found 2>/dev/null
+    # With cgroup v1, a frozen process survives SIGKILL until it is thawed.
+    for state in $(find /sys/fs/cgroup/freezer/"$run"-* -name freezer.state); do echo THAWED >"$state"; done
     rounds=$((rounds + 1))
     sleep 0.02
 done

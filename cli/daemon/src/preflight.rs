@@ -1,7 +1,10 @@
 //! Serves the manager's queries about its own host before it accepts a spec. The parts of the
 //! agent provide the results.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, OnceLock},
+};
 
 use async_trait::async_trait;
 use muster_agent::executor::Executor;
@@ -9,6 +12,7 @@ use muster_manager::platform::preflight::Preflight;
 use muster_proto::v1;
 use muster_types::{
     endpoint::Protocol,
+    lock::MutexExt,
     pin::{Resolution, ResolveError},
     registry::{CredentialsError, RegistryCredentials},
 };
@@ -18,6 +22,8 @@ use tokio::sync::Semaphore;
 const STORE_JOBS_MAX: usize = 3;
 /// Time after which a further one starts all the same. A store that hangs must not block the others.
 const STORE_TURN_MAX: std::time::Duration = std::time::Duration::from_secs(10);
+/// Number of images whose platforms are remembered.
+const DESCRIBED_MAX: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct LocalHost {
@@ -25,6 +31,8 @@ pub(super) struct LocalHost {
     /// Set once the agent is open. Before that, the manager has not published any port here.
     ingress: OnceLock<muster_agent::ingress::Handle>,
     store_jobs: Semaphore,
+    /// Images with a digest whose platforms a registry has listed. These never change.
+    described: Mutex<BTreeMap<String, Resolution>>,
 }
 
 impl LocalHost {
@@ -32,6 +40,7 @@ impl LocalHost {
         Self {
             executor,
             ingress: OnceLock::new(),
+            described: Mutex::default(),
             store_jobs: Semaphore::new(STORE_JOBS_MAX),
         }
     }
@@ -49,7 +58,18 @@ impl Preflight for LocalHost {
         image: &str,
         login: Option<&RegistryCredentials>,
     ) -> Result<Resolution, ResolveError> {
-        self.executor.resolve(image, login).await
+        if let Some(known) = self.described.locked().get(image) {
+            return Ok(known.clone());
+        }
+        let found = self.executor.resolve(image, login).await?;
+        if image.contains('@') && !found.platforms.is_empty() {
+            let mut described = self.described.locked();
+            if described.len() == DESCRIBED_MAX {
+                described.clear();
+            }
+            described.insert(image.to_owned(), found.clone());
+        }
+        Ok(found)
     }
 
     async fn check_login(

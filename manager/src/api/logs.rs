@@ -138,9 +138,12 @@ impl LogRelay {
                 Timestamps::Hidden
             },
             handle: handle.clone(),
-            debounce: Debouncer::new(handle.replica.watch(), INTERVAL, move |touched| {
-                watched.is_affected_by(touched)
-            }),
+            debounce: Debouncer::new(
+                handle
+                    .replica
+                    .watch_for(move |touched| watched.is_affected_by(touched)),
+                INTERVAL,
+            ),
             stop: handle.streams.stop().clone(),
             handled: BTreeSet::new(),
             lines: Merge::new(if follow {

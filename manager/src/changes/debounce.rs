@@ -3,17 +3,13 @@
 
 use std::time::Duration;
 
-use muster_core::apply::TouchedObjects;
 use tokio::time::{Instant, sleep_until};
 
-use crate::changes::{ChangeScope, Watcher};
+use crate::changes::Watcher;
 
-/// Selects the changes that wake the reader.
-type Concerns = Box<dyn Fn(&TouchedObjects) -> bool + Send + Sync>;
-
+#[derive(Debug)]
 pub(crate) struct Debouncer {
     watcher: Watcher,
-    concerns: Concerns,
     interval: Duration,
     not_before: Instant,
     /// True if a relevant change was received but not reported yet. The flag is kept here because
@@ -21,29 +17,21 @@ pub(crate) struct Debouncer {
     due: bool,
 }
 
-impl std::fmt::Debug for Debouncer {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Debouncer")
-            .field("interval", &self.interval)
-            .field("due", &self.due)
-            .finish_non_exhaustive()
-    }
-}
-
 impl Debouncer {
     /// The first poll is due at once.
-    pub(crate) fn new(
-        watcher: Watcher,
-        interval: Duration,
-        concerns: impl Fn(&TouchedObjects) -> bool + Send + Sync + 'static,
-    ) -> Self {
+    pub(crate) fn new(watcher: Watcher, interval: Duration) -> Self {
         Self {
             watcher,
-            concerns: Box::new(concerns),
+
             interval,
             not_before: Instant::now(),
             due: false,
         }
+    }
+
+    /// Delays the next report by at least this long.
+    pub(crate) fn hold_for(&mut self, interval: Duration) {
+        self.not_before = self.not_before.max(Instant::now() + interval);
     }
 
     /// Reports a relevant change outside the state.
@@ -54,11 +42,9 @@ impl Debouncer {
     /// Returns once something relevant has changed since the last return, at most once in each
     /// interval. A read of the state after that sees at least this change. Cancel-safe.
     pub(crate) async fn changed(&mut self) {
-        while !self.due {
-            self.due = match self.watcher.changed().await {
-                ChangeScope::Everything => true,
-                ChangeScope::Some(touched) => (self.concerns)(&touched),
-            };
+        if !self.due {
+            self.watcher.changed().await;
+            self.due = true;
         }
         sleep_until(self.not_before).await;
         self.due = false;
@@ -69,19 +55,21 @@ impl Debouncer {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use muster_core::apply::TouchedObjects;
     use muster_types::id::ServiceId;
 
     use super::*;
-    use crate::changes::Publisher;
+    use crate::changes::{ChangeScope, Publisher};
 
     const INTERVAL: Duration = Duration::from_millis(50);
     const MINE: ServiceId = ServiceId::from_bits(1);
     const OTHER: ServiceId = ServiceId::from_bits(2);
 
     fn debounce(publisher: &Publisher) -> Debouncer {
-        Debouncer::new(publisher.watch(), INTERVAL, |touched| {
-            touched.services.contains(&MINE)
-        })
+        Debouncer::new(
+            publisher.watch_for(|touched| touched.services.contains(&MINE)),
+            INTERVAL,
+        )
     }
 
     fn touch(publisher: &Publisher, service: ServiceId) {

@@ -1,6 +1,9 @@
 //! Difference between what a node was sent and what it should know. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use muster_core::{assign, state::State};
 use muster_types::{
@@ -9,11 +12,13 @@ use muster_types::{
     network::{NetworkService, NodeNetwork},
 };
 
+use super::views::IngressView;
+
 /// Everything that one node should know.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct View {
     pub(super) assignments: BTreeMap<TaskId, Assignment>,
-    pub(super) ingress: BTreeMap<ServiceId, IngressService>,
+    pub(super) ingress: IngressView,
     /// The networks that the node has tasks in, and their services.
     pub(super) networks: BTreeMap<NetworkId, NodeNetwork>,
     pub(super) network_services: BTreeMap<(NetworkId, ServiceId), NetworkService>,
@@ -25,7 +30,7 @@ pub(super) struct Delta {
     pub(super) complete: bool,
     pub(super) assign: Vec<Assignment>,
     pub(super) forget: Vec<TaskId>,
-    pub(super) ingress: Vec<IngressService>,
+    pub(super) ingress: Vec<Arc<IngressService>>,
     pub(super) ingress_gone: Vec<ServiceId>,
     pub(super) networks: Vec<NodeNetwork>,
     pub(super) networks_gone: Vec<NetworkId>,
@@ -41,6 +46,7 @@ impl View {
         node: NodeId,
         down: &BTreeSet<NodeId>,
         shutting_down: &BTreeSet<NodeId>,
+        ingress: IngressView,
     ) -> Self {
         let networks = assign::networks::of_node(state, node);
         let services = networks
@@ -56,10 +62,7 @@ impl View {
                 .map(|network| (network.id, network))
                 .collect(),
             assignments: assign::assignments(state, node),
-            ingress: assign::ingress(state, down)
-                .into_iter()
-                .map(|service| (service.service_id, assign::avoiding(service, shutting_down)))
-                .collect(),
+            ingress,
         }
     }
 
@@ -98,7 +101,7 @@ impl View {
 }
 
 /// Returns the new and changed values, and the keys that are gone.
-fn changes<K: Copy + Ord, V: Clone + PartialEq>(
+fn changes<K: Copy + Ord, V: Clone + Eq>(
     old: &BTreeMap<K, V>,
     new: &BTreeMap<K, V>,
 ) -> (Vec<V>, Vec<K>) {
@@ -112,7 +115,6 @@ fn changes<K: Copy + Ord, V: Clone + PartialEq>(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use muster_types::{
         assignment::Backend,
@@ -230,7 +232,7 @@ mod tests {
                     .collect(),
                 ingress: services
                     .into_iter()
-                    .map(|(id, n)| (ServiceId::from_bits(id), ingress(id, n)))
+                    .map(|(id, n)| (ServiceId::from_bits(id), Arc::new(ingress(id, n))))
                     .collect(),
             },
         )

@@ -122,7 +122,11 @@ fn on_the_wire(delta: &Delta) -> Assignments {
         complete: delta.complete,
         assign: delta.assign.iter().map(Into::into).collect(),
         forget: delta.forget.iter().map(ToString::to_string).collect(),
-        ingress: delta.ingress.iter().map(Into::into).collect(),
+        ingress: delta
+            .ingress
+            .iter()
+            .map(|service| service.as_ref().into())
+            .collect(),
         ingress_gone: delta.ingress_gone.iter().map(ToString::to_string).collect(),
         networks: delta.networks.iter().map(Into::into).collect(),
         networks_gone: delta

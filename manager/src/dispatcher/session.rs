@@ -4,9 +4,13 @@
 
 mod description;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
-use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::FuturesOrdered};
+use futures_util::{
+    FutureExt, Stream, StreamExt,
+    future::{BoxFuture, OptionFuture},
+    stream::FuturesOrdered,
+};
 use muster_core::{
     assign, command::CommandOutcome, lease_timing::LeaseTiming, plan::shutdown,
     rejection::Rejection, state::State,
@@ -23,7 +27,7 @@ use muster_types::{
     route::table::RouteTable,
 };
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{OwnedMutexGuard, mpsc, watch},
     time::{Instant, timeout_at},
 };
 use tonic::Status;
@@ -37,6 +41,7 @@ use super::{
     placeholders,
     route_table::RouteTables,
     sessions::SessionGuard,
+    views::{self, SharedViews},
 };
 use crate::{
     changes::debounce::Debouncer,
@@ -77,6 +82,9 @@ pub(super) struct Session {
     /// The latest description, as long as nobody uses networks, or secrets and configs.
     held_back: Option<NodeDescription>,
     sent: Option<View>,
+    views: Arc<SharedViews>,
+    /// Set while a check is due.
+    turn: Option<BoxFuture<'static, OwnedMutexGuard<()>>>,
     route_tables: Arc<RouteTables>,
     /// `None` while the node keeps the table of its last session.
     sent_routes: Option<Arc<RouteTable>>,
@@ -109,7 +117,8 @@ enum Event {
     Settled(Result<CommittedMessage, ProposeError>),
     /// A majority has confirmed that this manager led when the heartbeat with this number arrived.
     Backed(u64),
-    Check,
+    Changed,
+    Check(OwnedMutexGuard<()>),
     /// The set of nodes that are down or shutting down has changed.
     Down,
     LogRequest(Request),
@@ -147,6 +156,8 @@ impl Session {
             address,
             held_back: None,
             sent: None,
+            views: dispatcher.views.clone(),
+            turn: None,
             route_tables: dispatcher.route_tables.clone(),
             sent_routes: (!has_routes).then(Arc::default),
             orders,
@@ -157,12 +168,15 @@ impl Session {
             logs: LogStreams::default(),
             down: dispatcher.leases.down(),
             shutting_down: dispatcher.leases.shutting_down(),
-            debounce: Debouncer::new(replica.watch(), CHECK_INTERVAL, move |touched| {
-                touched.ingress
-                    || touched.networks
-                    || touched.orders
-                    || touched.nodes.contains(&node)
-            }),
+            debounce: Debouncer::new(
+                replica.watch_for(move |touched| {
+                    touched.ingress
+                        || touched.networks
+                        || touched.orders
+                        || touched.nodes.contains(&node)
+                }),
+                CHECK_INTERVAL,
+            ),
             replica,
         };
         if !hello.serves_routes {
@@ -200,12 +214,15 @@ impl Session {
         out: &mpsc::Sender<Result<v1::ManagerMessage, Status>>,
     ) -> Result<(), Status> {
         let mut leadership = self.replica.leadership();
+        // All sessions share these channels, so each waits at them once and not for each event.
+        let mut stopping_now = pin!(self.streams.stop().clone().cancelled_owned());
+        let mut leadership_lost = pin!(lost(&mut leadership));
         let mut silent_at = Instant::now() + SILENCE_MAX;
         loop {
             let event = tokio::select! {
-                () = self.streams.stop().cancelled() => Event::Stopping,
+                () = &mut stopping_now => Event::Stopping,
                 () = self.seated.replaced.cancelled() => Event::Replaced,
-                now = lost(&mut leadership) => Event::LeadershipLost(now),
+                now = &mut leadership_lost => Event::LeadershipLost(now),
                 received = timeout_at(silent_at, inbound.next()), if self.may_listen() => {
                     received.map_or(Event::Silent, |received| Event::Received(received.map(|received| received.map(Box::new))))
                 }
@@ -213,7 +230,8 @@ impl Session {
                 Some(sequence) = self.beats.next() => Event::Backed(sequence),
                 Ok(()) = self.down.changed() => Event::Down,
                 Ok(()) = self.shutting_down.changed() => Event::Down,
-                () = self.debounce.changed(), if self.outbox.may_take_delta() => Event::Check,
+                () = self.debounce.changed(), if self.turn.is_none() && self.outbox.may_take_delta() => Event::Changed,
+                Some(turn) = OptionFuture::from(self.turn.as_mut()) => Event::Check(turn),
                 Some(request) = self.seated.log_requests.recv(), if self.outbox.may_take_log() => {
                     Event::LogRequest(request)
                 }
@@ -249,7 +267,11 @@ impl Session {
                 Event::Backed(sequence) => {
                     self.outbox.ack_heartbeat(sequence, self.may_shut_down())
                 }
-                Event::Check => self.check()?,
+                Event::Changed => self.turn = Some(self.views.clone().turn().boxed()),
+                Event::Check(_turn) => {
+                    self.turn = None;
+                    self.check()?;
+                }
                 Event::Down => self.debounce.wake(),
                 Event::LogRequest(request) => {
                     self.logs
@@ -374,7 +396,9 @@ impl Session {
             .replica
             .read(|state| {
                 let orders = assign::orders(state, node)?;
-                let view = View::of(state, node, &down, &shutting_down);
+                let ingress = self.views.ingress(state, &down, &shutting_down);
+                let view = View::of(state, node, &down, &shutting_down, ingress);
+                self.debounce.hold_for(views::interval(state));
                 let routes = self.route_tables.of(state);
                 Some((view, orders, LeaseTiming::of(state), routes))
             })

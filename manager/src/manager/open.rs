@@ -304,7 +304,7 @@ pub(super) async fn start(
     let (proposals, queue) = mpsc::channel(proposer::QUEUED_MAX);
     let (read_index, readers) = mpsc::channel(read_index::WAITING_MAX);
     let replica = Replica::new(
-        shared,
+        shared.clone(),
         proposals,
         read_index,
         leadership.clone(),
@@ -357,6 +357,7 @@ pub(super) async fn start(
         stop.clone(),
     )));
     let election = election::Service {
+        shared,
         raft: raft.clone(),
         members: members.clone(),
         contact: contact.clone(),

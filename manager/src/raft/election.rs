@@ -14,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     platform::Random,
     raft::{
-        LEASE, Metrics, Raft, last_contact::LastContact, leadership::MISSED_AFTER, members::Members,
+        LEASE, Metrics, Raft, last_contact::LastContact, leadership::MISSED_AFTER,
+        members::Members, shared::SharedState,
     },
     storage::disk_space::DiskSpace,
 };
@@ -35,6 +36,16 @@ enum ElectionRole {
     Voter,
 }
 
+/// Returns the factor for the timeouts. The leader of a large cluster stalls for longer, and a needless election
+/// makes all its nodes connect again.
+fn stretch(nodes: usize) -> u32 {
+    match nodes {
+        ..=300 => 1,
+        301..=600 => 2,
+        _ => 3,
+    }
+}
+
 fn part(now: &Metrics) -> ElectionRole {
     let group = now.membership_config.membership();
     let voter = group.voter_ids().any(|id| id == now.id);
@@ -53,6 +64,7 @@ fn part(now: &Metrics) -> ElectionRole {
 pub(crate) struct Service {
     pub(crate) raft: Raft,
     pub(crate) members: Members,
+    pub(crate) shared: Arc<SharedState>,
     pub(crate) contact: LastContact,
     pub(crate) disk_space: DiskSpace,
     pub(crate) random: Arc<dyn Random>,
@@ -94,7 +106,8 @@ impl Service {
                     if last_seen > since {
                         (since, range) = (last_seen, ELECTION_TIMEOUT);
                     }
-                    let until = since + self.random.duration(range.clone());
+                    let nodes = self.shared.read(|state| state.nodes().size_hint().0);
+                    let until = since + self.random.duration(range.clone()) * stretch(nodes);
                     sleep_until(until).await;
                     if self.disk_space.is_full() {
                         // Without disk space this manager could not even begin to lead, but others

@@ -326,4 +326,11 @@ mod tests {
             Err(WireError::TooLarge(_))
         ));
     }
+
+    #[test]
+    fn fuzz_appends() {
+        muster_fuzz::bytes(&[encode(&envelope(append(10, 1))).unwrap()], |input| {
+            decode_append(input).is_ok_and(|arrived| encode(&arrived).is_ok())
+        });
+    }
 }

@@ -177,6 +177,18 @@ impl Write for ChunkWriter {
 
 #[cfg(test)]
 mod tests {
+    use muster_core::{
+        apply::apply,
+        command::{Command, CommandEntry, LogPosition},
+    };
+    use muster_types::{
+        cluster::ClusterSpec,
+        id::{ClusterId, NodeId, ServiceId},
+        node::{NodeSpec, Role},
+        service::ServiceSpec,
+        version::Term,
+    };
+
     use super::*;
 
     fn written() -> (ClusterKey, Vec<u8>) {
@@ -242,5 +254,47 @@ mod tests {
         let (sender, receiver) = mpsc::channel(1);
         drop(receiver);
         assert!(ChunkWriter::new(sender).write_all(&whole).is_err());
+    }
+
+    /// The checksum is computed after the mutation, so it reaches the decoder that snapshots use too.
+    #[test]
+    fn fuzz_backups() {
+        let commands = [
+            Command::CreateCluster {
+                id: ClusterId::from_bits(1),
+                spec: ClusterSpec::default(),
+                node_id: NodeId::from_bits(1),
+                node: NodeSpec {
+                    role: Role::Manager,
+                    ..NodeSpec::default()
+                },
+                address: "10.0.0.1:7377".to_owned(),
+                trust: muster_fixtures::initial_trust(),
+            },
+            Command::CreateService {
+                id: ServiceId::from_bits(2),
+                spec: Box::new(ServiceSpec::new("web", "web:1")),
+            },
+        ];
+        let mut state = State::default();
+        for (command, index) in commands.into_iter().zip(1..) {
+            let at = LogPosition {
+                term: Term(1),
+                index,
+            };
+            let _ = apply(
+                &mut state,
+                at,
+                &CommandEntry::new(Timestamp::EPOCH, None, command),
+            );
+        }
+        let (key, mut sample) = (ClusterKey::from_bytes(&[7; 32]).unwrap(), Vec::new());
+        write(&mut sample, &state, &key, Timestamp::EPOCH).unwrap();
+        sample.truncate(sample.len() - SHA256_OUTPUT_LEN);
+        muster_fuzz::bytes(&[sample], |input| {
+            let mut file = input.to_vec();
+            file.extend_from_slice(ring::digest::digest(&SHA256, input).as_ref());
+            read(&file).is_ok_and(|backup| backup.state.services().next().is_some())
+        });
     }
 }

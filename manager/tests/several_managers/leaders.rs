@@ -259,3 +259,12 @@ async fn entries_get_through_slow_connections_and_cost_no_election() {
     assert_eq!(leader.handle().replica().leading(), began);
     bench.agreed().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_is_cut_off_serves_no_read() {
+    let bench = Bench::of(3).await;
+    let replica = bench.one(1).handle().replica().clone();
+    soon("a read", replica.barrier()).await.unwrap();
+    bench.wires.isolate(1, [2, 3]);
+    assert!(soon("a response", replica.barrier()).await.is_err());
+}

@@ -82,6 +82,17 @@ fn flush_rules(site: &mut HostCluster) {
     let flushed = flush.args(["flush", "ruleset"]).status();
     assert!(flushed.expect("nft runs").success());
     if site.engines.is_empty() {
+        // The periodic check of the engine's table could not restore it this often.
+        let mut restored = 0;
+        wait::until("the engine's rules to return after each flush", || {
+            let mut flush = site.hosts.command(WEB, "sh");
+            let flushed = flush.args([
+                "-c",
+                "nft list tables | grep -q muster-host- && nft flush ruleset",
+            ]);
+            restored += usize::from(flushed.status().expect("sh runs").success());
+            (restored == 10).then_some(()).ok_or(restored)
+        });
         return wait_responses(site, 3);
     }
     wait_problem(site, WEB, "nftables rules are gone", true);

@@ -232,7 +232,10 @@ impl<'a> LayerFetcher<'a> {
     }
 
     fn count(&self, bytes: u64) {
-        let received = self.received.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let received = self
+            .received
+            .fetch_add(bytes, Ordering::Relaxed)
+            .saturating_add(bytes);
         let sizes = self.plan.layers.iter().map(|layer| layer.size);
         let total = sizes.fold(0, u64::saturating_add).max(1);
         (self.progress)((received.saturating_mul(100) / total).min(100));

@@ -174,3 +174,20 @@ fn bearer_challenge(headers: &HeaderMap) -> Option<Challenge> {
 fn unusable() -> RegistryError {
     RegistryError::Unknown("its token server gave no token".to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_challenges() {
+        let sample =
+            r#"Basic realm="a\"b", Bearer realm="https://a.test/token",service=a,scope="b:pull""#;
+        muster_fuzz::bytes(&[sample], |input| {
+            let Ok(value) = HeaderValue::from_bytes(input) else {
+                return false;
+            };
+            bearer_challenge(&HeaderMap::from_iter([(WWW_AUTHENTICATE, value)])).is_some()
+        });
+    }
+}

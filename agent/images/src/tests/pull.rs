@@ -427,3 +427,18 @@ async fn a_pull_that_nobody_waits_for_stops_and_cleans_up() {
     until(|| fs::read_dir(&tmp).expect("a directory").count() == 0).await;
     assert_empty(&store);
 }
+
+#[tokio::test]
+async fn huge_sizes_of_present_layers_do_not_overflow_the_progress() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (store, registry) = (open(home.path()), Registry::start());
+    let image = ImageParts::new(&["a", "b"].map(|path| Layer::new().file(path, b"one").bytes()));
+    let name = registry.push("1", &image);
+    store.pull(&name, None, &silent).await.expect("an image");
+    let mut manifest: serde_json::Value = serde_json::from_slice(&image.manifest).expect("JSON");
+    for layer in manifest["layers"].as_array_mut().expect("layers") {
+        layer["size"] = json!(u64::MAX);
+    }
+    let name = registry.put_manifest("2", manifest.to_string().as_bytes());
+    store.pull(&name, None, &silent).await.expect("an image");
+}

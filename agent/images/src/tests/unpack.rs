@@ -257,3 +257,51 @@ proptest! {
         }
     }
 }
+
+/// Reads the first entry, and checks that its extents stay inside of the file.
+fn has_valid_entry(layer: Layer) -> bool {
+    let bytes = layer.bytes();
+    let mut entries = TarEntries::new(&bytes[..]);
+    let Ok(Some(entry)) = entries.next() else {
+        return false;
+    };
+    assert!(entry.modified.1 < 1_000_000_000);
+    if let Some(map) = entry.sparse {
+        assert!(
+            map.extents
+                .iter()
+                .all(|(offset, length)| offset + length <= map.size)
+        );
+    }
+    entries.next().is_ok()
+}
+
+/// Lengths and checksums are computed after the mutation, so it reaches the parsers of the values.
+#[test]
+fn fuzz_extended_headers() {
+    let samples = [
+        "path=a/b\nsize=4\nuid=7\nmtime=1.5\nSCHILY.xattr.user.a=b",
+        "GNU.sparse.size=99\nGNU.sparse.map=0,1,50,3",
+    ];
+    muster_fuzz::text(&samples, |input| {
+        let pairs = input.lines().filter_map(|line| line.split_once('='));
+        let fields: Vec<_> = pairs.map(|(key, value)| (key, value.as_bytes())).collect();
+        has_valid_entry(Layer::new().extended(&fields).file("a", b"data"))
+    });
+    muster_fuzz::bytes(&["12 path=a/b\n13 mtime=1.5\n"], |input| {
+        let layer = Layer::new().entry(EntryType::XHeader, "x", 0o644, input);
+        has_valid_entry(layer.file("a", b"data"))
+    });
+}
+
+#[test]
+fn fuzz_sparse_maps() {
+    muster_fuzz::bytes(&["2\n0\n1\n50\n3\n"], |input| {
+        let mut content = input.to_vec();
+        content.resize(512, 0);
+        content.extend(b"data");
+        let layer =
+            Layer::new().extended(&[("GNU.sparse.major", b"1"), ("GNU.sparse.realsize", b"99")]);
+        has_valid_entry(layer.file("a", &content))
+    });
+}

@@ -3,13 +3,16 @@
 use std::net::IpAddr;
 
 use ppp::{v1, v2};
-use tokio::{io::AsyncReadExt, net::TcpStream};
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 const V1_BYTES_MAX: usize = 107;
 
 /// Returns the client's address and the port that it has connected to, or `None` for an invalid header. The proxy's own
 /// connections have those of `direct`.
-pub(super) async fn read(stream: &mut TcpStream, direct: (IpAddr, u16)) -> Option<(IpAddr, u16)> {
+pub(super) async fn read(
+    stream: &mut (impl AsyncRead + Unpin),
+    direct: (IpAddr, u16),
+) -> Option<(IpAddr, u16)> {
     // Version 2 has its length after these bytes, and version 1 is longer.
     let mut header = vec![0; 14];
     stream.read_exact(&mut header).await.ok()?;
@@ -40,4 +43,31 @@ pub(super) async fn read(stream: &mut TcpStream, direct: (IpAddr, u16)) -> Optio
         v1::Addresses::Tcp6(pair) => (pair.source_address.to_canonical(), pair.destination_port),
         v1::Addresses::Unknown => direct,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn fuzz_proxy_headers() {
+        let samples: [&[u8]; 4] = [
+            b"PROXY TCP4 192.0.2.1 192.0.2.2 4000 80\r\nGET /",
+            b"PROXY TCP6 fd00::1 fd00::2 4000 443\r\nGET /",
+            b"PROXY UNKNOWN\r\nGET /",
+            b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0caaaabbbbccddGET /",
+        ];
+        muster_fuzz::bytes(&samples, |input| {
+            let (mut rest, direct) = (input, (IpAddr::from([192, 0, 2, 9]), 80));
+            let client = read(&mut rest, direct)
+                .now_or_never()
+                .expect("a slice is ready");
+            assert!(
+                input.starts_with(v2::PROTOCOL_PREFIX) || input.len() - rest.len() <= V1_BYTES_MAX
+            );
+            client.is_some() && rest == b"GET /"
+        });
+    }
 }

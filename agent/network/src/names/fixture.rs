@@ -27,7 +27,7 @@ pub(super) fn at(network: u128, address: &str) -> NetworkAddress {
 }
 
 /// Returns a network with 256 addresses, and another node at the last one before the broadcast.
-pub(super) fn network(id: u128, gateway: &str) -> NodeNetwork {
+pub(crate) fn network(id: u128, gateway: &str) -> NodeNetwork {
     let subnet = Subnet::around(ip(gateway), 24);
     let peer = u32::from(subnet.last()) - 1;
     NodeNetwork {
@@ -50,7 +50,7 @@ pub(super) fn network(id: u128, gateway: &str) -> NodeNetwork {
 }
 
 /// Returns a service whose tasks are all ready. The last byte of a task's address is its id.
-pub(super) fn service(
+pub(crate) fn service(
     network: u128,
     names: &[&str],
     virtual_address: Option<&str>,
@@ -85,7 +85,7 @@ pub(super) fn local(id: u128, addresses: &[NetworkAddress], name_servers: &[&str
     }
 }
 
-pub(super) fn view() -> View {
+pub(crate) fn view() -> View {
     View::empty(NodeId::from_bits(1))
 }
 

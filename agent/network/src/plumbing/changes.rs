@@ -21,12 +21,27 @@ const SETTLE: Duration = Duration::from_millis(50);
 const ERROR_DELAY: Duration = Duration::from_secs(1);
 
 /// Removals of interfaces and tables on this host, by whomever.
-pub(crate) struct RemovalWatcher {
+pub struct RemovalWatcher {
     links: Option<TokioSocket>,
     rules: Option<TokioSocket>,
 }
 
+impl std::fmt::Debug for RemovalWatcher {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("RemovalWatcher")
+    }
+}
+
 impl RemovalWatcher {
+    /// Ignores interfaces, which go with each container.
+    #[must_use]
+    pub fn of_tables() -> Self {
+        Self {
+            links: None,
+            ..Self::listen()
+        }
+    }
+
     /// Without the kernel's messages, damage is only found by the periodic checks.
     pub(crate) fn listen() -> Self {
         let open = |protocol, group| {
@@ -43,7 +58,7 @@ impl RemovalWatcher {
 
     /// Waits until something has been removed, and a moment longer, because the exit of one container
     /// removes several interfaces. After a dropped future, the host has to be checked.
-    pub(crate) async fn next(&mut self) {
+    pub async fn next(&mut self) {
         self.one().await;
         let settled = Instant::now() + SETTLE;
         while timeout_at(settled, self.one()).await.is_ok() {}

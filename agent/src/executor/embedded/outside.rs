@@ -25,7 +25,8 @@ use tracing::{info, warn};
 use super::define;
 use crate::executor::{ExecutorError, Identity, Result, labels};
 
-/// Interval between two checks whether somebody has removed the bridge or its nftables rules.
+/// Interval between two checks whether somebody has removed the bridge or its nftables rules. The kernel
+/// reports the removal of a whole table at once.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Beginning of the names of bridges of the cluster's networks.
@@ -187,6 +188,7 @@ impl ExternalNetwork {
     pub(super) fn keep_up(&self) {
         let shared = Arc::downgrade(&self.0);
         tokio::spawn(async move {
+            let mut removals = plumbing::RemovalWatcher::of_tables();
             while let Some(shared) = Weak::upgrade(&shared) {
                 let mut state = shared.state.lock().await;
                 if std::mem::take(&mut state.has_rules)
@@ -199,7 +201,10 @@ impl ExternalNetwork {
                 }
                 drop(state);
                 drop(shared);
-                sleep(POLL_INTERVAL).await;
+                tokio::select! {
+                    () = removals.next() => {}
+                    () = sleep(POLL_INTERVAL) => {}
+                }
             }
         });
     }

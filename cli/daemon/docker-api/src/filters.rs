@@ -183,4 +183,20 @@ mod tests {
         assert!(!filters.passes_labels("label", &labels(&[("x", ""), ("y", "2")])));
         assert!(!filters.passes_labels("label", &labels(&[("y", "1")])));
     }
+
+    #[test]
+    fn fuzz_filters() {
+        let sample = r#"{"name":{"web":true},"label":["a","b=c"]}"#;
+        muster_fuzz::text(&[sample], |input| read(input).is_ok());
+        let times = [
+            "1700000000.5",
+            "2026-01-02T03:04:05+01:00",
+            "2026-01-02",
+            "24h",
+        ];
+        muster_fuzz::text(&times, |input| {
+            let filter = ("until".to_owned(), vec![input.to_owned()]);
+            Filters(BTreeMap::from([filter])).until().is_ok()
+        });
+    }
 }

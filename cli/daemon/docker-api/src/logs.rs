@@ -314,4 +314,18 @@ mod tests {
         };
         assert_eq!(both.piece(&about_none, "s1", false), None);
     }
+
+    #[test]
+    fn fuzz_request_targets() {
+        let sample = "/v1.44/services/w%65b/logs?stdout=1&tail=10&since=17.25&until=18.5";
+        muster_fuzz::text(&[sample], |input| {
+            let Ok(uri) = input.parse::<http::Uri>() else {
+                return false;
+            };
+            Call::new(Method::GET, &uri, HeaderMap::new()).is_ok_and(|call| {
+                let until = crate::events::period::time(&call, "until");
+                LogOptions::read(&call).is_ok() && until.is_ok()
+            })
+        });
+    }
 }

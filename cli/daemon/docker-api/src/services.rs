@@ -126,14 +126,20 @@ pub(crate) async fn create(api: &Api, call: &Call) -> Outcome {
         written.name = made_up_name(&written.task_template.container_spec.image);
     }
     let (spec, mut warnings) = {
-        let state = api.daemon.state().await?;
-        if state.service_named(&written.name).is_some() {
-            let message = format!(
-                "name conflicts with an existing object: service {} already exists",
-                written.name
-            );
-            return Err(ApiError::new(StatusCode::CONFLICT, message));
-        }
+        // Only the ids of other objects need the state. A current copy costs a round trip to the majority.
+        let (task, container) = (
+            &written.task_template,
+            &written.task_template.container_spec,
+        );
+        let stands_alone = written.networks.is_empty()
+            && task.networks.is_empty()
+            && container.secrets.is_empty()
+            && container.configs.is_empty();
+        let state = if stands_alone {
+            Default::default()
+        } else {
+            api.daemon.state().await?
+        };
         name_networks(api, &state, &mut written).await?;
         remembered(read_spec(written, None, &state)?, &state)?
     };
@@ -141,7 +147,23 @@ pub(crate) async fn create(api: &Api, call: &Call) -> Outcome {
         login: for_leader(api, call, &spec).await?,
         spec: Some((&spec).into()),
     };
-    let created = api.control().create_service(request).await?.into_inner();
+    let created = api.control().create_service(request).await;
+    if let Err(status) = &created
+        && status.code() == tonic::Code::AlreadyExists
+        && api
+            .daemon
+            .state()
+            .await?
+            .service_named(&spec.name)
+            .is_some()
+    {
+        let message = format!(
+            "name conflicts with an existing object: service {} already exists",
+            spec.name
+        );
+        return Err(ApiError::new(StatusCode::CONFLICT, message));
+    }
+    let created = created?.into_inner();
     warnings.extend(created.warnings);
     let created = ServiceCreated {
         id: created.id,

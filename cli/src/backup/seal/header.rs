@@ -157,3 +157,24 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_LEN] {
     sum.copy_from_slice(&digest::digest(&digest::SHA256, bytes).as_ref()[..CHECKSUM_LEN]);
     sum
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_sealed_headers() {
+        let mut sample = Header::new(SecretKind::Passphrase, [7; SALT_LEN])
+            .open_part()
+            .to_vec();
+        sample.extend([9; PROOF_LEN]);
+        muster_fuzz::bytes(&[sample], |input| {
+            let file = [input, &checksum(input)[..]].concat();
+            let Ok(header) = Header::read(&mut file.as_slice()) else {
+                return false;
+            };
+            assert!(header.rounds <= ROUNDS_MAX && file.starts_with(&header.open_part()));
+            true
+        });
+    }
+}

@@ -291,4 +291,21 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn fuzz_log_times() {
+        let samples = [
+            "2026-01-02T15:04:05.5+01:00",
+            "2026-03-29 02:30",
+            "1700000000.25",
+            "10m",
+        ];
+        muster_fuzz::text(&samples, |input| {
+            let Ok(time) = parse_in(input, &BerlinZone) else {
+                return false;
+            };
+            assert!(time.at(Timestamp::MAX) <= Timestamp::MAX);
+            true
+        });
+    }
 }

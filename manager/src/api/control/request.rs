@@ -94,7 +94,7 @@ impl Control {
             })
     }
 
-    /// Like `inspect`, for a change to an object at a given version. `apply` checks that version, so
+    /// Like `inspect`, for a change whose version or free name `apply` checks again, so
     /// this copy of the state suffices under three conditions: `inspect` succeeds, this manager has
     /// applied everything that earlier leaders acknowledged, and a majority has confirmed it as
     /// leader within the last lease. This saves the wait for a majority. If `inspect` fails, the

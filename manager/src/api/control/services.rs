@@ -93,24 +93,28 @@ impl Control {
         let mut spec = admission::read_spec(request.spec)?;
         validate::new_variables(&spec.task.container.env)
             .map_err(|error| status::malformed(&error))?;
-        self.up_to_date().await?;
+        if is_dry_run {
+            self.up_to_date().await?;
+        }
         let id = context.service();
         // `apply` has the final word. The name is checked here before this host is queried so that a
         // rejection for a taken name does not wait for a slow registry.
-        let known = self.inspect(context.first(), |state| {
-            match state.service_named(&spec.name) {
-                Some(holder) => Err(status::rejected(&Rejection::NameTaken {
-                    name: spec.name.clone(),
-                    id: holder.id,
-                })),
-                None => {
-                    files::check_named(state, &spec)?;
-                    self.check_passwords(state, &spec.endpoint.routes)?;
-                    practices::check(&practices::required(state), None, &spec)?;
-                    Ok(networks::named(state, &spec.task.networks))
+        let known = self
+            .rest_on(context.first(), |state| {
+                match state.service_named(&spec.name) {
+                    Some(holder) => Err(status::rejected(&Rejection::NameTaken {
+                        name: spec.name.clone(),
+                        id: holder.id,
+                    })),
+                    None => {
+                        files::check_named(state, &spec)?;
+                        self.check_passwords(state, &spec.endpoint.routes)?;
+                        practices::check(&practices::required(state), None, &spec)?;
+                        Ok(networks::named(state, &spec.task.networks))
+                    }
                 }
-            }
-        })?;
+            })
+            .await?;
         spec.task.networks = match known {
             Repetition::Done(version) => return Ok(Repetition::Done(version)),
             Repetition::New(networks) => networks,

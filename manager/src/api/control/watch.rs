@@ -75,7 +75,7 @@ impl<A: Clone + PartialEq + Send + 'static> Watch<A> {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let watch = Self {
-            news: Debouncer::new(replica.watch(), INTERVAL, concerns),
+            news: Debouncer::new(replica.watch_for(concerns), INTERVAL),
             replica,
             down: handle.leases.down(),
             closed_ports: handle.sessions.closed_ports(),

@@ -288,7 +288,7 @@ fn batch_at(written: &[u8], start: usize, number: u64) -> Option<(Batch, usize)>
         batch.push((key, (header[0] == PUT).then_some((place, value_bytes))));
         at += value_bytes as usize;
     }
-    Some((batch, end))
+    (at == writes.len()).then_some((batch, end))
 }
 
 fn number_of(bytes: &[u8]) -> Option<u32> {
@@ -310,4 +310,38 @@ pub(super) fn remove_older(log: &Path, oldest: u64) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns batch 1 with these encoded writes and a valid checksum.
+    fn framed(writes: &[u8]) -> Vec<u8> {
+        let length = short(writes.len()).unwrap().to_be_bytes();
+        let rest = [&length[..], &1_u64.to_be_bytes()[..], writes].concat();
+        [&crc32fast::hash(&rest).to_be_bytes()[..], &rest[..]].concat()
+    }
+
+    #[test]
+    fn a_value_that_exceeds_its_batch_is_damage() {
+        assert!(batch_at(&framed(b"\x01\0\0\0\x01\0\0\0\x01kv"), 0, 1).is_some());
+        assert!(batch_at(&framed(b"\x01\0\0\0\x01\xff\xff\xff\xffkv"), 0, 1).is_none());
+    }
+
+    #[test]
+    fn fuzz_batches() {
+        let put_and_delete = b"\x01\0\0\0\x03\0\0\0\x05keyvalue\0\0\0\0\x03\0\0\0\0key";
+        let target = |input: &[u8]| {
+            let Some((batch, end)) = batch_at(input, 0, 1) else {
+                return false;
+            };
+            for (offset, length) in batch.into_iter().filter_map(|(_, value)| value) {
+                assert!(offset + u64::from(length) <= end as u64);
+            }
+            true
+        };
+        muster_fuzz::bytes(&[framed(put_and_delete)], target);
+        muster_fuzz::bytes(&[put_and_delete], |writes| target(&framed(writes)));
+    }
 }

@@ -146,8 +146,9 @@ pub(super) fn check(
     let mut header = [0; HEADER_BYTES];
     file.read_exact(&mut header)?;
     let header = Header::decode(&header)?;
-    let expected = HEADER_BYTES as u64 + u64::from(header.meta_bytes) + header.body_bytes;
-    if files.bytes(path)? != expected {
+    let expected =
+        (HEADER_BYTES as u64 + u64::from(header.meta_bytes)).checked_add(header.body_bytes);
+    if Some(files.bytes(path)?) != expected {
         return Err(ReadError::Damaged("is cut short or has grown"));
     }
     let mut summed = ChecksumStream::new(io::sink());
@@ -204,5 +205,26 @@ impl<W: Write> Write for ChecksumStream<W> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.inner.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::disk::HostFiles;
+
+    #[test]
+    fn lengths_that_overflow_are_damage() {
+        let header = Header {
+            meta_bytes: 1,
+            body_bytes: u64::MAX,
+            checksum: 0,
+        };
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(&header.encode()).unwrap();
+        assert!(matches!(
+            check(&HostFiles, file.path()),
+            Err(ReadError::Damaged(_))
+        ));
     }
 }

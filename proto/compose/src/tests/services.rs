@@ -946,3 +946,11 @@ networks: {other: }
         ["a", "db"]
     );
 }
+
+#[test]
+fn fuzz_compose_files() {
+    muster_fuzz::bytes(&[FULL], |input| {
+        let (stack, _) = FakeInputs::default().bytes("compose.yml", input).stack();
+        !stack.services.is_empty()
+    });
+}

@@ -1,10 +1,8 @@
 //! The embedded container engine, side by side with Docker Engine.
 //!
-//! First the engines alone: one container at a time, many, and the pull of an image. Then five hosts that run a service, with
-//! Muster and its embedded engine, and with Docker Swarm.
+//! It measures one container at a time, many, and the pull of an image. No scheduler takes part.
 
 mod alone;
-mod hosts;
 mod pull;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -15,27 +13,15 @@ pub(crate) struct EngineOptions {
     /// Number of containers that each engine starts eight at a time
     #[arg(long, default_value_t = 100, value_parser = crate::bounded(1, 1000))]
     containers: u64,
-    /// Number of replicas on the five hosts
-    #[arg(long, default_value_t = 100, value_parser = crate::bounded(1, 1000))]
-    replicas: u64,
-    /// Number of replicas that are updated
-    #[arg(long, default_value_t = 20, value_parser = crate::bounded(1, 1000))]
-    updated: u64,
+
     /// Number of runs of each engine, which alternate
     #[arg(long, default_value_t = 3, value_parser = crate::bounded(1, 50))]
     rounds: u64,
-    /// Measure only the engines, without hosts
-    #[arg(long)]
-    alone: bool,
 }
 
 pub(crate) fn run(binary: &str, size: EngineOptions) -> anyhow::Result<()> {
     alone::run(binary, size)?;
-    pull::run(binary, size)?;
-    if !size.alone {
-        hosts::run(binary, size)?;
-    }
-    Ok(())
+    pull::run(binary, size)
 }
 
 /// Prints how many times longer the second kind of run takes than the first.

@@ -120,7 +120,7 @@ enum Benchmark {
     /// Two hosts: traffic between containers, compared with Docker Swarm's overlay network on the same
     /// engines, and through virtual addresses and a published port
     Networks(networks::NetworksOptions),
-    /// The embedded container engine, compared with Docker Engine and Docker Swarm
+    /// The embedded container engine, compared with Docker Engine
     Engine(engine::EngineOptions),
     /// Many nodes with simulated containers: time until each of them knows a change of a service's
     /// tasks

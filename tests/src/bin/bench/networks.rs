@@ -24,7 +24,6 @@ use muster_tests::{
 use serde_json::Value;
 
 use self::endpoints::{Namespace, TurnMedians};
-pub(crate) use self::swarm::docker;
 use crate::{bounded, spread};
 
 const PUBLISHED: u16 = 8080;

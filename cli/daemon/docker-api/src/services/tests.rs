@@ -328,3 +328,29 @@ proptest! {
         prop_assert_eq!(written_back(&state, changed), Ok(spec));
     }
 }
+
+#[test]
+fn fuzz_service_bodies() {
+    let state = state(with_own_settings());
+    let numbers = json!({
+        "name": "db", "mode": {"replicated": {"replicas": 3}},
+        "TaskTemplate": {
+            "ContainerSpec": {"Image": "db:1", "Ulimits": [{"Name": "nofile", "Soft": 10, "Hard": 20}]},
+            "Resources": {"Limits": {"NanoCPUs": 500_000_000, "MemoryBytes": 67_108_864}},
+            "RestartPolicy": {"Condition": "any", "Delay": 1_000_000_000, "MaxAttempts": 3},
+            "Placement": {"Constraints": ["node.role == manager"], "MaxReplicas": 2}
+        }
+    });
+    let samples = [read_by_client(&state).to_string(), numbers.to_string()];
+    muster_fuzz::bytes(&samples, |input| {
+        let Ok(written) = crate::any_case::from_slice(input) else {
+            return false;
+        };
+        let parsed = read_spec(written, None, &state);
+        let Ok((spec, _)) = parsed.and_then(|parsed| remembered(parsed, &state)) else {
+            return false;
+        };
+        let _ = muster_types::validate::service_spec(&spec, input.len());
+        true
+    });
+}

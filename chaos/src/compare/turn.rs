@@ -1,0 +1,315 @@
+//! One turn of one scheduler, from empty disks. All schedulers get the same requests through Docker's API, and
+//! replicas are counted as processes.
+
+use std::{
+    path::Path,
+    sync::mpsc,
+    thread,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::Figure;
+use crate::lab::{
+    self, HOSTS, Http, Lab, MANAGERS, Process, ProcessKind, Registry, Software, until,
+};
+
+const SERVICES: u32 = 500;
+
+struct Turn<'a> {
+    lab: &'a Lab,
+    software: Software,
+    figures: Vec<Figure>,
+    images: Vec<String>,
+}
+
+pub(super) fn take(
+    lab: &Lab,
+    software: Software,
+    binary: &Path,
+    swarm_heartbeat: u16,
+) -> Result<Vec<Figure>> {
+    lab::each(&lab.machines, |machine| {
+        machine.wipe()?;
+        machine.install(software, binary)?;
+        machine.power_on()
+    })?;
+    // With a digest that its host has, a task of Swarm does not call the registry.
+    let images = (1..=2).map(|version| {
+        Ok(format!(
+            "{}@{}",
+            Registry::image(version),
+            lab.registry.push(version)?
+        ))
+    });
+    let mut turn = Turn {
+        lab,
+        software,
+        figures: Vec::new(),
+        images: images.collect::<Result<_>>()?,
+    };
+    turn.form_cluster(swarm_heartbeat)?;
+    turn.rollouts()?;
+    turn.outages()?;
+    turn.api_calls()?;
+    turn.power_losses()?;
+    lab::each(&lab.machines, lab::Machine::power_off)?;
+    Ok(turn.figures)
+}
+
+impl Turn<'_> {
+    fn note(&mut self, work: &'static str, unit: &'static str, value: f64) {
+        println!("  {value:7.2} {unit:5} {work}");
+        self.figures.push(Figure {
+            work,
+            unit,
+            software: self.software,
+            value,
+        });
+    }
+
+    fn note_time(&mut self, work: &'static str, began: Instant) {
+        self.note(work, "s", began.elapsed().as_secs_f64());
+    }
+
+    fn api(&self, host: usize) -> Result<Http> {
+        self.lab
+            .http
+            .at_socket(&self.lab.machines[host].api_socket())
+    }
+
+    fn spec(&self, name: &str, replicas: usize, version: usize) -> Value {
+        // Swarm's default delay of restarts is 5 s.
+        json!({"Name": name, "Mode": {"Replicated": {"Replicas": replicas}},
+            "TaskTemplate": {"ContainerSpec": {"Image": self.images[version - 1], "Command": ["tiny", name]},
+                "RestartPolicy": {"Condition": "any", "Delay": 0}},
+            "UpdateConfig": {"Parallelism": 5, "Monitor": 5_000_000_000_u64, "Order": "start-first"}})
+    }
+
+    fn tasks(&self) -> Vec<Process> {
+        self.lab
+            .machines
+            .iter()
+            .flat_map(|machine| machine.find(ProcessKind::Task))
+            .collect()
+    }
+
+    /// Waits until these tasks run, and no others.
+    fn wait(&self, name: &str, count: usize) -> Result<()> {
+        let began = Instant::now();
+        until(40, || {
+            // A scan takes CPU time from the scheduler, so long waits scan less often.
+            thread::sleep(began.elapsed() / 100);
+            let tasks = self.tasks();
+            ensure!(
+                tasks.len() == count && tasks.iter().all(|task| task.name == name),
+                "{} tasks run instead of {count} of {name}",
+                tasks.len()
+            );
+            Ok(())
+        })
+    }
+
+    fn create(&self, name: &str, replicas: usize, version: usize) -> Result<()> {
+        self.api(0)?
+            .api("services/create", Some(&self.spec(name, replicas, version)))?;
+        self.wait(&format!("{name}@{version}"), replicas)
+    }
+
+    /// Returns when the containers are gone, so their removal does not slow the next measurement.
+    fn remove(&self, name: &str) -> Result<()> {
+        let api = self.api(0)?;
+        api.send(
+            api.client
+                .delete(format!("http://localhost/services/{name}")),
+        )?;
+        self.wait(name, 0)?;
+        let is_empty = r#"test -z "$(find /var/lib/docker/containers /var/lib/muster/engine/containers -mindepth 1 -maxdepth 1)""#;
+        self.lab
+            .machines
+            .iter()
+            .try_for_each(|machine| until(100, || machine.sh(is_empty)).map(drop))
+    }
+
+    fn wait_for_nodes(&self) -> Result<()> {
+        until(200, || {
+            let nodes = self.api(0)?.api("nodes", None)?;
+            let ready = nodes
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter(|node| node["Status"]["State"] == "ready");
+            ensure!(ready.count() == HOSTS, "not all nodes are ready");
+            Ok(())
+        })
+    }
+
+    fn form_cluster(&self, swarm_heartbeat: u16) -> Result<()> {
+        self.lab.form_cluster()?;
+        if self.software == Software::Swarm {
+            self.lab.machines[0].sh(&format!(
+                "docker swarm update --dispatcher-heartbeat {swarm_heartbeat}s"
+            ))?;
+        }
+        self.wait_for_nodes()?;
+        // Each host pulls both versions before the measurements.
+        for version in 1..=2 {
+            self.create("warm", HOSTS, version)?;
+            self.remove("warm")?;
+        }
+        lab::shell("sync", &[]).map(drop)
+    }
+
+    fn rollouts(&mut self) -> Result<()> {
+        let began = Instant::now();
+        self.create("many", 100, 1)?;
+        self.note_time("create 100 replicas", began);
+        self.remove("many")?;
+
+        self.create("app", 20, 1)?;
+        let api = self.api(0)?;
+        let began = until(100, || {
+            let (version, began) = (
+                &api.api("services/app", None)?["Version"]["Index"],
+                Instant::now(),
+            );
+            api.api(
+                &format!("services/app/update?version={version}"),
+                Some(&self.spec("app", 20, 2)),
+            )
+            .map(|_| began)
+        })?;
+        self.wait("app@2", 20)?;
+        self.note_time("update 20 replicas, until all are replaced", began);
+        until(50, || {
+            ensure!(
+                api.api("services/app", None)?["UpdateStatus"]["State"] == "completed",
+                "the update does not complete"
+            );
+            Ok(())
+        })?;
+        self.note_time("update 20 replicas, until it is complete", began);
+        Ok(())
+    }
+
+    /// Counts the tasks that a worker's outage replaces. The shorter one hits a host with busy CPUs and disk.
+    fn outages(&mut self) -> Result<()> {
+        const LOAD: &str = "for core in $(seq $(nproc)); do timeout 5 sh -c 'while :; do :; done' & done
+            timeout 5 sh -c 'while :; do dd if=/dev/zero of=/var/lib/load bs=1M count=16 conv=fsync; done' || true; wait";
+        // An update can leave a host without tasks.
+        self.remove("app")?;
+        self.create("app", 20, 2)?;
+        let lab = self.lab;
+        for (work, seconds, script) in [
+            ("a busy worker is cut off for 2 s, replaced", 2, LOAD),
+            ("a worker is cut off for 6 s, replaced", 6, "sleep 8"),
+        ] {
+            let before = self.tasks();
+            ensure!(
+                !lab.machines[MANAGERS].find(ProcessKind::Task).is_empty(),
+                "the worker has no task to lose"
+            );
+            thread::scope(|scope| {
+                scope.spawn(|| {
+                    lab.hosts
+                        .drop_frames_for(MANAGERS, Duration::from_secs(seconds))
+                });
+                lab.machines[MANAGERS].sh(script)
+            })?;
+            self.wait_for_nodes()?;
+            self.wait("app@2", 20)?;
+            self.note(
+                work,
+                "tasks",
+                self.tasks()
+                    .iter()
+                    .filter(|task| !before.contains(task))
+                    .count() as f64,
+            );
+        }
+        self.remove("app")
+    }
+
+    fn api_calls(&mut self) -> Result<()> {
+        let api = self.api(self.lab.leader(0)?)?;
+        let began = Instant::now();
+        for number in 0..SERVICES {
+            api.api(
+                "services/create",
+                Some(&self.spec(&format!("s{number}"), 0, 1)),
+            )?;
+        }
+        self.note(
+            "create a service through Docker's API",
+            "ms",
+            (began.elapsed() / SERVICES).as_secs_f64() * 1e3,
+        );
+        Ok(())
+    }
+
+    fn power_losses(&mut self) -> Result<()> {
+        let machines = &self.lab.machines;
+        self.create("app", 20, 1)?;
+        let began = self.before_power_loss(HOSTS - 1)?;
+        machines[HOSTS - 1].power_off()?;
+        self.wait("app@1", 20)?;
+        self.note_time("a worker loses power, until 20 replicas run", began);
+
+        let leader = self.lab.leader(0)?;
+        let survivor = (leader + 1) % MANAGERS;
+        let (began, written) = thread::scope(|scope| {
+            let began = self.before_power_loss(leader)?;
+            self.lab.hosts.cut(leader);
+            let off = scope.spawn(|| machines[leader].power_off());
+            let written = self.first_write(survivor)?;
+            off.join()
+                .expect("it does not panic")
+                .map(|()| (began, written))
+        })?;
+        self.note(
+            "the leader's host loses power, until the next write",
+            "s",
+            (written - began).as_secs_f64(),
+        );
+        self.wait("app@1", 20)?;
+        self.note_time(
+            "the leader's host loses power, until 20 replicas run",
+            began,
+        );
+        Ok(())
+    }
+
+    /// Returns the time of the first success. Attempts overlap, so one that waits for the lost leader hides nothing.
+    fn first_write(&self, host: usize) -> Result<Instant> {
+        let (api, (succeeded, first)) = (self.api(host)?, mpsc::channel());
+        let written = until(0, || {
+            let (api, succeeded, spec) = (
+                api.clone(),
+                succeeded.clone(),
+                self.spec(&format!("after{}", rand::random::<u32>()), 0, 1),
+            );
+            thread::spawn(move || {
+                api.api("services/create", Some(&spec))
+                    .map(|_| succeeded.send(Instant::now()))
+            });
+            first.recv_timeout(Duration::from_millis(200))
+        });
+        written.context("no write succeeds")
+    }
+
+    /// Waits for a random moment between two heartbeats, and returns it.
+    fn before_power_loss(&self, host: usize) -> Result<Instant> {
+        let machine = &self.lab.machines[host];
+        ensure!(
+            !machine.find(ProcessKind::Task).is_empty(),
+            "{} has no task to lose",
+            machine.name
+        );
+        // The kernel syncs the shared disk when the host's mounts vanish, which would stall the other hosts.
+        lab::shell("sync", &[])?;
+        thread::sleep(Duration::from_millis(rand::random_range(500..5_500)));
+        Ok(Instant::now())
+    }
+}

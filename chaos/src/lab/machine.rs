@@ -1,0 +1,317 @@
+//! A test host that boots. It has its own processes, mounts, cgroups, `/etc`, `/run`, and a disk at `/var/lib`.
+
+use std::{
+    fs::{self, File},
+    net::Ipv4Addr,
+    os::{fd::AsRawFd, unix::fs::symlink},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    sync::{Arc, Mutex},
+};
+
+use anyhow::{Context, Result, ensure};
+use nix::{
+    errno::Errno,
+    libc,
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+
+use super::{BOUND, HOSTS, Process, ProcessKind, lock, output, process, shell, until};
+use crate::hosts::Hosts;
+
+/// What a machine starts at boot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Software {
+    Embedded,
+    Docker,
+    Swarm,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Disk {
+    /// ext4 on a loop device. It can fail, and a power loss discards what was not synced.
+    Image,
+    /// A directory, which is as fast as the real disk.
+    Directory,
+}
+
+#[derive(Debug)]
+pub(crate) struct Machine {
+    pub index: usize,
+    pub name: String,
+    hosts: Arc<Hosts>,
+    dir: PathBuf,
+    logs: PathBuf,
+    disk: Disk,
+    software: Mutex<Software>,
+    /// While the machine is on: its first process, and the parent of that.
+    init: Mutex<Option<(Pid, Child)>>,
+}
+
+impl Machine {
+    pub(super) fn new(hosts: &Arc<Hosts>, index: usize, logs: &Path, disk: Disk) -> Result<Self> {
+        let name = format!("host{}", index + 1);
+        let machine = Self {
+            index,
+            dir: hosts.dir().join(&name),
+            name,
+            hosts: hosts.clone(),
+            logs: logs.to_owned(),
+            disk,
+            software: Mutex::new(Software::Embedded),
+            init: Mutex::new(None),
+        };
+        fs::create_dir(&machine.dir)?;
+        machine.wipe()?;
+        Ok(machine)
+    }
+
+    pub(crate) fn address(&self) -> Ipv4Addr {
+        self.hosts.address(self.index)
+    }
+
+    pub(crate) fn software(&self) -> Software {
+        *lock(&self.software)
+    }
+
+    /// Sets the software of the next boot, and the binary of the next daemon.
+    pub(crate) fn install(&self, software: Software, muster: &Path) -> Result<()> {
+        *lock(&self.software) = software;
+        symlink(muster, self.dir.join("new"))?;
+        Ok(fs::rename(self.dir.join("new"), self.dir.join("muster"))?)
+    }
+
+    /// Gives a machine that is off an empty disk.
+    pub(crate) fn wipe(&self) -> Result<()> {
+        let script = match self.disk {
+            Disk::Image => {
+                r#"rm -f "$1"; truncate -s 4G "$1"; mkfs.ext4 -q -m 0 -E lazy_journal_init "$1""#
+            }
+            Disk::Directory => r#"rm -rf "$1"; mkdir "$1""#,
+        };
+        shell(script, &[&self.dir.join("disk").to_string_lossy()]).map(drop)
+    }
+
+    /// Boots, and waits until the services respond.
+    pub(crate) fn power_on(&self) -> Result<()> {
+        self.hosts.renew(self.index);
+        let log = self.logs.join(format!("{}-init.log", self.name));
+        let software = match self.software() {
+            Software::Embedded => "embedded",
+            Software::Docker => "docker",
+            Software::Swarm => "swarm",
+        };
+        let mut command = self.hosts.command(self.index, "bash");
+        self.environment(&mut command);
+        let mut parent = command
+            .args([
+                "-ec",
+                include_str!("firmware.sh"),
+                "firmware",
+                include_str!("init.sh"),
+            ])
+            .env("CGROUP", self.hosts.namespace(self.index))
+            .env("NAME", &self.name)
+            .env("LOGS", &self.logs)
+            .env("REGISTRY", self.hosts.address(HOSTS).to_string())
+            .env("SOFTWARE", software)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(File::options().create(true).append(true).open(&log)?)
+            .spawn()?;
+        let init = until(50, || -> Result<_> {
+            if parent.try_wait()?.is_some() {
+                return Ok(None);
+            }
+            let init = output(Command::new("pgrep").args(["-P", &parent.id().to_string()]))?;
+            fs::metadata(format!("/proc/{init}/root/run/booted"))?;
+            Ok(Some(Pid::from_raw(init.parse()?)))
+        })?;
+        let init =
+            init.with_context(|| format!("{} does not boot; read {}", self.name, log.display()))?;
+        *lock(&self.init) = Some((init, parent));
+        self.wait_ready()
+    }
+
+    pub(crate) fn wait_ready(&self) -> Result<()> {
+        let check = match self.software() {
+            Software::Embedded => "muster info",
+            Software::Docker => "test -e /run/docker.sock; docker version; muster info",
+            Software::Swarm => "docker version",
+        };
+        until(200, || self.sh(check)).map(drop)
+    }
+
+    pub(crate) fn power_off(&self) -> Result<()> {
+        self.hosts.cut(self.index);
+        if self.disk == Disk::Image {
+            self.fail_disk()?;
+        }
+        self.halt()?;
+        // The next boot must not share the file system that the kernel is still unmounting.
+        let script = r#"test -z "$(losetup -j "$1")""#;
+        until(50, || {
+            shell(script, &[&self.dir.join("disk").to_string_lossy()])
+        })
+        .map(drop)
+    }
+
+    fn halt(&self) -> Result<()> {
+        let Some((init, mut parent)) = lock(&self.init).take() else {
+            return Ok(());
+        };
+        kill(init, Signal::SIGKILL)?;
+        // With cgroup v1, a frozen process survives SIGKILL until it is thawed.
+        let thaw = r#"for state in $(find "/sys/fs/cgroup/freezer/$1" -name freezer.state); do echo THAWED >"$state" || true; done"#;
+        shell(thaw, &[self.hosts.namespace(self.index)])?;
+        parent.wait()?;
+        Ok(())
+    }
+
+    /// Does what `systemctl poweroff` does with Muster's units.
+    pub(crate) fn shut_down(&self) -> Result<()> {
+        self.sh("muster prepare-shutdown")?;
+        self.stop(ProcessKind::Daemon)?;
+        self.stop(ProcessKind::DockerEngine)?;
+        self.sh("sync -f /var/lib")?;
+        self.power_off()
+    }
+
+    /// Stops the daemon or Docker Engine until [`Machine::start`].
+    pub(crate) fn stop(&self, service: ProcessKind) -> Result<()> {
+        let name = if service == ProcessKind::Daemon {
+            "muster"
+        } else {
+            "docker"
+        };
+        fs::write(self.path(&format!("/run/hold-{name}")), "")?;
+        self.signal("TERM", &self.find(service))?;
+        until(50, || {
+            ensure!(
+                self.find(service).is_empty(),
+                "{name} does not stop on {}",
+                self.name
+            );
+            Ok(())
+        })
+    }
+
+    pub(crate) fn start(&self) -> Result<()> {
+        self.sh("rm -f /run/hold-*")?;
+        self.wait_ready()
+    }
+
+    /// Discards all writes that have not reached the disk, and fails further ones until the next boot.
+    #[expect(unsafe_code, reason = "no library wraps this ioctl")]
+    pub(crate) fn fail_disk(&self) -> Result<()> {
+        const EXT4_IOC_SHUTDOWN: u32 = 0x8004_587d;
+        const NO_LOG_FLUSH: u32 = 2;
+        let root = File::open(self.path("/var/lib"))?;
+        let device = nix::sys::stat::fstat(&root)?.st_dev;
+        let backing = format!(
+            "/sys/dev/block/{}:{}/loop/backing_file",
+            libc::major(device),
+            libc::minor(device)
+        );
+        ensure!(
+            Path::new(fs::read_to_string(backing)?.trim_end())
+                == self.dir.join("disk").canonicalize()?,
+            "/var/lib of {} is not its own disk",
+            self.name
+        );
+        // SAFETY: The descriptor is open, and the request reads one u32 through the pointer.
+        Errno::result(unsafe {
+            libc::ioctl(root.as_raw_fd(), EXT4_IOC_SHUTDOWN as _, &NO_LOG_FLUSH)
+        })?;
+        Ok(())
+    }
+
+    /// Returns 0, which is no process, while the machine is off.
+    fn init(&self) -> i32 {
+        lock(&self.init)
+            .as_ref()
+            .map_or(0, |(init, _)| init.as_raw())
+    }
+
+    /// Returns the path at which this process finds a file of the machine.
+    pub(crate) fn path(&self, absolute: &str) -> PathBuf {
+        format!("/proc/{}/root{absolute}", self.init()).into()
+    }
+
+    /// Returns the socket with the cluster's Docker API.
+    pub(crate) fn api_socket(&self) -> PathBuf {
+        self.path(match self.software() {
+            Software::Embedded | Software::Docker => "/run/muster/docker.sock",
+            Software::Swarm => "/run/docker.sock",
+        })
+    }
+
+    fn environment(&self, command: &mut Command) {
+        let path = std::env::var("PATH").unwrap_or_default();
+        command
+            .env_clear()
+            .env("HOME", &self.dir)
+            .env("PATH", format!("{}:{path}", self.dir.display()));
+    }
+
+    /// Runs a script on the machine, and returns its output.
+    pub(crate) fn sh(&self, script: &str) -> Result<String> {
+        let init = self.init();
+        ensure!(init != 0, "{} is off", self.name);
+        let mut command = Command::new("nsenter");
+        self.environment(&mut command);
+        command.args([
+            "-t",
+            &init.to_string(),
+            "-n",
+            "-m",
+            "-u",
+            "-p",
+            "-i",
+            "-C",
+            "timeout",
+            &BOUND.as_secs().to_string(),
+            "sh",
+            "-ec",
+            script,
+        ]);
+        output(&mut command).with_context(|| {
+            format!(
+                "{}: `{}`",
+                self.name,
+                script.lines().next().unwrap_or_default()
+            )
+        })
+    }
+
+    pub(crate) fn processes(&self) -> Vec<Process> {
+        process::list(&self.path("/proc"))
+    }
+
+    pub(crate) fn find(&self, kind: ProcessKind) -> Vec<Process> {
+        let mut processes = self.processes();
+        processes.retain(|process| process.kind == kind);
+        processes
+    }
+
+    /// Returns whether a process has received the signal.
+    pub(crate) fn signal(&self, signal: &str, processes: &[Process]) -> Result<bool> {
+        let ids: Vec<_> = processes
+            .iter()
+            .map(|process| process.pid.to_string())
+            .collect();
+        let sent = self.sh(&format!(
+            "for id in {}; do if kill -{signal} $id; then echo $id; fi; done",
+            ids.join(" ")
+        ))?;
+        Ok(!sent.is_empty())
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        // The guardian of the hosts removes whatever remains.
+        drop(self.halt());
+    }
+}

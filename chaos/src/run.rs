@@ -1,0 +1,293 @@
+//! Chaos on the whole product. Rounds of planned changes and of faults alternate while clients use the
+//! cluster. After each round, the cluster must converge. All checks read processes and responses, and take
+//! Muster's own reports only as claims to compare with these.
+
+mod checks;
+mod clients;
+mod faults;
+mod operations;
+mod page;
+mod record;
+mod rounds;
+mod services;
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+};
+
+use anyhow::{Context, Result, ensure};
+
+use self::{
+    faults::Fault,
+    operations::Operation,
+    record::{Invariant, Recorder},
+    services::DesiredState,
+};
+use crate::{
+    lab::{self, Disk, Lab, Software},
+    options,
+};
+
+#[derive(Clone, Debug, clap::Parser)]
+pub struct RunOptions {
+    /// Minimum duration; the run continues until each fault and operation has had its turn
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(0..=1440))]
+    minutes: u32,
+    /// Seed for the faults and operations (default: a random one, which is printed)
+    #[arg(long)]
+    seed: Option<u64>,
+    /// The hosts' container engine
+    #[arg(long, value_enum, default_value_t = Engines::Both)]
+    engine: Engines,
+    /// Only these faults
+    #[arg(long, value_delimiter = ',', value_parser = names(faults::ALL.iter().map(|fault| fault.name).chain([faults::upgrade::NAME])))]
+    faults: Vec<String>,
+    /// Only these operations
+    #[arg(long, value_delimiter = ',', value_parser = names(operations::ALL.iter().map(|operation| operation.name)))]
+    operations: Vec<String>,
+    /// Restart no process, and check that memory, descriptors and disk use stay flat
+    #[arg(long, conflicts_with_all = ["faults", "operations"])]
+    soak: bool,
+    /// The binary under test (default: `muster` beside this one, which `cargo run` builds)
+    #[arg(long, value_name = "PATH")]
+    muster: Option<PathBuf>,
+    /// The binary from which the cluster is upgraded, plain or .xz
+    #[arg(
+        long,
+        value_name = "PATH",
+        default_value = "../shared/released/e5a6e303/muster.xz"
+    )]
+    released: PathBuf,
+    /// Leave out the upgrade
+    #[arg(long, conflicts_with_all = ["released", "faults"])]
+    no_upgrade: bool,
+    /// Directory for the page and the logs (default: a new one in target/chaos)
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+}
+
+fn names(names: impl Iterator<Item = &'static str>) -> clap::builder::PossibleValuesParser {
+    names.chain(["none"]).into()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Engines {
+    Embedded,
+    Docker,
+    /// Docker Engine on one manager and one worker
+    Both,
+}
+
+impl Engines {
+    fn of(self, host: usize) -> Software {
+        match (self, host) {
+            (Self::Docker, _) | (Self::Both, 1 | 4) => Software::Docker,
+            (Self::Embedded | Self::Both, _) => Software::Embedded,
+        }
+    }
+}
+
+/// The kinds of faults and operations that must happen in a run.
+#[derive(Debug)]
+struct Selection {
+    faults: Vec<&'static Fault>,
+    operations: Vec<&'static Operation>,
+    upgrade: bool,
+}
+
+impl RunOptions {
+    fn selection(&self) -> Result<Selection> {
+        let is_chosen = |chosen: &[String], name: &str, restarts: bool| {
+            (chosen.is_empty() || chosen.iter().any(|chosen| chosen == name))
+                && !(self.soak && restarts)
+        };
+        let mut faults = Vec::new();
+        for fault in faults::ALL
+            .iter()
+            .filter(|fault| is_chosen(&self.faults, fault.name, fault.restarts))
+        {
+            if (0..lab::HOSTS).any(|host| fault.fits(self.engine.of(host))) {
+                faults.push(fault);
+            } else {
+                ensure!(
+                    self.faults.is_empty(),
+                    "{} needs the other engine; use --engine both",
+                    fault.name
+                );
+            }
+        }
+        let operations = operations::ALL
+            .iter()
+            .filter(|operation| is_chosen(&self.operations, operation.name, operation.restarts))
+            .collect();
+        let upgrade = !self.no_upgrade && is_chosen(&self.faults, faults::upgrade::NAME, true);
+        ensure!(
+            !upgrade || self.released.is_file(),
+            "there is no {}; name the binary of a release with --released, or use --no-upgrade",
+            self.released.display()
+        );
+        ensure!(
+            !self.soak || self.minutes >= 10,
+            "a soak needs at least --minutes 10"
+        );
+        ensure!(
+            self.engine == Engines::Embedded || lab::shell("command -v dockerd", &[]).is_ok(),
+            "there is no dockerd; install Docker Engine, or use --engine embedded"
+        );
+        Ok(Selection {
+            faults,
+            operations,
+            upgrade,
+        })
+    }
+}
+
+/// What the threads of a run share.
+#[derive(Debug)]
+struct Run {
+    lab: Lab,
+    recorder: Recorder,
+    desired: Mutex<DesiredState>,
+    logs: PathBuf,
+    stopped: AtomicBool,
+}
+
+/// Returns whether the run passed. The calling thread loses its network.
+pub fn run(options: &RunOptions) -> Result<bool> {
+    let selection = options.selection()?;
+    lab::present().map_err(anyhow::Error::msg)?;
+    let binary = options::binary(options.muster.as_deref())?;
+    let seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
+    let out = lab::results_dir(
+        &options
+            .out
+            .clone()
+            .unwrap_or_else(|| format!("target/chaos/{seed}-{}", std::process::id()).into()),
+    )?;
+    println!("seed {seed}");
+    let logs = out.join("logs");
+    let run = Run {
+        lab: Lab::make(&logs, Disk::Image)?,
+        recorder: Recorder::new(),
+        desired: Mutex::default(),
+        logs,
+        stopped: AtomicBool::new(false),
+    };
+    let binary = run.lab.import(&binary, "current")?;
+    let pristine = run.boot(options, &selection, &binary).with_context(|| {
+        format!(
+            "cannot set up the cluster; the logs are in {}",
+            run.logs.display()
+        )
+    })?;
+    if let Err(error) = run
+        .execute(options, &selection, seed, &binary)
+        .and_then(|()| checks::leftovers::check(&run, &pristine))
+    {
+        let invariant = error
+            .downcast_ref()
+            .copied()
+            .unwrap_or(Invariant::Convergence);
+        run.recorder.violation(
+            invariant,
+            format!("{error:#}").trim_start_matches(&format!("{invariant}: ")),
+        );
+        run.save_state("after the violation");
+    }
+    checks::histories(&run, options.soak);
+    let record = run.recorder.record();
+    let page = out.join("index.html");
+    fs::write(&page, page::render(&record, seed))?;
+    println!("{}timeline: {}", record.summary(), page.display());
+    if record.violations.is_empty() {
+        fs::remove_dir_all(&run.logs)?;
+        println!("passed with seed {seed}");
+    } else {
+        println!(
+            "FAILED with seed {seed}; the logs are in {}",
+            run.logs.display()
+        );
+    }
+    Ok(record.violations.is_empty())
+}
+
+/// Stops the clients, also after a panic.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Run {
+    /// Returns what each host had before the cluster.
+    fn boot(
+        &self,
+        options: &RunOptions,
+        selection: &Selection,
+        binary: &Path,
+    ) -> Result<Vec<BTreeSet<String>>> {
+        let first = if selection.upgrade {
+            self.lab.import(&options.released, "released")?
+        } else {
+            binary.to_owned()
+        };
+        let pristine = lab::each(&self.lab.machines, |machine| {
+            machine.install(options.engine.of(machine.index), &first)?;
+            machine.power_on()?;
+            checks::leftovers::inventory(machine)
+        })?;
+        self.lab.form_cluster()?;
+        self.recorder.print("five hosts form a cluster");
+        Ok(pristine)
+    }
+
+    fn execute(
+        &self,
+        options: &RunOptions,
+        selection: &Selection,
+        seed: u64,
+        binary: &Path,
+    ) -> Result<()> {
+        if selection.upgrade {
+            faults::upgrade::prepare(self)?;
+        }
+        services::create(self)?;
+        thread::scope(|scope| {
+            let _stop = StopOnDrop(&self.stopped);
+            clients::start(self, scope)?;
+            if selection.upgrade {
+                faults::upgrade::upgrade(self, binary)?;
+            }
+            services::extend(self)?;
+            rounds::play(self, selection, seed, options)
+        })?;
+        checks::coverage(self, selection);
+        checks::rows::read_back(self)?;
+        self.save_state("before the removal");
+        Ok(())
+    }
+
+    /// Adds what each host reports and has to the logs.
+    fn save_state(&self, when: &str) {
+        let saved = lab::each(&self.lab.machines, |machine| {
+            let state = machine
+                .sh(include_str!("run/state.sh"))
+                .unwrap_or_else(|error| format!("{error:#}"));
+            let path = self.logs.join(format!("{}-state.txt", machine.name));
+            let earlier = fs::read_to_string(&path).unwrap_or_default();
+            Ok(fs::write(path, format!("{earlier}==== {when}\n{state}\n"))?)
+        });
+        if let Err(error) = saved {
+            eprintln!("cannot save the state of the hosts: {error:#}");
+        }
+    }
+}

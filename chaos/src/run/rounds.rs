@@ -1,0 +1,301 @@
+//! The order of faults and operations. Both are dealt from shuffled decks, so each kind has its turn.
+
+use std::{cell::Cell, thread, time::Duration};
+
+use anyhow::{Result, ensure};
+use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
+
+use super::{
+    Run, RunOptions, Selection,
+    checks::{self, convergence},
+    faults::{self, Fault, Strike, Victim},
+    operations::{self, Operation, Operator},
+    record::SpanKind,
+};
+use crate::lab::{self, HOSTS, ProcessKind, until};
+
+/// Durations of faults: shorter than the lease, about as long, longer than a failover, and longer than the
+/// timeouts of connections. A run whose time is over uses only the first three.
+const LASTS_MS: [u64; 6] = [1_000, 2_500, 4_000, 6_000, 10_000, 20_000];
+/// Time between the rounds of a soak. Most samples are then taken at rest, and can be compared.
+const SOAK_REST: Duration = Duration::from_secs(20);
+/// Limit for faults that are dealt again because their process was gone.
+const MISSES_MAX: usize = 10;
+
+struct Deck<T> {
+    all: Vec<T>,
+    left: Vec<T>,
+    shuffles: usize,
+}
+
+impl<T: Copy> Deck<T> {
+    fn new(all: Vec<T>) -> Self {
+        Self {
+            all,
+            left: Vec::new(),
+            shuffles: 0,
+        }
+    }
+
+    /// Draws the next card that fits.
+    fn draw(&mut self, rng: &mut StdRng, fits: impl Fn(&T) -> bool) -> Option<T> {
+        if self.left.is_empty() {
+            self.left.clone_from(&self.all);
+            self.left.shuffle(rng);
+            self.shuffles += 1;
+        }
+        Some(self.left.remove(self.left.iter().position(fits)?))
+    }
+
+    fn is_dealt(&self) -> bool {
+        self.all.is_empty() || self.shuffles > 1 || self.shuffles == 1 && self.left.is_empty()
+    }
+}
+
+struct Dealer<'a> {
+    run: &'a Run,
+    rng: StdRng,
+    faults: Deck<&'static Fault>,
+    disturbed: Deck<&'static Operation>,
+    version: u32,
+    misses: usize,
+}
+
+pub(super) fn play(
+    run: &Run,
+    selection: &Selection,
+    seed: u64,
+    options: &RunOptions,
+) -> Result<()> {
+    let mut planned = Deck::new(selection.operations.clone());
+    let mut dealer = Dealer {
+        run,
+        rng: StdRng::seed_from_u64(seed),
+        faults: Deck::new(selection.faults.clone()),
+        disturbed: Deck::new(
+            selection
+                .operations
+                .iter()
+                .copied()
+                .filter(|operation| !operation.restarts)
+                .collect(),
+        ),
+        version: 1,
+        misses: 0,
+    };
+    let has_time = || run.recorder.now() < f64::from(options.minutes) * 60.0;
+    while has_time() || !planned.is_dealt() || !dealer.faults.is_dealt() {
+        if (has_time() || !planned.is_dealt())
+            && let Some(operation) = planned.draw(&mut dealer.rng, |_| true)
+        {
+            dealer.planned_round(operation)?;
+        }
+        if has_time() || !dealer.faults.is_dealt() {
+            dealer.fault_round(if has_time() {
+                &LASTS_MS
+            } else {
+                &LASTS_MS[..3]
+            })?;
+        }
+        if options.soak {
+            thread::sleep(SOAK_REST);
+        }
+    }
+    Ok(())
+}
+
+impl<'a> Dealer<'a> {
+    fn operator(&mut self, operation: &Operation, is_disturbed: bool) -> Result<Operator<'a>> {
+        let run = self.run;
+        self.version += 1;
+        run.lab.registry.push(self.version)?;
+        let mut host = self.rng.random_range(0..HOSTS);
+        if operation.name == operations::MOVE.name && run.database_host() == Some(host) {
+            host = (host + 1) % HOSTS;
+        }
+        let host = &run.lab.machines[host];
+        let prefix = if is_disturbed {
+            "during faults"
+        } else {
+            "planned"
+        };
+        let place = if operation.has_host { &host.name } else { "" };
+        run.recorder
+            .print(format!("{prefix}: {} {place}", operation.name).trim_end());
+        Ok(Operator {
+            run,
+            host,
+            version: self.version,
+            choice: self.rng.random::<u16>().into(),
+            is_disturbed,
+            failures: Cell::new(0),
+        })
+    }
+
+    fn planned_round(&mut self, operation: &Operation) -> Result<()> {
+        let (run, operator) = (self.run, self.operator(operation, false)?);
+        let began = run.recorder.now();
+        let result = (operation.perform)(&operator).and_then(|()| convergence::wait(run));
+        run.recorder.span(
+            SpanKind::Planned,
+            operation.name,
+            operation.has_host.then_some(operator.host.index),
+            began,
+        );
+        // The next fault must not hit a request of this round.
+        let ended = run.recorder.now();
+        until(50, || {
+            ensure!(
+                run.recorder
+                    .record()
+                    .in_flight
+                    .values()
+                    .all(|began| *began > ended),
+                "a request hangs"
+            );
+            Ok(())
+        })?;
+        checks::availability(run);
+        result
+    }
+
+    /// Draws one or two faults, for different hosts.
+    fn strikes(&mut self) -> Vec<(&'static Fault, Strike<'a>)> {
+        let run = self.run;
+        let is_first_deck = !self.faults.is_dealt();
+        let count = if self.rng.random_bool(0.5) || is_first_deck {
+            2
+        } else {
+            1
+        };
+        // The first power loss is alone, so a quorum is left to report it.
+        let is_alone =
+            |fault: &Fault| is_first_deck && fault.name == faults::power_loss::FAULT.name;
+        let database = run.database_host();
+        let mut strikes: Vec<(&Fault, Strike<'_>)> = Vec::new();
+        for _ in 0..count {
+            let mut hosts: Vec<_> = run.lab.machines.iter().collect();
+            hosts.shuffle(&mut self.rng);
+            let preferred = [run.lab.leader(0).ok(), database, None][self.rng.random_range(0..3)];
+            hosts.sort_by_key(|host| Some(host.index) != preferred);
+            hosts.retain(|host| {
+                strikes
+                    .iter()
+                    .all(|(_, strike)| strike.host.index != host.index)
+            });
+            let victim = |fault: &Fault| {
+                hosts.iter().copied().find(|host| match fault.victim {
+                    Victim::Any | Victim::Registry => true,
+                    Victim::WithoutData => Some(host.index) != database,
+                    Victim::With(ProcessKind::Volume) => Some(host.index) == database,
+                    Victim::With(kind) => !host.find(kind).is_empty(),
+                })
+            };
+            let fits = |fault: &&Fault| {
+                victim(fault).is_some()
+                    && strikes.iter().all(|(first, _)| {
+                        first.name != fault.name
+                            && !is_alone(first)
+                            && !is_alone(fault)
+                            && first.operation().and(fault.operation()).is_none()
+                    })
+            };
+            if !strikes.is_empty() && self.faults.left.is_empty() {
+                break;
+            }
+            if let Some(fault) = self.faults.draw(&mut self.rng, fits)
+                && let Some(host) = victim(fault)
+            {
+                strikes.push((
+                    fault,
+                    Strike {
+                        run,
+                        host,
+                        victim: fault.victim,
+                        choice: self.rng.random::<u16>().into(),
+                    },
+                ));
+            }
+        }
+        strikes
+    }
+
+    fn fault_round(&mut self, lasts_ms: &[u64]) -> Result<()> {
+        let (run, strikes) = (self.run, self.strikes());
+        if strikes.is_empty() {
+            if !self.faults.all.is_empty() {
+                self.misses += 1;
+                ensure!(
+                    self.misses <= MISSES_MAX,
+                    "no host has the process for {}",
+                    self.faults
+                        .left
+                        .first()
+                        .map_or("a fault", |fault| fault.name)
+                );
+            }
+            return convergence::wait(run);
+        }
+        let lasts =
+            Duration::from_millis(lasts_ms[self.rng.random::<u16>() as usize % lasts_ms.len()]);
+        let lead = Duration::from_millis(self.rng.random_range(0..700));
+        let is_failover =
+            matches!(strikes[..], [(fault, _)] if fault.name == faults::power_loss::FAULT.name);
+        // The volume must not move to a host that is wiped.
+        let wipes = strikes
+            .iter()
+            .any(|(fault, _)| fault.victim == Victim::WithoutData);
+        let required = strikes.iter().find_map(|(fault, _)| fault.operation());
+        let operation = required.or_else(|| {
+            self.disturbed.draw(&mut self.rng, |operation| {
+                !(is_failover || wipes && operation.has_host)
+            })
+        });
+        let operator = operation
+            .map(|operation| self.operator(operation, true))
+            .transpose()?;
+        let struck = thread::scope(|scope| {
+            let operating = operation.zip(operator).map(|(operation, operator)| {
+                scope.spawn(move || {
+                    let began = run.recorder.now();
+                    let result = (operation.perform)(&operator);
+                    run.recorder.span(
+                        SpanKind::Disturbed,
+                        operation.name,
+                        operation.has_host.then_some(operator.host.index),
+                        began,
+                    );
+                    result
+                })
+            });
+            let struck = lab::each(&strikes, |(fault, strike)| {
+                if fault.operation().is_none() {
+                    thread::sleep(lead);
+                }
+                fault.apply(strike, || {
+                    if is_failover {
+                        convergence::failover(run, strike.host)
+                    } else {
+                        thread::sleep(lasts);
+                        Ok(())
+                    }
+                })
+            })?;
+            let began = run.recorder.now();
+            operating.map_or(Ok(()), |thread| {
+                thread.join().expect("an operation does not panic")
+            })?;
+            convergence::wait(run)?;
+            run.recorder
+                .span(SpanKind::Recovery, "recovery", None, began);
+            anyhow::Ok(struck)
+        })?;
+        for ((fault, _), has_struck) in strikes.iter().zip(struck) {
+            if !has_struck && self.misses < MISSES_MAX {
+                self.misses += 1;
+                self.faults.left.push(fault);
+            }
+        }
+        Ok(())
+    }
+}
