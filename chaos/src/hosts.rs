@@ -8,9 +8,9 @@
 mod guardian;
 
 use std::{
-    io::Write,
+    io::{ErrorKind, Write},
     net::Ipv4Addr,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, Output, Stdio},
     thread,
     time::Duration,
@@ -54,13 +54,13 @@ impl Hosts {
             (1..=HOSTS_MAX).contains(&count),
             "between 1 and {HOSTS_MAX} hosts, not {count}"
         );
-        let id = rand::random::<u16>();
+        let (id, dir) = claim(&std::env::temp_dir(), rand::random());
         let [high, low] = id.to_be_bytes();
         let run = format!("muster-{id:04x}");
-        let guardian = Guardian::watch(&run, &bridge(&run));
+        let guardian = Guardian::watch(&run, &bridge(&run), dir);
         let mut hosts = Self {
             run,
-            network: [high | 0x80, low],
+            network: [high, low],
             hosts: Vec::new(),
             guardian,
         };
@@ -275,6 +275,19 @@ impl Hosts {
     }
 }
 
+/// Claims a free ID by creating its directory, which the guardian removes last. Two runs with one ID would share
+/// their network, and remove each other's hosts.
+fn claim(parent: &Path, first: u16) -> (u16, PathBuf) {
+    for id in (0..0x8000).map(|offset| first.wrapping_add(offset) | 0x8000) {
+        let dir = parent.join(format!("muster-hosts-{id:04x}"));
+        match std::fs::create_dir(&dir) {
+            Ok(()) => return (id, dir),
+            Err(error) => assert_eq!(error.kind(), ErrorKind::AlreadyExists, "{}", dir.display()),
+        }
+    }
+    panic!("no ID is free; remove {}/muster-hosts-*", parent.display());
+}
+
 /// Returns the name of the bridge. The name of an interface has at most 15 characters.
 fn bridge(run: &str) -> String {
     format!("b{}", run.trim_start_matches("muster-"))
@@ -292,4 +305,14 @@ fn done(words: &[&str]) {
         words.join(" "),
         String::from_utf8_lossy(&output.stderr)
     );
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn runs_that_draw_the_same_network_get_different_ones() {
+        let dir = tempfile::tempdir().unwrap();
+        let ids = [0xffff, 0xffff, 0x7fff].map(|drawn| super::claim(dir.path(), drawn).0);
+        assert_eq!(ids, [0xffff, 0x8000, 0x8001]);
+    }
 }

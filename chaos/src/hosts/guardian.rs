@@ -28,12 +28,7 @@ pub(super) struct Guardian {
 }
 
 impl Guardian {
-    pub(super) fn watch(run: &str, bridge: &str) -> Self {
-        let dir = tempfile::Builder::new()
-            .prefix("muster-hosts-")
-            .tempdir()
-            .expect("a temporary directory")
-            .keep();
+    pub(super) fn watch(run: &str, bridge: &str, dir: PathBuf) -> Self {
         let process = Command::new("setsid")
             .args(["sh", "-c", SCRIPT, "remove", run, bridge])
             .arg(&dir)
