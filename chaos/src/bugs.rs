@@ -1,5 +1,5 @@
-//! The bank of planted bugs. Each patch in `chaos/bugs` is applied to the source tree, and its checks run until
-//! one fails. The tree itself is patched, because a copy would need a second build of everything.
+//! The bank of planted bugs. Each patch in `chaos/bugs` is applied to the source tree, and its check must
+//! then fail. The tree itself is patched, because a copy would need a second build of everything.
 
 use std::{
     fs::{self, File},
@@ -26,7 +26,7 @@ struct Bug {
     path: PathBuf,
     area: String,
     mistake: String,
-    checks: Vec<Check>,
+    check: Check,
 }
 
 #[derive(Debug)]
@@ -95,34 +95,42 @@ pub fn run(options: &BugsOptions, runtime: &tokio::runtime::Runtime) -> Result<b
         signal(SignalKind::terminate())?,
         signal(SignalKind::hangup())?,
     ];
+    let mut run_check = |bug: &Bug| {
+        let catcher = bug.check.run(&dir.join(&bug.name));
+        ensure!(
+            signals
+                .iter_mut()
+                .all(|signal| signal.recv().now_or_never().is_none()),
+            "interrupted"
+        );
+        catcher.with_context(|| {
+            format!(
+                "no result for {0}; its output is in target/bugs/{0}.log",
+                bug.name
+            )
+        })
+    };
+    // The control of the invariants is the short run in the test command.
+    for bug in bugs
+        .iter()
+        .filter(|bug| matches!(bug.check, Check::Test(_)))
+    {
+        if let Some(test) = run_check(bug)? {
+            bail!("{test} fails without a planted bug; fix it first");
+        }
+    }
     println!("| Bug | Area | Mistake | Caught by |\n|---|---|---|---|");
     let mut caught = 0;
     for bug in &bugs {
         git_apply(&[], &bug.path)
             .with_context(|| format!("{} does not apply; adapt it to the code", bug.name))?;
-        let mut catcher = fs::copy(&bug.path, &planted)
-            .map(|_| None)
-            .map_err(anyhow::Error::from);
-        for check in &bug.checks {
-            if let Ok(None) = catcher {
-                catcher = check.run(&dir.join(&bug.name));
-            }
-            if signals
-                .iter_mut()
-                .any(|signal| signal.recv().now_or_never().is_some())
-            {
-                catcher = Err(anyhow::anyhow!("interrupted"));
-            }
-        }
+        let catcher = fs::copy(&bug.path, &planted)
+            .map_err(anyhow::Error::from)
+            .and_then(|_| run_check(bug));
         git_apply(&["--reverse"], &bug.path)
             .with_context(|| format!("{} is still in the tree; remove it by hand", bug.name))?;
         fs::remove_file(&planted)?;
-        let catcher = catcher.with_context(|| {
-            format!(
-                "no result for {0}; its output is in target/bugs/{0}.log",
-                bug.name
-            )
-        })?;
+        let catcher = catcher?;
         caught += usize::from(catcher.is_some());
         println!(
             "| {} | {} | {} | {} |",
@@ -175,7 +183,7 @@ impl Bug {
             path: path.to_owned(),
             area: value("Area: ")?,
             mistake: value("Mistake: ")?,
-            checks: values("Check: ").map(check).collect::<Result<_>>()?,
+            check: check(&value("Check: ")?)?,
         })
     }
 }
@@ -210,8 +218,12 @@ impl Check {
             }
             Self::Chaos { invariant, flags } => {
                 eprintln!("muster-chaos run {}", flags.join(" "));
+                // These targets select the features of the tests, whose dependencies are already built.
                 ensure!(
-                    cargo.args(["build", "-p", "muster"]).status()?.success(),
+                    cargo
+                        .args(["build", "--workspace", "--bin=muster", "--examples"])
+                        .status()?
+                        .success(),
                     "the build failed"
                 );
                 if out.exists() {
@@ -255,12 +267,9 @@ mod tests {
             git_apply(&["--check"], &bug.path)
                 .context(bug.name)
                 .unwrap();
-            assert!(!bug.checks.is_empty());
-            for check in bug.checks {
-                if let Check::Chaos { invariant, flags } = check {
-                    crate::run::RunOptions::try_parse_from([invariant].into_iter().chain(flags))
-                        .unwrap();
-                }
+            if let Check::Chaos { invariant, flags } = bug.check {
+                crate::run::RunOptions::try_parse_from([invariant].into_iter().chain(flags))
+                    .unwrap();
             }
         }
     }

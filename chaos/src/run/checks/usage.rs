@@ -11,6 +11,9 @@ pub(in crate::run) fn quarters(samples: &[(f64, f64)]) -> [f64; 4] {
 }
 
 pub(super) fn check(record: &Record) -> Vec<String> {
+    if record.usage.is_empty() {
+        return vec!["no process was sampled".into()];
+    }
     let mut violations = Vec::new();
     for (resource, series) in &record.usage {
         // A host's share of the tasks varies.
