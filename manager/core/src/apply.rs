@@ -85,7 +85,7 @@ pub fn apply_with_events(
         emitted.extend(events::of_leader(state, at.term));
     }
     if let Some(first) = entry.request.and_then(|id| state.requests.outcome(id)) {
-        return (first.clone(), TouchedObjects::default());
+        return (first, TouchedObjects::default());
     }
     let mut touched = TouchedObjects::default();
     let before = events::PriorRows::of(state, &entry.command);

@@ -15,8 +15,8 @@ use muster_types::{
 
 use crate::state::State;
 
-/// Heartbeats that a leader can handle beside its other work. One costs about 20 µs, so this is a
-/// tenth of one core.
+/// Heartbeats that one core of a leader can handle, at about 200 µs each. Replicated leases depend on this number,
+/// so a change needs a new log format.
 pub const HEARTBEATS_PER_SECOND_MAX: u32 = 5_000;
 /// Minimum number of heartbeats in a lease. A lease counts from the last heartbeat that was
 /// acknowledged. A node therefore survives network failures up to its lease minus the time since that

@@ -119,7 +119,7 @@ impl State {
     }
 
     /// Returns the nodes in order of id.
-    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+    pub fn nodes(&self) -> impl ExactSizeIterator<Item = &Node> {
         self.nodes.values()
     }
 
@@ -256,7 +256,7 @@ impl State {
 
     /// Returns the outcome of a recent request.
     #[must_use]
-    pub fn first_outcome(&self, id: RequestId) -> Option<&CommandOutcome> {
+    pub fn first_outcome(&self, id: RequestId) -> Option<CommandOutcome> {
         self.requests.outcome(id)
     }
 

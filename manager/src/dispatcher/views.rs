@@ -66,5 +66,5 @@ impl SharedViews {
 
 /// Returns the minimum time between two views of one node.
 pub(super) fn interval(state: &State) -> Duration {
-    Duration::from_millis(state.nodes().size_hint().0 as u64 * 1_000 / VIEWS_PER_SECOND_MAX)
+    Duration::from_millis(state.nodes().len() as u64 * 1_000 / VIEWS_PER_SECOND_MAX)
 }

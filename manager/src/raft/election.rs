@@ -106,7 +106,7 @@ impl Service {
                     if last_seen > since {
                         (since, range) = (last_seen, ELECTION_TIMEOUT);
                     }
-                    let nodes = self.shared.read(|state| state.nodes().size_hint().0);
+                    let nodes = self.shared.read(|state| state.nodes().len());
                     let until = since + self.random.duration(range.clone()) * stretch(nodes);
                     sleep_until(until).await;
                     if self.disk_space.is_full() {

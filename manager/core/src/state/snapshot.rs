@@ -113,7 +113,7 @@ pub struct Snapshot {
     authority: Option<CertificateAuthority>,
     tokens: Tokens,
     removed_nodes: BTreeMap<NodeId, Timestamp>,
-    requests: requests::RequestRows,
+    requests: requests::Requests,
     #[serde(default, skip_serializing_if = "is_zero")]
     newest_entry: u16,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -211,7 +211,7 @@ impl Snapshot {
             authority: state.authority.clone(),
             tokens: state.tokens.clone(),
             removed_nodes: state.removed_nodes.clone(),
-            requests: (&state.requests).into(),
+            requests: state.requests.clone(),
             newest_entry: state.newest_entry,
             networks: state.networks().cloned().collect(),
             files: state.files.rows().cloned().collect(),
@@ -242,7 +242,7 @@ impl Snapshot {
             authority: self.authority,
             tokens: self.tokens,
             removed_nodes: self.removed_nodes,
-            requests: self.requests.into(),
+            requests: self.requests,
             newest_entry: self.newest_entry,
             volumes: self.volumes,
             stacks: self.stacks,

@@ -89,7 +89,7 @@ impl Control {
         self.handle
             .replica
             .read(|state| match state.first_outcome(request) {
-                Some(first) => status::accepted(first.clone()).map(Repetition::Done),
+                Some(first) => status::accepted(first).map(Repetition::Done),
                 None => inspect(state).map(Repetition::New),
             })
     }
