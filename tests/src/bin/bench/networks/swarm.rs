@@ -44,7 +44,7 @@ impl Overlay {
 }
 
 /// Runs Docker's command line against the engine of a test host.
-fn docker(engine: &HostEngine, args: &[&str]) -> anyhow::Result<String> {
+pub(super) fn docker(engine: &HostEngine, args: &[&str]) -> anyhow::Result<String> {
     let ran = Command::new("docker")
         .arg("--host")
         .arg(format!("unix://{}", engine.socket().display()))
