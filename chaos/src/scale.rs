@@ -116,20 +116,7 @@ fn measure(options: &ScaleOptions, managers: &mut Managers) -> Result<bool> {
 
     let api = Http::new()?.at_socket(&managers.0[1].dir.join("docker.sock"))?;
     let began = Instant::now();
-    let create = |service: u32| {
-        if service % 200 == 199 {
-            eprintln!("          creating service {}", service + 1);
-        }
-        let ports = Vec::from_iter((service % 100 == 0).then(|| json!({"TargetPort": 80})));
-        api.api("services/create", Some(&json!({"Name": format!("s{service}"), "EndpointSpec": {"Ports": ports},
-            "TaskTemplate": {"ContainerSpec": {"Image": "sim:1"}},
-            "Mode": {"Replicated": {"Replicas": REPLICAS.min(options.tasks - service * REPLICAS)}}}))).map(drop)
-    };
-    lab::each(0..CLIENTS, |client| {
-        (client..options.tasks.div_ceil(REPLICAS))
-            .step_by(CLIENTS as usize)
-            .try_for_each(create)
-    })?;
+    create_services(&api, options)?;
     wait("tasks run", began, options.tasks, || {
         Ok(sum(&agents, running))
     })?;
@@ -189,6 +176,28 @@ fn measure(options: &ScaleOptions, managers: &mut Managers) -> Result<bool> {
         "elections without a fault: {elections}\ntasks of healthy nodes that were replaced: {replaced}"
     );
     Ok(elections == 0 && replaced == 0)
+}
+
+fn create_services(api: &Http, options: &ScaleOptions) -> Result<()> {
+    let create = |service: u32| {
+        if service % 200 == 199 {
+            eprintln!("          creating service {}", service + 1);
+        }
+        let ports = Vec::from_iter(
+            service
+                .is_multiple_of(100)
+                .then(|| json!({"TargetPort": 80})),
+        );
+        api.api("services/create", Some(&json!({"Name": format!("s{service}"), "EndpointSpec": {"Ports": ports},
+            "TaskTemplate": {"ContainerSpec": {"Image": "sim:1"}},
+            "Mode": {"Replicated": {"Replicas": REPLICAS.min(options.tasks - service * REPLICAS)}}}))).map(drop)
+    };
+    lab::each(0..CLIENTS, |client| {
+        (client..options.tasks.div_ceil(REPLICAS))
+            .step_by(CLIENTS as usize)
+            .try_for_each(create)
+    })?;
+    Ok(())
 }
 
 fn sum(agents: &[Arc<Counters>], count: impl Fn(&Counters) -> u32) -> u32 {
