@@ -98,10 +98,7 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
             Some(snapshot) => snapshot.clone(),
             None => {
                 let indexed = repository.to_indexed()?;
-                let is_parent = |one: &&SnapshotFile| {
-                    !repository::is_dump(one) && repository::tag(one, "owner") == Some(&job.owner)
-                };
-                let snapshot = archive(&indexed, job, earlier.iter().rfind(is_parent), control)?;
+                let snapshot = archive(&indexed, job, &earlier, control)?;
                 repository = indexed.drop_index();
                 snapshot
             }
@@ -127,13 +124,16 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
 fn archive(
     repository: &IndexedRepository,
     job: &v1::VolumeJob,
-    parent: Option<&SnapshotFile>,
+    earlier: &[SnapshotFile],
     control: &Control,
 ) -> RusticResult<SnapshotFile> {
     let mut options = BackupOptions::default().no_scan(true);
     let (name, entries) = if job.action() == Action::BackUpInput {
         (DUMP, input(job, control).map_err(failed)?)
     } else {
+        let parent = earlier.iter().rfind(|one| {
+            !repository::is_dump(one) && repository::tag(one, "owner") == Some(&job.owner)
+        });
         // Without a readable parent, all files are read.
         let known = parent.and_then(|parent| {
             let tree = known(
@@ -165,6 +165,7 @@ fn archive(
     for (name, value) in [("method", method), ("owner", &job.owner), ("run", &job.id)] {
         snapshot.tags.add(format!("{name}={value}"));
     }
+    repository::place_after(&mut snapshot, earlier);
     repository.archive(
         &options,
         &EntryList(Mutex::new(Some(entries))),

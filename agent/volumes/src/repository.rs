@@ -146,8 +146,27 @@ pub(crate) fn snapshots(repository: &Repository<OpenStatus>) -> RusticResult<Vec
     let mut snapshots = files
         .map(|file| file.map(|(id, snapshot)| SnapshotFile { id, ..snapshot }))
         .collect::<RusticResult<Vec<_>>>()?;
-    snapshots.sort_by_key(|snapshot| snapshot.time.timestamp());
+    snapshots.sort_by_key(position);
     Ok(snapshots)
+}
+
+/// A snapshot's time in nanoseconds, unless [`place_after`] had to move it.
+fn position(snapshot: &SnapshotFile) -> i128 {
+    tag(snapshot, "position")
+        .and_then(|position| position.parse().ok())
+        .unwrap_or(snapshot.time.timestamp().as_nanosecond())
+}
+
+/// Makes `snapshot` the latest, also if this clock is behind or an earlier one was ahead. Its time stays, because
+/// retention would otherwise see all backups after a jump in one hour.
+pub(crate) fn place_after(snapshot: &mut SnapshotFile, earlier: &[SnapshotFile]) {
+    if let Some(last) = earlier.last().map(position)
+        && last >= position(snapshot)
+    {
+        snapshot
+            .tags
+            .add(format!("position={}", last.saturating_add(1)));
+    }
 }
 
 /// An empty prefix stands for the latest snapshot.

@@ -213,14 +213,14 @@ fn a_write_during_the_last_pass_fails_it() {
     );
 }
 
-#[test]
-fn retention_keeps_the_backups_of_other_owners() {
+/// Stores a snapshot for each owner and day, applies `keep: {last: N}`, and returns the indexes of those that stay.
+fn retained(last: u32, made: &[(&str, u64)]) -> Vec<usize> {
     use rustic_core::repofile::{MasterKey, SnapshotFile};
 
     let (root, control) = (directory(), Control::default());
     let job = v1::VolumeJob {
         owner: "own".to_owned(),
-        keep: [("last".to_owned(), 1)].into(),
+        keep: [("last".to_owned(), last)].into(),
         repository: Some(v1::BackupRepository {
             url: root.path().display().to_string(),
             path: muster_types::backup::STATE_REPOSITORY.to_owned(),
@@ -232,20 +232,38 @@ fn retention_keeps_the_backups_of_other_owners() {
         ..v1::VolumeJob::default()
     };
     repository::prepare(&job, &control).unwrap();
+    let mut kept = Vec::new();
     repository::with_store(&job, &control, |store| {
         let opened = repository::open(&job, store)?;
-        for owner in ["other", "own", "own"] {
-            let mut snapshot = SnapshotFile::default();
+        for (index, (owner, day)) in made.iter().enumerate() {
+            let mut snapshot = SnapshotFile {
+                label: index.to_string(),
+                ..SnapshotFile::default()
+            };
+            snapshot.time += std::time::Duration::from_secs(day * 86_400);
+            repository::place_after(&mut snapshot, &repository::snapshots(&opened)?);
             snapshot.tags.add(format!("owner={owner}"));
             opened.save_snapshots(vec![snapshot])?;
         }
         let mut earlier = repository::snapshots(&opened)?;
         let newest = earlier.pop().unwrap();
         repository::maintenance::retain(&opened, &job, earlier, &newest)?;
-        let kept = repository::snapshots(&opened)?;
-        let owners = kept.iter().filter_map(|one| repository::tag(one, "owner"));
-        assert_eq!(owners.collect::<Vec<_>>(), ["other", "own"]);
+        kept = repository::snapshots(&opened)?;
         Ok(())
     })
     .unwrap();
+    kept.iter().map(|one| one.label.parse().unwrap()).collect()
+}
+
+#[test]
+fn retention_keeps_the_backups_of_other_owners() {
+    assert_eq!(retained(1, &[("other", 0), ("own", 1), ("own", 2)]), [0, 2]);
+}
+
+#[test]
+fn a_wrong_clock_neither_reorders_nor_displaces_backups() {
+    let ahead = [0, 400, 2, 3, 4].map(|day| ("own", day));
+    assert_eq!(retained(2, &ahead), [1, 3, 4]);
+    let behind = [400, 401, 0].map(|day| ("own", day));
+    assert_eq!(retained(2, &behind), [0, 1, 2]);
 }

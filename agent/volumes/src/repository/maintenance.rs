@@ -131,6 +131,8 @@ pub(crate) fn retain(
                 && tag(one, "owner") == Some(&job.owner)
                 && is_dump(one) == is_dump(newest)
         });
+        // One of the two clocks was wrong. Such a snapshot stays, and takes the place of no other.
+        earlier.retain(|one| one.time <= newest.time);
         earlier.push(newest.clone());
         for snapshot in &mut earlier {
             snapshot.time = snapshot
