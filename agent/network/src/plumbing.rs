@@ -34,6 +34,7 @@ mod rules;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     io,
     time::{Duration, Instant},
 };
@@ -353,9 +354,9 @@ impl Plumbing {
         places: &PeerLocations,
     ) -> Result<Option<String>, PlumbingError> {
         let rules = Rules::new(view, places, &self.gateways);
-        // With other base chains, the whole table is replaced anyway.
+        // With other chains, the whole table is replaced anyway.
         let old = self.installed.take();
-        let old = old.filter(|old| rules.has_base_of(&old.rules));
+        let old = old.filter(|old| rules.has_chains_of(&old.rules));
         let was_installed = old.is_some();
         if let Some(old) = old {
             let change = rules.change_from(&old.rules);
@@ -377,16 +378,20 @@ impl Plumbing {
                 return Ok(None);
             }
         }
-        nft::run(&rules.whole())
+        // During an upgrade, the previous process can replace the table again before it is listed. An empty chain
+        // shows whose rules the listing has.
+        let (table, whole) = (rules::table(self.node), rules.whole());
+        let checksum = BuildHasherDefault::<DefaultHasher>::new().hash_one(&whole);
+        let stamp = format!("written-{checksum:x}");
+        nft::run(&format!("{whole}add chain ip {table} {stamp}\n"))
             .await
             .map_err(PlumbingError::Rules)?;
-        let listing = self.listing().await?;
+        let listing = self.listing().await?.filter(|text| text.contains(&stamp));
         self.installed = Some(InstalledRules {
             rules,
             listing,
             is_changed: false,
         });
-        let table = rules::table(self.node);
         Ok(was_installed.then(|| {
             format!(
                 "the nftables rules of the table {table} were missing or changed and have been \

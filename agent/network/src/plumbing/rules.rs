@@ -198,17 +198,17 @@ impl Rules {
         text
     }
 
-    /// Returns whether the same chains are called by the kernel, in the same table.
-    pub(super) fn has_base_of(&self, other: &Self) -> bool {
-        self.table == other.table && self.base == other.base
+    /// Returns whether the tables differ only in the content of sets and of the services' chains.
+    pub(super) fn has_chains_of(&self, other: &Self) -> bool {
+        self.table == other.table
+            && self.base == other.base
+            && self.services.keys().eq(other.services.keys())
     }
 
     /// Returns the script that turns the table of `old` into these rules. It is empty if they are the
     /// same.
     pub(super) fn change_from(&self, old: &Self) -> String {
-        if !self.has_base_of(old) || !self.services.keys().eq(old.services.keys()) {
-            return self.whole();
-        }
+        debug_assert!(self.has_chains_of(old));
         let table = &self.table;
         let mut text = String::new();
         for (name, kind, _) in SETS {
@@ -523,7 +523,7 @@ mod tests {
         let (before, mut view) = (rules(&view()), view());
         view.services.push(service(1, 9, 1));
         let after = rules(&view);
-        assert_eq!(after.change_from(&before), after.whole());
+        assert!(!after.has_chains_of(&before));
     }
 
     #[test]

@@ -111,6 +111,27 @@ fn rules_that_were_flushed_right_after_a_change_are_restored() {
 }
 
 #[test]
+fn rules_that_the_previous_process_wrote_during_a_takeover_are_replaced() {
+    require!(present());
+    let hosts = Hosts::make(2);
+    let view = cluster(&hosts).view(0);
+    block_inside(hosts.namespace(0), || async move {
+        let mut plumbing = plumbing::Plumbing::open(view.node_id).await.unwrap();
+        let mut replace = std::process::Command::new("nft");
+        replace.arg("delete table ip muster-00000001; add table ip muster-00000001");
+        let mut first = Box::pin(plumbing.apply(&view));
+        // The other process acts before each step, and thus between the write and the listing.
+        std::future::poll_fn(move |context| {
+            replace.output().unwrap();
+            first.as_mut().poll(context)
+        })
+        .await;
+        plumbing.apply(&view).await;
+    });
+    assert!(on(&hosts, "nft", "list ruleset").contains("vmap @services"));
+}
+
+#[test]
 fn own_changes_of_the_rules_are_no_damage() {
     require!(present());
     let hosts = Hosts::make(2);
