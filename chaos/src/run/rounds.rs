@@ -155,7 +155,12 @@ impl<'a> Dealer<'a> {
             );
             Ok(())
         })?;
+        let was_clean = run.recorder.record().violations.is_empty();
         checks::availability(run);
+        // A later round can repair the cause.
+        if was_clean && !run.recorder.record().violations.is_empty() {
+            run.save_state("after the first violation");
+        }
         result
     }
 

@@ -87,8 +87,11 @@ pub(in crate::run) fn reality(run: &Run) -> Result<()> {
     lab::each(
         entries.flat_map(|entry| (0..HOSTS).map(move |host| (entry, host))),
         |(entry, host)| {
-            entry
-                .request(&entry.client(run, host)?)
+            // One call can miss the only replica that does not reach the other service.
+            let calls = if entry == Entry::ServiceCall { 5 } else { 1 };
+            let client = entry.client(run, host)?;
+            (0..calls)
+                .try_for_each(|_| entry.request(&client))
                 .with_context(|| format!("{} at host{}", entry.exchange().0, host + 1))
         },
     )?;
