@@ -53,6 +53,22 @@ pub(super) fn cookie<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
         .find_map(|cookie| parsed(cookie.strip_prefix(name.as_bytes())?.strip_prefix(b"=")?))
 }
 
+/// Each proxy appends its peer. Entries before the last untrusted one come from the client.
+fn forwarded_client(
+    proxy: IpAddr,
+    headers: &HeaderMap,
+    trusted: &[AddressRange],
+) -> Option<IpAddr> {
+    let mut address = proxy;
+    for entry in items(headers, &FORWARDED_FOR, b',').rev() {
+        address = parsed(entry).or_else(|| parsed(entry).as_ref().map(SocketAddr::ip))?;
+        if !AddressRange::any_contains(trusted, address) {
+            break;
+        }
+    }
+    Some(address)
+}
+
 impl RequestOrigin {
     pub(super) fn of(client: &ClientInfo, headers: &HeaderMap, trusted: &[AddressRange]) -> Self {
         let mut origin = Self {
@@ -61,17 +77,7 @@ impl RequestOrigin {
             is_peer_trusted: AddressRange::any_contains(trusted, client.peer),
         };
         if origin.is_peer_trusted {
-            // Each proxy appends its peer. Entries before the last untrusted one come from the client.
-            for entry in items(headers, &FORWARDED_FOR, b',').rev() {
-                origin.address =
-                    parsed(entry).or_else(|| parsed(entry).as_ref().map(SocketAddr::ip));
-                if !origin
-                    .address
-                    .is_some_and(|address| AddressRange::any_contains(trusted, address))
-                {
-                    break;
-                }
-            }
+            origin.address = forwarded_client(client.peer, headers, trusted);
             if items(headers, &FORWARDED_PROTO, b',')
                 .next()
                 .is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"https"))
@@ -240,4 +246,39 @@ pub(super) fn set(headers: &mut HeaderMap, name: &str, value: &str) {
         (Ok(name), Ok(value)) if !value.is_empty() => headers.insert(name, value),
         (_, _) => headers.remove(name),
     };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_headers_of_clients() {
+        let trusted = [AddressRange::try_from("10.0.0.0/8".to_owned()).unwrap()];
+        let (proxy, client) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([192, 0, 2, 7]));
+        let samples = ["198.51.100.1, [2001:db8::1]:443, 10.0.0.2", "a=b; slot=7"];
+        muster_fuzz::bytes(&samples, |input| {
+            let Ok(value) = HeaderValue::from_bytes(input) else {
+                return false;
+            };
+            let names = [FORWARDED_FOR.clone(), header::COOKIE, header::CONNECTION];
+            let mut headers: HeaderMap = names
+                .map(|name| (name, value.clone()))
+                .into_iter()
+                .collect();
+            let is_accepted = forwarded_client(proxy, &headers, &trusted).is_some()
+                || cookie::<u32>(&headers, "slot").is_some();
+            // Whatever the client has sent, the proxy's entry counts.
+            join(
+                &mut headers,
+                &FORWARDED_FOR,
+                b", ",
+                Some(&HeaderValue::from_static("192.0.2.7")),
+            );
+            assert_eq!(forwarded_client(proxy, &headers, &trusted), Some(client));
+            remove_hop_by_hop(&mut headers);
+            assert!(!headers.contains_key(header::CONNECTION));
+            is_accepted
+        });
+    }
 }
