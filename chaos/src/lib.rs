@@ -26,6 +26,7 @@ mod options;
 mod report;
 pub mod run;
 pub mod scale;
+pub mod traffic;
 mod trio;
 mod workload;
 mod writers;

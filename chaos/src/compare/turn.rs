@@ -15,6 +15,7 @@ use super::Figure;
 use crate::lab::{
     self, HOSTS, Http, Lab, MANAGERS, Process, ProcessKind, Registry, Software, until,
 };
+use crate::traffic::{self, Namespace};
 
 const SERVICES: u32 = 500;
 
@@ -53,6 +54,7 @@ pub(super) fn take(
     turn.form_cluster(swarm_heartbeat)?;
     turn.rollouts()?;
     turn.outages()?;
+    turn.traffic()?;
     turn.api_calls()?;
     turn.power_losses()?;
     lab::each(&lab.machines, lab::Machine::power_off)?;
@@ -230,6 +232,53 @@ impl Turn<'_> {
             );
         }
         self.remove("app")
+    }
+
+    /// Measures TCP between tasks on two hosts. By default, only Muster encrypts.
+    fn traffic(&mut self) -> Result<()> {
+        // Swarm encrypts if the option has any value.
+        let plain = if self.software == Software::Swarm {
+            json!({})
+        } else {
+            json!({"encrypted": "false"})
+        };
+        let networks = [
+            (
+                plain,
+                "send 1 GB without encryption",
+                "a round trip without encryption",
+            ),
+            (
+                json!({}),
+                "send 1 GB by default, where only Muster encrypts",
+                "a round trip by default, where only Muster encrypts",
+            ),
+        ];
+        let api = self.api(0)?;
+        for (number, (options, stream, round_trip)) in networks.into_iter().enumerate() {
+            let name = format!("pair{number}");
+            let network = json!({"Name": name, "Driver": "overlay", "Options": options});
+            let network = api.api("networks/create", Some(&network))?;
+            let mut spec = self.spec(&name, 2, 1);
+            spec["TaskTemplate"]["Networks"] = json!([{"Target": network["Id"]}]);
+            spec["TaskTemplate"]["Placement"] = json!({"MaxReplicas": 1});
+            // Swarm's virtual addresses need IPVS, which not every kernel has.
+            spec["EndpointSpec"] = json!({"Mode": "dnsrr"});
+            api.api("services/create", Some(&spec))?;
+            self.wait(&format!("{name}@1"), 2)?;
+            let tasks = self.tasks();
+            let [client, server] = [0, 1].map(|task| Namespace::of_process(&tasks[task].dir));
+            let address = "ip -br -4 address show eth0 | grep -oP '[0-9.]+(?=/)'";
+            let address = server.within(|| Ok(lab::shell(address, &[])))??;
+            let to = std::net::SocketAddr::new(address.parse()?, traffic::PORT);
+            let server = server.serve()?;
+            let measured = until(100, || client.measure(to, Duration::from_secs(2)))?;
+            drop(server);
+            self.note(stream, "s", 8.0 / measured.gbits);
+            self.note(round_trip, "µs", measured.round_trip);
+            self.remove(&name)?;
+        }
+        Ok(())
     }
 
     fn api_calls(&mut self) -> Result<()> {

@@ -25,7 +25,7 @@ pub(crate) struct Process {
     pub kind: ProcessKind,
     /// `SERVICE@VERSION` for a task, and otherwise the name of the process.
     pub name: String,
-    dir: PathBuf,
+    pub dir: PathBuf,
 }
 
 impl Process {

@@ -117,8 +117,7 @@ enum Benchmark {
         #[arg(long, default_value_t = 10, value_parser = bounded(1, 100))]
         replicas: u64,
     },
-    /// Two hosts: traffic between containers, compared with Docker Swarm's overlay network on the same
-    /// engines, and through virtual addresses and a published port
+    /// Two hosts: traffic between containers, also through virtual addresses and a published port
     Networks(networks::NetworksOptions),
     /// The embedded container engine, compared with Docker Engine
     Engine(engine::EngineOptions),

@@ -1,9 +1,5 @@
-//! Traffic between containers of two hosts: through Muster's networks, through Docker Swarm's
-//! overlay network on the same engines, and through a published port. All paths take turns, so
-//! other work on the machine concerns them equally.
-
-mod endpoints;
-mod swarm;
+//! Traffic between containers of two hosts: through Muster's networks, and through a published port. All paths
+//! take turns, so other work on the machine concerns them equally.
 
 use std::{
     fs,
@@ -13,7 +9,10 @@ use std::{
 };
 
 use anyhow::Context;
-use muster_chaos::hosts::{self, Hosts};
+use muster_chaos::{
+    hosts::{self, Hosts},
+    traffic::{self, Namespace, TurnMedians},
+};
 use muster_tests::{
     cluster::Cluster,
     daemon::{Daemon, Engine},
@@ -23,7 +22,6 @@ use muster_tests::{
 };
 use serde_json::Value;
 
-use self::endpoints::{Namespace, TurnMedians};
 use crate::{bounded, spread};
 
 const PUBLISHED: u16 = 8080;
@@ -117,7 +115,7 @@ impl NetworkTestbed {
         let (manager, image) = (&self.cluster[0], self.images.name("1.0.0"));
         manager.ok(&["network", "create", "--opt", "encrypted=false", PLAIN]);
         manager.ok(&["network", "create", ENCRYPTED]);
-        let publish = format!("{PUBLISHED}:{}", endpoints::PORT);
+        let publish = format!("{PUBLISHED}:{}", traffic::PORT);
         for (host, (name, flags)) in [("client", &[][..]), ("server", &["-p", &publish])]
             .into_iter()
             .enumerate()
@@ -143,18 +141,15 @@ pub(crate) fn run(binary: &str, size: NetworksOptions) -> anyhow::Result<()> {
         hosts,
         images,
     } = &testbed;
-    let overlay = swarm::Overlay::make(hosts, engines, &images.name("1.0.0"))?;
-    let container = |host: usize| Namespace::of_only_container(&engines[host], "muster.cluster");
+    let container = |host: usize| only_container(&engines[host]);
     let (client, server) = (container(0)?, container(1)?);
     let [client_host, server_host] = [0, 1].map(|host| Namespace::of_host(hosts.namespace(host)));
-    for endpoint in [&server, &overlay.server, &server_host] {
-        endpoint.serve()?;
-    }
+    let _servers = [server.serve()?, server_host.serve()?];
     let manager = &cluster[0];
     let plain = Addresses::of(manager, PLAIN, "server")?;
     let encrypted = Addresses::of(manager, ENCRYPTED, "server")?;
     let address = IpAddr::from(hosts.address(1));
-    let inside = |name, to| NetworkPath::new(name, client.clone(), (to, endpoints::PORT));
+    let inside = |name, to| NetworkPath::new(name, client.clone(), (to, traffic::PORT));
     let congestion = client.within(|| fs::read_to_string(CONGESTION_CONTROL))?;
     println!(
         "one TCP stream at a time between two hosts, {} turns of {} s each, congestion control {}",
@@ -165,18 +160,13 @@ pub(crate) fn run(binary: &str, size: NetworksOptions) -> anyhow::Result<()> {
     turns(
         &size,
         [
-            NetworkPath::new(
-                "Docker Swarm's overlay",
-                overlay.client,
-                (overlay.address, endpoints::PORT),
-            ),
             inside("Muster, not encrypted", plain.task),
             inside("the same, virtual address", plain.virtual_address),
             inside("Muster, encrypted", encrypted.task),
             NetworkPath::new(
                 "host to host",
                 client_host.clone(),
-                (address, endpoints::PORT),
+                (address, traffic::PORT),
             ),
             NetworkPath::new(
                 "published port, task there",
@@ -197,6 +187,23 @@ pub(crate) fn run(binary: &str, size: NetworksOptions) -> anyhow::Result<()> {
             inside("its virtual address", plain.virtual_address),
         ],
     )
+}
+
+fn only_container(engine: &HostEngine) -> anyhow::Result<Namespace> {
+    let shown = std::process::Command::new("sh")
+        .args([
+            "-c",
+            "docker inspect -f '/proc/{{.State.Pid}}' $(docker ps -q)",
+        ])
+        .env(
+            "DOCKER_HOST",
+            format!("unix://{}", engine.socket().display()),
+        )
+        .output()?;
+    anyhow::ensure!(shown.status.success(), "no container runs: {shown:?}");
+    Ok(Namespace::of_process(
+        str::from_utf8(&shown.stdout)?.trim().as_ref(),
+    ))
 }
 
 /// Measures the ways in turns and prints their figures.
@@ -285,7 +292,7 @@ fn add_services(
         manager.ok(&[&create[..], &rest].concat());
     }
     let address = virtual_address(&inspect(manager, PLAIN)?, &last)?;
-    let to = SocketAddr::from((address, endpoints::PORT));
+    let to = SocketAddr::from((address, traffic::PORT));
     wait::until("the host to know the last service", || {
         let connect = || TcpStream::connect_timeout(&to, CONNECT_MAX);
         match client.within(connect) {

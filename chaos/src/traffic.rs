@@ -5,18 +5,15 @@ use std::{
     fs::File,
     io::{self, Read, Write},
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    os::fd::OwnedFd,
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
 };
 
-use anyhow::ensure;
-use muster_tests::host_engine::HostEngine;
 use nix::sched::{CloneFlags, setns};
 
-use super::swarm::docker;
-
-pub(super) const PORT: u16 = 9000;
+pub const PORT: u16 = 9000;
 const CONNECTIONS: usize = 1_000;
 const ROUND_TRIPS: usize = 3_000;
 const BLOCK: usize = 256 * 1024;
@@ -26,41 +23,43 @@ const ECHO: u8 = b'e';
 
 /// A network namespace, by its file.
 #[derive(Clone, Debug)]
-pub(super) struct Namespace(PathBuf);
+pub struct Namespace(PathBuf);
 
 /// Medians of one turn.
 #[derive(Debug)]
-pub(super) struct TurnMedians {
-    pub(super) gbits: f64,
+pub struct TurnMedians {
+    pub gbits: f64,
     /// Microseconds.
-    pub(super) round_trip: f64,
+    pub round_trip: f64,
     /// Microseconds.
-    pub(super) connection: f64,
+    pub connection: f64,
+}
+
+/// Serves connections until it is dropped.
+#[derive(Debug)]
+pub struct Server(TcpStream);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // Linux then fails the pending `accept`.
+        drop(self.0.shutdown(Shutdown::Both));
+    }
 }
 
 impl Namespace {
-    pub(super) fn of_host(name: &str) -> Self {
+    #[must_use]
+    pub fn of_host(name: &str) -> Self {
         Self(Path::new("/run/netns").join(name))
     }
 
-    pub(super) fn of_container(engine: &HostEngine, id: &str) -> anyhow::Result<Self> {
-        let process = docker(engine, &["inspect", "--format", "{{.State.Pid}}", id])?;
-        Ok(Self(format!("/proc/{process}/ns/net").into()))
-    }
-
-    /// Returns the namespace of the one running container with this label.
-    pub(super) fn of_only_container(engine: &HostEngine, label: &str) -> anyhow::Result<Self> {
-        let filter = format!("label={label}");
-        let found = docker(engine, &["ps", "--quiet", "--filter", &filter])?;
-        ensure!(found.lines().count() == 1, "not one container: {found:?}");
-        Self::of_container(engine, &found)
+    /// Takes the process's directory in `/proc`.
+    #[must_use]
+    pub fn of_process(dir: &Path) -> Self {
+        Self(dir.join("ns/net"))
     }
 
     /// Runs something in a thread inside the namespace.
-    pub(super) fn within<T: Send>(
-        &self,
-        work: impl FnOnce() -> io::Result<T> + Send,
-    ) -> io::Result<T> {
+    pub fn within<T: Send>(&self, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
         thread::scope(|scope| {
             let inside = scope.spawn(|| {
                 setns(File::open(&self.0)?, CloneFlags::CLONE_NEWNET)?;
@@ -70,18 +69,18 @@ impl Namespace {
         })
     }
 
-    /// Serves connections until the process exits.
-    pub(super) fn serve(&self) -> io::Result<()> {
+    pub fn serve(&self) -> io::Result<Server> {
         let listener = self.within(|| TcpListener::bind(("0.0.0.0", PORT)))?;
+        let server = Server(OwnedFd::from(listener.try_clone()?).into());
         thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
+            for stream in listener.incoming().map_while(Result::ok) {
                 thread::spawn(move || respond(stream));
             }
         });
-        Ok(())
+        Ok(server)
     }
 
-    pub(super) fn measure(&self, to: SocketAddr, span: Duration) -> io::Result<TurnMedians> {
+    pub fn measure(&self, to: SocketAddr, span: Duration) -> io::Result<TurnMedians> {
         self.within(|| {
             Ok(TurnMedians {
                 gbits: throughput(to, span)?,
@@ -154,5 +153,5 @@ fn median_of(times: usize, mut work: impl FnMut() -> io::Result<()>) -> io::Resu
         work()?;
         took.push(began.elapsed().as_secs_f64() * 1e6);
     }
-    Ok(super::median(&took))
+    Ok(crate::chart::median(took.into_iter()))
 }
