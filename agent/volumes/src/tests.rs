@@ -266,4 +266,6 @@ fn a_wrong_clock_neither_reorders_nor_displaces_backups() {
     assert_eq!(retained(2, &ahead), [1, 3, 4]);
     let behind = [400, 401, 0].map(|day| ("own", day));
     assert_eq!(retained(2, &behind), [0, 1, 2]);
+    let corrected = [400, 401, 0, 402].map(|day| ("own", day));
+    assert_eq!(retained(2, &corrected), [1, 2, 3]);
 }

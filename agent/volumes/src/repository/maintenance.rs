@@ -131,7 +131,10 @@ pub(crate) fn retain(
                 && tag(one, "owner") == Some(&job.owner)
                 && is_dump(one) == is_dump(newest)
         });
-        // One of the two clocks was wrong. Such a snapshot stays, and takes the place of no other.
+        // The library goes by the recorded times, of which some may be wrong.
+        let last = job.keep.get("last").map_or(0, |count| *count as usize);
+        let recent = earlier.iter().rev().take(last.saturating_sub(1));
+        let recent: HashSet<_> = recent.chain([newest]).map(|one| one.id).collect();
         earlier.retain(|one| one.time <= newest.time);
         earlier.push(newest.clone());
         for snapshot in &mut earlier {
@@ -143,7 +146,7 @@ pub(crate) fn retain(
         let forgotten = keep
             .apply(earlier, &newest.time)?
             .into_iter()
-            .filter(|one| !one.keep && one.snapshot.id != newest.id);
+            .filter(|one| !one.keep && !recent.contains(&one.snapshot.id));
         repository.delete_snapshots(&forgotten.map(|one| one.snapshot.id).collect::<Vec<_>>())?;
     }
     if job.maintenance.is_some() && !has_shared_id(repository)? {
