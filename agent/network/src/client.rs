@@ -30,6 +30,9 @@ use crate::{
 /// Maximum time until a process that was started responds.
 const START_MAX: Duration = Duration::from_secs(10);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Size above which a start empties the log.
+const LOG_BYTES_MAX: u64 = 1 << 20;
+
 /// Delay after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 /// Maximum time until a process of another version has taken over.
@@ -47,9 +50,7 @@ pub struct Command {
 impl Command {
     /// Starts the process, with its standard error in the file `log`.
     pub fn spawn(&self, log: &Path) -> io::Result<process::Child> {
-        // The process before this one may still write to the file.
-        let log = File::options().create(true).append(true).open(log)?;
-        log.set_len(0)?;
+        let log = open_log(log)?;
         let mut child = process::Command::new(&self.program)
             .args(&self.args)
             .stdin(Stdio::piped())
@@ -64,6 +65,15 @@ impl Command {
         }
         Ok(child)
     }
+}
+
+/// Opens the log of a process. The previous process may still write to it, or have left the cause of its crash there.
+pub fn open_log(path: &Path) -> io::Result<File> {
+    let log = File::options().create(true).append(true).open(path)?;
+    if log.metadata()?.len() > LOG_BYTES_MAX {
+        log.set_len(0)?;
+    }
+    Ok(log)
 }
 
 /// Omits the input.
@@ -291,4 +301,24 @@ fn order(wanted: &DesiredView) -> DaemonRequest {
 
 fn log_path(dir: &Path) -> PathBuf {
     dir.join("network.log")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_message_of_a_crash_outlasts_the_next_start() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let command = Command {
+            program: "sh".into(),
+            args: vec!["-c".into(), "cat >&2".into()],
+            input: "crash\n".into(),
+        };
+        log.as_file().set_len(LOG_BYTES_MAX + 1).unwrap();
+        for _ in 0..2 {
+            command.spawn(log.path()).unwrap().wait().unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(log).unwrap(), "crash\ncrash\n");
+    }
 }

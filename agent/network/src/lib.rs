@@ -26,7 +26,7 @@ mod secured;
 mod tunnels;
 mod view;
 
-pub use client::{Client, Command, DesiredView, pass};
+pub use client::{Client, Command, DesiredView, open_log, pass};
 pub use drain::Drain;
 pub use flows::Flows;
 pub use names::{DnsPorts, DnsServer};

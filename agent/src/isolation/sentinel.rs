@@ -140,7 +140,7 @@ fn is_guarded(data_dir: &Path, command: &GuardCommand) -> io::Result<bool> {
     if guard::is_at_work(data_dir)? {
         return Ok(true);
     }
-    let log = std::fs::File::create(guard::log_path(data_dir))?;
+    let log = muster_network::open_log(&guard::log_path(data_dir))?;
     let mut child = Command::new(&command.program)
         .args(&command.args)
         .stdin(Stdio::null())
