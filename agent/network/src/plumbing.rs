@@ -90,6 +90,8 @@ pub struct Plumbing {
     /// Time until which the process of an earlier version may make its bypass again. `None` once the bypass
     /// is gone for good.
     bypass_until: Option<Instant>,
+    /// Until this time, other rules are those of the previous process, and no damage.
+    takeover_until: Instant,
     /// State of each network after the last call.
     settled: BTreeMap<NetworkId, NetworkState>,
     /// Time of the last check of the host's firewalls, and the obstacles that it found.
@@ -140,6 +142,7 @@ impl Plumbing {
             kernel: Kernel::connect().map_err(PlumbingError::Interfaces)?,
             names: HostAddressCache::default(),
             inherited: gateways.keys().cloned().collect(),
+            takeover_until: Instant::now() + TAKEOVER_MAX * u32::from(!gateways.is_empty()),
             gateways,
             installed: None,
             bypass_until: Some(Instant::now() + TAKEOVER_MAX),
@@ -392,7 +395,8 @@ impl Plumbing {
             listing,
             is_changed: false,
         });
-        Ok(was_installed.then(|| {
+        let is_takeover = Instant::now() < self.takeover_until;
+        Ok((was_installed && !is_takeover).then(|| {
             format!(
                 "the nftables rules of the table {table} were missing or changed and have been \
                  restored"

@@ -24,6 +24,8 @@ const ERROR_DELAY: Duration = Duration::from_secs(1);
 pub struct RemovalWatcher {
     links: Option<TokioSocket>,
     rules: Option<TokioSocket>,
+    /// Part of the names of the tables that count.
+    tables: &'static str,
 }
 
 impl std::fmt::Debug for RemovalWatcher {
@@ -33,11 +35,12 @@ impl std::fmt::Debug for RemovalWatcher {
 }
 
 impl RemovalWatcher {
-    /// Ignores interfaces, which go with each container.
+    /// Watches the tables of host bridges. Interfaces go with each container, and other tables with each service.
     #[must_use]
-    pub fn of_tables() -> Self {
+    pub fn of_host_tables() -> Self {
         Self {
             links: None,
+            tables: super::published::TABLE_PREFIX,
             ..Self::listen()
         }
     }
@@ -53,6 +56,7 @@ impl RemovalWatcher {
         Self {
             links: open(NETLINK_ROUTE, LINKS),
             rules: open(NETLINK_NETFILTER, RULES),
+            tables: "",
         }
     }
 
@@ -66,8 +70,8 @@ impl RemovalWatcher {
 
     async fn one(&mut self) {
         tokio::select! {
-            () = removed(self.links.as_mut(), LINK_REMOVED) => {}
-            () = removed(self.rules.as_mut(), TABLE_REMOVED) => {}
+            () = removed(self.links.as_mut(), LINK_REMOVED, "") => {}
+            () = removed(self.rules.as_mut(), TABLE_REMOVED, self.tables) => {}
         }
     }
 }
@@ -79,13 +83,14 @@ fn subscribe(protocol: isize, group: u32) -> io::Result<TokioSocket> {
     Ok(socket)
 }
 
-async fn removed(socket: Option<&mut TokioSocket>, kind: u16) {
+async fn removed(socket: Option<&mut TokioSocket>, kind: u16, name: &str) {
     let Some(socket) = socket else {
         return pending().await;
     };
     loop {
         match socket.recv_from_full().await {
             Ok((datagram, _)) if !has(&datagram, kind) => {}
+            Ok((datagram, _)) if !String::from_utf8_lossy(&datagram).contains(name) => {}
             Ok(_) => return,
             // Messages were lost.
             Err(_) => return sleep(ERROR_DELAY).await,

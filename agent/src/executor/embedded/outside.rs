@@ -188,7 +188,7 @@ impl ExternalNetwork {
     pub(super) fn keep_up(&self) {
         let shared = Arc::downgrade(&self.0);
         tokio::spawn(async move {
-            let mut removals = plumbing::RemovalWatcher::of_tables();
+            let mut removals = plumbing::RemovalWatcher::of_host_tables();
             while let Some(shared) = Weak::upgrade(&shared) {
                 let mut state = shared.state.lock().await;
                 if std::mem::take(&mut state.has_rules)
