@@ -5,8 +5,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    handle::Handle, membership::leaderless::LeaderlessReport, names::NodeNames,
-    raft::leadership::Leadership,
+    handle::Handle,
+    membership::leaderless::LeaderlessReport,
+    names::NodeNames,
+    raft::{election, leadership::Leadership},
 };
 
 /// Longer than an election takes if a majority is up.
@@ -22,7 +24,8 @@ impl Handle {
         let mut leadership = self.replica.leadership();
         // The channel closes when this manager stops, which says nothing about the others.
         let led = async { drop(leadership.wait_for(Leadership::is_known).await) };
-        let missed = async { tokio::join!(sleep(ELECTION_MAX), self.probe_managers()).1 };
+        let factor = election::stretch(self.replica.read(|state| state.nodes().len()));
+        let missed = async { tokio::join!(sleep(ELECTION_MAX * factor), self.probe_managers()).1 };
         tokio::select! {
             biased;
             () = led => None,

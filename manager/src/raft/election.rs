@@ -38,7 +38,7 @@ enum ElectionRole {
 
 /// Returns the factor for the timeouts. The leader of a large cluster stalls for longer, and a needless election
 /// makes all its nodes connect again.
-fn stretch(nodes: usize) -> u32 {
+pub(crate) fn stretch(nodes: usize) -> u32 {
     match nodes {
         ..=300 => 1,
         301..=600 => 2,
