@@ -847,6 +847,32 @@ fn a_job_that_is_scaled_up_while_a_task_stops_keeps_its_limit() {
     assert_eq!(run.completed, (1..=3).map(Slot::Number).collect());
 }
 
+/// The first slot is free again, but the task of the second has not heard that it must stop.
+#[test]
+fn a_job_counts_a_stopping_task_in_a_higher_slot() {
+    let mut world = world(SIZES[0]);
+    perform(
+        &mut world,
+        &Op::Create(vec!["job=3", "at-once=2", "image=v1"]),
+    );
+    perform(&mut world, &Op::Run(1_500));
+    let second = world
+        .state
+        .tasks()
+        .find(|task| task.slot == Slot::Number(2));
+    let node = second.and_then(|task| task.node_id).unwrap();
+    world.cut(node);
+    for op in [
+        Op::Update(0, vec!["replicas=0"]),
+        Op::Run(1_500),
+        Op::Update(0, vec!["replicas=3", "at-once=1"]),
+        Op::Run(700),
+    ] {
+        perform(&mut world, &op);
+    }
+    assert_eq!(world.agents.at_work().count(), 1);
+}
+
 /// One log entry holds a limited number of actions. The rest comes with the next plans, and no task
 /// is created twice.
 #[test]
