@@ -228,9 +228,10 @@ impl Hosts {
             .spawn()
             .expect("ip runs");
         let mut commands = ip.stdin.take().expect("a pipe");
-        writeln!(commands, "link set {cable} type bridge_slave state 0").expect("ip reads");
+        // The kernel would enable a disabled port again at once.
+        writeln!(commands, "link set {cable} nomaster").expect("ip reads");
         thread::sleep(span);
-        writeln!(commands, "link set {cable} type bridge_slave state 3").expect("ip reads");
+        writeln!(commands, "link set {cable} master {}", bridge(&self.run)).expect("ip reads");
         drop(commands);
         assert!(ip.wait().expect("ip exits").success());
     }
@@ -314,5 +315,30 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let ids = [0xffff, 0xffff, 0x7fff].map(|drawn| super::claim(dir.path(), drawn).0);
         assert_eq!(ids, [0xffff, 0x8000, 0x8001]);
+    }
+
+    #[test]
+    fn no_connection_passes_while_frames_are_dropped() {
+        use std::{io::ErrorKind, net::TcpStream, thread, time::Duration};
+
+        muster_require::require!(super::present());
+        let hosts = super::Hosts::make(2);
+        let client = crate::traffic::Namespace::of_host(hosts.namespace(0));
+        let closed = (hosts.address(1), 9).into();
+        let responds = || {
+            client
+                .within(|| TcpStream::connect_timeout(&closed, Duration::from_millis(100)))
+                .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+        };
+        let wait =
+            || crate::lab::until(10, || responds().then_some(()).ok_or("no response")).unwrap();
+        wait();
+        thread::scope(|scope| {
+            let cut = scope.spawn(|| hosts.drop_frames_for(1, Duration::from_secs(2)));
+            while responds() {
+                assert!(!cut.is_finished(), "the host has responded all the time");
+            }
+        });
+        wait();
     }
 }
