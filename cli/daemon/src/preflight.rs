@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, OnceLock},
+    time::{Duration, Instant},
 };
 
 use async_trait::async_trait;
@@ -21,9 +22,12 @@ use tokio::sync::Semaphore;
 /// Number of processes at a time that open a store with its password. Each needs 128 MiB for that.
 const STORE_JOBS_MAX: usize = 3;
 /// Time after which a further one starts all the same. A store that hangs must not block the others.
-const STORE_TURN_MAX: std::time::Duration = std::time::Duration::from_secs(10);
+const STORE_TURN_MAX: Duration = Duration::from_secs(10);
 /// Number of images whose platforms are remembered.
 const DESCRIBED_MAX: usize = 256;
+/// Time for which an image without platforms is remembered. Its registry may be back soon, but Docker Engine 20.10
+/// never lists those of a single OCI manifest.
+const UNLISTED_FOR: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct LocalHost {
@@ -31,8 +35,8 @@ pub(super) struct LocalHost {
     /// Set once the agent is open. Before that, the manager has not published any port here.
     ingress: OnceLock<muster_agent::ingress::Handle>,
     store_jobs: Semaphore,
-    /// Images with a digest whose platforms a registry has listed. These never change.
-    described: Mutex<BTreeMap<String, Resolution>>,
+    /// Images with a digest and the time of their query. Platforms that a registry has listed never change.
+    described: Mutex<BTreeMap<String, (Resolution, Instant)>>,
 }
 
 impl LocalHost {
@@ -58,16 +62,18 @@ impl Preflight for LocalHost {
         image: &str,
         login: Option<&RegistryCredentials>,
     ) -> Result<Resolution, ResolveError> {
-        if let Some(known) = self.described.locked().get(image) {
+        if let Some((known, at)) = self.described.locked().get(image)
+            && (!known.platforms.is_empty() || at.elapsed() < UNLISTED_FOR)
+        {
             return Ok(known.clone());
         }
         let found = self.executor.resolve(image, login).await?;
-        if image.contains('@') && !found.platforms.is_empty() {
+        if image.contains('@') {
             let mut described = self.described.locked();
             if described.len() == DESCRIBED_MAX {
                 described.clear();
             }
-            described.insert(image.to_owned(), found.clone());
+            described.insert(image.to_owned(), (found.clone(), Instant::now()));
         }
         Ok(found)
     }
