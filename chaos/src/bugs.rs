@@ -230,7 +230,13 @@ impl Check {
                     fs::remove_dir_all(out)?;
                 }
                 let mut run = Command::new("/proc/self/exe");
-                run.current_dir(root()).args("run --minutes 0 --seed 1 --engine embedded --muster target/debug/muster --out".split(' ')).arg(out).args(flags);
+                run.current_dir(root())
+                    .args(
+                        "run --seed 1 --engine embedded --muster target/debug/muster --out"
+                            .split(' '),
+                    )
+                    .arg(out)
+                    .args(flags);
                 let mut run = run
                     .stdout(Stdio::piped())
                     .stderr(log.try_clone()?)

@@ -88,7 +88,11 @@ pub fn run(options: &CompareOptions) -> Result<()> {
         order.rotate_left(1);
     }
     if options.only.is_empty() {
-        let table = report::table(&figures);
+        let table = format!(
+            "{}\nSwarm waits for three heartbeats of {} s, and Muster for its lease of 3 s.\n",
+            report::table(&figures),
+            options.swarm_heartbeat
+        );
         fs::write(out.join("compare.md"), &table)?;
         fs::write(out.join("compare.svg"), report::plot(&figures))?;
         println!(

@@ -194,7 +194,7 @@ pub fn run(options: &RunOptions) -> Result<bool> {
         let invariant = error
             .downcast_ref()
             .copied()
-            .unwrap_or(Invariant::Convergence);
+            .unwrap_or(Invariant::Completion);
         run.recorder.violation(
             invariant,
             format!("{error:#}").trim_start_matches(&format!("{invariant}: ")),

@@ -291,7 +291,7 @@ impl Turn<'_> {
             )?;
         }
         self.note(
-            "create a service through Docker's API",
+            "create a service with a digest and no replicas",
             "ms",
             (began.elapsed() / SERVICES).as_secs_f64() * 1e3,
         );

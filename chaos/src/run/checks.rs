@@ -57,6 +57,12 @@ pub(super) fn availability(run: &Run) {
         let Some(span) = record.spans(SpanKind::Planned).last() else {
             return Vec::new();
         };
+        let spares_database = ["deploy", "scale", "job", "restart"].contains(&span.name);
+        let writes = record
+            .failed_writes
+            .iter()
+            .filter(|(began, _)| spares_database && span.overlaps(*began, *began))
+            .map(|(began, error)| format!("{}: the write at {began:.1} s: {error}", span.name));
         let requests = record.requests.iter().filter(|request| {
             let is_closed = span.name == operations::REBOOT.name
                 || span.name == operations::DRAIN.name && request.entry == Entry::HostPort;
@@ -75,6 +81,7 @@ pub(super) fn availability(run: &Run) {
                     span.name, request.began, request.seconds
                 ))
             })
+            .chain(writes)
             .collect()
     });
 }

@@ -27,6 +27,7 @@ pub(super) enum Invariant {
     NoPanic,
     FlatUsage,
     Coverage,
+    Completion,
 }
 
 impl fmt::Display for Invariant {
@@ -44,6 +45,7 @@ impl fmt::Display for Invariant {
             Self::NoPanic => "no-panic",
             Self::FlatUsage => "flat-usage",
             Self::Coverage => "coverage",
+            Self::Completion => "completion",
         })
     }
 }
@@ -123,6 +125,8 @@ pub(super) struct Record {
     pub calls: Vec<Call>,
     /// Acknowledged rows.
     pub rows: Vec<u64>,
+    /// Start and error of each write that was not acknowledged.
+    pub failed_writes: Vec<(f64, String)>,
     /// Number of rows that were acknowledged when the last backup began.
     pub backed_up: Option<usize>,
     /// By the random id that each execution draws.

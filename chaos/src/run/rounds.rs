@@ -84,11 +84,19 @@ pub(super) fn play(
         misses: 0,
     };
     let has_time = || run.recorder.now() < f64::from(options.minutes) * 60.0;
+    // A later round can repair the cause of a violation.
+    let first = std::sync::Once::new();
+    let save_state = || {
+        if !run.recorder.record().violations.is_empty() {
+            first.call_once(|| run.save_state("after the first violation"));
+        }
+    };
     while has_time() || !planned.is_dealt() || !dealer.faults.is_dealt() {
         if (has_time() || !planned.is_dealt())
             && let Some(operation) = planned.draw(&mut dealer.rng, |_| true)
         {
             dealer.planned_round(operation)?;
+            save_state();
         }
         if has_time() || !dealer.faults.is_dealt() {
             dealer.fault_round(if has_time() {
@@ -96,6 +104,7 @@ pub(super) fn play(
             } else {
                 &LASTS_MS[..3]
             })?;
+            save_state();
         }
         if options.soak {
             thread::sleep(SOAK_REST);
@@ -155,12 +164,7 @@ impl<'a> Dealer<'a> {
             );
             Ok(())
         })?;
-        let was_clean = run.recorder.record().violations.is_empty();
         checks::availability(run);
-        // A later round can repair the cause.
-        if was_clean && !run.recorder.record().violations.is_empty() {
-            run.save_state("after the first violation");
-        }
         result
     }
 

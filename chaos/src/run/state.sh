@@ -17,5 +17,6 @@ show ip address
 show ip neighbour
 show ss -tanp
 show nft list ruleset
+grep 'panicked[ ]at' /var/lib/muster/agent/*.log
 show tail -n 200 /var/lib/muster/agent/*.log
 true

@@ -50,7 +50,7 @@ fn converged(run: &Run, desired: &DesiredState) -> Result<()> {
             .collect()
     };
     let before = tasks();
-    reality(run)?;
+    reality(run).context(Invariant::Convergence)?;
     let manager = &run.lab.machines[rand::random_range(0..MANAGERS)];
     let has_faults = run
         .recorder
@@ -115,7 +115,7 @@ pub(in crate::run) fn failover(run: &Run, lost: &Machine) -> Result<()> {
             .entry(name)
             .and_modify(|service| service.replicas = replicas);
     }
-    until(250, || processes(run, &desired))?;
+    until(250, || processes(run, &desired)).context(Invariant::Convergence)?;
     let manager = &run.lab.machines[(lost.index + 1) % MANAGERS];
     let reported = until(250, || {
         let (problems, name) = (problems(manager)?, &lost.name);

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lab::MANAGERS;
 use crate::run::{
     faults::clock_jump,
-    operations::JOB_SLOTS,
+    operations::{DRAIN, JOB_SLOTS, REBOOT},
     record::{Execution, Record, Span, SpanKind},
     services::SCHEDULE,
 };
@@ -96,7 +96,11 @@ fn is_repeated(record: &Record, executions: &[&Execution]) -> bool {
         // A manager with a bad link can let the lease of any node expire.
         let affects = |span: &Span| {
             span.host.is_some_and(|host| {
-                host == execution.host || host < MANAGERS && span.kind == SpanKind::Fault
+                if span.kind == SpanKind::Fault {
+                    host == execution.host || host < MANAGERS
+                } else {
+                    host == execution.host && [DRAIN.name, REBOOT.name].contains(&span.name)
+                }
             })
         };
         record

@@ -54,13 +54,19 @@ impl Database {
 pub(super) fn client(run: &Run) -> impl FnMut() + Send {
     let (mut kept, mut row, mut length) = (None, 0, 0);
     move || {
-        let connect = || Database::connect(run, rand::random_range(0..HOSTS)).ok();
-        let Some(mut database) = kept.take().or_else(connect) else {
-            return;
-        };
+        let connect = || Database::connect(run, rand::random_range(0..HOSTS));
         row += 1;
-        let Ok(new_length) = database.count(&format!("RPUSH rows {row}")) else {
-            return;
+        let began = run.recorder.now();
+        let written = kept
+            .take()
+            .map_or_else(connect, Ok)
+            .and_then(|mut database| Ok((database.count(&format!("RPUSH rows {row}"))?, database)));
+        let (new_length, database) = match written {
+            Ok(written) => written,
+            Err(error) => {
+                let failure = (began, format!("{error:#}"));
+                return run.recorder.record().failed_writes.push(failure);
+            }
         };
         run.recorder.record().rows.push(row);
         if new_length <= length {

@@ -14,6 +14,12 @@ pub(in crate::run) const FAULT: Fault = Fault {
 
 fn inject<'a>(strike: &'a Strike<'a>) -> Result<Option<Undo<'a>>> {
     let (lab, host) = (&strike.run.lab, strike.host);
+    // `no-panic` reads the daemon's log, which is not on this disk.
+    host.sh(&format!(
+        "grep 'panicked at' /var/lib/muster/agent/*.log >>'{}/{}-muster.log' || true",
+        strike.run.logs.display(),
+        host.name
+    ))?;
     host.power_off()?;
     host.wipe()?;
     undo(move || {
