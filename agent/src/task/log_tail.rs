@@ -21,19 +21,18 @@ pub(super) async fn log_tail(executor: &dyn Executor, container: &ContainerId) -
         tail: u32::try_from(lines_max).ok(),
         since: None,
     };
-    let lines = executor
-        .logs(container, options)
-        .filter_map(async |item| match item {
-            Ok(LogItem::Line(line)) => {
-                let text = String::from_utf8_lossy(&line.text);
-                Some(cut(
-                    text.trim_end_matches(['\r', '\n']).to_owned(),
-                    Evidence::TEXT_BYTES_MAX,
-                ))
-            }
-            Ok(LogItem::CaughtUp) | Err(_) => None,
-        });
-    let lines = lines.take(lines_max);
+    let lines = executor.logs(container, options).map(|item| match item {
+        Ok(LogItem::Line(line)) => {
+            let text = String::from_utf8_lossy(&line.text);
+            Some(cut(
+                text.trim_end_matches(['\r', '\n']).to_owned(),
+                Evidence::TEXT_BYTES_MAX,
+            ))
+        }
+        Ok(LogItem::CaughtUp) | Err(_) => None,
+    });
+    // An async closure here crashes incremental builds with Rust 1.95.
+    let lines = lines.filter_map(std::future::ready).take(lines_max);
     timeout(LOG_TAIL_MAX, lines.collect())
         .await
         .unwrap_or_default()
