@@ -200,14 +200,14 @@ impl Turn<'_> {
     fn outages(&mut self) -> Result<()> {
         const LOAD: &str = "for core in $(seq $(nproc)); do timeout 5 sh -c 'while :; do :; done' & done
             timeout 5 sh -c 'while :; do dd if=/dev/zero of=/var/lib/load bs=1M count=16 conv=fsync; done' || true; wait";
-        // An update can leave a host without tasks.
-        self.remove("app")?;
-        self.create("app", 20, 2)?;
         let lab = self.lab;
         for (work, seconds, script) in [
             ("a busy worker is cut off for 2 s, replaced", 2, LOAD),
             ("a worker is cut off for 6 s, replaced", 6, "sleep 8"),
         ] {
+            // An update or an outage can leave a host without tasks.
+            self.remove("app")?;
+            self.create("app", 20, 2)?;
             let before = self.tasks();
             ensure!(
                 !lab.machines[MANAGERS].find(ProcessKind::Task).is_empty(),
