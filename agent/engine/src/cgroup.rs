@@ -17,9 +17,10 @@ pub(crate) const ROOT: &str = "/sys/fs/cgroup";
 /// Parent of the cgroups of all containers of this host.
 pub(crate) const PARENT: &str = "muster";
 
-/// Delay and maximum number of attempts to remove a cgroup whose processes are exiting.
+/// Delay and maximum number of attempts to remove a cgroup whose processes are exiting. The last one unmounts the
+/// container's layers, for which the kernel syncs the whole file system below them.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
-const ATTEMPTS_MAX: u32 = 200;
+const ATTEMPTS_MAX: u32 = 2_000;
 
 /// Returns whether the host has only cgroup v2.
 pub(crate) fn is_unified() -> bool {
@@ -87,16 +88,17 @@ pub(crate) fn kill(id: &str) {
     }
 }
 
-/// Kills what is left in the container's cgroups, and removes them.
-pub(crate) fn remove(id: &str) {
+/// Kills what is left in the container's cgroups, and removes them. Returns whether they are gone.
+pub(crate) fn remove(id: &str) -> bool {
     for _ in 0..ATTEMPTS_MAX {
         kill(id);
         let dirs = dirs(id).into_iter().filter(|dir| dir.exists());
         if dirs.filter(|dir| !remove_tree(dir)).count() == 0 {
-            return;
+            return true;
         }
         sleep(RETRY_DELAY);
     }
+    false
 }
 
 /// Removes a cgroup with those that the container has made below it. Returns whether it is gone.

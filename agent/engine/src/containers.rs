@@ -276,12 +276,11 @@ impl Containers {
             }
             sleep(POLL_INTERVAL);
         }
-        if is_locked(&dir).map_err(failed)? {
+        if is_locked(&dir).map_err(failed)? || !cgroup::remove(id) {
             return Err(Error::Failed(format!(
                 "the process of the container {id} does not exit; it may wait for a disk or a network file system"
             )));
         }
-        cgroup::remove(id);
         let gone = self.dir.join(format!("{GONE}{id}"));
         match fs::rename(&dir, &gone) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
