@@ -847,7 +847,7 @@ fn a_job_that_is_scaled_up_while_a_task_stops_keeps_its_limit() {
     assert_eq!(run.completed, (1..=3).map(Slot::Number).collect());
 }
 
-/// The first slot is free again, but the task of the second has not heard that it must stop.
+/// The first slot is free again, but the task of the second has not received the order to stop.
 #[test]
 fn a_job_counts_a_stopping_task_in_a_higher_slot() {
     let mut world = world(SIZES[0]);
