@@ -22,12 +22,17 @@ pub(crate) fn tree(dir: &Path) -> io::Result<()> {
         moved: 0,
     };
     // An interrupted removal leaves the second directory.
-    if dir != flat.dir && dir.exists() {
+    while dir != flat.dir && dir.exists() {
         // A disk may be too full for another directory.
         if fs::create_dir_all(&flat.dir).is_err() {
             return fs::remove_dir_all(dir);
         }
-        flat.take(dir)?;
+        match flat.take(dir) {
+            Ok(()) => break,
+            // Another removal or a sweep has removed the second directory.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
     }
     for pass in 1.. {
         let result = flat.clear().and_then(|()| fs::remove_dir(&flat.dir));
@@ -108,5 +113,22 @@ mod tests {
         tree(&top).expect("removed");
         assert!(!top.exists());
         tree(&top).expect("nothing to remove");
+    }
+
+    #[test]
+    fn a_concurrent_sweep_fails_no_removal() {
+        let root = tempfile::tempdir().expect("a directory");
+        let dir = root.path().join("0");
+        thread::scope(|scope| {
+            let owner = scope.spawn(|| {
+                for _ in 0..500 {
+                    fs::create_dir(&dir).expect("the last one is gone");
+                    tree(&dir).expect("removed");
+                }
+            });
+            while !owner.is_finished() {
+                drop(fs::remove_dir(dir.with_extension("removed")));
+            }
+        });
     }
 }

@@ -60,7 +60,7 @@ impl Scratch {
 
     /// Removes the directory with everything in it. Blocks.
     pub(crate) fn remove(mut self) -> io::Result<()> {
-        self.lock = None;
+        let _lock = self.lock.take();
         remove::tree(&self.dir)
     }
 }
