@@ -13,6 +13,7 @@ use std::{
 use muster_core::state::State;
 use muster_proto::{unlock_key::UnlockKey, v1::dispatcher_server::DispatcherServer};
 use muster_types::{
+    election_timeout::ElectionTimeout,
     id::{ClusterId, NodeId},
     lock::MutexExt,
     registry::{Registry, RegistryCredentials},
@@ -60,6 +61,7 @@ pub struct Config {
     /// Decrypts the secrets in the state.
     pub cluster_key: ClusterKey,
     pub preflight: Arc<dyn Preflight>,
+    pub election_timeout: ElectionTimeout,
 }
 
 /// Everything that the services of this manager need.

@@ -18,6 +18,7 @@ use muster_types::{
     assignment::TaskReport,
     cluster::ClusterSpec,
     container::ContainerSpec,
+    election_timeout::ElectionTimeout,
     endpoint::{EndpointSpec, Protocol},
     id::{ClusterId, NodeId, ServiceId},
     isolation::OnIsolation,
@@ -78,6 +79,7 @@ fn config(dir: &Path) -> Config {
         advertise_addr: "127.0.0.1:7377".into(),
         cluster_key: ClusterKey::generate().expect("random bytes"),
         preflight: Arc::new(NoHost),
+        election_timeout: ElectionTimeout::DEFAULT,
     }
 }
 

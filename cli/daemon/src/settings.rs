@@ -5,6 +5,8 @@ use std::{
     path::PathBuf,
 };
 
+use muster_types::election_timeout::ElectionTimeout;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
     Text,
@@ -46,6 +48,7 @@ pub struct Settings {
     pub docker_api_read_only_socket: Option<PathBuf>,
     /// Address at which Prometheus reads metrics.
     pub metrics_addr: Option<SocketAddr>,
+    pub election_timeout: ElectionTimeout,
     pub log_format: LogFormat,
     /// Filter of the log. The default is `RUST_LOG`, or else `info,openraft=off`.
     pub log_level: Option<String>,
@@ -72,6 +75,7 @@ impl Settings {
             docker_api_socket: None,
             docker_api_read_only_socket: None,
             metrics_addr: None,
+            election_timeout: ElectionTimeout::DEFAULT,
             log_format: LogFormat::Text,
             log_level: None,
             commit: None,

@@ -135,6 +135,7 @@ fn settings(args: standalone::daemon::Args, commit: Option<&'static str>) -> Set
         docker_api_socket: args.api_socket,
         docker_api_read_only_socket: args.api_read_only_socket,
         metrics_addr: args.metrics_addr,
+        election_timeout: args.election_timeout,
         log_format: match args.log_format {
             Format::Text => LogFormat::Text,
             Format::Json => LogFormat::Json,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::ValueEnum;
-use muster_types::{node::PORT_DEFAULT, parse};
+use muster_types::{election_timeout::ElectionTimeout, node::PORT_DEFAULT, parse};
 
 /// Defaults of `--data-dir` and `--docker-socket`.
 pub const DATA_DIR: &str = "/var/lib/muster";
@@ -88,6 +88,16 @@ pub struct Args {
     /// Address at which Prometheus reads metrics; everybody who reaches it can read them
     #[arg(long, value_name = "IP:PORT")]
     pub metrics_addr: Option<SocketAddr>,
+
+    /// Time without contact with a leader before this manager stands for election, from 500ms to 2s
+    #[arg(
+        long,
+        env = "MUSTER_ELECTION_TIMEOUT",
+        hide_env_values = true,
+        value_name = "DURATION"
+    )]
+    #[arg(default_value_t = ElectionTimeout::DEFAULT)]
+    pub election_timeout: ElectionTimeout,
 
     /// Format of the log on standard error
     #[arg(long, value_enum, default_value = "text")]

@@ -11,8 +11,8 @@ use crate::{
     raft::{election, leadership::Leadership},
 };
 
-/// Longer than an election takes if a majority is up.
-const ELECTION_MAX: Duration = Duration::from_secs(2);
+/// Longer than an election takes after its timeout, if a majority is up.
+const ELECTION_MAX: Duration = Duration::from_millis(1_500);
 
 /// Callers within this time share one response. Otherwise each of them would cost every manager a
 /// message.
@@ -25,7 +25,8 @@ impl Handle {
         // The channel closes when this manager stops, which says nothing about the others.
         let led = async { drop(leadership.wait_for(Leadership::is_known).await) };
         let factor = election::stretch(self.replica.read(|state| state.nodes().len()));
-        let missed = async { tokio::join!(sleep(ELECTION_MAX * factor), self.probe_managers()).1 };
+        let election = self.config.election_timeout.duration() + ELECTION_MAX;
+        let missed = async { tokio::join!(sleep(election * factor), self.probe_managers()).1 };
         tokio::select! {
             biased;
             () = led => None,

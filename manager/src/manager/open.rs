@@ -300,7 +300,8 @@ pub(super) async fn start(
     let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
     let (disk_space, disk_watcher) =
         disk_watch::new(platform.disk.clone(), config.data_dir.clone());
-    let (leading, leadership, quorum_contact) = leadership::new(raft.clone(), contact.clone());
+    let (leading, leadership, quorum_contact) =
+        leadership::new(raft.clone(), contact.clone(), config.election_timeout);
     let (proposals, queue) = mpsc::channel(proposer::QUEUED_MAX);
     let (read_index, readers) = mpsc::channel(read_index::WAITING_MAX);
     let replica = Replica::new(
@@ -357,6 +358,7 @@ pub(super) async fn start(
         stop.clone(),
     )));
     let election = election::Service {
+        timeout: config.election_timeout,
         shared,
         raft: raft.clone(),
         members: members.clone(),

@@ -15,6 +15,7 @@ use muster_core::command::{Command, CommandEntry, CommandOutcome, LOG_FORMAT};
 use muster_types::{
     assignment::TaskReport,
     cluster::ClusterSpec,
+    election_timeout::ElectionTimeout,
     endpoint::Protocol,
     id::{ClusterId, NodeId, ServiceId, TaskId},
     pin::{Resolution, ResolveError},
@@ -109,6 +110,7 @@ fn config(dir: &Path) -> Config {
         advertise_addr: "127.0.0.1:7377".into(),
         cluster_key: ClusterKey::generate().expect("random bytes"),
         preflight: Arc::new(NoHost),
+        election_timeout: ElectionTimeout::DEFAULT,
     }
 }
 

@@ -7,6 +7,7 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
+use muster_types::election_timeout::ElectionTimeout;
 use openraft::ServerState;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -14,18 +15,15 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     platform::Random,
     raft::{
-        LEASE, Metrics, Raft, last_contact::LastContact, leadership::MISSED_AFTER,
+        LEASE, Metrics, Raft, last_contact::LastContact, leadership::missed_after,
         members::Members, shared::SharedState,
     },
     storage::disk_space::DiskSpace,
 };
 
-/// Election timeout. Longer than openraft's leader lease, during which voters reject every
-/// candidate.
-const ELECTION_TIMEOUT: Range<Duration> = Duration::from_millis(500)..MISSED_AFTER;
 /// Timeout after an election without a winner. Long enough to write votes to a slow disk.
 const AGAIN: Range<Duration> = Duration::from_millis(200)..Duration::from_millis(700);
-const _: () = assert!(LEASE.as_millis() < ELECTION_TIMEOUT.start.as_millis());
+const _: () = assert!(LEASE.as_millis() < ElectionTimeout::DEFAULT.duration().as_millis());
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ElectionRole {
@@ -67,6 +65,7 @@ pub(crate) struct Service {
     pub(crate) shared: Arc<SharedState>,
     pub(crate) contact: LastContact,
     pub(crate) disk_space: DiskSpace,
+    pub(crate) timeout: ElectionTimeout,
     pub(crate) random: Arc<dyn Random>,
 }
 
@@ -83,7 +82,8 @@ impl Service {
     async fn watch(&self) -> Option<()> {
         let mut metrics = self.raft.metrics();
         let mut since = Instant::now();
-        let mut range = ELECTION_TIMEOUT;
+        let first = self.timeout.duration()..missed_after(self.timeout);
+        let mut range = first.clone();
         loop {
             let now = part(&metrics.borrow_and_update());
             match now {
@@ -92,7 +92,7 @@ impl Service {
                         .wait_for(|now| part(now) != ElectionRole::None)
                         .await
                         .ok()?;
-                    (since, range) = (Instant::now(), ELECTION_TIMEOUT);
+                    (since, range) = (Instant::now(), first.clone());
                 }
                 ElectionRole::Alone => {
                     self.raft.trigger().elect().await.ok()?;
@@ -104,7 +104,7 @@ impl Service {
                 ElectionRole::Voter => {
                     let last_seen = self.contact.leader();
                     if last_seen > since {
-                        (since, range) = (last_seen, ELECTION_TIMEOUT);
+                        (since, range) = (last_seen, first.clone());
                     }
                     let nodes = self.shared.read(|state| state.nodes().len());
                     let until = since + self.random.duration(range.clone()) * stretch(nodes);

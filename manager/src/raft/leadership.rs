@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use muster_types::version::Term;
+use muster_types::{election_timeout::ElectionTimeout, version::Term};
 use openraft::ServerState;
 use tokio::{
     sync::watch,
@@ -25,11 +25,16 @@ const REPORT_AFTER: Duration = Duration::from_millis(5);
 /// A leader without responses from a majority for this long has been replaced, or cannot change
 /// anything.
 const ALONE_MAX: Duration = Duration::from_secs(2);
-/// A leader that was silent for this long is considered lost. By then, every manager that can stand
-/// for election does so.
-pub(crate) const MISSED_AFTER: Duration = Duration::from_millis(900);
+/// Width of the range from which a manager draws its election timeout.
+const ELECTION_JITTER: Duration = Duration::from_millis(400);
 /// Interval between checks while no event arrives.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns the silence after which a leader is considered lost. By then, every manager that can stand
+/// for election does so.
+pub(crate) fn missed_after(timeout: ElectionTimeout) -> Duration {
+    timeout.duration() + ELECTION_JITTER
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Leadership {
@@ -60,7 +65,7 @@ impl Leadership {
         }
     }
 
-    fn of(metrics: &Metrics, contact: &LastContact) -> Self {
+    fn of(metrics: &Metrics, contact: &LastContact, timeout: ElectionTimeout) -> Self {
         let leader_id = *metrics.vote.leader_id();
         let term = term_of(leader_id);
         match metrics.current_leader {
@@ -78,7 +83,7 @@ impl Leadership {
             }
             // A silent leader counts as none, because this manager may not stand for election, or
             // may be unable to win one.
-            Some(_) if contact.leader().elapsed() > MISSED_AFTER => Leadership::Nobody,
+            Some(_) if contact.leader().elapsed() > missed_after(timeout) => Leadership::Nobody,
             Some(leader) => match metrics.membership_config.membership().get_node(&leader) {
                 Some(peer) => Leadership::Other {
                     term,
@@ -187,6 +192,7 @@ async fn await_leader(
 pub(crate) struct Service {
     raft: Raft,
     contact: LastContact,
+    timeout: ElectionTimeout,
     leadership: watch::Sender<Leadership>,
     quorum_contact: watch::Sender<Option<Instant>>,
 }
@@ -194,6 +200,7 @@ pub(crate) struct Service {
 pub(crate) fn new(
     raft: Raft,
     contact: LastContact,
+    timeout: ElectionTimeout,
 ) -> (Service, watch::Receiver<Leadership>, QuorumContact) {
     let ((leadership, led), (quorum_contact, reported)) =
         (watch::channel(Leadership::default()), watch::channel(None));
@@ -206,6 +213,7 @@ pub(crate) fn new(
         Service {
             raft,
             contact,
+            timeout,
             leadership,
             quorum_contact,
         },
@@ -232,7 +240,7 @@ impl Service {
 
     fn publish(&self, metrics: &Metrics) {
         let (now, confirmed) = (
-            Leadership::of(metrics, &self.contact),
+            Leadership::of(metrics, &self.contact, self.timeout),
             latest_contact(metrics, &self.contact),
         );
         self.leadership.send_if_modified(|held| {

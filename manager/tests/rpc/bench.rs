@@ -26,6 +26,7 @@ use muster_types::{
     as_written::AsWritten,
     cluster::ClusterSpec,
     container::ContainerSpec,
+    election_timeout::ElectionTimeout,
     endpoint::{EndpointSpec, PortConfig, Protocol, PublishMode},
     id::{ClusterId, NodeId},
     isolation::OnIsolation,
@@ -213,6 +214,7 @@ impl Bench {
             advertise_addr: "127.0.0.1:7377".to_owned(),
             cluster_key: key.clone(),
             preflight: host.clone(),
+            election_timeout: ElectionTimeout::DEFAULT,
         };
         let (platform, begin) = (
             Platform::of_host(Arc::new(SingleNodeTransport)),

@@ -34,6 +34,7 @@ use muster_types::{
     as_written::AsWritten,
     cluster::ClusterSpec,
     container::ContainerSpec,
+    election_timeout::ElectionTimeout,
     endpoint::{EndpointSpec, Protocol},
     id::{ClusterId, NodeId, ServiceId},
     isolation::OnIsolation,
@@ -377,6 +378,7 @@ impl TestManager {
             advertise_addr: self.address.clone(),
             cluster_key: ClusterKey::generate().unwrap(),
             preflight: Arc::new(NoHost),
+            election_timeout: ElectionTimeout::DEFAULT,
         };
         let calls = FilteredTransport {
             short: Grpc::new(self.connect()),

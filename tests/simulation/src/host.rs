@@ -15,6 +15,7 @@ use muster_manager::{
     platform::{self, clock::Clock, connect::Stream, preflight::Preflight},
 };
 use muster_types::{
+    election_timeout::ElectionTimeout,
     endpoint::Protocol,
     id::{ClusterId, NodeId},
     lock::MutexExt,
@@ -275,6 +276,7 @@ fn config(raft_id: u64) -> Config {
         advertise_addr: address(raft_id),
         cluster_key: ClusterKey::from_bytes(&[7; 32]).expect("a key of 32 bytes"),
         preflight: Arc::new(NoHost),
+        election_timeout: ElectionTimeout::DEFAULT,
     }
 }
 

@@ -56,6 +56,7 @@ pub(super) async fn open(
         advertise_addr: record.advertise_addr.clone(),
         cluster_key: record.cluster_key()?,
         preflight: Arc::clone(preflight) as _,
+        election_timeout: environment.settings.election_timeout,
     };
     let transport = Arc::new(Grpc::new(Arc::new(TlsDialer::new(keeper.clone()))));
     let manager = Manager::open(config, Platform::of_host(transport), beginning).await?;

@@ -34,6 +34,7 @@ use muster_proto::v1::{
 use muster_types::{
     assignment::{AGENT_MESSAGE_BYTES_MAX, SESSION_PROTOCOL},
     cluster::ClusterSpec,
+    election_timeout::ElectionTimeout,
     endpoint::Protocol,
     id::{NodeId, ServiceId, TaskId},
     node::{Availability, NodeSpec, Role},
@@ -142,6 +143,7 @@ impl RunningManager {
             advertise_addr: "127.0.0.1:7377".to_owned(),
             cluster_key,
             preflight: Arc::new(NoHost),
+            election_timeout: ElectionTimeout::DEFAULT,
         };
         let begin = Start::Cluster(begun.bootstrap);
         let outside = Platform::of_host(Arc::new(SingleNodeTransport));
