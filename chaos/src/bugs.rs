@@ -18,6 +18,9 @@ use crate::{lab::output, options::cargo};
 pub struct BugsOptions {
     /// Only the bugs whose names begin with one of these, such as 07
     names: Vec<String>,
+    /// Use only tests of the gate, also for the bugs that prove an invariant of `run`
+    #[arg(long)]
+    gate: bool,
 }
 
 #[derive(Debug)]
@@ -55,10 +58,10 @@ fn git_apply(flags: &[&str], patch: &Path) -> Result<()> {
     .map(drop)
 }
 
-fn bank() -> Result<Vec<Bug>> {
+fn bank(gate: bool) -> Result<Vec<Bug>> {
     let read = |entry: std::io::Result<fs::DirEntry>| {
         let path = entry?.path();
-        Bug::read(&path).with_context(|| format!("cannot read {}", path.display()))
+        Bug::read(&path, gate).with_context(|| format!("cannot read {}", path.display()))
     };
     let mut bugs = fs::read_dir(root().join("chaos/bugs"))?
         .map(read)
@@ -69,7 +72,7 @@ fn bank() -> Result<Vec<Bug>> {
 
 /// Returns whether every bug was caught.
 pub fn run(options: &BugsOptions, runtime: &tokio::runtime::Runtime) -> Result<bool> {
-    let mut bugs = bank()?;
+    let mut bugs = bank(options.gate)?;
     for name in &options.names {
         ensure!(
             bugs.iter().any(|bug| bug.name.starts_with(name)),
@@ -110,7 +113,7 @@ pub fn run(options: &BugsOptions, runtime: &tokio::runtime::Runtime) -> Result<b
             )
         })
     };
-    // The control of the invariants is the short run in the test command.
+    // The control of the invariants is the short run in the full tier.
     for bug in bugs
         .iter()
         .filter(|bug| matches!(bug.check, Check::Test(_)))
@@ -148,7 +151,7 @@ pub fn run(options: &BugsOptions, runtime: &tokio::runtime::Runtime) -> Result<b
 }
 
 impl Bug {
-    fn read(path: &Path) -> Result<Self> {
+    fn read(path: &Path, gate: bool) -> Result<Self> {
         let patch = fs::read_to_string(path)?;
         let values = |key: &'static str| {
             patch
@@ -183,7 +186,10 @@ impl Bug {
             path: path.to_owned(),
             area: value("Area: ")?,
             mistake: value("Mistake: ")?,
-            check: check(&value("Check: ")?)?,
+            check: match values("Gate: ").next() {
+                Some(line) if gate => check(line)?,
+                Some(_) | None => check(&value("Check: ")?)?,
+            },
         })
     }
 }
@@ -193,12 +199,10 @@ impl Check {
     fn run(&self, out: &Path) -> Result<Option<String>> {
         let mut log = File::create(out.with_extension("log"))?;
         let mut cargo = cargo();
-        // With `CI`, a test that cannot run here would fail, and count as a catch.
         cargo
             .current_dir(root())
             .env("CARGO_INCREMENTAL", "1")
             .env("CARGO_TARGET_DIR", root().join("target"))
-            .env_remove("CI")
             .env_remove("UPDATE_EXPECT")
             .stderr(log.try_clone()?);
         match self {
@@ -266,8 +270,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn every_bug_names_a_test_of_the_gate() {
+        for bug in bank(true).unwrap() {
+            assert!(matches!(bug.check, Check::Test(_)), "{}", bug.name);
+        }
+    }
+
+    #[test]
     fn every_bug_applies_to_the_present_code() {
-        let bugs = bank().unwrap();
+        muster_lab::require!(muster_lab::require::command(&["git", "--version"]));
+        let bugs = bank(false).unwrap();
         assert!(bugs.len() >= 30);
         for bug in bugs {
             git_apply(&["--check"], &bug.path)

@@ -1,16 +1,13 @@
 //! A daemon under test with its command line. It is a child of this process and is killed with it,
 //! so it is never looked up by name.
 
-use std::{net::Ipv4Addr, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use anyhow::{Context, bail};
-use muster_processes::{Daemon, DaemonAddress, PORT};
+use muster_processes::{Daemon, DaemonAddress};
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    cli::{CommandOutcome, MusterCli},
-    hosts::Hosts,
-};
+use crate::cli::{CommandOutcome, MusterCli};
 
 /// Maximum time from the start of the process to its first response. Recovery takes milliseconds, but
 /// longer on a busy machine.
@@ -25,18 +22,6 @@ const PANIC: &str = "panicked at";
 pub(crate) struct Manager {
     pub daemon: Daemon,
     pub muster: MusterCli,
-}
-
-impl Hosts {
-    /// Returns the address of a daemon on a host. It listens on all of the host's addresses.
-    #[must_use]
-    pub fn place(&self, host: usize) -> DaemonAddress {
-        DaemonAddress {
-            prefix: self.prefix(host).into(),
-            listen: (Ipv4Addr::UNSPECIFIED, PORT).into(),
-            address: (self.address(host), PORT).into(),
-        }
-    }
 }
 
 impl Manager {

@@ -17,6 +17,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use muster_lab::hosts::{self, Hosts};
 use nix::sched::{CloneFlags, unshare};
 
 pub(crate) use self::{
@@ -25,7 +26,6 @@ pub(crate) use self::{
     machine::{Disk, Machine, Software},
     process::{Process, ProcessKind, mebibytes},
 };
-use crate::hosts::{self, Hosts};
 
 pub(crate) const HOSTS: usize = 5;
 /// The first hosts are the managers.

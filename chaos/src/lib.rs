@@ -17,7 +17,6 @@ pub mod compare;
 mod daemon;
 mod fault;
 mod history;
-pub mod hosts;
 pub mod kill_daemon;
 pub mod lab;
 pub mod managers;

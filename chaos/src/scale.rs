@@ -58,7 +58,7 @@ pub fn run(options: &ScaleOptions) -> Result<bool> {
         options.lost < options.nodes.div_ceil(2),
         "--lost must be less than half of --nodes, or no task is replaced"
     );
-    crate::hosts::present().map_err(anyhow::Error::msg)?;
+    muster_lab::hosts::present().map_err(anyhow::Error::msg)?;
     let binary = options::binary(options.muster.as_deref())?;
     lab::isolate()?;
     // A connection to one of these addresses also comes from it. Managers limit the handshakes of each address.
@@ -66,7 +66,7 @@ pub fn run(options: &ScaleOptions) -> Result<bool> {
     let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
     // The guardian of a host removes the directory, however this process exits.
-    let hosts = crate::hosts::Hosts::make(1);
+    let hosts = muster_lab::hosts::Hosts::make(1);
     let mut managers = Managers::start(&binary, hosts.dir())?;
     let result = measure(options, &mut managers);
     if !matches!(result, Ok(true)) {

@@ -4,6 +4,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, bail};
+use muster_lab::hosts::{self, Hosts};
 use muster_processes::Loopback;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
@@ -12,7 +13,6 @@ use crate::{
     cli::MusterCli,
     daemon::Manager,
     fault::{Fault, FaultKind, InjectedFault},
-    hosts::{self, Hosts},
 };
 
 pub(crate) const MANAGERS: usize = 3;

@@ -217,7 +217,7 @@ mod tests {
         alike(app::plain()).try_get_matches_from(words).err()
     }
 
-    #[test]
+    #[muster_lab::test(full)]
     fn a_number_that_cannot_be_is_rejected_by_its_flag() {
         each(is_number, NUMBERS_KNOWN, |path, flag| {
             for value in [
@@ -407,7 +407,7 @@ mod tests {
     }
 
     /// Relations between flags depend on their values, not on their presence.
-    #[test]
+    #[muster_lab::test(full)]
     fn a_switch_that_is_off_is_as_one_that_is_left_out() {
         let mut all = Vec::new();
         commands(&app::plain(), &["muster".to_owned()], &mut all);

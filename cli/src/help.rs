@@ -171,7 +171,7 @@ mod tests {
         walk(&app::plain(), &[], &check);
     }
 
-    #[test]
+    #[muster_lab::test(full)]
     fn examples_stand_as_they_are_written() {
         pages(|name, command, page| {
             let after = command
@@ -201,7 +201,7 @@ mod tests {
         lines.join("\n").replace(FIXED_SPACE, " ")
     }
 
-    #[test]
+    #[muster_lab::test(full)]
     fn text_is_wrapped_once() {
         pages(|name, command, page| {
             let after = command.get_after_help().map(fixed).unwrap_or_default();
@@ -214,7 +214,7 @@ mod tests {
         });
     }
 
-    #[test]
+    #[muster_lab::test(full)]
     fn a_switch_is_shown_without_its_value() {
         pages(|name, _, page| assert!(!page.contains("BOOL>]"), "{name}:\n{page}"));
     }

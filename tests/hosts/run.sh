@@ -59,7 +59,7 @@ if is_chosen install || is_chosen upgrade; then
     [ "$fresh" = yes ] || misused "the steps install and upgrade need new hosts; leave --continue out, or name other steps"
 fi
 if is_chosen volumes; then
-    PATH=$PATH:$repository/target/backup-tools/bin
+    PATH=$PATH:$repository/target/tools/conda/bin
     command -v minio >/dev/null || misused "the step volumes needs minio"
     [ -e "$repository/target/shop/postgres.tar" ] || misused "the step volumes needs \`deploy/examples/shop/images.sh target/shop\`"
 fi

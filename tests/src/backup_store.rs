@@ -2,37 +2,23 @@
 
 use std::{
     fs,
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Child, Command, Stdio},
 };
 
-use muster_chaos::hosts::Hosts;
+use muster_lab::{hosts::Hosts, wait};
 use nix::unistd::Pid;
 
-use crate::{daemon::Daemon, wait};
+use crate::daemon::Daemon;
 
 const USER: &str = "muster";
 const SECRET: &str = "not/a+secret";
 
-/// Returns a program from `PATH`, unless CI has installed it beside the build.
-#[must_use]
-pub fn program(name: &str) -> String {
-    let installed = format!(
-        "{}/../target/backup-tools/bin/{name}",
-        env!("CARGO_MANIFEST_DIR")
-    );
-    if Path::new(&installed).exists() {
-        installed
-    } else {
-        name.to_owned()
-    }
-}
-
 pub fn present() -> Result<(), String> {
-    muster_require::command(&[&program("minio"), "--version"])?;
-    muster_require::command(&[&program("restic"), "version"])?;
-    muster_require::command(&["curl", "--version"])?;
-    muster_require::command(&["rsync", "--version"])
+    muster_lab::require::command(&["minio", "--version"])?;
+    muster_lab::require::command(&["restic", "version"])?;
+    muster_lab::require::command(&["curl", "--version"])?;
+    muster_lab::require::command(&["rsync", "--version"])
 }
 
 /// Runs a command that must succeed, and returns its output.
@@ -93,7 +79,7 @@ impl S3Server {
             format!("AWS_ACCESS_KEY_ID={USER}\nAWS_SECRET_ACCESS_KEY={SECRET}\n"),
         )
         .expect("a file");
-        let mut minio = hosts.command(host, &program("minio"));
+        let mut minio = hosts.command(host, "minio");
         minio
             .args(["server", "--quiet", "--address", &address])
             .arg(dir.join("data"))
@@ -171,7 +157,7 @@ impl S3Server {
         let mut restic = Command::new("nsenter");
         restic
             .arg(format!("--net=/run/netns/{}", self.namespace))
-            .arg(program("restic"));
+            .arg("restic");
         restic.args([
             "--password-file",
             "store.password",

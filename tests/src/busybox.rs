@@ -7,13 +7,13 @@ use std::{
 };
 
 use muster::demo::image::{Image, digest_of};
+use muster_lab::wait;
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
 use crate::{
     daemon::CommandOutput,
     site::{self, HostCluster},
-    wait,
 };
 
 const BUSYBOX: &str = "/bin/busybox";
@@ -22,7 +22,7 @@ const SERVE: &str = "#!/bin/sh\ntrap 'exit 0' TERM\nhostname >/tmp/index.html\nh
 
 pub fn present() -> Result<(), String> {
     site::present()?;
-    muster_require::command(&[BUSYBOX, "true"])
+    muster_lab::require::static_busybox()
 }
 
 /// The files of an image: busybox with the users root and app (1000), and what a test adds.
@@ -178,9 +178,8 @@ impl BusyboxCluster {
                 &format!("--constraint node.id=={}", node.node_id()),
             );
         }
-        let mut words = vec!["service", "create", "--quiet", "--name", name];
-        words.extend(rest.split_whitespace().chain(arguments.iter().copied()));
-        self.cluster[0].ok(&words);
+        let words: Vec<_> = rest.split_whitespace().collect();
+        self.create_service(name, &[&words, arguments].concat());
     }
 
     /// Runs a script in a task of the service.

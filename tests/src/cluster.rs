@@ -2,12 +2,13 @@
 
 use std::ops::{Index, IndexMut};
 
-use muster_chaos::hosts::Hosts;
+use muster_lab::hosts::Hosts;
 pub use muster_processes::Loopback;
+use muster_proto::v1::{NodeState, Role};
 
 use crate::{
+    control::until_nodes,
     daemon::{Daemon, Engine},
-    wait,
 };
 
 #[derive(Debug)]
@@ -65,14 +66,9 @@ impl Cluster {
 
     /// Waits until node `via` reports that all nodes are ready.
     pub fn wait_ready(&self, via: usize) {
-        wait::until("all nodes to be ready", || {
-            let shown = self[via].run(&["node", "ls", "--format", "{{.Status}}"]);
-            let ready = shown.stdout.lines().filter(|line| *line == "Ready").count();
-            if shown.status.success() && ready == self.nodes.len() {
-                Ok(())
-            } else {
-                Err(shown)
-            }
+        until_nodes(&self[via], "all nodes to be ready", |nodes| {
+            let ready = nodes.iter().filter(|node| node.state() == NodeState::Ready);
+            (ready.count() == self.nodes.len()).then_some(())
         });
     }
 
@@ -87,35 +83,26 @@ impl Cluster {
 
     /// Waits until node `via` reports `managers` reachable managers, including a leader.
     pub fn wait_managers(&self, via: usize, managers: usize) {
-        wait::until(
-            "all managers to be reachable, one of them the leader",
-            || {
-                let shown = self[via].run(&["node", "ls", "--format", "{{.ManagerStatus}}"]);
-                let count =
-                    |status: &str| shown.stdout.lines().filter(|line| *line == status).count();
-                let reachable =
-                    count("Leader") == 1 && count("Leader") + count("Reachable") == managers;
-                if shown.status.success() && reachable {
-                    Ok(())
-                } else {
-                    Err(shown)
-                }
-            },
-        );
+        until_nodes(&self[via], "a leader that reaches all managers", |nodes| {
+            let leaders = nodes.iter().filter(|node| node.leader).count();
+            let followers = nodes.iter().filter(|node| {
+                let votes = node
+                    .manager
+                    .is_some_and(|manager| manager.voter && manager.reachable);
+                votes && !node.leader && node.role() == Role::Manager
+            });
+            (leaders == 1 && leaders + followers.count() == managers).then_some(())
+        });
     }
 
     /// Waits until node `via` reports a leader, and returns that leader.
     #[must_use]
     pub fn leader_by(&self, via: usize) -> usize {
-        wait::until("a leader", || {
-            let shown = self[via].run(&["node", "ls", "--format", "{{.ID}} {{.ManagerStatus}}"]);
-            let leader = shown
-                .stdout
-                .lines()
-                .find_map(|line| line.strip_suffix(" Leader"));
-            let number =
-                leader.and_then(|id| self.nodes.iter().position(|node| node.node_id() == id));
-            number.ok_or(shown)
+        until_nodes(&self[via], "a leader", |nodes| {
+            let leader = nodes.iter().find(|node| node.leader)?;
+            self.nodes
+                .iter()
+                .position(|node| node.node_id() == leader.id)
         })
     }
 

@@ -2,28 +2,31 @@
 
 use std::{
     io::Write as _,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::TcpListener,
     ops::Deref,
     path::{Path, PathBuf},
     process::{Command, ExitStatus, Stdio},
 };
 
-pub use muster_processes::{DaemonAddress, PORT};
-use nix::sys::signal::Signal;
-
-use crate::{
-    engine::{docker, embedded::EngineDir},
+use muster_lab::{
+    reserve_address,
+    sandbox::{self, Timers},
     wait,
 };
+use nix::sys::signal::Signal;
+
+use crate::engine::{docker, embedded::EngineDir};
+
+pub use muster_processes::{DaemonAddress, PORT};
 
 /// Number of characters of a node's id in the names of its nftables rules.
 const TABLE_CHARS: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Engine {
-    /// The machine's engine.
+    /// Docker Engine at the usual socket.
     Docker,
-    /// An engine that the test may stop. See [`crate::private_engine`].
+    /// Docker Engine of a test host.
     DockerAt(PathBuf),
     /// The daemon's own.
     Embedded,
@@ -47,16 +50,6 @@ pub struct Daemon {
     _dir: tempfile::TempDir,
 }
 
-/// Returns a TCP port that is currently free.
-#[must_use]
-pub fn free_port() -> u16 {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    listener
-        .local_addr()
-        .expect("a bound socket has an address")
-        .port()
-}
-
 /// Copies a binary. A child of another thread could inherit a descriptor that this process writes to, and
 /// running the copy would then fail with ETXTBSY.
 pub fn copy_binary(from: &str, to: &Path) {
@@ -68,8 +61,7 @@ impl Daemon {
     /// Starts a daemon and waits until it responds on its socket.
     #[must_use]
     pub fn start(binary: &str, engine: Engine) -> Self {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-        Self::start_at(binary, engine, address.into())
+        Self::start_at(binary, engine, reserve_address().into())
     }
 
     /// Like [`Daemon::start`], but at the given place.
@@ -83,7 +75,6 @@ impl Daemon {
     /// Prepares a daemon without starting it.
     #[must_use]
     pub fn prepare(binary: &str, engine: Engine, place: DaemonAddress) -> Self {
-        crate::machine::share();
         let dir = tempfile::Builder::new()
             .prefix("muster-test-")
             .tempdir()
@@ -123,8 +114,13 @@ impl Daemon {
         daemon
     }
 
+    /// Initializes a cluster with the lease of the running test.
     pub fn init(&mut self) {
         self.ok(&["init"]);
+        if let Some(Timers::Relaxed { lease_seconds }) = sandbox::current().map(|test| test.timers)
+        {
+            self.ok(&["cluster", "update", "--lease", &format!("{lease_seconds}s")]);
+        }
         self.note_cluster();
     }
 
@@ -183,13 +179,13 @@ impl Daemon {
         let before = self.begin();
         wait::until("the daemon to be ready", || {
             if let Some(status) = self.process.exited().ok().flatten() {
-                panic!("the daemon exited ({status}): {}", self.log());
+                panic!("the daemon exited ({status}): {}", self.last_log_line());
             }
             // The daemon opens its socket before it has read its data directory.
-            if self.log()[before..].contains("ready") {
+            if self.log()[before..].lines().any(is_ready_line) {
                 Ok(())
             } else {
-                Err(self.log())
+                Err(self.last_log_line())
             }
         });
     }
@@ -198,7 +194,7 @@ impl Daemon {
     pub fn rejects_to_start(&mut self) -> String {
         let before = self.begin();
         let status = self.wait_exited();
-        assert_eq!(status.code(), Some(1), "{}", self.log());
+        assert_eq!(status.code(), Some(1), "{}", self.last_log_line());
         self.log()[before..].to_owned()
     }
 
@@ -208,6 +204,10 @@ impl Daemon {
         let before = self.log().len();
         self.process.start().expect("the daemon starts");
         before
+    }
+
+    fn last_log_line(&self) -> String {
+        self.log().lines().last().unwrap_or_default().to_owned()
     }
 
     fn wait_exited(&mut self) -> ExitStatus {
@@ -241,7 +241,7 @@ impl Daemon {
     pub fn stop(&mut self) {
         self.signal(Signal::SIGTERM).expect("the daemon runs");
         let status = self.wait_exited();
-        let log = self.log();
+        let log = self.last_log_line();
         assert!(status.success(), "the daemon exited with {status}: {log}");
     }
 
@@ -256,13 +256,10 @@ impl Daemon {
     }
 
     /// Runs a command that must succeed, and returns its output.
+    #[track_caller]
     pub fn ok(&self, args: &[&str]) -> String {
         let printed = self.run(args);
-        assert!(
-            printed.status.success(),
-            "muster {args:?}: {printed:#?}\n{}",
-            self.log()
-        );
+        assert!(printed.status.success(), "muster {args:?}: {printed:?}");
         printed.stdout.trim_end().to_owned()
     }
 
@@ -286,13 +283,13 @@ impl Daemon {
     }
 
     /// Runs a command that must fail with exit code 1, and returns its error message.
+    #[track_caller]
     pub fn rejected(&self, args: &[&str]) -> String {
         let printed = self.run(args);
         assert_eq!(
             printed.status.code(),
             Some(1),
-            "muster {args:?}: {printed:#?}\n{}",
-            self.log()
+            "muster {args:?}: {printed:?}"
         );
         printed.stderr.trim_end().to_owned()
     }
@@ -327,6 +324,10 @@ impl Daemon {
             }
         });
     }
+}
+
+fn is_ready_line(line: &str) -> bool {
+    line.split([' ', '"']).any(|word| word == "ready")
 }
 
 impl Deref for Daemon {
@@ -402,13 +403,6 @@ impl Drop for Daemon {
         if let Some(engine) = &self.embedded {
             let node = self.record("node_id").and_then(|id| id.parse().ok());
             engine.remove_containers(node);
-        }
-        if std::thread::panicking() {
-            eprintln!(
-                "--- log of the daemon in {}:\n{}",
-                self.dir.display(),
-                self.log()
-            );
         }
     }
 }

@@ -1,19 +1,18 @@
 //! The engine of a test's real containers: its images of the demo app, and its containers by cluster.
 //!
-//! The same tests run on each engine. There is a test binary for each, whose name says which one.
+//! The same tests run on each engine. A test's attribute names its engines.
 
 pub(crate) mod docker;
 pub(crate) mod embedded;
 pub mod inside;
 
-use std::{env, sync::Arc};
+use std::sync::Arc;
 
-pub use docker::SOCKET;
+pub use docker::make_image_in;
+pub use muster_lab::docker::SOCKET;
+use muster_lab::sandbox::{self, ContainerEngine};
 
 use crate::daemon::Engine;
-
-/// Name prefix of the test binary for the embedded engine.
-const EMBEDDED: &str = "embedded-";
 
 pub fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
@@ -23,29 +22,18 @@ pub fn block_on<T>(work: impl Future<Output = T>) -> T {
         .block_on(work)
 }
 
-/// Returns the engine for real containers in this test binary.
+/// Returns the engine for real containers. Benchmarks use Docker Engine.
 #[must_use]
 pub fn real() -> Engine {
-    let binary = env::current_exe().expect("a process has an executable");
-    let name = binary.file_name().unwrap_or_default().to_string_lossy();
-    if name.starts_with(EMBEDDED) {
-        Engine::Embedded
-    } else {
-        Engine::Docker
+    let test = sandbox::current();
+    match test.map(|test| test.engine.expect("the test's attribute names an engine")) {
+        Some(ContainerEngine::Embedded) => Engine::Embedded,
+        Some(ContainerEngine::Docker) | None => Engine::Docker,
     }
 }
 
 fn is_embedded() -> bool {
     real() == Engine::Embedded
-}
-
-/// Checks that the engine can run here.
-pub fn present() -> Result<(), String> {
-    if is_embedded() {
-        embedded::available()
-    } else {
-        docker::available()
-    }
 }
 
 /// Images of the demo app under a unique name. They are removed on drop.

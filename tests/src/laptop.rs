@@ -7,7 +7,7 @@ use std::{
     process::{Child, Command},
 };
 
-use muster_chaos::hosts::Hosts;
+use muster_lab::{docker::DockerEngine, hosts::Hosts, wait};
 use nix::{
     sys::signal::{Signal, killpg},
     unistd::Pid,
@@ -16,8 +16,6 @@ use nix::{
 use crate::{
     cluster::Cluster,
     daemon::{Daemon, Engine},
-    host_engine::HostEngine,
-    wait,
 };
 
 pub const NODES: usize = 3;
@@ -28,7 +26,7 @@ pub const PYTHON: &str = "/usr/bin/python3";
 pub struct Laptop {
     pub cluster: Cluster,
     /// With Docker Engine, each node has its own.
-    pub engines: Vec<HostEngine>,
+    pub engines: Vec<DockerEngine>,
     pub hosts: Hosts,
     home: tempfile::TempDir,
 }
@@ -53,24 +51,22 @@ impl Laptop {
     /// The laptop is the host after the last node.
     #[must_use]
     pub fn with_nodes(binary: &str, engine: &Engine, nodes: usize, managers: usize) -> Self {
-        crate::machine::share();
         let (hosts, home) = (
             Hosts::make(nodes + 1),
             tempfile::tempdir().expect("a directory"),
         );
-        // Each engine chooses its fastest driver.
         let settings = format!(
-            r#"{{"storage-driver": "", "insecure-registries": ["{}:5000"]}}"#,
+            r#"{{"insecure-registries": ["{}:5000"]}}"#,
             hosts.address(nodes)
         );
         let engines: Vec<_> = (0..nodes)
             .filter(|_| *engine == Engine::Docker)
-            .map(|host| HostEngine::start_with(&hosts, host, &settings))
+            .map(|host| DockerEngine::start_with(&hosts, host, &settings))
             .collect();
         let start = |host| {
             let own = engines
                 .get(host)
-                .map(|own: &HostEngine| Engine::DockerAt(own.socket()));
+                .map(|own: &DockerEngine| Engine::DockerAt(own.socket()));
             let mut daemon =
                 Daemon::prepare(binary, own.unwrap_or(engine.clone()), hosts.place(host));
             if *engine == Engine::Embedded {
@@ -82,8 +78,6 @@ impl Laptop {
         let cluster = Cluster::form((0..nodes).map(start).collect(), managers);
         cluster.wait_ready(0);
         hosts.remove_routes_out();
-        // A daemon on a busy machine can stall for longer than the default lease.
-        cluster[0].ok(&["cluster", "update", "--lease", "15s"]);
 
         symlink(binary, home.path().join("muster")).expect("a link");
         Self {

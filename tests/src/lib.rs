@@ -4,19 +4,18 @@
 //! All resources are removed by the id that they were created with, even if a test fails.
 
 pub mod backup_store;
+mod binary;
 pub mod busybox;
 pub mod cluster;
+pub mod control;
 pub mod daemon;
 pub mod engine;
-pub mod host_engine;
 pub mod laptop;
-pub mod machine;
-pub mod private_engine;
 pub mod registry;
 pub mod released;
 pub mod routes;
-pub mod settings;
 pub mod shop;
 pub mod site;
 pub mod small_disk;
-pub mod wait;
+
+pub use binary::binary;

@@ -8,14 +8,11 @@ use std::{
 };
 
 use muster::demo::image::{Image, digest_of};
+use muster_lab::{reserve_port, wait};
 use reqwest::{Client, RequestBuilder, Response};
 use serde_json::json;
 
-use crate::{
-    daemon::free_port,
-    engine::{self, block_on},
-    wait,
-};
+use crate::engine::{self, block_on};
 
 const BINARY: &str = "docker-registry";
 
@@ -48,7 +45,7 @@ pub struct PushedImage {
 
 /// Checks that a registry is installed.
 pub fn present() -> Result<(), String> {
-    muster_require::command(&[BINARY, "--version"])
+    muster_lab::require::command(&[BINARY, "--version"])
 }
 
 impl Registry {
@@ -70,7 +67,7 @@ impl Registry {
             .expect("a temporary directory");
         let mut registry = Self {
             dir,
-            port: free_port(),
+            port: reserve_port(),
             needs_credentials,
             child: None,
             pushed: Vec::new(),

@@ -39,14 +39,20 @@ pub struct ReleasedBinary {
 }
 
 impl ReleasedBinary {
-    /// Returns the binary of a release, which is kept beside the repository.
+    /// Returns the binary of a release, which is kept beside the repository or was built by `tests/install`.
     pub fn of(release: &str) -> Result<Self, String> {
-        let packed = format!("../shared/released/{release}/muster.xz");
-        let packed = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("..")
-            .join(&packed)
-            .canonicalize()
-            .map_err(|_| format!("it needs {packed}"))?;
+        let packed = ["../../shared", "../target"]
+            .map(|dir| {
+                format!(
+                    "{}/{dir}/released/{release}/muster.xz",
+                    env!("CARGO_MANIFEST_DIR")
+                )
+            })
+            .into_iter()
+            .find(|path| Path::new(path).exists())
+            .ok_or_else(|| {
+                format!("it needs the binary of {release}, which `tests/install full` builds")
+            })?;
         let binary = Self {
             dir: tempfile::tempdir().expect("a temporary directory"),
         };

@@ -12,13 +12,14 @@ use std::{
     time::Duration,
 };
 
+use muster_lab::wait;
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, StreamOwned,
     pki_types::{CertificateDer, pem::PemObject},
 };
 use tokio::runtime::{Builder, Runtime};
 
-use crate::{backup_store::output, wait};
+use crate::backup_store::output;
 
 /// Delay between two requests of a client.
 const THINKING: Duration = Duration::from_millis(20);

@@ -16,14 +16,15 @@ use std::{
     time::Duration,
 };
 
+use muster_lab::wait;
 use serde_json::Value;
 
-pub use self::sessions::Sessions;
 use crate::{
     routes::HttpsClient,
     site::{self, HostCluster},
-    wait,
 };
+
+pub use self::sessions::Sessions;
 
 pub const HOSTS: usize = 3;
 
@@ -66,7 +67,7 @@ pub fn archive(image: &str) -> PathBuf {
 
 pub fn present() -> Result<(), String> {
     site::present()?;
-    muster_require::command(&["openssl", "version"])?;
+    muster_lab::require::command(&["openssl", "version"])?;
     let has_images = IMAGES.iter().all(|image| archive(image).exists());
     has_images.then_some(()).ok_or_else(|| {
         "it needs the images of `deploy/examples/shop/images.sh target/shop`".to_owned()
@@ -87,8 +88,6 @@ impl Shop {
     #[must_use]
     pub fn prepare(binary: &str) -> Self {
         let site = HostCluster::make(binary, HOSTS, HOSTS);
-        // A daemon on a busy machine can stall for longer than the default lease.
-        site.cluster[0].ok(&["cluster", "update", "--lease", "15s"]);
         let directory = site.hosts.dir().join("shop");
         let copied = Command::new("cp")
             .arg("-r")

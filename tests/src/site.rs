@@ -1,13 +1,14 @@
 //! Test hosts that form a cluster with real containers. Each has its own daemon and engine.
 
-use muster_chaos::hosts::{self, Hosts};
+use muster_lab::{
+    docker::DockerEngine,
+    hosts::{self, Hosts},
+};
 
 use crate::{
     cluster::Cluster,
     daemon::{Daemon, Engine},
     engine::{self, Images},
-    host_engine::HostEngine,
-    private_engine,
 };
 
 /// Keeps containers running while Docker Engine restarts.
@@ -18,7 +19,7 @@ pub struct HostCluster {
     // Fields are dropped in this order.
     pub cluster: Cluster,
     /// Docker Engine of each host. Empty for the embedded engine, which is part of the daemons.
-    pub engines: Vec<HostEngine>,
+    pub engines: Vec<DockerEngine>,
     pub hosts: Hosts,
     /// Version 1.0.0 is on all hosts.
     pub images: Images,
@@ -26,10 +27,9 @@ pub struct HostCluster {
 
 /// Checks that this machine can make hosts with engines.
 pub fn present() -> Result<(), String> {
-    hosts::present()?;
     match engine::real() {
-        Engine::Embedded => engine::present(),
-        Engine::Docker | Engine::DockerAt(_) | Engine::Sim => private_engine::present(),
+        Engine::Embedded => hosts::present(),
+        Engine::Docker | Engine::DockerAt(_) | Engine::Sim => muster_lab::docker::present(),
     }
 }
 
@@ -37,7 +37,6 @@ impl HostCluster {
     /// The nodes on the first hosts become managers.
     #[must_use]
     pub fn make(binary: &str, count: usize, managers: usize) -> Self {
-        crate::machine::share();
         let images = Images::make(&["1.0.0"]);
         let hosts = Hosts::make(count);
         let (mut engines, mut nodes) = (Vec::new(), Vec::new());
@@ -45,8 +44,8 @@ impl HostCluster {
             let engine = match engine::real() {
                 Engine::Embedded => Engine::Embedded,
                 Engine::Docker | Engine::DockerAt(_) | Engine::Sim => {
-                    let engine = HostEngine::start_with(&hosts, host, SETTINGS);
-                    engine.load(&images.name("1.0.0"));
+                    let engine = DockerEngine::start_with(&hosts, host, SETTINGS);
+                    engine::make_image_in(&engine, &images.name("1.0.0"));
                     let socket = engine.socket();
                     engines.push(engine);
                     Engine::DockerAt(socket)
@@ -67,10 +66,20 @@ impl HostCluster {
     /// Creates a service of the demo app.
     pub fn create(&self, name: &str, flags: &[&str]) {
         let image = self.images.name("1.0.0");
+        self.create_service(name, &[flags, &[&image]].concat());
+    }
+
+    /// Creates a service, and waits until it runs. Its monitor windows are short unless `rest` sets them.
+    pub(crate) fn create_service(&self, name: &str, rest: &[&str]) {
         let mut words = vec!["service", "create", "--quiet", "--name", name];
-        words.extend(flags);
-        words.push(&image);
-        self.cluster[0].ok(&words);
+        // Jobs have no rollouts.
+        let is_job = rest.iter().any(|word| word.ends_with("-job"));
+        for flag in ["--update-monitor", "--rollback-monitor"] {
+            if !is_job && !rest.contains(&flag) {
+                words.extend([flag, "1s"]);
+            }
+        }
+        self.cluster[0].ok(&[&words, rest].concat());
     }
 
     /// Returns the host that a volume is pinned to, according to the manager on the host `via`.
@@ -89,7 +98,7 @@ impl HostCluster {
         if engine::real() != Engine::Embedded {
             self.engines.insert(
                 host.min(self.engines.len()),
-                HostEngine::start_with(&self.hosts, host, SETTINGS),
+                DockerEngine::start_with(&self.hosts, host, SETTINGS),
             );
         }
         self.cluster[host].restart();

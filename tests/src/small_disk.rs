@@ -16,8 +16,8 @@ pub struct SmallDisk {
 
 /// Checks that this machine can mount a file system on a loop device.
 pub fn present() -> Result<(), String> {
-    muster_require::root()?;
-    muster_require::command(&["mkfs.ext4", "-V"])?;
+    muster_lab::require::root()?;
+    muster_lab::require::command(&["mkfs.ext4", "-V"])?;
     can_mount()
         .then_some(())
         .ok_or_else(|| "it needs loop devices".to_owned())

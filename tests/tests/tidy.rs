@@ -46,7 +46,7 @@ const DELAYS: &[(&str, &str)] = &[(
 const BANNED: &[(&str, &str)] = &[
     ("todo!(", "finish it, or leave it out"),
     ("unimplemented!(", "finish it, or leave it out"),
-    ("#[ignore", "a test that is not run proves nothing"),
+    ("#[ignore", "use `#[muster_lab::test(full)]`"),
     ("dbg!(", "use tracing"),
     ("mod util", "name what it holds"),
     ("mod common", "name what it holds"),
@@ -442,11 +442,11 @@ fn prose_has_the_words_of_the_field() {
 #[test]
 fn banned_text_stays_out() {
     let mut problems = Vec::new();
-    let this = "tests/tests/tidy.rs";
+    let exempt = ["tests/tests/tidy.rs", "tests/lab/macros/src/lib.rs"];
     for (path, text) in files(".rs")
         .into_iter()
         .chain(files(".md"))
-        .filter(|(path, _)| path != this)
+        .filter(|(path, _)| !exempt.contains(&path.as_str()))
     {
         for (number, line) in text.lines().enumerate() {
             for (banned, instead) in BANNED

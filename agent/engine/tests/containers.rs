@@ -1,6 +1,5 @@
 //! Real containers, without the daemon. Needs root and a static busybox.
 
-use muster_require::require;
 use std::{
     fs,
     io::{BufRead, BufReader, Write},
@@ -13,6 +12,7 @@ use muster_engine::{
     Command, Containers, Control, ControlRequest, Definition, Error, Exit, Limits, LossReason,
     Mount, MountSource, Reader, Rlimit, ShimMessage, ShimReport, StartedContainer, State,
 };
+use muster_lab::require;
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
     sys::signal::{Signal, kill},
@@ -40,15 +40,10 @@ impl Drop for Engine {
     }
 }
 
-fn busybox() -> Result<PathBuf, String> {
-    let places = ["/bin/busybox", "/usr/bin/busybox"];
-    let found = places.iter().map(PathBuf::from).find(|path| path.exists());
-    found.ok_or_else(|| "it needs the package busybox-static".to_owned())
-}
-
 impl Engine {
     fn new() -> Result<Self, String> {
-        muster_require::root()?;
+        require::root()?;
+        require::static_busybox()?;
         let dir = tempfile::Builder::new()
             .prefix("muster-engine-")
             .tempdir()
@@ -57,7 +52,7 @@ impl Engine {
         for name in ["bin", "etc", "tmp", "srv/data"] {
             fs::create_dir_all(layer.join(name)).unwrap();
         }
-        fs::copy(busybox()?, layer.join("bin/busybox")).unwrap();
+        fs::copy("/bin/busybox", layer.join("bin/busybox")).unwrap();
         for tool in [
             "sh", "cat", "echo", "env", "grep", "hostname", "id", "ip", "kill", "ls", "mount",
             "pwd", "sleep", "stty", "touch", "true", "ulimit", "unshare", "head", "dd", "chroot",
@@ -172,7 +167,7 @@ fn wait_for_line(engine: &Engine, id: &str, wanted: &str) {
     });
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_container_is_isolated() {
     let mut engine = require!(Engine::new());
     let script = "echo pid $$; hostname; id -u; pwd; ls /; ip link; grep -E 'CapBnd|Seccomp:|NoNewPrivs' /proc/self/status
@@ -194,7 +189,7 @@ fn a_container_is_isolated() {
     assert!(!log.contains("eth0"), "{log}");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn settings_reach_the_process() {
     let mut engine = require!(Engine::new());
     let volume = engine.dir.path().join("volume");
@@ -244,7 +239,7 @@ fn settings_reach_the_process() {
 }
 
 /// What applications rely on, and what Docker Engine gives them.
-#[test]
+#[muster_lab::test(gate)]
 fn containers_have_the_usual_environment() {
     let mut engine = require!(Engine::new());
     let layer = engine.dir.path().join("layers/base");
@@ -268,7 +263,7 @@ fn containers_have_the_usual_environment() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_mount_does_not_hide_those_below_it() {
     let mut engine = require!(Engine::new());
     let volume = |name: &str, target: &str| {
@@ -296,7 +291,7 @@ fn a_mount_does_not_hide_those_below_it() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn every_signal_reaches_the_command_behind_init() {
     let mut engine = require!(Engine::new());
     let definition = Definition {
@@ -311,7 +306,7 @@ fn every_signal_reaches_the_command_behind_init() {
 }
 
 /// After a power loss, the newest files can be empty.
-#[test]
+#[muster_lab::test(gate)]
 fn damaged_records_cost_only_their_own_container() {
     let mut engine = require!(Engine::new());
     let [good, bad, worse] = ["true", "sleep 100", "true"].map(|script| engine.define(script));
@@ -335,7 +330,7 @@ fn damaged_records_cost_only_their_own_container() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_container_that_cannot_run_says_why() {
     let mut engine = require!(Engine::new());
     let wrong = |change: fn(&mut Definition)| {
@@ -387,7 +382,7 @@ fn a_container_that_cannot_run_says_why() {
     }
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn limits_hold() {
     let mut engine = require!(Engine::new());
     let definition = Definition {
@@ -402,7 +397,7 @@ fn limits_hold() {
     assert!(engine.wait(&definition.id).oom_killed);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_container_stops_on_request() {
     let mut engine = require!(Engine::new());
     let definition =
@@ -422,7 +417,7 @@ fn a_container_stops_on_request() {
     assert_eq!(engine.wait(&definition.id).code, 137);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_running_container_takes_input_and_signals() {
     // Terminals end lines with both.
     for (terminal, line) in [(false, "got hello"), (true, "got hello\r")] {
@@ -452,7 +447,7 @@ fn a_running_container_takes_input_and_signals() {
     assert!(matches!(rejected, Err(Error::Rejected(_))), "{rejected:?}");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_killed_shim_takes_its_container_along() {
     let mut engine = require!(Engine::new());
     let definition = engine.define("echo up; while true; do sleep 1; done");
@@ -497,7 +492,7 @@ fn command(engine: &Engine, id: &str, command: &Command) -> (ShimMessage, String
     (response, String::from_utf8(text).unwrap())
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn commands_run_in_the_container() {
     let mut engine = require!(Engine::new());
     let definition = engine.define("echo up; while true; do sleep 1; done");
@@ -548,7 +543,7 @@ fn commands_run_in_the_container() {
 }
 
 /// Nothing stays on the host, whenever a shim is killed.
-#[test]
+#[muster_lab::test(gate)]
 fn killed_shims_leave_nothing_behind() {
     let engine = require!(Engine::new());
     for round in 0..40u64 {

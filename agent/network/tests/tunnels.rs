@@ -3,7 +3,6 @@
 #[path = "tunnels/lab.rs"]
 mod lab;
 
-use muster_require::require;
 use std::{
     io::{Read, Write},
     net::{TcpListener, TcpStream},
@@ -12,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use muster_chaos::hosts;
+use muster_lab::{hosts, require};
 use muster_network::View;
 
 use self::lab::{ENCRYPTED, Lab, address, enter, namespace_path, node};
@@ -50,7 +49,7 @@ fn transfer(lab: &Lab, from: usize) {
     assert!(received == *data, "{} bytes arrived", received.len());
 }
 
-#[tokio::test]
+#[muster_lab::test(gate)]
 async fn a_peer_without_tasks_is_not_dialed() {
     require!(hosts::present());
     let lab = Lab::start(1).await;
@@ -68,7 +67,7 @@ async fn a_peer_without_tasks_is_not_dialed() {
     lab.stop();
 }
 
-#[tokio::test]
+#[muster_lab::test(gate)]
 async fn containers_reach_each_other_also_after_the_link_was_cut() {
     require!(hosts::present());
     let lab = Lab::start(1).await;

@@ -428,7 +428,7 @@ fn published(port: u16) -> IngressService {
 #[tokio::test]
 async fn occupied_port_is_reported_until_it_is_free() {
     let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
-    let holder = TcpListener::bind("127.0.0.1:0").unwrap();
+    let holder = TcpListener::bind(muster_lab::reserve_address()).unwrap();
     let port = holder.local_addr().unwrap().port();
     manager.list(vec![published(port)]);
     let agent = Node::start(dir.path(), &sim, &manager).await;
@@ -506,10 +506,7 @@ async fn a_roster_that_falls_behind_costs_neither_the_session_nor_a_task() {
     let hanging = HangingFile::create(file);
 
     sent(&manager, || manager.assign(assignment(1, &[]))).await;
-    let port = TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let port = muster_lab::reserve_address();
     for number in WRITES {
         manager.assign(assignment(number, &[]));
     }
@@ -561,10 +558,7 @@ async fn hung_disk_blocks_no_stop_and_no_list() {
     manager.assign(assignment(3, &[]));
     manager.until_described(is_hindered).await;
     manager.want(task(1), DesiredState::Shutdown);
-    let port = TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let port = muster_lab::reserve_address();
     manager.list(vec![published(port.port())]);
     manager.until_state(task(1), Shutdown).await;
     manager.forget(task(2));

@@ -7,11 +7,11 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use muster_lab::hosts::Hosts;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
 use super::{Http, shell, until};
-use crate::hosts::Hosts;
 
 #[derive(Debug)]
 pub(crate) struct Registry {

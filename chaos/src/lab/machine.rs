@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use muster_lab::hosts::Hosts;
 use nix::{
     errno::Errno,
     libc,
@@ -18,7 +19,6 @@ use nix::{
 };
 
 use super::{BOUND, HOSTS, Process, ProcessKind, lock, output, process, shell, until};
-use crate::hosts::Hosts;
 
 /// What a machine starts at boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -107,8 +107,10 @@ impl Machine {
         let mut parent = command
             .args([
                 "-ec",
-                include_str!("firmware.sh"),
-                "firmware",
+                muster_lab::BOOT_SCRIPT,
+                "boot",
+                "bash",
+                "-ec",
                 include_str!("init.sh"),
             ])
             .env("CGROUP", self.hosts.namespace(self.index))

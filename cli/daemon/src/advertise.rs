@@ -142,9 +142,7 @@ mod tests {
         let own = listener.local_addr().unwrap().to_string();
         check(&own, &listener).await.unwrap();
         check_patiently(&own, &listener).await.unwrap();
-        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let other = silent.local_addr().unwrap().to_string();
-        drop(silent);
+        let other = muster_lab::reserve_address().to_string();
         let said = check(&other, &listener).await.unwrap_err().to_string();
         assert!(
             said.starts_with(&format!("{other} does not lead to this host")),

@@ -81,12 +81,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_address_where_nobody_listens_is_not_reached() {
-        let free = TcpListener::bind(("127.0.0.1", 0))
-            .await
-            .unwrap()
-            .local_addr()
-            .unwrap()
-            .to_string();
+        let free = muster_lab::reserve_address().to_string();
         assert!(matches!(
             check(&HostNetwork, &free, "a word").await,
             Err(ReachabilityError::Refused(_))

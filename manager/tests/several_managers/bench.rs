@@ -348,8 +348,7 @@ struct RunningManager {
 impl TestManager {
     async fn new(id: u64, wires: &TestNetwork, snapshot_every: SnapshotEvery) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
+        let address = muster_lab::reserve_address().to_string();
         Self {
             id,
             dir,

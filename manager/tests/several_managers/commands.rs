@@ -24,7 +24,8 @@ async fn names(control: &mut ControlClient<Channel>) -> Vec<String> {
         .collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn every_manager_takes_commands_and_sees_at_once_what_another_took() {
     let bench = Bench::of(3).await;
     for id in 1..=3 {
@@ -39,7 +40,8 @@ async fn every_manager_takes_commands_and_sees_at_once_what_another_took() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_wait_out_the_death_of_a_leader() {
     let mut bench = Bench::of(3).await;
     let some = Arc::new(Notify::new());
@@ -71,7 +73,8 @@ async fn commands_wait_out_the_death_of_a_leader() {
     assert_eq!(names(&mut bench.one(3).control().await).await.len(), 60);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_fails_as_unavailable_when_its_leader_is_lost_and_opens_again() {
     let mut bench = Bench::of(3).await;
     let mut control = bench.one(2).control().await;
@@ -98,7 +101,8 @@ async fn a_watch_fails_as_unavailable_when_its_leader_is_lost_and_opens_again() 
     assert!(soon("a response", watch.message()).await.unwrap().is_some());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forwarded_call_is_not_forwarded_again() {
     let bench = Bench::of(3).await;
     let mut control = bench.one(2).control().await;
@@ -116,7 +120,8 @@ async fn a_forwarded_call_is_not_forwarded_again() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_without_a_majority_says_so_instead_of_waiting_for_ever() {
     let bench = Bench::of(3).await;
     assert_eq!(
@@ -145,7 +150,8 @@ async fn a_command_without_a_majority_says_so_instead_of_waiting_for_ever() {
 }
 
 /// Repeats the test `MUSTER_ROUNDS` times, and prints for how long no write was acknowledged.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_die_one_after_the_other_and_writes_go_on() {
     let rounds = std::env::var("MUSTER_ROUNDS").map_or(2, |text| text.parse::<u64>().unwrap());
     let mut bench = Bench::of(3).await;
@@ -171,7 +177,8 @@ async fn leaders_die_one_after_the_other_and_writes_go_on() {
 }
 
 /// Repeats the test `MUSTER_ROUNDS` times, and prints how long each transfer took.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_goes_round_and_commands_wait_for_it() {
     let rounds = std::env::var("MUSTER_ROUNDS").map_or(3, |text| text.parse::<u64>().unwrap());
     let bench = Bench::of(3).await;

@@ -56,7 +56,8 @@ impl Reader {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reader_that_moves_to_another_manager_gets_each_event_once() {
     let mut bench = Bench::of(3).await;
     let mut reader = Reader::default();
@@ -90,7 +91,8 @@ async fn a_reader_that_moves_to_another_manager_gets_each_event_once() {
     assert!(leaders.count() >= 1, "the new leader is an event");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_that_does_not_lead_knows_the_last_event() {
     let bench = Bench::of(3).await;
     bench.agreed().await;
@@ -114,7 +116,8 @@ async fn a_manager_that_does_not_lead_knows_the_last_event() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn the_history_outlives_a_restart_and_begins_anew_when_it_is_damaged() {
     let mut bench = Bench::of(1).await;
     for number in 1..=5 {
@@ -144,7 +147,8 @@ async fn the_history_outlives_a_restart_and_begins_anew_when_it_is_damaged() {
     assert_eq!(reader.services().last(), Some(&"s6"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_that_needs_a_snapshot_reports_what_it_missed() {
     // The log before the second-newest snapshot is gone.
     let every = SnapshotEvery {

@@ -7,7 +7,8 @@ use muster_types::id::TaskId;
 
 use crate::bench::{Bench, certify, service, soon};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_writes_what_its_oldest_manager_reads() {
     let mut bench = Bench::of(3).await;
     let reads = DOCKER_API - 1;

@@ -18,7 +18,8 @@ fn done(outcome: &CommandOutcome) -> bool {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn three_managers_form_and_one_takes_over_from_a_leader_that_dies() {
     let mut bench = Bench::of(3).await;
     assert!(done(&bench.one(1).propose(service(1)).await));
@@ -38,7 +39,8 @@ async fn three_managers_form_and_one_takes_over_from_a_leader_that_dies() {
     bench.agreed().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_cut_off_acknowledges_nothing_and_follows_when_it_is_back() {
     let bench = Bench::of(3).await;
     bench.one(1).propose(service(1)).await;
@@ -66,7 +68,8 @@ async fn a_leader_that_is_cut_off_acknowledges_nothing_and_follows_when_it_is_ba
     assert!(!bench.one(1).has(2));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_handed_over_and_nothing_acknowledged_is_lost() {
     let bench = Bench::of(5).await;
     for round in 0..5 {
@@ -103,7 +106,8 @@ async fn leadership_is_handed_over_and_nothing_acknowledged_is_lost() {
     bench.agreed().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_demoted_manager_leaves_the_group_and_stops_and_its_id_stays_rejected() {
     let mut bench = Bench::of(3).await;
     let demote = |bench: &Bench, id| {
@@ -137,7 +141,8 @@ async fn a_demoted_manager_leaves_the_group_and_stops_and_its_id_stays_rejected(
     assert!(done(&bench.one(1).propose(service(1)).await));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_demoted_hands_over_first() {
     let bench = Bench::of(3).await;
     let version = bench
@@ -157,7 +162,8 @@ async fn a_leader_that_is_demoted_hands_over_first() {
     assert!(done(&bench.leader().await.propose(service(1)).await));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_whose_directory_was_wiped_cannot_vote_as_its_former_self() {
     let mut bench = Bench::of(3).await;
     bench.one_mut(3).kill().await;
@@ -181,7 +187,8 @@ async fn a_manager_whose_directory_was_wiped_cannot_vote_as_its_former_self() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_is_full_gives_way_and_catches_up_when_there_is_room() {
     let bench = Bench::of(3).await;
     bench.one(1).faults.full.store(true, Ordering::Relaxed);
@@ -200,7 +207,8 @@ async fn a_leader_whose_disk_is_full_gives_way_and_catches_up_when_there_is_room
     bench.agreed().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_manager_whose_disk_is_full_says_so_and_goes_on_when_there_is_room() {
     let bench = Bench::of(1).await;
     let one = bench.one(1);

@@ -79,7 +79,8 @@ impl Session {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_steps_down_and_its_sessions_close() {
     let bench = Bench::of(3).await;
     let leader = bench.one(1);
@@ -106,7 +107,8 @@ async fn a_leader_whose_disk_hangs_steps_down_and_its_sessions_close() {
     bench.agreed().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_cut_off_grants_no_lease_from_then_on() {
     let bench = Bench::of(3).await;
     let mut session = Session::open(bench.one(1)).await;
@@ -125,7 +127,8 @@ async fn a_leader_that_is_cut_off_grants_no_lease_from_then_on() {
     assert_eq!(session.acked, 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_that_was_cut_off_alone_comes_back_without_an_election() {
     let bench = Bench::of(3).await;
     let began = bench.one(1).handle().replica().leading();
@@ -148,7 +151,8 @@ async fn a_manager_that_was_cut_off_alone_comes_back_without_an_election() {
 
 /// The manager's certificate has expired: it receives from no other manager, and none accepts its
 /// calls.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_whose_calls_are_rejected_comes_back_without_an_election() {
     let bench = Bench::of(3).await;
     let began = bench.one(1).handle().replica().leading();
@@ -167,7 +171,8 @@ async fn a_manager_whose_calls_are_rejected_comes_back_without_an_election() {
     assert_eq!(bench.one(1).handle().replica().leading(), began);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_followers_have_no_room_leads_on_and_says_why_nothing_changes_when_it_has_none_either()
  {
     let bench = Bench::of(3).await;
@@ -245,7 +250,8 @@ async fn a_leader_whose_followers_have_no_room_leads_on_and_says_why_nothing_cha
 
 /// Each entry takes longer than openraft waits for a response. The large ones take several times the
 /// silence after which a leader is missed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_get_through_slow_connections_and_cost_no_election() {
     const BYTES_PER_S: usize = 200 << 10;
     let bench = Bench::of(3).await;
@@ -260,7 +266,8 @@ async fn entries_get_through_slow_connections_and_cost_no_election() {
     bench.agreed().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_cut_off_serves_no_read() {
     let bench = Bench::of(3).await;
     let replica = bench.one(1).handle().replica().clone();

@@ -114,7 +114,8 @@ fn rejection<T: std::fmt::Debug>(response: Result<T, Status>, says: &str) {
     assert!(rejected.message().contains(says), "{rejected}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_that_is_needed_stays_and_a_lost_one_goes() {
     let mut bench = Bench::of(3).await;
     let mut control = bench.one(2).control().await;
@@ -143,7 +144,8 @@ async fn a_manager_that_is_needed_stays_and_a_lost_one_goes() {
 
 /// This is true for any manager that the hosts call, because the leader counts failures by the
 /// address of the host.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn hosts_without_a_token_keep_nobody_but_themselves_out() {
     let bench = Bench::of(2).await;
     assert!(bench.one(1).is_leader());
@@ -167,7 +169,8 @@ async fn hosts_without_a_token_keep_nobody_but_themselves_out() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_that_has_just_died_does_not_count_as_up() {
     let mut bench = Bench::of(3).await;
     assert!(bench.one(1).is_leader());
@@ -181,7 +184,8 @@ async fn a_manager_that_has_just_died_does_not_count_as_up() {
     bench.one(1).voters([1, 2]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn managers_that_are_taken_out_at_once_are_not_each_counted_as_one_that_stays() {
     let mut bench = Bench::of(5).await;
     assert!(bench.one(1).is_leader());
@@ -212,7 +216,8 @@ async fn managers_that_are_taken_out_at_once_are_not_each_counted_as_one_that_st
 
 /// The group keeps the demoted manager, because the others need its vote. A client that waits for
 /// the end of the demotion is not notified that it is over.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_demoted_manager_is_shown_as_one_until_the_group_has_removed_it() {
     let mut bench = Bench::of(3).await;
     assert!(bench.one(1).is_leader());
@@ -240,7 +245,8 @@ async fn a_demoted_manager_is_shown_as_one_until_the_group_has_removed_it() {
     assert_eq!(shown(&mut control, 2).await.manager, None);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_demoted_manager_is_removed_once_the_group_has_let_it_go() {
     let bench = Bench::of(3).await;
     let mut control = bench.one(1).control().await;
@@ -262,7 +268,8 @@ async fn a_demoted_manager_is_removed_once_the_group_has_let_it_go() {
 }
 
 /// A new leader has not seen any node yet.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_up_is_not_removed_because_the_leader_is_new() {
     let bench = Bench::of(3).await;
     demote(&mut bench.one(1).control().await, 3).await.unwrap();
@@ -288,7 +295,8 @@ async fn a_node_that_is_up_is_not_removed_because_the_leader_is_new() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn managers_leave_one_by_one_the_leader_first_and_the_last_stays() {
     let bench = Bench::of(3).await;
     assert!(bench.one(1).is_leader());

@@ -31,7 +31,8 @@ fn snapshots(one: &TestManager) -> Vec<String> {
     names
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_manager_gets_a_large_state_without_an_election() {
     let mut bench = Bench::of(1).await;
     for number in 1..=mebibytes(8) * PIECES {
@@ -49,7 +50,8 @@ async fn a_new_manager_gets_a_large_state_without_an_election() {
 
 /// The connection is so slow that the whole snapshot takes several times as long as a leader is
 /// waited for.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[muster_lab::test(gate)]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_its_leader_needs_for_a_majority_is_brought_up_without_an_election() {
     let mebibytes = mebibytes(2);
     // Three snapshots are taken so that the log before the second one is gone.

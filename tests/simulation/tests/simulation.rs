@@ -1,4 +1,4 @@
-//! Runs two hundred seeds, each in its own process.
+//! Runs seeds, each in its own process.
 //! `MUSTER_SEED=17 cargo test -p muster-simulation` runs one seed, and `MUSTER_SEEDS=1..5000` runs
 //! many.
 
@@ -12,8 +12,10 @@ use std::{
     thread,
 };
 
-/// First and last seed of a usual test run.
+/// First and last seed of the full tier.
 const SEEDS: (u64, u64) = (1, 200);
+/// Last seed of the gate.
+const GATE_SEEDS: u64 = 25;
 
 fn run(seed: u64, more: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_muster-simulation"));
@@ -42,7 +44,7 @@ fn seeds() -> (u64, u64) {
                 .expect("MUSTER_SEEDS is like 1..5000");
             (number(first), number(last))
         }
-        Err(_) => SEEDS,
+        Err(_) => (SEEDS.0, GATE_SEEDS),
     }
 }
 
@@ -60,7 +62,15 @@ fn every_seed_holds() {
         );
         return;
     }
-    let (first, last) = seeds();
+    assert_seeds_hold(seeds());
+}
+
+#[muster_lab::test(full, alone, minutes = 15)]
+fn further_seeds_hold() {
+    assert_seeds_hold((GATE_SEEDS + 1, SEEDS.1));
+}
+
+fn assert_seeds_hold((first, last): (u64, u64)) {
     let (next, failed) = (AtomicU64::new(first), Mutex::new(Vec::new()));
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
@@ -109,7 +119,7 @@ fn the_same_seed_gives_the_same_trace() {
     }
 }
 
-#[test]
+#[muster_lab::test(full, minutes = 15)]
 fn the_invariants_of_volumes_find_planted_bugs() {
     for (bug, violation) in [
         ("unpinned", "starts empty without a reset"),

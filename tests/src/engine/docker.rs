@@ -1,4 +1,4 @@
-//! Docker Engine of this machine.
+//! Docker Engine at the usual socket: that of the sandbox, or for a benchmark that of the machine.
 
 use std::{collections::HashMap, path::Path};
 
@@ -10,10 +10,10 @@ use bollard::{
     },
 };
 use muster::demo::image;
+use muster_lab::docker::{DockerEngine, SOCKET};
 
 use super::{Container, RunInterval, block_on};
 
-pub const SOCKET: &str = "/var/run/docker.sock";
 /// Removes an image with all its names.
 const FORCED: Option<RemoveImageOptions> = Some(RemoveImageOptions {
     force: true,
@@ -27,18 +27,10 @@ async fn docker() -> Docker {
         .expect("a client for the engine")
 }
 
-pub(super) fn available() -> Result<(), String> {
-    let response = block_on(image::connect(Path::new(SOCKET)));
-    response.map(drop).map_err(|error| error.to_string())
-}
-
-/// Returns the storage driver of this machine's engine. Other engines on this machine can use it,
-/// too.
-pub(crate) fn storage_driver() -> String {
-    let found = block_on(async { docker().await.info().await })
-        .ok()
-        .and_then(|info| info.driver);
-    found.unwrap_or_else(|| "vfs".to_owned())
+/// Gives the engine of a test host an image of the demo app. It has the same id on every host.
+pub fn make_image_in(engine: &DockerEngine, name: &str) {
+    block_on(async { image::build(&image::connect(&engine.socket()).await?, name).await })
+        .expect("an image of the demo app");
 }
 
 pub(super) fn make_image(name: &str) {

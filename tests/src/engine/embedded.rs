@@ -1,9 +1,9 @@
-//! The embedded engine, which is in the daemons of this test binary. Each daemon has its own
+//! The embedded engine, which is in the daemons of this test. Each daemon has its own
 //! containers, and all of them share one directory of images.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    env, fs,
+    fs,
     io::{Seek, Write},
     os::unix::fs::symlink,
     path::{Path, PathBuf},
@@ -16,7 +16,6 @@ use muster_engine::{Containers, State};
 use muster_images::{Store, UnpackCommand};
 use muster_network::plumbing;
 use muster_types::{id::NodeId, lock::MutexExt};
-use nix::unistd::geteuid;
 
 use super::{Container, RunInterval, block_on};
 
@@ -41,14 +40,6 @@ pub(crate) struct EngineDir {
     _images: Arc<ImageDir>,
 }
 
-pub(super) fn available() -> Result<(), String> {
-    if geteuid().is_root() {
-        Ok(())
-    } else {
-        Err("it needs root".to_owned())
-    }
-}
-
 pub(super) fn images() -> Arc<ImageDir> {
     let mut known = IMAGES.locked();
     if let Some(images) = known.upgrade() {
@@ -56,14 +47,8 @@ pub(super) fn images() -> Arc<ImageDir> {
     }
     let dir = tempfile::Builder::new().prefix("muster-images-").tempdir();
     let dir = dir.expect("a temporary directory");
-    // Cargo puts the binaries of a package beside the directory with its tests.
-    let tests = env::current_exe().expect("a process has an executable");
-    let program = tests
-        .ancestors()
-        .nth(2)
-        .expect("the directory of all binaries");
     let unpacker = UnpackCommand {
-        program: program.join("muster-under-test"),
+        program: crate::binary().into(),
         args: vec![muster_images::PROCESS.into()],
     };
     let store = Store::open(dir.path().join("images"), unpacker).expect("a store");
@@ -92,7 +77,7 @@ pub(super) fn image_id(name: &str) -> Option<String> {
     images().store.find(name).map(|image| image.id)
 }
 
-/// Returns the containers of all daemons that this test binary has.
+/// Returns the containers of all daemons that this test has.
 fn all() -> Vec<(Containers, String)> {
     let all = CONTAINERS.locked().values().cloned().collect::<Vec<_>>();
     let ids = |containers: &Containers| containers.ids().unwrap_or_default();

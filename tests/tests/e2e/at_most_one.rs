@@ -2,18 +2,18 @@
 //! starts, whatever happens to its node. The tests compare the times that the engine recorded, and
 //! no reports of nodes.
 
-use muster_require::require;
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_chaos::hosts::{self, Hosts};
+use muster_lab::{
+    hosts::{self, Hosts},
+    require, wait,
+};
 use muster_tests::{
+    binary,
     cluster::Cluster,
     daemon::Daemon,
     engine::{self, Images, RunInterval},
-    wait,
 };
-
-use crate::MUSTER;
 
 /// Three managers and a worker.
 const HOSTS: usize = 4;
@@ -176,14 +176,13 @@ fn check(
     witness.ran.clear();
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), failover)]
 fn never_two_at_once() {
     require!(hosts::present());
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let image = images.name("1.0.0");
     let hosts = Hosts::make(HOSTS);
-    let mut cluster = Cluster::on(MUSTER, &hosts, &engine::real(), 3);
+    let mut cluster = Cluster::on(binary(), &hosts, &engine::real(), 3);
     cluster.wait_ready(0);
     let mut witness = RunRecorder {
         cluster: cluster[0].cluster_id(),
@@ -259,14 +258,13 @@ fn never_two_at_once() {
 
 /// Checks services that keep running in isolation. Surplus tasks and tasks of removed services stop
 /// when their node is back.
-#[test]
+#[muster_lab::test(gate(embedded), full(docker), failover)]
 fn a_returning_node_stops_its_surplus_tasks() {
     require!(hosts::present());
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let image = images.name("1.0.0");
     let hosts = Hosts::make(HOSTS);
-    let cluster = Cluster::on(MUSTER, &hosts, &engine::real(), 3);
+    let cluster = Cluster::on(binary(), &hosts, &engine::real(), 3);
     cluster.wait_ready(0);
     let mut witness = RunRecorder {
         cluster: cluster[0].cluster_id(),

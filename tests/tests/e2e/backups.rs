@@ -12,14 +12,13 @@ use std::{
     process::Command,
 };
 
-use muster_require::require;
+use muster_lab::require;
 use muster_tests::{
     backup_store::{self, S3Server, data_of, output},
+    binary,
     busybox::{self, BusyboxCluster},
 };
 use rustix::fs::{XattrFlags, lsetxattr};
-
-use crate::MUSTER;
 
 const TREE: &str = "mkdir -p a/b empty && echo one >a/file && ln a/file a/b/link && ln -s /nowhere dangling && : >nothing &&
     head -c 1500000 /dev/urandom >random && mkfifo fifo && mknod null c 1 3 && chown -h 1234:567 a/file dangling . &&
@@ -70,13 +69,12 @@ fn assert_same(original: &Path, copy: &Path) {
     assert!(allocated < 2 << 20, "{copy:?}: {allocated}");
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn restic_reads_each_kind_of_backup_and_restores_and_moves_keep_every_file() {
     require!(busybox::present().and_then(|()| backup_store::present()));
-    let lab = BusyboxCluster::make(MUSTER, 2);
+    let lab = BusyboxCluster::make(binary(), 2);
     let (manager, server) = (&lab.cluster[0], S3Server::start(&lab.hosts, 0));
     let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
-    lab.muster("cluster update --lease 30s");
     server.add_to(manager);
     lab.muster(&format!("volume create --node {second} db"));
     lab.create(
@@ -170,4 +168,41 @@ fn restic_reads_each_kind_of_backup_and_restores_and_moves_keep_every_file() {
     lab.muster(&format!("volume restore db --from {id}"));
     assert_eq!(lab.shell("app", "cat /v/round"), "2");
     assert_same(&copy, &data_of(manager, "db"));
+}
+
+#[muster_lab::test(gate(embedded), full(docker))]
+fn rows_survive_an_update_a_move_and_a_restore_with_one_writer() {
+    // Like a database, it writes its last row while it stops.
+    const WRITER: &str = "trap 'sleep 1; echo stop >>/v/rows; exit' TERM; echo start >>/v/rows; touch /tmp/up; sleep 1000 & wait";
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 2);
+    let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
+    let rows = || lab.until_shell("db", "test -e /tmp/up && xargs </v/rows");
+    lab.muster(&format!("volume create --node {second} db"));
+    lab.create_with(
+        "db",
+        "--mount source=db,target=/v --health-cmd true IMAGE sh -c",
+        &[WRITER],
+    );
+    assert_eq!(rows(), "start");
+    lab.muster("service update --force db");
+    assert_eq!(rows(), "start stop start");
+    lab.muster(&format!("volume move db --to {first}"));
+    assert_eq!(lab.host_of_volume(0, "db"), 0);
+    assert_eq!(rows(), "start stop start stop start");
+
+    let store = lab.hosts.dir().join("store");
+    fs::create_dir(&store).expect("a directory");
+    lab.muster(&format!(
+        "backup-store add nas {} --schedule @yearly",
+        store.display()
+    ));
+    lab.shell("db", "echo saved >/v/order");
+    lab.muster("volume backup db");
+    lab.shell("db", "echo damaged >/v/order");
+    lab.muster("volume restore db");
+    assert_eq!(
+        lab.until_shell("db", "cat /v/order || echo missing"),
+        "saved"
+    );
 }

@@ -6,9 +6,11 @@ use std::{
     process::Command,
 };
 
-use muster_tests::daemon::{Daemon, Engine, free_port};
-
-use crate::MUSTER;
+use muster_lab::reserve_port;
+use muster_tests::{
+    binary,
+    daemon::{Daemon, Engine},
+};
 
 /// Checks that a message has only a few lines, no panic and no debug output.
 fn is_a_sentence(said: &str) {
@@ -50,9 +52,9 @@ fn rejected(daemon: &Daemon, args: &[&str], words: &[&str]) {
     }
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn without_a_daemon() {
-    let output = Command::new(MUSTER)
+    let output = Command::new(binary())
         .args(["--host", "unix:///nowhere/muster.sock", "service", "ls"])
         .output()
         .unwrap();
@@ -66,9 +68,9 @@ fn without_a_daemon() {
 }
 
 /// The kernel accepts connections even for a stopped process.
-#[test]
+#[muster_lab::test(gate)]
 fn with_a_daemon_that_hangs() {
-    let daemon = Daemon::start(MUSTER, Engine::Sim);
+    let daemon = Daemon::start(binary(), Engine::Sim);
     daemon.pause();
     rejected(
         &daemon,
@@ -83,9 +85,9 @@ fn with_a_daemon_that_hangs() {
     daemon.ok(&["info"]);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn without_a_cluster_and_with_one_already() {
-    let mut daemon = Daemon::start(MUSTER, Engine::Sim);
+    let mut daemon = Daemon::start(binary(), Engine::Sim);
     rejected(
         &daemon,
         &["service", "ls"],
@@ -97,9 +99,9 @@ fn without_a_cluster_and_with_one_already() {
     rejected(&daemon, &["init"], &["already", "muster leave"]);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn names() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     daemon.ok(&[
         "service",
         "create",
@@ -135,9 +137,9 @@ fn names() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn an_ambiguous_prefix() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     // At least two of 37 ids begin with the same character.
     let ids: Vec<String> = (0..37)
         .map(|n| {
@@ -167,10 +169,10 @@ fn an_ambiguous_prefix() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn ports() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
-    let port = free_port();
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
+    let port = reserve_port();
     let publish = format!("{port}:80");
     daemon.ok(&[
         "service", "create", "--quiet", "--name", "web", "-p", &publish, "sim:1",
@@ -204,9 +206,9 @@ fn ports() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn flags() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     let bad: &[(&[&str], &str)] = &[
         (&["--replicas", "-1"], "-1"),
         (&["--replicas", "many"], "many"),

@@ -3,19 +3,19 @@
 
 use std::fs;
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     cluster::{Cluster, Loopback},
+    control,
     daemon::{Daemon, Engine, PORT},
-    settings, wait,
 };
-
-use crate::MUSTER;
 
 /// Short enough for several periods in one test, and long enough for renewals on a loaded machine.
 const VALIDITY_MS: u64 = 20_000;
 
 fn shorten(daemon: &Daemon) {
-    settings::change(daemon, |spec| spec.certificate_validity_ms = VALIDITY_MS);
+    control::change_settings(daemon, |spec| spec.certificate_validity_ms = VALIDITY_MS);
 }
 
 /// Returns the expiry of each node's certificate according to the cluster.
@@ -33,9 +33,9 @@ fn expiries(daemon: &Daemon) -> Vec<String> {
     ids.lines().map(expiry).collect()
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn certificates_are_renewed_while_everything_runs() {
-    let cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 1);
+    let cluster = Cluster::local(binary(), &Engine::Sim, 3, 1);
     cluster[0].ok(&[
         "service",
         "create",
@@ -66,9 +66,9 @@ fn certificates_are_renewed_while_everything_runs() {
     cluster[2].wait_running("web", 4);
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn a_node_that_was_off_too_long_heals_itself() {
-    let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 1);
+    let mut cluster = Cluster::local(binary(), &Engine::Sim, 3, 1);
     shorten(&cluster[0]);
     cluster[0].ok(&["ca", "rotate"]);
     let asleep = [cluster.after(cluster.leader()), 3];
@@ -119,9 +119,9 @@ fn place_managers(daemon: &Daemon, address: &str) {
 }
 
 /// No other manager could sign the next certificate.
-#[test]
+#[muster_lab::test(full)]
 fn a_single_manager_that_was_paused_too_long_heals_itself() {
-    let cluster = Cluster::of(MUSTER, 1);
+    let cluster = Cluster::of(binary(), 1);
     shorten(&cluster[0]);
     cluster[0].ok(&["ca", "rotate"]);
     let expiry = expiries(&cluster[0]).remove(0);
@@ -156,9 +156,9 @@ fn millis() -> u64 {
     u64::try_from(since.as_millis()).expect("a clock of this age")
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn the_root_is_rotated_and_nothing_is_interrupted() {
-    let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 1);
+    let mut cluster = Cluster::local(binary(), &Engine::Sim, 3, 1);
     cluster[0].ok(&[
         "service",
         "create",
@@ -181,7 +181,7 @@ fn the_root_is_rotated_and_nothing_is_interrupted() {
     cluster.wait_managers(0, 3);
 
     let address = cluster[0].address().to_string();
-    let mut late = Daemon::start_at(MUSTER, Engine::Sim, Loopback::random().place(0));
+    let mut late = Daemon::start_at(binary(), Engine::Sim, Loopback::random().place(0));
     late.rejected(&["join", "--token", &old_token, &address]);
     late.join(&cluster[0], "worker");
     // After a restart, all nodes still know each other by the new root.
@@ -195,9 +195,9 @@ fn the_root_is_rotated_and_nothing_is_interrupted() {
 
 /// Nodes that are down during a rotation trust only the old root when they return, while all others
 /// present certificates of the new one.
-#[test]
+#[muster_lab::test(gate)]
 fn nodes_that_were_down_during_a_rotation_come_back() {
-    let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 1);
+    let mut cluster = Cluster::local(binary(), &Engine::Sim, 3, 1);
     cluster.wait_ready(0);
     let manager = cluster.after(cluster.leader());
     let awake = (0..3).find(|number| *number != manager).expect("three");

@@ -1,12 +1,17 @@
 //! Short runs of the chaos tool against real daemons. Longer runs are started by hand.
 
+use clap::Parser;
 use muster_chaos::{
-    Options, hosts, kill_daemon,
+    Options, kill_daemon, lab,
     managers::{self, FaultKind},
+    run::RunOptions,
+    scale::ScaleOptions,
 };
-use muster_require::require;
-
-use crate::MUSTER;
+use muster_lab::{hosts, require};
+use muster_tests::{
+    binary,
+    released::{self, ReleasedBinary},
+};
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread()
@@ -19,39 +24,78 @@ fn options(rounds: u32) -> Options {
     Options {
         rounds,
         clients: 3,
-        seed: None,
-        muster: Some(MUSTER.into()),
+        seed: Some(1),
+        muster: Some(binary().into()),
         keep: false,
     }
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_daemon_killed_while_clients_write_loses_no_acknowledged_write() {
     let kept_its_word = runtime()
         .block_on(kill_daemon::run(&options(5)))
         .expect("the run completes");
-    assert!(kept_its_word, "see the report above");
+    assert!(
+        kept_its_word,
+        "a write was lost or a service did not settle; see output.log"
+    );
 }
 
 fn managers_stay_consistent(kind: FaultKind, rounds: u32) {
     let kept_their_word = runtime()
         .block_on(managers::run(kind, &options(rounds)))
         .expect("the run completes");
-    assert!(kept_their_word, "see the report above");
+    assert!(
+        kept_their_word,
+        "a write was lost or a service did not settle; see output.log"
+    );
 }
 
-#[test]
+#[muster_lab::test(full, failover)]
 fn managers_killed_while_clients_write_lose_no_acknowledged_write() {
     managers_stay_consistent(FaultKind::Kill, 4);
 }
 
-#[test]
+#[muster_lab::test(full, failover)]
 fn managers_paused_while_clients_write_lose_no_acknowledged_write() {
     managers_stay_consistent(FaultKind::Pause, 2);
 }
 
-#[test]
+#[muster_lab::test(full, failover)]
 fn managers_cut_off_while_clients_write_lose_no_acknowledged_write() {
     require!(hosts::present());
     managers_stay_consistent(FaultKind::Partition, 4);
+}
+
+fn invariants_hold(flags: &[&str]) {
+    require!(lab::present());
+    let out = format!("--out={}/chaos", std::env::temp_dir().display());
+    let words = ["run", "--minutes=0", "--seed=1", "--muster", binary(), &out];
+    let options = RunOptions::parse_from([&words, flags].concat());
+    let passed = muster_chaos::run::run(&options).expect("the run completes");
+    assert!(passed, "an invariant is violated; see output.log");
+}
+
+#[muster_lab::test(gate, failover)]
+fn all_invariants_hold_when_a_host_loses_power() {
+    invariants_hold(&[
+        "--engine=embedded",
+        "--faults=power-loss",
+        "--operations=none",
+    ]);
+}
+
+#[muster_lab::test(full, failover, minutes = 15)]
+fn all_invariants_hold_through_each_fault_and_operation() {
+    require!(muster_lab::docker::present());
+    let released = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
+    invariants_hold(&[&format!("--released={}", released.path().display())]);
+}
+
+#[muster_lab::test(full, failover)]
+fn simulated_agents_survive_the_loss_of_nodes_and_of_the_leader() {
+    require!(hosts::present());
+    let words = "scale --nodes=20 --tasks=450 --lost=3 --lease=5 --muster".split(' ');
+    let options = ScaleOptions::parse_from(words.chain([binary()]));
+    assert!(muster_chaos::scale::run(&options).expect("the run completes"));
 }

@@ -1,25 +1,22 @@
 //! `muster image prune --cluster` with a real registry.
 
-use muster_require::require;
+use muster_lab::{require, wait};
 use muster_tests::{
+    binary,
     daemon::{Daemon, Engine},
     engine::{self, Images},
     registry::{self, Registry},
-    wait,
 };
 
-use crate::MUSTER;
-
-#[test]
+#[muster_lab::test(gate(embedded), full(docker))]
 fn a_clean_up_keeps_what_specs_need_and_what_cannot_be_pulled() {
-    require!(engine::present());
     require!(registry::present());
     let mut registry = Registry::start();
     let versions = ["1", "2", "3", "foreign"];
     let pushed = versions.map(|version| registry.push(version, "app", version));
     let pulled = versions.map(|version| registry.name(&format!("app:{version}")));
     let loaded = Images::make(&["used", "unused"]);
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     let muster = |line: String| daemon.ok(&line.split(' ').collect::<Vec<_>>());
 
     muster(format!("image pull {}", pulled[3]));
@@ -57,7 +54,7 @@ fn a_clean_up_keeps_what_specs_need_and_what_cannot_be_pulled() {
         is_clean.then_some(()).ok_or(logs)
     });
 
-    let mut absent = Daemon::start(MUSTER, Engine::Sim);
+    let mut absent = Daemon::start(binary(), Engine::Sim);
     absent.join(&daemon, "worker");
     absent.kill();
     let printed = daemon.run(&["image", "prune", "--cluster", "--all", "--force"]);

@@ -17,13 +17,12 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use muster_chaos::hosts::{self, Hosts};
+use muster_lab::hosts::{self, Hosts};
 use muster_tests::{
+    binary,
     cluster::Cluster,
     daemon::{Daemon, DaemonAddress, Engine},
 };
-
-use crate::MUSTER;
 
 /// Sets the name of the host before the daemon starts. Network namespaces share the machine's name.
 const NAMED: &str = r#"hostname "$0" && exec "$@""#;
@@ -33,7 +32,7 @@ fn present(commands: &[&[&str]]) -> Result<(), String> {
     hosts::present()?;
     commands
         .iter()
-        .try_for_each(|words| muster_require::command(words))
+        .try_for_each(|words| muster_lab::require::command(words))
 }
 
 /// Starts a daemon on each of three hosts, `host1` to `host3`.
@@ -51,7 +50,7 @@ fn daemons(hosts: &Hosts) -> Vec<Daemon> {
             listen,
             address,
         };
-        Daemon::start_at(MUSTER, Engine::Sim, place)
+        Daemon::start_at(binary(), Engine::Sim, place)
     };
     (0..hosts.count()).map(start).collect()
 }

@@ -1,15 +1,15 @@
 //! A cluster of three managers. It is formed as in the README, serves requests on every manager,
 //! and accepts writes while one manager dies.
 
-use muster_chaos::hosts::{self, Hosts};
-use muster_require::require;
+use muster_lab::{
+    hosts::{self, Hosts},
+    require, wait,
+};
 use muster_tests::{
+    binary,
     cluster::Cluster,
     daemon::{Daemon, Engine},
-    wait,
 };
-
-use crate::MUSTER;
 
 const NAMES: [&str; 4] = ["service", "ls", "--format", "{{.Name}}"];
 
@@ -33,12 +33,12 @@ fn names(daemon: &Daemon) -> Vec<String> {
     names
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn three_hosts_form_a_cluster_with_the_printed_command() {
     require!(hosts::present());
     let hosts = Hosts::make(3);
     let mut nodes: Vec<Daemon> = (0..3)
-        .map(|host| Daemon::start_at(MUSTER, Engine::Sim, hosts.place(host)))
+        .map(|host| Daemon::start_at(binary(), Engine::Sim, hosts.place(host)))
         .collect();
     nodes[0].init();
     // Types the printed command on the other two hosts.
@@ -73,9 +73,9 @@ fn three_hosts_form_a_cluster_with_the_printed_command() {
     assert_eq!(names(&cluster[1]), ["web"]);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn any_manager_serves_any_command_and_sees_earlier_writes() {
-    let cluster = Cluster::of(MUSTER, 3);
+    let cluster = Cluster::of(binary(), 3);
     for round in 0..9 {
         create(&cluster[round % 3], &format!("s{round}"));
         for reader in 0..3 {
@@ -90,9 +90,9 @@ fn any_manager_serves_any_command_and_sees_earlier_writes() {
     assert!(!names(&cluster[2]).contains(&"s0".to_owned()));
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn tasks_are_spread_over_the_nodes() {
-    let cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 1);
+    let cluster = Cluster::local(binary(), &Engine::Sim, 3, 1);
     cluster.wait_ready(0);
     cluster[0].ok(&[
         "service",
@@ -112,17 +112,17 @@ fn tasks_are_spread_over_the_nodes() {
     }
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_worker_serves_commands_or_says_where_to_go() {
-    let cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 1);
+    let cluster = Cluster::local(binary(), &Engine::Sim, 1, 1);
     let printed = cluster[1].run(&NAMES);
     let leads = printed.stderr.contains(&cluster[0].address().to_string());
     assert!(printed.status.success() || leads, "{printed:#?}");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_command_waits_for_the_next_leader() {
-    let mut cluster = Cluster::of(MUSTER, 3);
+    let mut cluster = Cluster::of(binary(), 3);
     let leader = cluster.leader();
     let other = cluster.after(leader);
     create(&cluster[other], "before");
@@ -134,9 +134,9 @@ fn a_command_waits_for_the_next_leader() {
     assert_eq!(names(&cluster[leader]), ["before", "during"]);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn writes_are_accepted_while_managers_restart_one_after_the_other() {
-    let mut cluster = Cluster::of(MUSTER, 3);
+    let mut cluster = Cluster::of(binary(), 3);
     cluster.wait_ready(0);
     cluster[0].ok(&[
         "service",
@@ -164,9 +164,9 @@ fn writes_are_accepted_while_managers_restart_one_after_the_other() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn all_managers_killed_at_once_come_back_with_everything() {
-    let mut cluster = Cluster::of(MUSTER, 3);
+    let mut cluster = Cluster::of(binary(), 3);
     create(&cluster[1], "kept");
     for number in 0..3 {
         cluster[number].kill();
@@ -180,11 +180,11 @@ fn all_managers_killed_at_once_come_back_with_everything() {
 
 /// The leader's side of a network cut rejects writes, and the other side accepts them. After the
 /// cut, all managers have the same state.
-#[test]
+#[muster_lab::test(gate)]
 fn a_leader_that_is_cut_off_takes_no_writes_and_catches_up() {
     require!(hosts::present());
     let hosts = Hosts::make(3);
-    let cluster = Cluster::on(MUSTER, &hosts, &Engine::Sim, 3);
+    let cluster = Cluster::on(binary(), &hosts, &Engine::Sim, 3);
     create(&cluster[0], "before");
     let leader = cluster.leader();
     let other = cluster.after(leader);
@@ -212,9 +212,9 @@ fn a_leader_that_is_cut_off_takes_no_writes_and_catches_up() {
     assert!(!a.contains(&"lost".to_owned()), "{a:?}");
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn managers_have_the_same_state() {
-    let cluster = Cluster::of(MUSTER, 3);
+    let cluster = Cluster::of(binary(), 3);
     cluster.wait_ready(0);
     cluster[0].ok(&[
         "service",

@@ -3,24 +3,23 @@
 use std::{fs, process::Stdio};
 
 use muster::demo::image::Image;
-use muster_require::require;
+use muster_lab::require;
 use muster_tests::{
+    binary,
     busybox::{self, BusyboxCluster, ImageFiles},
     daemon::Engine,
     engine,
 };
 use serde_json::json;
 
-use crate::MUSTER;
-
 fn is_embedded() -> bool {
     engine::real() == Engine::Embedded
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn no_new_privileges_follows_the_service_and_then_the_cluster() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     let flag = |name: &str, flags: &str| {
         lab.create(name, &format!("{flags} --user app --health-cmd true IMAGE"));
         lab.shell(
@@ -42,10 +41,10 @@ fn no_new_privileges_follows_the_service_and_then_the_cluster() {
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn processes_find_their_home_and_the_files_of_docker() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     // glibc would load this module of the image to look up the user, before the container is confined.
     let module = format!(
         "lib/{}-linux-gnu/libnss_compat.so.2",
@@ -71,10 +70,10 @@ fn processes_find_their_home_and_the_files_of_docker() {
     }
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn an_empty_entrypoint_removes_that_of_the_image() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     let cleared = lab.load(ImageFiles::default(), &json!({"Entrypoint": [""]}));
     lab.create("of-image", &cleared);
     let failing = lab.load(ImageFiles::default(), &json!({"Entrypoint": ["false"]}));
@@ -84,10 +83,10 @@ fn an_empty_entrypoint_removes_that_of_the_image() {
     }
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn empty_volumes_get_the_files_and_the_owner_of_the_image() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     let files = ImageFiles::default()
         .directory("data", 1000)
         .file("data/seed", 0o644, b"seed");
@@ -118,10 +117,10 @@ fn empty_volumes_get_the_files_and_the_owner_of_the_image() {
     assert_eq!(lab.shell("backup", "ls /backup"), "new\nseed");
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn mounts_follow_dangling_links_and_keep_their_options() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     let files = ImageFiles::default()
         .link("etc/localtime", "../usr/share/zoneinfo/UTC")
         .link("data", "/config/data");
@@ -179,10 +178,10 @@ fn mounts_follow_dangling_links_and_keep_their_options() {
     assert_eq!(lab.shell("other", "ls /memory"), "file");
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_task_that_cannot_start_names_the_cause() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     let image = lab.load(
         ImageFiles::default()
             .directory("www", 0)
@@ -202,10 +201,10 @@ fn a_task_that_cannot_start_names_the_cause() {
     }
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn data_in_a_volume_of_the_image_alone_gets_a_note() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     let image = lab.load(
         ImageFiles::default(),
         &json!({"Volumes": {"/var/lib/db": {}}}),
@@ -227,10 +226,10 @@ fn data_in_a_volume_of_the_image_alone_gets_a_note() {
 
 /// PostgreSQL takes an unknown child that dies of a signal for a crashed backend. The first process here
 /// reaps nothing, so each process that it inherits stays in the list.
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn commands_and_probes_leave_no_process_to_the_first_one() {
     require!(busybox::present());
-    let mut lab = BusyboxCluster::make(MUSTER, 1);
+    let mut lab = BusyboxCluster::make(binary(), 1);
     lab.create("db", "--stop-grace-period 1s IMAGE sleep 1000");
     let none_left = "! ps -o ppid,comm | grep -E '^ +1 ' && ! ps | grep '[s]leep 600'";
     for is_restart in [false, true] {
@@ -282,10 +281,10 @@ fn commands_and_probes_leave_no_process_to_the_first_one() {
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn another_tag_of_the_same_image_keeps_the_containers() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     let [first, same] = ["1", "same"].map(|tag| {
         format!(
             "{}:{tag}",
@@ -307,11 +306,10 @@ fn another_tag_of_the_same_image_keeps_the_containers() {
     assert_ne!(tasks(), before);
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_followed_log_continues_after_a_restart_of_its_node() {
     require!(busybox::present());
-    let mut lab = BusyboxCluster::make(MUSTER, 2);
-    lab.muster("cluster update --lease 30s");
+    let mut lab = BusyboxCluster::make(binary(), 2);
     let count = "trap exit TERM; i=0; while :; do i=$((i + 1)); echo $i; sleep 0.05; done";
     lab.create_with("web", "HOST1 --health-cmd true IMAGE sh -c", &[count]);
     let file = lab.hosts.dir().join("followed");
@@ -322,7 +320,7 @@ fn a_followed_log_continues_after_a_restart_of_its_node() {
         .spawn()
         .expect("muster runs");
     let more_than = |lines: usize| {
-        muster_tests::wait::until("further lines", || {
+        muster_lab::wait::until("further lines", || {
             let text = fs::read_to_string(&file).expect("the file");
             let numbers: Vec<usize> = text
                 .split_inclusive('\n')
@@ -350,12 +348,12 @@ fn a_followed_log_continues_after_a_restart_of_its_node() {
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_global_service_counts_the_nodes_whose_tasks_are_rejected() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 2);
+    let lab = BusyboxCluster::make(binary(), 2);
     lab.create("web", "--detach --mode global --restart-delay 1h --mount type=bind,source=/missing,target=/a IMAGE");
-    muster_tests::wait::until("both tasks to be rejected", || {
+    muster_lab::wait::until("both tasks to be rejected", || {
         let shown = lab.muster("service ps --format {{.Error}} web");
         if shown.matches("/missing").count() >= 2 {
             Ok(())
@@ -366,10 +364,10 @@ fn a_global_service_counts_the_nodes_whose_tasks_are_rejected() {
     assert_eq!(lab.muster("service ls --format {{.Replicas}}"), "0/2");
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn dead_tasks_hold_no_image_and_the_log_driver_none_writes_nothing() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     let old = lab.load(ImageFiles::default(), &json!({}));
     lab.create(
         "web",

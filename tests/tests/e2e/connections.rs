@@ -6,13 +6,11 @@ use std::{
     time::Duration,
 };
 
-use muster_require::require;
+use muster_lab::{require, wait};
 use muster_tests::{
+    binary,
     busybox::{self, BusyboxCluster},
-    wait,
 };
-
-use crate::MUSTER;
 
 /// Sends each line back, on port 7.
 const ECHO: &str = "nc -ll -p 7 -e cat";
@@ -25,10 +23,10 @@ fn get(address: SocketAddr) -> std::io::Result<String> {
     stream.read_to_string(&mut response).map(|_| response)
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_port_in_host_mode_leads_to_the_present_container() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     lab.muster("network create --internal back");
     lab.muster("network create front");
     for (name, port, networks) in [
@@ -50,10 +48,10 @@ fn a_port_in_host_mode_leads_to_the_present_container() {
 }
 
 /// A wait for the idle connections would outlast the test's deadline.
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn idle_connections_delay_no_stop_and_the_process_gets_its_grace_period() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     lab.muster("network create app");
     let slow = |seconds: u32| {
         format!(
@@ -86,10 +84,10 @@ fn idle_connections_delay_no_stop_and_the_process_gets_its_grace_period() {
     }
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), failover)]
 fn connections_to_a_task_on_a_lost_host_are_reset() {
     require!(busybox::present());
-    let mut lab = BusyboxCluster::make(MUSTER, 2);
+    let mut lab = BusyboxCluster::make(binary(), 2);
     lab.muster("network create app");
     lab.create(
         "db",
@@ -122,10 +120,10 @@ fn connections_to_a_task_on_a_lost_host_are_reset() {
 }
 
 /// Traefik reads the addresses of tasks every 15 s.
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn the_address_of_a_replaced_task_leads_to_a_ready_one() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 2);
+    let lab = BusyboxCluster::make(binary(), 2);
     lab.muster("network create app");
     lab.create(
         "web",

@@ -1,15 +1,13 @@
 //! Real containers: limits, health checks and all ways to exit.
 
-use muster_require::require;
 use std::collections::BTreeSet;
 
+use muster_lab::{reserve_port, wait};
 use muster_tests::{
-    daemon::{Daemon, free_port},
+    binary,
+    daemon::Daemon,
     engine::{self, Images, inside::ContainerProcess},
-    wait,
 };
-
-use crate::MUSTER;
 
 /// Numbers of capabilities.
 const CAP_CHOWN: u32 = 0;
@@ -27,12 +25,11 @@ fn wait_shown(daemon: &Daemon, service: &str, words: &[&str]) {
     });
 }
 
-#[test]
+#[muster_lab::test(gate(embedded, docker))]
 fn a_published_service_responds_from_every_replica() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let daemon = Daemon::cluster(MUSTER, engine::real());
-    let port = free_port();
+    let daemon = Daemon::cluster(binary(), engine::real());
+    let port = reserve_port();
     daemon.ok(&[
         "service",
         "create",
@@ -68,11 +65,10 @@ fn a_published_service_responds_from_every_replica() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate(embedded, docker))]
 fn limits_and_settings_reach_the_engine() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     let image = images.name("1.0.0");
     let mut create = vec!["service", "create", "--quiet", "--name", "web"];
     create.extend([
@@ -138,11 +134,10 @@ fn limits_and_settings_reach_the_engine() {
     assert_eq!(shown, "no terminal");
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_task_over_its_memory_limit_is_reported_as_out_of_memory() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     let mut create = vec![
         "service",
         "create",
@@ -158,11 +153,10 @@ fn a_task_over_its_memory_limit_is_reported_as_out_of_memory() {
     wait_shown(&daemon, "hungry", &["Failed", "out of memory"]);
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn exits_of_every_kind_are_distinguished() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     let image = images.name("1.0.0");
     let create = |name: &str, flags: &[&str], args: &[&str]| {
         let mut words = vec!["service", "create", "--detach", "--name", name];
@@ -200,10 +194,9 @@ fn exits_of_every_kind_are_distinguished() {
     wait_shown(&daemon, "sick", &["Failed", "unhealthy"]);
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_missing_image_is_retried_and_reported() {
-    require!(engine::present());
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     // The registry refuses connections immediately, so no name has to be resolved.
     let printed = daemon.run(&[
         "service",
@@ -228,13 +221,12 @@ fn a_missing_image_is_retried_and_reported() {
     assert_eq!(daemon.ok(&["service", "rm", "ghost"]), "ghost");
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn daemons_share_an_engine_and_touch_only_their_own() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
     let (one, other) = (
-        Daemon::cluster(MUSTER, engine::real()),
-        Daemon::cluster(MUSTER, engine::real()),
+        Daemon::cluster(binary(), engine::real()),
+        Daemon::cluster(binary(), engine::real()),
     );
     for daemon in [&one, &other] {
         daemon.ok(&[

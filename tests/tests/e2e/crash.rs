@@ -1,16 +1,14 @@
 //! The daemon is killed with SIGKILL during its work. Afterwards the services are as requested,
 //! with no orphaned and no duplicate container.
 
-use muster_require::require;
 use std::collections::BTreeSet;
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     daemon::Daemon,
     engine::{self, Images},
-    wait,
 };
-
-use crate::MUSTER;
 
 /// Waits until the engine runs `count` containers of this cluster. Each belongs to one wanted task,
 /// and no container of any other task runs.
@@ -43,11 +41,10 @@ fn no_orphan_and_no_double(daemon: &Daemon, service: &str, count: usize) {
     });
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn killed_in_the_middle_of_create() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let mut daemon = Daemon::cluster(MUSTER, engine::real());
+    let mut daemon = Daemon::cluster(binary(), engine::real());
     daemon.ok(&[
         "service",
         "create",
@@ -72,11 +69,10 @@ fn killed_in_the_middle_of_create() {
     no_orphan_and_no_double(&daemon, "web", 20);
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn killed_in_the_middle_of_an_update() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0", "2.0.0"]);
-    let mut daemon = Daemon::cluster(MUSTER, engine::real());
+    let mut daemon = Daemon::cluster(binary(), engine::real());
     let (first, second) = (images.name("1.0.0"), images.name("2.0.0"));
     let new_id = engine::image_id(&second).unwrap();
     daemon.ok(&[
@@ -139,11 +135,10 @@ fn killed_in_the_middle_of_an_update() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate(embedded), full(docker))]
 fn containers_outlive_the_daemon() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let mut daemon = Daemon::cluster(MUSTER, engine::real());
+    let mut daemon = Daemon::cluster(binary(), engine::real());
     daemon.ok(&[
         "service",
         "create",

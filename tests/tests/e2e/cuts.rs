@@ -2,15 +2,14 @@
 //! whether a worker, a follower or the leader is cut off. After the loss of a leader, its successor
 //! gives every node a new lease.
 
-use muster_require::require;
 use std::{collections::BTreeSet, time::Duration};
 
+use muster_lab::require;
 use muster_tests::{
+    binary,
     daemon::Daemon,
     site::{self, HostCluster},
 };
-
-use crate::MUSTER;
 
 const MANAGERS: usize = 3;
 /// The other hosts are managers.
@@ -31,7 +30,7 @@ struct CutTestbed(HostCluster);
 impl CutTestbed {
     /// Starts a cluster with a task of each service on every host.
     fn make() -> Self {
-        let testbed = Self(HostCluster::make(MUSTER, HOSTS, MANAGERS));
+        let testbed = Self(HostCluster::make(binary(), HOSTS, MANAGERS));
         for (name, isolation) in SERVICES {
             testbed.create(0, name, isolation);
         }
@@ -81,10 +80,9 @@ impl CutTestbed {
     }
 }
 
-#[test]
+#[muster_lab::test(full(docker), failover)]
 fn a_cut_shorter_than_the_lease_restarts_nothing() {
     require!(site::present());
-    muster_tests::machine::use_alone();
     let testbed = CutTestbed::make();
     let before = testbed.tasks(0);
     assert_eq!(before.len(), SERVICES.len() * HOSTS);

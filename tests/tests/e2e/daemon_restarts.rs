@@ -10,18 +10,16 @@ use std::{
     time::Duration,
 };
 
-use muster_require::require;
+use muster_lab::{require, wait};
 use muster_tests::{
+    binary,
     busybox::{self, BusyboxCluster},
     daemon::Daemon,
-    wait,
 };
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-
-use crate::MUSTER;
 
 const PORT: u16 = 7000;
 const PROCESS: &str = "ingress-process";
@@ -80,11 +78,10 @@ fn under_load(addresses: [SocketAddr; 2], step: impl FnOnce()) -> usize {
     })
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), lease = 300)]
 fn connections_outlive_a_stop_a_crash_and_two_upgrades_of_each_daemon() {
     require!(busybox::present());
-    let mut lab = BusyboxCluster::make(MUSTER, 2);
-    lab.muster("cluster update --lease 5m");
+    let mut lab = BusyboxCluster::make(binary(), 2);
     assert_eq!(
         lab.cluster[1].processes(PROCESS),
         [],
@@ -105,7 +102,7 @@ fn connections_outlive_a_stop_a_crash_and_two_upgrades_of_each_daemon() {
         }
         for name in ["muster-next", "muster-last"] {
             let next = lab.hosts.dir().join(name);
-            muster_tests::daemon::copy_binary(MUSTER, &next);
+            muster_tests::daemon::copy_binary(binary(), &next);
             for host in 0..2 {
                 let node = &mut lab.cluster[host];
                 let before = node.processes(PROCESS);
@@ -143,10 +140,10 @@ fn connections_outlive_a_stop_a_crash_and_two_upgrades_of_each_daemon() {
     wait_for_processes(&lab.cluster[0], 0);
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_mounted_socket_outlives_the_daemon() {
     require!(busybox::present());
-    let mut lab = BusyboxCluster::make(MUSTER, 1);
+    let mut lab = BusyboxCluster::make(binary(), 1);
     let mount = "type=bind,source=/var/run/docker.sock,target=/docker.sock";
     lab.create(
         "tool",

@@ -13,10 +13,8 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use muster_require::require;
-use muster_tests::{daemon::Daemon, engine, shop, site::HostCluster, wait};
-
-use crate::MUSTER;
+use muster_lab::{require, wait};
+use muster_tests::{binary, daemon::Daemon, engine, shop, site::HostCluster};
 
 const HOSTS: usize = 3;
 
@@ -72,7 +70,7 @@ impl Client {
                     let (row, socket) = attempts.next().expect("the iterator is infinite");
                     // The delay leaves the CPU to the cluster.
                     let insert = format!("insert into orders select {row} from pg_sleep(0.2)");
-                    let output = Command::new(MUSTER)
+                    let output = Command::new(binary())
                         .env("MUSTER_HOST", socket)
                         .args(psql(&insert))
                         .output();
@@ -119,7 +117,7 @@ pub(crate) struct Database {
 
 impl Database {
     pub(crate) fn deploy(managers: usize) -> Self {
-        let site = HostCluster::make(MUSTER, HOSTS, managers);
+        let site = HostCluster::make(binary(), HOSTS, managers);
         for node in &site.cluster.nodes()[..site.engines.len().max(1)] {
             node.ok(&[
                 "image",
@@ -220,7 +218,7 @@ impl Database {
     }
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), minutes = 15, failover)]
 fn postgresql_keeps_every_acknowledged_row() {
     require!(shop::present());
     let mut database = Database::deploy(HOSTS);

@@ -1,7 +1,6 @@
 //! Clients of a service with one task on a host that lost its power. The tasks are simulated. On
 //! each host, the demo app stands in for its task.
 
-use muster_require::require;
 use std::{
     fs,
     io::{self, BufRead, BufReader, Read, Write},
@@ -14,10 +13,11 @@ use std::{
 };
 
 use muster::demo::image;
-use muster_chaos::hosts::{self, Hosts};
-use muster_tests::{cluster::Cluster, daemon::Engine, wait};
-
-use crate::MUSTER;
+use muster_lab::{
+    hosts::{self, Hosts},
+    require, wait,
+};
+use muster_tests::{binary, cluster::Cluster, daemon::Engine};
 
 const PUBLISHED: u16 = 8080;
 const WORKER: usize = 3;
@@ -104,11 +104,11 @@ impl Client {
 const GET: &str = "GET / HTTP/1.1\r\nHost: web\r\n\r\n";
 const POST: &str = "POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 2\r\n\r\nok";
 
-#[test]
+#[muster_lab::test(full, failover)]
 fn clients_of_a_host_without_power_are_served_elsewhere() {
     require!(hosts::present());
     let hosts = Hosts::make(4);
-    let mut cluster = Cluster::on(MUSTER, &hosts, &Engine::Sim, 3);
+    let mut cluster = Cluster::on(binary(), &hosts, &Engine::Sim, 3);
     cluster.wait_ready(0);
     let _apps: Vec<App> = (0..hosts.count())
         .map(|host| App::start(&hosts, host))

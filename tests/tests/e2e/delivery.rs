@@ -2,15 +2,14 @@
 
 use std::{fs, io::Write};
 
-use muster_require::{command, require};
+use muster_lab::{require, require::command};
 use muster_tests::{
+    binary,
     busybox::{self, ImageFiles},
     daemon::Engine,
     engine,
     laptop::{Laptop, NODES},
 };
-
-use crate::MUSTER;
 
 const BUILD: &str = r#"
 services:
@@ -24,7 +23,7 @@ export CONTAINERS_STORAGE_CONF=$HOME/storage.conf MUSTER_BUILDER=buildah"#;
 
 /// Its files `root.tar` and `image.tar` have busybox.
 fn laptop(managers: usize) -> Laptop {
-    let laptop = Laptop::new(MUSTER, &engine::real(), managers);
+    let laptop = Laptop::new(binary(), &engine::real(), managers);
     let mut image = ImageFiles::default().into_image("box:1", &serde_json::json!({}));
     fs::write(laptop.home().join("root.tar"), &image.layer).expect("a file");
     fs::write(
@@ -43,7 +42,7 @@ fn laptop(managers: usize) -> Laptop {
     laptop
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), lease = 15)]
 fn images_get_from_a_dockerfile_to_every_node_and_outlive_a_holder() {
     require!(busybox::present().and_then(|()| command(&["buildah", "--version"])));
     let mut laptop = laptop(1);
@@ -132,7 +131,7 @@ volumes: {data: {}}
 secrets: {key: {file: key}}
 "#;
 
-#[test]
+#[muster_lab::test(gate(embedded), full(docker), lease = 15)]
 fn jobs_run_on_their_schedule_by_hand_and_before_an_update() {
     require!(busybox::present());
     let mut laptop = laptop(NODES);
@@ -198,7 +197,7 @@ devices:
   - {name: uuid, containerEdits: {deviceNodes: [{path: /dev/card1, hostPath: /dev/full}]}}
 ";
 
-#[test]
+#[muster_lab::test(gate(embedded), full(docker))]
 fn privileges_need_the_consent_of_the_cluster_and_each_card_goes_to_one_task() {
     require!(busybox::present().and_then(|()| command(&["test", "-c", "/dev/loop-control"])));
     let class = format!("card{:x}", rand::random::<u32>());

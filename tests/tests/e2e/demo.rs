@@ -1,18 +1,16 @@
 //! The demo does what the README says and leaves nothing behind, however it exits.
 
-use muster_require::require;
 use std::{
     path::Path,
     process::{Command, Stdio},
 };
 
-use muster_tests::{daemon::free_port, engine, wait};
+use muster_lab::wait;
+use muster_tests::{binary, engine};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-
-use crate::MUSTER;
 
 /// Returns the files that a demo with this temporary directory has left behind.
 fn left_over(dir: &Path) -> Vec<String> {
@@ -23,10 +21,9 @@ fn left_over(dir: &Path) -> Vec<String> {
 }
 
 fn demo(dir: &Path) -> Command {
-    let mut command = Command::new(MUSTER);
-    // Avoids port 8000, because two demos at once would both find it free.
+    let mut command = Command::new(binary());
     command
-        .args(["demo", "--port", &free_port().to_string()])
+        .args(["demo", "--port", "8123"])
         .env("TMPDIR", dir)
         .stdin(Stdio::null());
     command
@@ -60,10 +57,8 @@ fn an_image_of_the_demo_has_the_same_id_whenever_it_is_made() {
     );
 }
 
-#[test]
+#[muster_lab::test(full(docker), failover)]
 fn the_demo_runs_and_leaves_nothing() {
-    require!(engine::present());
-    muster_tests::machine::use_alone();
     let dir = tempfile::tempdir().unwrap();
     let output = demo(dir.path()).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -87,9 +82,8 @@ fn the_demo_runs_and_leaves_nothing() {
     }
 }
 
-#[test]
+#[muster_lab::test(full(docker))]
 fn the_demo_cleans_up_when_it_is_interrupted() {
-    require!(engine::present());
     let dir = tempfile::tempdir().unwrap();
     let mut child = demo(dir.path())
         .stdout(Stdio::piped())
@@ -127,10 +121,8 @@ fn the_demo_cleans_up_when_it_is_interrupted() {
 }
 
 /// The printed commands for talking to the three nodes and for stopping them work as printed.
-#[test]
+#[muster_lab::test(full(docker), failover)]
 fn the_demo_keeps_its_cluster_and_says_how_to_stop_it() {
-    require!(engine::present());
-    muster_tests::machine::use_alone();
     let dir = tempfile::tempdir().unwrap();
     let output = demo(dir.path()).arg("--keep").output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -154,7 +146,8 @@ fn the_demo_keeps_its_cluster_and_says_how_to_stop_it() {
         // After an election, the state of a node is unknown until it has connected.
         wait::until("three ready nodes", || {
             let shown = shell(&format!(
-                "{host}\n{MUSTER} node ls --format '{{{{.Status}}}}' || true"
+                "{host}\n{} node ls --format '{{{{.Status}}}}' || true",
+                binary()
             ));
             (shown == "Ready\nReady\nReady\n")
                 .then_some(())

@@ -1,14 +1,15 @@
 //! Files that are shipped with the binary.
 
-use muster_require::require;
 use std::{fs, os::unix::net::UnixListener, path::Path, process::Command};
 
-#[test]
+use muster_lab::require;
+
+#[muster_lab::test(gate)]
 fn install_sh_passes_its_checks() {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/test-install.sh");
     // These scripts are the only ones in the workspace. Hosts without a POSIX shell do not run
     // them.
-    require!(muster_require::command(&["/bin/sh", "-c", ":"]));
+    require!(require::command(&["/bin/sh", "-c", ":"]));
     let output = Command::new("/bin/sh")
         .arg(script)
         .output()
@@ -24,9 +25,9 @@ fn install_sh_passes_its_checks() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn install_sh_prepares_the_kernel_for_networks() {
-    require!(muster_require::command(&["/bin/sh", "-c", ":"]));
+    require!(require::command(&["/bin/sh", "-c", ":"]));
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
     let tree = tempfile::tempdir().expect("a directory");
     let installed = Command::new("/bin/sh")
@@ -45,9 +46,9 @@ fn install_sh_prepares_the_kernel_for_networks() {
     assert!(switches.contains("net.bridge.bridge-nf-call-iptables = 0"));
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn install_sh_keeps_the_sandbox_where_docker_engine_is() {
-    require!(muster_require::command(&["/bin/sh", "-c", ":"]));
+    require!(require::command(&["/bin/sh", "-c", ":"]));
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/install.sh");
     let tree = tempfile::tempdir().expect("a directory");
     let units = tree.path().join("etc/systemd/system");
@@ -74,9 +75,9 @@ fn install_sh_keeps_the_sandbox_where_docker_engine_is() {
     assert!(install(), "containers would inherit the sandbox");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_purge_keeps_the_key_of_the_backups() {
-    require!(muster_require::command(&["/bin/sh", "-c", ":"]));
+    require!(require::command(&["/bin/sh", "-c", ":"]));
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/install.sh");
     let tree = tempfile::tempdir().expect("a directory");
     let settings = tree.path().join("etc/muster");

@@ -6,16 +6,14 @@ use std::{
 };
 
 use expect_test::expect;
-use muster_require::require;
+use muster_lab::{require, wait};
 use muster_tests::{
+    binary,
     cluster::Cluster,
     daemon::{Daemon, Engine},
     released::{self, ReleasedBinary},
-    wait,
 };
 use tempfile::TempDir;
-
-use crate::MUSTER;
 
 /// `web` fails at its start if `WEB` says so.
 const SHOP: &str = r#"
@@ -96,8 +94,6 @@ impl ComposeFile {
 fn with_worker(binary: &str) -> Cluster {
     let cluster = Cluster::local(binary, &Engine::Sim, 3, 1);
     cluster.wait_ready(0);
-    // A busy machine must not make the worker count as down.
-    cluster[0].ok(&["cluster", "update", "--lease", "30s"]);
     for manager in &cluster.nodes()[..3] {
         cluster[0].ok(&[
             "node",
@@ -172,9 +168,12 @@ fn check_version(daemon: &Daemon, version: u32) {
     assert!(config.ends_with(&format!("site {version}")), "{config}");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_release_is_planned_deployed_and_rolled_back_as_a_whole() {
-    let (daemon, file) = (Daemon::cluster(MUSTER, Engine::Sim), ComposeFile::new(SHOP));
+    let (daemon, file) = (
+        Daemon::cluster(binary(), Engine::Sim),
+        ComposeFile::new(SHOP),
+    );
     file.deployed(&daemon, 1, &[]);
     let plan = file.deployed(&daemon, 2, &["--dry-run"]);
     expect![[r#"
@@ -252,9 +251,9 @@ fn a_release_is_planned_deployed_and_rolled_back_as_a_whole() {
     );
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn a_deployment_survives_its_client_and_its_leader_at_each_step() {
-    let (mut cluster, file) = (with_worker(MUSTER), ComposeFile::new(SHOP));
+    let (mut cluster, file) = (with_worker(binary()), ComposeFile::new(SHOP));
     file.deployed(&cluster[0], 1, &[]);
     let releases = (2..).zip(SERVICES).chain([(100, "shop_web")]);
     for (revision, (version, service)) in (2..).zip(releases) {
@@ -285,9 +284,12 @@ fn a_deployment_survives_its_client_and_its_leader_at_each_step() {
     }
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn two_deployments_of_one_stack_run_one_after_the_other() {
-    let (daemon, file) = (Daemon::cluster(MUSTER, Engine::Sim), ComposeFile::new(SHOP));
+    let (daemon, file) = (
+        Daemon::cluster(binary(), Engine::Sim),
+        ComposeFile::new(SHOP),
+    );
     let clients = [1, 2].map(|version| file.spawn(&daemon, version));
     for mut client in clients {
         assert!(client.wait().expect("the client exits").success());
@@ -303,13 +305,13 @@ fn two_deployments_of_one_stack_run_one_after_the_other() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_stack_larger_than_a_log_entry_is_deployed() {
     let mut text =
         "services:\n  web: {image: 'app:1', configs: [c0, c1, c2, c3, c4]}\nconfigs:\n".to_owned();
     text.extend((0..5).map(|number| format!("  c{number}: {{file: large}}\n")));
     let (daemon, file) = (
-        Daemon::cluster(MUSTER, Engine::Sim),
+        Daemon::cluster(binary(), Engine::Sim),
         ComposeFile::new(&text),
     );
     fs::write(file.0.path().join("large"), "x".repeat(1000 << 10)).expect("a file");
@@ -317,9 +319,9 @@ fn a_stack_larger_than_a_log_entry_is_deployed() {
     assert_eq!(daemon.ok(&["config", "ls", "--quiet"]).lines().count(), 5);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn nothing_is_changed_if_something_is_wrong() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     daemon.ok(&[
         "service", "create", "--detach", "--name", "shop_db", "app:1",
     ]);
@@ -344,7 +346,7 @@ networks: {proxy: {external: true}}
     assert_eq!(daemon.ok(&["stack", "ls", "--format", "{{.Name}}"]), "");
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn a_stack_of_the_last_release_is_taken_over_once_all_managers_are_upgraded() {
     let release = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
     let mut cluster = with_worker(release.path().to_str().expect("UTF-8"));
@@ -352,7 +354,7 @@ fn a_stack_of_the_last_release_is_taken_over_once_all_managers_are_upgraded() {
     file.deployed(&cluster[0], 1, &[]);
     for host in 0..3 {
         cluster[host].stop();
-        cluster[host].install(MUSTER.as_ref());
+        cluster[host].install(binary().as_ref());
         cluster[host].restart();
         cluster.wait_ready(host);
         cluster.wait_managers(host, 3);

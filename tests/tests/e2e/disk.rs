@@ -1,16 +1,14 @@
 //! Real disks that are filled to the last byte.
 
-use muster_require::require;
 use std::{fs, path::Path};
 
+use muster_lab::{require, wait};
 use muster_tests::{
+    binary,
     cluster::{Cluster, Loopback},
     daemon::{Daemon, Engine},
     small_disk::{self, SmallDisk},
-    wait,
 };
-
-use crate::MUSTER;
 
 /// Enough for several times a cluster's log, and quickly filled.
 const MEBIBYTES: u64 = 64;
@@ -44,7 +42,7 @@ fn names(daemon: &Daemon) -> Vec<String> {
 
 /// Starts a daemon with its data directory on a small disk.
 fn on_a_small_disk(network: Loopback) -> (SmallDisk, Daemon) {
-    let mut daemon = Daemon::prepare(MUSTER, Engine::Sim, network.place(0));
+    let mut daemon = Daemon::prepare(binary(), Engine::Sim, network.place(0));
     fs::create_dir(daemon.data_dir()).unwrap();
     let disk = SmallDisk::mount(&daemon.data_dir(), MEBIBYTES).unwrap();
     daemon.restart();
@@ -65,12 +63,13 @@ fn unfinished(dir: &Path) -> usize {
         .count()
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_leader_whose_disk_is_full_gives_way_and_is_a_manager_again_when_there_is_room() {
     require!(small_disk::present());
     let network = Loopback::random();
     let (disk, first) = on_a_small_disk(network);
-    let others = (1..3).map(|number| Daemon::start_at(MUSTER, Engine::Sim, network.place(number)));
+    let others =
+        (1..3).map(|number| Daemon::start_at(binary(), Engine::Sim, network.place(number)));
     let mut cluster = Cluster::form(std::iter::once(first).chain(others).collect(), 3);
     assert_eq!(cluster.leader(), 0);
     created(&cluster[0], "before");
@@ -105,7 +104,7 @@ fn a_leader_whose_disk_is_full_gives_way_and_is_a_manager_again_when_there_is_ro
     assert_eq!(unfinished(&cluster[0].data_dir()), 0);
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn a_single_manager_on_a_full_disk_acknowledges_nothing_keeps_everything_and_heals() {
     require!(small_disk::present());
     let (disk, mut daemon) = on_a_small_disk(Loopback::random());

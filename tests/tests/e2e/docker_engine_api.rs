@@ -1,7 +1,6 @@
 //! Containers, images and logs through Docker's API of a daemon, with a client that knows nothing of Muster.
 //! With Docker Engine, the test has an engine of its own.
 
-use muster_require::require;
 use std::{collections::HashMap, fs};
 
 use bollard::{
@@ -15,48 +14,28 @@ use bollard::{
 };
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use muster::demo::image;
-use muster_tests::{
-    daemon::{Daemon, Engine},
-    engine,
-    private_engine::{self, PrivateEngine},
-    wait,
-};
+use muster_lab::wait;
+use muster_tests::{binary, daemon::Daemon, engine};
 use tokio::io::AsyncWriteExt;
-
-use crate::MUSTER;
 
 const IMAGE: &str = "muster-test-docker-api:1.0.0";
 
 struct ApiFixture {
     daemon: Daemon,
-    _engine: Option<PrivateEngine>,
 }
 
 impl ApiFixture {
     /// Starts a cluster with the app as service `web`. The image comes through the API.
-    fn start() -> Result<Self, String> {
-        let (daemon, engine) = match engine::real() {
-            Engine::Docker => {
-                private_engine::present()?;
-                let engine = PrivateEngine::start();
-                let daemon = Daemon::cluster(MUSTER, Engine::DockerAt(engine.socket()));
-                (daemon, Some(engine))
-            }
-            other => {
-                engine::present()?;
-                (Daemon::cluster(MUSTER, other), None)
-            }
-        };
+    fn start() -> Self {
         let site = Self {
-            daemon,
-            _engine: engine,
+            daemon: Daemon::cluster(binary(), engine::real()),
         };
         engine::block_on(async { image::build(&site.client().await, IMAGE).await })
             .expect("the engine takes an image");
         site.daemon
             .ok(&["service", "create", "--name", "web", IMAGE]);
         site.daemon.wait_running("web", 1);
-        Ok(site)
+        site
     }
 
     async fn client(&self) -> Docker {
@@ -83,9 +62,9 @@ async fn text<E: std::fmt::Debug>(output: impl Stream<Item = Result<LogOutput, E
     pieces.iter().map(ToString::to_string).collect()
 }
 
-#[test]
+#[muster_lab::test(gate(embedded), full(docker))]
 fn a_docker_client_reads_containers_and_runs_commands() {
-    let site = require!(ApiFixture::start());
+    let site = ApiFixture::start();
     engine::block_on(async {
         let client = site.client().await;
         let id = container(&client, "web").await;
@@ -159,9 +138,9 @@ fn a_docker_client_reads_containers_and_runs_commands() {
     });
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_docker_client_types_into_a_service() {
-    let site = require!(ApiFixture::start());
+    let site = ApiFixture::start();
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("stack.yaml");
     let stack =

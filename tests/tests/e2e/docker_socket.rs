@@ -6,13 +6,11 @@ use std::{
     path::Path,
 };
 
-use muster_require::require;
 use muster_tests::{
+    binary,
     cluster::Cluster,
     engine::{self, Images, inside::ContainerProcess},
 };
-
-use crate::MUSTER;
 
 /// Returns the status code and the whole response.
 fn request(socket: &Path, line: &str) -> (u16, String) {
@@ -24,11 +22,10 @@ fn request(socket: &Path, line: &str) -> (u16, String) {
     (status.parse().expect("a status"), response)
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_mount_of_dockers_socket_is_the_api_of_the_tasks_node() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let cluster = Cluster::local(MUSTER, &engine::real(), 1, 1);
+    let cluster = Cluster::local(binary(), &engine::real(), 1, 1);
     cluster.wait_ready(0);
     let manager = &cluster[0];
     let line = format!(

@@ -1,33 +1,18 @@
 //! Docker Engine is stopped and started again under a running daemon.
 
-use muster_require::require;
+use muster_lab::{docker::DockerEngine, hosts::Hosts, wait};
 use muster_tests::{
+    binary,
     daemon::{Daemon, Engine},
-    private_engine::{self, PrivateEngine},
-    wait,
+    engine::make_image_in,
 };
 
-use crate::MUSTER;
-
-fn make_image(engine: &PrivateEngine, name: &str) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(async {
-        let docker = muster::demo::image::connect(&engine.socket())
-            .await
-            .unwrap();
-        muster::demo::image::build(&docker, name).await.unwrap();
-    });
-}
-
-#[test]
+#[muster_lab::test(full(docker))]
 fn services_come_back_with_the_engine() {
-    require!(private_engine::present());
-    let mut engine = PrivateEngine::start();
-    make_image(&engine, "app:1");
-    let daemon = Daemon::cluster(MUSTER, Engine::DockerAt(engine.socket()));
+    let hosts = Hosts::make(1);
+    let mut engine = DockerEngine::start(&hosts, 0);
+    make_image_in(&engine, "app:1");
+    let daemon = Daemon::cluster(binary(), Engine::DockerAt(engine.socket()));
     daemon.ok(&[
         "service",
         "create",
@@ -88,12 +73,12 @@ fn running(daemon: &Daemon, service: &str) -> Option<String> {
 }
 
 /// The app exits with 0 on the stop signal, like a job that has finished.
-#[test]
+#[muster_lab::test(full(docker))]
 fn tasks_that_the_engine_stopped_run_again_and_a_finished_job_does_not() {
-    require!(private_engine::present());
-    let mut engine = PrivateEngine::start();
-    make_image(&engine, "app:1");
-    let mut daemon = Daemon::cluster(MUSTER, Engine::DockerAt(engine.socket()));
+    let hosts = Hosts::make(1);
+    let mut engine = DockerEngine::start(&hosts, 0);
+    make_image_in(&engine, "app:1");
+    let mut daemon = Daemon::cluster(binary(), Engine::DockerAt(engine.socket()));
     let create = ["service", "create", "--quiet", "--name"];
     let services: [(&str, &[&str]); 2] = [
         (
@@ -153,9 +138,9 @@ fn tasks_that_the_engine_stopped_run_again_and_a_finished_job_does_not() {
     daemon.ok(&["leave", "--force"]);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_host_without_an_engine_says_so_at_once() {
-    let daemon = Daemon::start(MUSTER, Engine::DockerAt("/nowhere/docker.sock".into()));
+    let daemon = Daemon::start(binary(), Engine::DockerAt("/nowhere/docker.sock".into()));
     let why = "runs no tasks yet: Docker Engine's socket /nowhere/docker.sock is not there; start Docker Engine";
     wait::until("the daemon to log that its engine is missing", || {
         let log = daemon.log();

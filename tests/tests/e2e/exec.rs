@@ -1,30 +1,28 @@
 //! Commands in the containers of tasks, and the resources that tasks use, on other nodes than the one
 //! that gets the request.
 
-use muster_require::require;
 use std::{
     fs::File,
     io::{Read, Write},
     process::{Child, Stdio},
 };
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     cluster::Cluster,
     daemon::Daemon,
     engine::{self, Images, inside::ContainerProcess},
-    wait,
 };
 use nix::{
     fcntl::{FcntlArg, OFlag, fcntl},
     pty::{OpenptyResult, Winsize, openpty},
 };
 
-use crate::MUSTER;
-
 /// Starts a service on the worker of a small cluster.
 fn with_web() -> (Cluster, Images) {
     let images = Images::make(&["1.0.0"]);
-    let cluster = Cluster::local(MUSTER, &engine::real(), 1, 1);
+    let cluster = Cluster::local(binary(), &engine::real(), 1, 1);
     cluster.wait_ready(0);
     let worker = format!("node.id=={}", cluster[1].node_id());
     let create = ["service", "create", "--quiet", "--name", "web"];
@@ -52,9 +50,8 @@ fn running(cluster: &Cluster) -> usize {
         .count()
 }
 
-#[test]
+#[muster_lab::test(gate(embedded, docker))]
 fn a_command_on_another_node_has_input_output_and_an_exit_code() {
-    require!(engine::present());
     let (cluster, _images) = with_web();
     let long = "x".repeat(1 << 20);
     let mut child = exec(&cluster[0], &["-i", "-e", "COLOUR=blue"], Stdio::piped());
@@ -88,9 +85,8 @@ fn a_command_on_another_node_has_input_output_and_an_exit_code() {
     assert!(said.contains("/missing"), "{said}");
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_terminal_has_a_size_and_its_command_ends_with_it() {
-    require!(engine::present());
     let (cluster, _images) = with_web();
     let size = Winsize {
         ws_row: 33,
@@ -142,9 +138,8 @@ fn a_terminal_has_a_size_and_its_command_ends_with_it() {
     });
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn the_use_of_every_nodes_tasks_is_shown() {
-    require!(engine::present());
     let (cluster, _images) = with_web();
     let format = "{{.Name}} {{.PIDs}} {{.MemUsage}}";
     let shown = cluster[0].ok(&["stats", "--no-stream", "--format", format, "web"]);

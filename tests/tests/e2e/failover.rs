@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use muster_lab::{reserve_port, wait};
 use muster_tests::{
+    binary,
     cluster::Cluster,
-    daemon::{Daemon, Engine, free_port},
-    wait,
+    daemon::{Daemon, Engine},
 };
 
-use crate::{MUSTER, surviving_containers::placed};
+use crate::surviving_containers::placed;
 
 fn web(cluster: &Cluster, replicas: usize) {
     cluster.wait_ready(0);
@@ -27,9 +28,9 @@ fn web(cluster: &Cluster, replicas: usize) {
     cluster[0].wait_running("web", replicas);
 }
 
-#[test]
+#[muster_lab::test(gate, failover)]
 fn tasks_of_a_dead_leaders_host_run_elsewhere() {
-    let mut cluster = Cluster::of(MUSTER, 3);
+    let mut cluster = Cluster::of(binary(), 3);
     web(&cluster, 6);
     let leader = cluster.leader();
     let (other, dead) = (cluster.after(leader), cluster[leader].node_id());
@@ -45,11 +46,11 @@ fn tasks_of_a_dead_leaders_host_run_elsewhere() {
 }
 
 /// A global service keeps its task on a node that is down, but clients must not be sent there.
-#[test]
+#[muster_lab::test(full, lease = 10)]
 fn clients_are_sent_to_no_node_that_is_down() {
-    let cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 1);
+    let cluster = Cluster::local(binary(), &Engine::Sim, 3, 1);
     cluster.wait_ready(0);
-    let (port, away) = (free_port().to_string(), cluster[3].node_id());
+    let (port, away) = (reserve_port().to_string(), cluster[3].node_id());
     let create = [
         "service", "create", "--quiet", "--name", "web", "--mode", "global", "--env",
     ];
@@ -99,9 +100,9 @@ fn clients_are_sent_to_no_node_that_is_down() {
 }
 
 /// The managers run no tasks, so their own failures do not affect the result.
-#[test]
+#[muster_lab::test(full, failover)]
 fn leaders_that_die_or_sleep_restart_no_task() {
-    let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 2);
+    let mut cluster = Cluster::local(binary(), &Engine::Sim, 3, 2);
     for number in 0..3 {
         let id = cluster[number].node_id();
         cluster[0].ok(&["node", "update", "--availability", "drain", &id]);
@@ -127,7 +128,7 @@ fn leaders_that_die_or_sleep_restart_no_task() {
 
 /// Starts a cluster with eight tasks on two workers. Managers can be killed without stopping tasks.
 fn on_workers() -> Cluster {
-    let cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 2);
+    let cluster = Cluster::local(binary(), &Engine::Sim, 3, 2);
     for number in 0..3 {
         let id = cluster[number].node_id();
         cluster[0].ok(&["node", "update", "--availability", "drain", &id]);
@@ -163,7 +164,7 @@ fn wait_rollout(cluster: &Cluster, via: usize, state: &str) {
 }
 
 /// The progress of a rollout belongs to the replicated state, and not to the leader.
-#[test]
+#[muster_lab::test(gate, lease = 10)]
 fn a_rollout_continues_after_the_leader_is_killed() {
     let mut cluster = on_workers();
     let update = [
@@ -180,7 +181,7 @@ fn a_rollout_continues_after_the_leader_is_killed() {
     wait_rollout(&cluster, other, "completed");
 }
 
-#[test]
+#[muster_lab::test(full, lease = 10)]
 fn a_rollback_continues_after_the_leader_is_killed() {
     let mut cluster = on_workers();
     cluster[0].ok(&[
@@ -205,7 +206,7 @@ fn a_rollback_continues_after_the_leader_is_killed() {
     assert!(!shown.contains("A=1"), "{shown}");
 }
 
-#[test]
+#[muster_lab::test(full, lease = 10)]
 fn a_drain_continues_after_the_leader_is_killed() {
     let mut cluster = on_workers();
     let (from, to) = (cluster[3].node_id(), cluster[4].node_id());

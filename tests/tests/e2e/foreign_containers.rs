@@ -1,6 +1,5 @@
 //! Containers that are started with docker and connected to a network of the cluster.
 
-use muster_require::require;
 use std::net::SocketAddr;
 
 use bollard::{
@@ -10,24 +9,21 @@ use bollard::{
     },
 };
 use muster::demo::image;
+use muster_lab::{docker::DockerEngine, require, wait};
 use muster_tests::{
+    binary,
     engine::block_on,
-    host_engine::HostEngine,
     site::{self, HostCluster},
-    wait,
 };
 
-use crate::{
-    MUSTER,
-    networks::{WEB, call_service, failures, get, responses},
-};
+use crate::networks::{WEB, call_service, failures, get, responses};
 
 /// Host of the container. It runs no manager.
 const HOST: usize = 1;
 const PORT: u16 = 9000;
 
 /// Starts a container that is published by the engine itself.
-fn run(engine: &HostEngine, image_name: &str, name: &str, network: &str) {
+fn run(engine: &DockerEngine, image_name: &str, name: &str, network: &str) {
     let binding = PortBinding {
         host_port: Some(PORT.to_string()),
         ..PortBinding::default()
@@ -57,7 +53,7 @@ fn run(engine: &HostEngine, image_name: &str, name: &str, network: &str) {
     });
 }
 
-fn restart(engine: &HostEngine, name: &str) {
+fn restart(engine: &DockerEngine, name: &str) {
     block_on(async {
         let docker = image::connect(&engine.socket()).await.expect("a client");
         let restarted = docker.restart_container(name, None::<RestartContainerOptions>);
@@ -65,7 +61,7 @@ fn restart(engine: &HostEngine, name: &str) {
     });
 }
 
-fn remove(engine: &HostEngine, name: &str) {
+fn remove(engine: &DockerEngine, name: &str) {
     let options = RemoveContainerOptionsBuilder::new().force(true).build();
     block_on(async {
         let docker = image::connect(&engine.socket()).await.expect("a client");
@@ -127,10 +123,10 @@ fn rejections(site: &HostCluster) {
     remove(engine, "hosts-own");
 }
 
-#[test]
+#[muster_lab::test(full(docker))]
 fn containers_started_with_docker_join_a_network() {
     require!(site::present());
-    let mut site = HostCluster::make(MUSTER, 2, 1);
+    let mut site = HostCluster::make(binary(), 2, 1);
     let leader = &site.cluster[0];
     leader.ok(&["network", "create", "--attachable", "app"]);
     leader.ok(&["network", "create", "plain"]);
@@ -178,7 +174,7 @@ fn containers_started_with_docker_join_a_network() {
     restart(&site.engines[HOST], "shell");
     site.cluster[HOST].restart();
     wait_reachable(&site, "db");
-    site.engines[HOST].restart(&site.hosts, HOST);
+    site.engines[HOST].restart();
     wait_reachable(&site, "db");
     has_responded(&site, "tools");
 

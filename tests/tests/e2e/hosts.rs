@@ -1,7 +1,6 @@
 //! Test hosts that other tests rely on: they are connected, cut off, deaf in one direction, powered
 //! off, and removed afterwards.
 
-use muster_require::require;
 use std::{
     fs,
     net::{SocketAddr, TcpStream},
@@ -11,15 +10,16 @@ use std::{
 };
 
 use bollard::models::ContainerCreateBody;
-use muster_chaos::hosts::{self, Hosts};
+use muster_lab::{
+    docker::DockerEngine,
+    hosts::{self, Hosts},
+    require, wait,
+};
 use muster_tests::{
+    binary,
     daemon::{Daemon, Engine},
     engine::Images,
-    host_engine::HostEngine,
-    private_engine, wait,
 };
-
-use crate::MUSTER;
 
 /// Long enough for a connection between two namespaces of one machine. A disconnected host never
 /// responds.
@@ -29,11 +29,11 @@ fn reaches(address: SocketAddr) -> bool {
     TcpStream::connect_timeout(&address, CONNECT_WITHIN).is_ok()
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn hosts_can_be_cut_off_and_leave_nothing_behind() {
     require!(hosts::present());
     let hosts = Hosts::make(2);
-    let daemon = Daemon::start_at(MUSTER, Engine::Sim, hosts.place(0));
+    let daemon = Daemon::start_at(binary(), Engine::Sim, hosts.place(0));
     daemon.ok(&["init"]);
     let address = daemon.address();
     wait::until("the port to respond", || {
@@ -86,7 +86,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Starts a container of the image. Returns its id and the /proc directory of its first process.
-fn run(engine: &HostEngine, image: &str) -> (String, PathBuf) {
+fn run(engine: &DockerEngine, image: &str) -> (String, PathBuf) {
     block_on(async {
         let docker = muster::demo::image::connect(&engine.socket())
             .await
@@ -118,7 +118,7 @@ fn lives(process: &Path) -> bool {
         .is_some_and(|(_, rest)| !rest.starts_with('Z'))
 }
 
-fn runs(engine: &HostEngine, id: &str) -> Option<bool> {
+fn runs(engine: &DockerEngine, id: &str) -> Option<bool> {
     block_on(async {
         let docker = muster::demo::image::connect(&engine.socket()).await.ok()?;
         docker
@@ -130,14 +130,13 @@ fn runs(engine: &HostEngine, id: &str) -> Option<bool> {
     })
 }
 
-#[test]
+#[muster_lab::test(full(docker))]
 fn a_host_without_power_runs_nothing_and_its_engine_keeps_its_data() {
     require!(hosts::present());
-    require!(private_engine::present());
     let images = Images::make(&["1.0.0"]);
     let hosts = Hosts::make(1);
-    let engine = HostEngine::start(&hosts, 0);
-    engine.load(&images.name("1.0.0"));
+    let engine = DockerEngine::start(&hosts, 0);
+    muster_tests::engine::make_image_in(&engine, &images.name("1.0.0"));
     let (id, process) = run(&engine, &images.name("1.0.0"));
     assert!(lives(&process));
 
@@ -145,7 +144,7 @@ fn a_host_without_power_runs_nothing_and_its_engine_keeps_its_data() {
     drop(engine);
     assert!(!lives(&process), "a container kept running without power");
     hosts.heal(0);
-    let engine = HostEngine::start(&hosts, 0);
+    let engine = DockerEngine::start(&hosts, 0);
     assert_eq!(
         runs(&engine, &id),
         Some(false),

@@ -1,17 +1,15 @@
 //! `muster image` with a real daemon and its engine: on a host that is in no cluster yet, and with a
 //! container that uses the image.
 
-use muster_require::require;
 use std::{
     fs::{self, File},
     path::PathBuf,
 };
 
 use muster::demo::image::Image;
-use muster_tests::{daemon::Daemon, engine, wait};
+use muster_lab::wait;
+use muster_tests::{binary, daemon::Daemon, engine};
 use tempfile::TempDir;
-
-use crate::MUSTER;
 
 /// A daemon, and an archive with an image that its engine does not have.
 struct ArchiveFixture {
@@ -23,7 +21,7 @@ struct ArchiveFixture {
 impl ArchiveFixture {
     fn start() -> Self {
         let site = Self {
-            daemon: Daemon::start(MUSTER, engine::real()),
+            daemon: Daemon::start(binary(), engine::real()),
             dir: tempfile::tempdir().unwrap(),
             name: format!("muster-test-{:08x}:1.0.0", rand::random::<u32>()),
         };
@@ -52,9 +50,8 @@ impl Drop for ArchiveFixture {
     }
 }
 
-#[test]
+#[muster_lab::test(gate(embedded), full(docker))]
 fn an_image_is_loaded_used_and_removed() {
-    require!(engine::present());
     let mut site = ArchiveFixture::start();
     assert_eq!(site.id(), "");
     let archive = site.archive().display().to_string();
@@ -94,9 +91,8 @@ fn an_image_is_loaded_used_and_removed() {
     assert_eq!(site.id(), "");
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn what_is_no_image_is_rejected() {
-    require!(engine::present());
     let site = ArchiveFixture::start();
     let file = |name: &str, content: &[u8]| {
         let path = site.dir.path().join(name);

@@ -5,14 +5,12 @@ use std::{
     process::Stdio,
 };
 
-use muster_require::require;
+use muster_lab::require;
 use muster_tests::{
-    busybox,
+    binary, busybox,
     daemon::Engine,
     laptop::{Laptop, NODES},
 };
-
-use crate::MUSTER;
 
 /// The database holds a lock until two seconds after SIGTERM, and notes a second writer. Virtual addresses would need IPVS.
 const COMPOSE: &str = r#"
@@ -69,10 +67,10 @@ fn kill_at(laptop: &Laptop, words: &str, step: &str) {
     assert!(has_reached || status.success(), "{words}: {step}");
 }
 
-#[test]
+#[muster_lab::test(full(docker), minutes = 15)]
 fn a_swarm_is_switched_and_given_back_with_its_data_and_one_writer() {
     require!(busybox::present());
-    let laptop = Laptop::new(MUSTER, &Engine::Docker, 1);
+    let laptop = Laptop::new(binary(), &Engine::Docker, 1);
     laptop.load_busybox(&["box:1"]);
     laptop.write("compose.yml", COMPOSE);
     laptop.fails(&import("swarm"), "not a Swarm manager");

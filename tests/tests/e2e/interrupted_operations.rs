@@ -5,11 +5,11 @@
 
 use std::{collections::BTreeSet, env, fs, os::unix::fs::MetadataExt};
 
-use muster_require::require;
+use muster_lab::{require, wait};
 use muster_tests::{
     backup_store::{self, S3Server, data_of, volume_processes},
     daemon::processes_with,
-    shop, wait,
+    shop,
 };
 use nix::{
     sys::signal::{Signal, kill},
@@ -209,7 +209,7 @@ impl Scenario {
     }
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), minutes = 15)]
 fn postgresql_keeps_its_rows_whichever_host_is_killed() {
     require!(shop::present().and_then(|()| backup_store::present()));
     let database = Database::deploy(1);
@@ -217,7 +217,6 @@ fn postgresql_keeps_its_rows_whichever_host_is_killed() {
         &database.site.cluster[0],
         S3Server::start(&database.site.hosts, 0),
     );
-    database.muster("cluster update --lease 60s");
     server.add_to(manager);
     if database.site.host_of_volume(0, "shop_db") != 0 {
         database.muster(&format!("volume move shop_db --to {}", manager.node_id()));

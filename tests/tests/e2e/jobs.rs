@@ -1,16 +1,14 @@
 //! Jobs with real containers, while a leader dies.
 
-use muster_require::require;
 use std::collections::BTreeMap;
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     cluster::Cluster,
     daemon::Daemon,
     engine::{self, Images},
-    wait,
 };
-
-use crate::MUSTER;
 
 /// Returns the ids and states of the job's tasks by slot.
 fn tasks(daemon: &Daemon) -> BTreeMap<String, Vec<(String, String)>> {
@@ -26,11 +24,10 @@ fn tasks(daemon: &Daemon) -> BTreeMap<String, Vec<(String, String)>> {
     tasks
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), lease = 10)]
 fn the_loss_of_the_leader_repeats_no_finished_task() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let mut cluster = Cluster::local(MUSTER, &engine::real(), 3, 0);
+    let mut cluster = Cluster::local(binary(), &engine::real(), 3, 0);
     cluster.wait_ready(0);
     let leader = cluster.leader();
     let other = cluster.after(leader);

@@ -2,13 +2,12 @@
 
 use std::fs;
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     cluster::{Cluster, Loopback},
     daemon::{Daemon, Engine},
-    wait,
 };
-
-use crate::MUSTER;
 
 /// Waits until the disk of a manager has no key as it is.
 fn wait_locked(daemon: &Daemon) {
@@ -20,11 +19,11 @@ fn wait_locked(daemon: &Daemon) {
     });
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_locked_manager_starts_with_the_key_of_the_others() {
     let network = Loopback::random();
     let mut nodes: Vec<Daemon> = (0..3)
-        .map(|number| Daemon::start_at(MUSTER, Engine::Sim, network.place(number)))
+        .map(|number| Daemon::start_at(binary(), Engine::Sim, network.place(number)))
         .collect();
     let printed = nodes[0].ok(&["init", "--autolock"]);
     nodes[0].note_cluster();

@@ -2,13 +2,12 @@
 
 use std::{collections::BTreeSet, fs, process::Stdio};
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     cluster::Cluster,
     daemon::{Daemon, Engine},
-    wait,
 };
-
-use crate::MUSTER;
 
 /// Deploys the stack `shop` with the services `s0`, `s1` and so on. Each logs `from` and its name.
 fn deploy(daemon: &Daemon, services: usize, replicas: usize) {
@@ -25,9 +24,9 @@ fn deploy(daemon: &Daemon, services: usize, replicas: usize) {
     daemon.ok(&["stack", "deploy", "--quiet", "-c", file, "shop"]);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn the_logs_of_100_services_on_one_node_are_complete() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     deploy(&daemon, 100, 2);
     let tasks = |services: &[&str]| {
         let logs = daemon.ok(&[&["stack", "logs", "--no-task-ids", "shop"][..], services].concat());
@@ -40,9 +39,9 @@ fn the_logs_of_100_services_on_one_node_are_complete() {
     assert_eq!(Vec::from_iter(tasks(&["s7"])), ["shop_s7.1", "shop_s7.2"]);
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn a_followed_stack_gains_services_before_and_after_a_leader_change() {
-    let mut cluster = Cluster::of(MUSTER, 3);
+    let mut cluster = Cluster::of(binary(), 3);
     cluster.wait_ready(0);
     let leader = cluster.leader();
     let via = cluster.after(leader);

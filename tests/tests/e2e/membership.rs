@@ -1,20 +1,20 @@
 //! Membership: accepted and rejected joins with their messages, roles, leaving, removal, and nodes
 //! that return at another address.
 
-use muster_require::require;
 use std::{fs, net::TcpListener, path::Path};
 
-use muster_chaos::hosts::{self, Hosts};
+use muster_lab::{
+    hosts::{self, Hosts},
+    require, wait,
+};
 use muster_manager::ca::{Credentials, ExpectedPeer, IdentityKeeper};
 use muster_proto::v1::dispatcher_client::DispatcherClient;
 use muster_tests::{
+    binary,
     cluster::{Cluster, Loopback},
     daemon::{Daemon, DaemonAddress, Engine, PORT},
-    wait,
 };
 use tonic::Code;
-
-use crate::MUSTER;
 
 /// Checks that a join is rejected in a few lines without debug output, and leaves nothing behind.
 fn is_rejected(host: &Daemon, args: &[&str], words: &[&str]) {
@@ -45,17 +45,17 @@ fn token(of: &Daemon, flags: &[&str]) -> String {
 
 /// Starts a host that is in no cluster yet.
 fn newcomer() -> Daemon {
-    Daemon::start_at(MUSTER, Engine::Sim, Loopback::random().place(0))
+    Daemon::start_at(binary(), Engine::Sim, Loopback::random().place(0))
 }
 
 fn nodes(daemon: &Daemon) -> usize {
     daemon.ok(&["node", "ls", "-q"]).lines().count()
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn joins_with_invalid_tokens_are_rejected() {
-    let cluster = Cluster::of(MUSTER, 1);
-    let foreign = Cluster::of(MUSTER, 1);
+    let cluster = Cluster::of(binary(), 1);
+    let foreign = Cluster::of(binary(), 1);
     let host = newcomer();
     let address = cluster[0].address().to_string();
     let join = |token: &str, words: &[&str]| {
@@ -95,9 +95,9 @@ fn joins_with_invalid_tokens_are_rejected() {
     assert!(expired.contains("muster join-token"), "{expired}");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn joins_through_addresses_without_a_manager_are_rejected() {
-    let cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 1);
+    let cluster = Cluster::local(binary(), &Engine::Sim, 1, 1);
     let host = newcomer();
     let token = token(&cluster[0], &[]);
     let join = |address: &str, words: &[&str]| {
@@ -125,9 +125,9 @@ fn joins_through_addresses_without_a_manager_are_rejected() {
     join(&cluster[1].address().to_string(), &["manager"]);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn advertised_addresses_are_checked() {
-    let cluster = Cluster::of(MUSTER, 1);
+    let cluster = Cluster::of(binary(), 1);
     let host = newcomer();
     let (token, address) = (token(&cluster[0], &[]), cluster[0].address().to_string());
     let unreachable = format!("{}:{PORT}", Loopback::random().address(3));
@@ -159,7 +159,7 @@ fn advertised_addresses_are_checked() {
     assert_eq!(nodes(&cluster[0]), 1);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_cluster_is_not_initialized_with_an_unusable_address() {
     let host = newcomer();
     is_rejected(
@@ -177,9 +177,9 @@ fn a_cluster_is_not_initialized_with_an_unusable_address() {
     host.ok(&["init"]);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_daemon_rejects_to_advertise_an_address_that_does_not_lead_to_it() {
-    let mut cluster = Cluster::of(MUSTER, 1);
+    let mut cluster = Cluster::of(binary(), 1);
     let (here, there) = (cluster[0].place.clone(), Loopback::random().place(0));
     cluster[0].stop();
     cluster[0].move_to(DaemonAddress {
@@ -197,9 +197,9 @@ fn a_daemon_rejects_to_advertise_an_address_that_does_not_lead_to_it() {
 }
 
 /// The manager's address changes, and the manager finds the worker, which cannot find the manager.
-#[test]
+#[muster_lab::test(gate)]
 fn the_only_manager_is_found_again_at_another_address() {
-    let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 1);
+    let mut cluster = Cluster::local(binary(), &Engine::Sim, 1, 1);
     cluster[0].stop();
     cluster[0].move_to(Loopback::random().place(0));
     cluster[0].restart();
@@ -215,9 +215,9 @@ fn the_only_manager_is_found_again_at_another_address() {
     });
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_worker_learns_the_addresses_of_later_managers() {
-    let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 1);
+    let mut cluster = Cluster::local(binary(), &Engine::Sim, 1, 1);
     let mut next = newcomer();
     next.join(&cluster[0], "manager");
     cluster.push(next);
@@ -253,9 +253,9 @@ fn a_worker_learns_the_addresses_of_later_managers() {
     }
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn joining_twice_is_rejected_and_changes_nothing() {
-    let cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 1);
+    let cluster = Cluster::local(binary(), &Engine::Sim, 1, 1);
     let token = token(&cluster[0], &[]);
     let said = cluster[1].rejected(&["join", "--token", &token, &cluster[0].address().to_string()]);
     assert!(
@@ -265,9 +265,9 @@ fn joining_twice_is_rejected_and_changes_nothing() {
     assert_eq!(nodes(&cluster[0]), 2);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_join_without_a_quorum_is_rejected_and_leaves_nothing_behind() {
-    let mut cluster = Cluster::of(MUSTER, 3);
+    let mut cluster = Cluster::of(binary(), 3);
     let host = newcomer();
     let (token, address) = (token(&cluster[0], &[]), cluster[0].address().to_string());
     cluster[1].kill();
@@ -279,9 +279,9 @@ fn a_join_without_a_quorum_is_rejected_and_leaves_nothing_behind() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate, lease = 10)]
 fn roles_change_and_quorum_is_guarded() {
-    let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 2);
+    let mut cluster = Cluster::local(binary(), &Engine::Sim, 1, 2);
     let ids: Vec<String> = cluster.nodes().iter().map(Daemon::node_id).collect();
     // The only manager cannot be demoted.
     let said = cluster[0].rejected(&["node", "demote", &ids[0]]);
@@ -330,9 +330,9 @@ fn roles_change_and_quorum_is_guarded() {
     assert_eq!(nodes(&cluster[leader]), 2);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn the_leader_is_demoted_and_hands_over_first() {
-    let cluster = Cluster::of(MUSTER, 3);
+    let cluster = Cluster::of(binary(), 3);
     let leader = cluster.leader();
     let other = cluster.after(leader);
     cluster[leader].ok(&["node", "demote", &cluster[leader].node_id()]);
@@ -344,9 +344,9 @@ fn the_leader_is_demoted_and_hands_over_first() {
 }
 
 /// The manager returns with its old Raft id, but has got a new one meanwhile.
-#[test]
+#[muster_lab::test(full, lease = 10)]
 fn a_manager_that_was_demoted_and_promoted_while_it_was_off_returns_as_a_manager() {
-    let mut cluster = Cluster::of(MUSTER, 3);
+    let mut cluster = Cluster::of(binary(), 3);
     let leader = cluster.leader();
     let (off, id) = (
         cluster.after(leader),
@@ -368,9 +368,9 @@ fn a_manager_that_was_demoted_and_promoted_while_it_was_off_returns_as_a_manager
     cluster.wait_managers(off, 3);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_manager_that_is_demoted_and_at_once_promoted_remains_a_manager() {
-    let cluster = Cluster::of(MUSTER, 3);
+    let cluster = Cluster::of(binary(), 3);
     let leader = cluster.leader();
     let third = cluster.after(cluster.after(leader));
     for number in [cluster.after(leader), leader] {
@@ -382,9 +382,9 @@ fn a_manager_that_is_demoted_and_at_once_promoted_remains_a_manager() {
 }
 
 /// A promotion that fails is completed when the obstacle is gone, even by the next daemon process.
-#[test]
+#[muster_lab::test(gate)]
 fn a_promotion_that_was_cut_short_is_finished() {
-    let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 2);
+    let mut cluster = Cluster::local(binary(), &Engine::Sim, 1, 2);
     let in_the_way: Vec<_> = [1, 2]
         .iter()
         .map(|number| cluster[*number].data_dir().join("manager"))
@@ -411,9 +411,9 @@ fn a_promotion_that_was_cut_short_is_finished() {
 }
 
 /// The cluster has already registered the host as a node. The host leaves without a trace.
-#[test]
+#[muster_lab::test(gate)]
 fn a_host_that_was_admitted_and_cannot_start_its_manager_can_leave() {
-    let cluster = Cluster::of(MUSTER, 1);
+    let cluster = Cluster::of(binary(), 1);
     let host = newcomer();
     fs::write(host.data_dir().join("manager"), "no directory").unwrap();
     let token = cluster[0].ok(&["join-token", "--quiet", "manager"]);
@@ -432,9 +432,9 @@ fn a_host_that_was_admitted_and_cannot_start_its_manager_can_leave() {
     assert_eq!(nodes(&cluster[0]), 1);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn one_of_two_managers_is_demoted_and_leaves_at_once() {
-    let cluster = Cluster::of(MUSTER, 2);
+    let cluster = Cluster::of(binary(), 2);
     let leader = cluster.leader();
     let other = cluster.after(leader);
     cluster[other].ok(&[
@@ -449,9 +449,9 @@ fn one_of_two_managers_is_demoted_and_leaves_at_once() {
 }
 
 /// `--force` exists for this case, and the command reports the consequences.
-#[test]
+#[muster_lab::test(gate)]
 fn a_forced_leave_warns_that_the_others_lose_their_quorum() {
-    let mut cluster = Cluster::of(MUSTER, 3);
+    let mut cluster = Cluster::of(binary(), 3);
     let leader = cluster.leader();
     let (away, other) = (cluster.after(leader), cluster.after(cluster.after(leader)));
     cluster[away].kill();
@@ -467,9 +467,9 @@ fn a_forced_leave_warns_that_the_others_lose_their_quorum() {
     assert!(printed.stderr.contains("muster recover"), "{printed:#?}");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_manager_leaves_and_joins_again() {
-    let mut cluster = Cluster::of(MUSTER, 3);
+    let mut cluster = Cluster::of(binary(), 3);
     let leader = cluster.leader();
     let other = cluster.after(leader);
     let printed = cluster[leader].run(&["leave"]);
@@ -486,9 +486,9 @@ fn a_manager_leaves_and_joins_again() {
     cluster.wait_managers(leader, 3);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_manager_that_removes_itself_gets_a_response() {
-    let cluster = Cluster::of(MUSTER, 3);
+    let cluster = Cluster::of(binary(), 3);
     let leader = cluster.leader();
     let other = cluster.after(leader);
     let printed = cluster[other].run(&["node", "rm", "--force", "self"]);
@@ -512,9 +512,9 @@ fn a_manager_that_removes_itself_gets_a_response() {
     cluster[other].ok(&["leave", "--force"]);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_removed_node_reports_its_removal_and_joins_again() {
-    let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 1);
+    let mut cluster = Cluster::local(binary(), &Engine::Sim, 1, 1);
     let removed = cluster[1].node_id();
     cluster[0].ok(&["node", "rm", "--force", &removed]);
     let wait_removed = |daemon: &Daemon| {
@@ -543,9 +543,9 @@ fn a_removed_node_reports_its_removal_and_joins_again() {
     assert_ne!(cluster[1].node_id(), removed);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn nodes_that_come_back_with_another_address_are_found() {
-    let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 1);
+    let mut cluster = Cluster::local(binary(), &Engine::Sim, 3, 1);
     let network = Loopback::random();
     let leader = cluster.leader();
     for number in [cluster.after(leader) % 3, 3] {
@@ -574,9 +574,9 @@ fn nodes_that_come_back_with_another_address_are_found() {
     cluster.wait_managers(leader, 3);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_manager_with_an_empty_directory_does_not_vote_as_its_former_self() {
-    let mut cluster = Cluster::of(MUSTER, 3);
+    let mut cluster = Cluster::of(binary(), 3);
     let leader = cluster.leader();
     let (wiped, other) = (cluster.after(leader), cluster.after(cluster.after(leader)));
     cluster[wiped].kill();
@@ -621,12 +621,12 @@ fn empty(dir: &Path) {
 }
 
 /// The second host joins with the address that its daemon detects.
-#[test]
+#[muster_lab::test(gate)]
 fn a_host_finds_its_own_address() {
     require!(hosts::present());
     let hosts = Hosts::make(2);
-    let mut first = Daemon::start_at(MUSTER, Engine::Sim, hosts.place(0));
-    let mut second = Daemon::start_at(MUSTER, Engine::Sim, hosts.place(1));
+    let mut first = Daemon::start_at(binary(), Engine::Sim, hosts.place(0));
+    let mut second = Daemon::start_at(binary(), Engine::Sim, hosts.place(1));
     first.init();
     second.join(&first, "worker");
     let shown = first.ok(&[
@@ -649,9 +649,9 @@ fn identity(of: &Daemon) -> IdentityKeeper {
 }
 
 /// Workers have no copy of the state. The managers notify them of removed nodes.
-#[test]
+#[muster_lab::test(gate)]
 fn workers_reject_a_removed_node() {
-    let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 1, 2);
+    let mut cluster = Cluster::local(binary(), &Engine::Sim, 1, 2);
     cluster.wait_ready(0);
     let (keeper, removed) = (identity(&cluster[2]), cluster[2].node_id());
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -2,20 +2,17 @@
 
 use std::fs;
 
-use muster_chaos::hosts::Hosts;
-use muster_require::require;
+use muster_lab::{hosts::Hosts, require, wait};
 use muster_tests::{
+    binary,
     busybox::{self, BusyboxCluster},
     daemon::{Daemon, Engine},
-    wait,
 };
 
-use crate::MUSTER;
-
-#[test]
+#[muster_lab::test(gate(embedded, docker))]
 fn tasks_resolve_by_every_name_that_they_have() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 2);
+    let lab = BusyboxCluster::make(binary(), 2);
     lab.muster("network create app");
     lab.create(
         "db",
@@ -69,11 +66,11 @@ fn tasks_resolve_by_every_name_that_they_have() {
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn port_53_can_be_published_beside_a_network() {
     require!(busybox::present());
     for (mode, is_first) in [("ingress", true), ("ingress", false), ("host", false)] {
-        let lab = BusyboxCluster::make(MUSTER, 1);
+        let lab = BusyboxCluster::make(binary(), 1);
         lab.muster("network create app");
         let publish = || {
             let ports = ["udp", "tcp"].map(|protocol| {
@@ -104,7 +101,7 @@ fn port_53_can_be_published_beside_a_network() {
     }
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_network_does_not_take_the_address_of_the_hosts_dns_server() {
     require!(busybox::present());
     let hosts = Hosts::make(1);
@@ -123,7 +120,7 @@ fn a_network_does_not_take_the_address_of_the_hosts_dns_server() {
         ]
         .map(Into::into),
     );
-    let mut daemon = Daemon::start_at(MUSTER, Engine::Embedded, place);
+    let mut daemon = Daemon::start_at(binary(), Engine::Embedded, place);
     daemon.init();
     // The node is ready before its description is committed. The version is part of the description.
     wait::until("the node to report its subnets", || {
@@ -144,10 +141,10 @@ fn a_network_does_not_take_the_address_of_the_hosts_dns_server() {
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_task_leaves_a_host_that_has_got_a_route_into_its_network() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 2);
+    let lab = BusyboxCluster::make(binary(), 2);
     lab.muster("network create --subnet 10.70.0.0/24 app");
     let added = lab
         .hosts

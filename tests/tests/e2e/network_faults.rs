@@ -1,15 +1,12 @@
 //! Traffic between services while hosts are cut off from each other, and while an engine restarts.
 
-use muster_require::require;
+use muster_lab::{require, wait};
 use muster_tests::{
+    binary,
     site::{self, HostCluster},
-    wait,
 };
 
-use crate::{
-    MUSTER,
-    networks::{SOME, WEB, call_during, call_service, create_services, failures, published},
-};
+use crate::networks::{SOME, WEB, call_during, call_service, create_services, failures, published};
 
 /// Host that is cut off. It has no manager and not the published service.
 const CUT: usize = 2;
@@ -26,10 +23,10 @@ fn wait_responses(site: &HostCluster, tasks: usize) {
     });
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), failover)]
 fn services_find_each_other_again_after_a_partition() {
     require!(site::present());
-    let mut site = HostCluster::make(MUSTER, 3, 1);
+    let mut site = HostCluster::make(binary(), 3, 1);
     create_services(&site);
     wait_responses(&site, 3);
     site.hosts.cut(CUT);
@@ -44,7 +41,7 @@ fn services_find_each_other_again_after_a_partition() {
     for host in (0..site.engines.len()).take(2) {
         let web = published(&site);
         call_during(web, "db", SOME, || {
-            site.engines[host].restart(&site.hosts, host);
+            site.engines[host].restart();
         });
     }
     wait_responses(&site, 3);
@@ -97,6 +94,6 @@ fn flush_rules(site: &mut HostCluster) {
     }
     wait_problem(site, WEB, "nftables rules are gone", true);
     wait_responses(site, 3);
-    site.engines[WEB].restart(&site.hosts, WEB);
+    site.engines[WEB].restart();
     wait_problem(site, WEB, "nftables rules are gone", false);
 }

@@ -1,7 +1,6 @@
 //! Networks with real containers on several hosts: names, virtual addresses, the client's address,
 //! and traffic through every kind of change.
 
-use muster_require::require;
 use std::{
     collections::BTreeMap,
     io::{Read, Write},
@@ -11,17 +10,16 @@ use std::{
     thread,
 };
 
+use muster_lab::{require, wait};
 use muster_tests::{
+    binary,
     daemon::Daemon,
     site::{self, HostCluster},
-    wait,
 };
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-
-use crate::MUSTER;
 
 const PUBLISHED: u16 = 8080;
 /// Host of the published service. It is not the leader, which the test kills.
@@ -113,10 +111,10 @@ pub(crate) fn call_during(web: SocketAddr, name: &str, least: u32, change: impl 
     request_count.into_inner()
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn services_talk_by_name_through_every_change() {
     require!(site::present());
-    let mut site = HostCluster::make(MUSTER, 3, 3);
+    let mut site = HostCluster::make(binary(), 3, 3);
     create_services(&site);
     changes_of_tasks(&site);
     failures_of_the_host(&mut site);
@@ -208,7 +206,7 @@ fn failures_of_the_host(site: &mut HostCluster) {
     // An upgrade is another binary over the same data directory.
     let leader = site.cluster.leader();
     let next = site.hosts.dir().join("muster-next");
-    muster_tests::daemon::copy_binary(MUSTER, &next);
+    muster_tests::daemon::copy_binary(binary(), &next);
     let node = &mut site.cluster[leader];
     let process = network_process(node).expect("one process");
     call_during(web, "db", MANY, || {

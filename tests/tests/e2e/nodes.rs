@@ -1,11 +1,10 @@
 //! Effects of `muster node update` on services, with the simulated engine.
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     daemon::{Daemon, Engine},
-    wait,
 };
-
-use crate::MUSTER;
 
 fn create(daemon: &Daemon, name: &str, flags: &[&str]) {
     let mut args = vec!["service", "create", "--detach", "--quiet", "--name", name];
@@ -42,9 +41,9 @@ fn running(daemon: &Daemon, service: &str) -> Vec<String> {
         .collect()
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn constraints_match_node_labels() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     let constraint = ["--constraint", "node.labels.zone==a"];
     create(&daemon, "web", &constraint);
     create(
@@ -93,9 +92,9 @@ fn constraints_match_node_labels() {
     assert_eq!(running(&daemon, "web"), web);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_paused_node_keeps_its_tasks_and_gets_no_new_ones() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     create(&daemon, "web", &[]);
     daemon.wait_running("web", 1);
     let web = running(&daemon, "web");
@@ -112,9 +111,9 @@ fn a_paused_node_keeps_its_tasks_and_gets_no_new_ones() {
     daemon.wait_running("web", 2);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn draining_the_only_node_says_why_its_tasks_stay() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     create(&daemon, "web", &["--replicas", "2"]);
     create(
         &daemon,
@@ -173,9 +172,9 @@ fn draining_the_only_node_says_why_its_tasks_stay() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn wrong_input_changes_nothing() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     let usage: &[(&[&str], &str)] = &[
         (&["self"], "there is nothing to change"),
         (

@@ -1,17 +1,15 @@
 //! Options that Compose files give to the containers of a stack, as the engine and the processes in the
 //! containers see them.
 
-use muster_require::require;
 use std::{fs, net::Ipv4Addr};
 
 use muster::demo::load;
+use muster_lab::{reserve_port, wait};
 use muster_tests::{
-    daemon::{Daemon, free_port},
+    binary,
+    daemon::Daemon,
     engine::{self, Images, Volumes, inside::ContainerProcess},
-    wait,
 };
-
-use crate::MUSTER;
 
 const STACK: &str = r#"
 services:
@@ -51,10 +49,10 @@ struct Shop {
 
 impl Shop {
     fn start() -> Self {
-        let port = free_port();
+        let port = reserve_port();
         let name = format!("shop{port}");
         Self {
-            daemon: Daemon::cluster(MUSTER, engine::real()),
+            daemon: Daemon::cluster(binary(), engine::real()),
             _volumes: Volumes(vec![format!("{name}_data")]),
             images: Images::make(&["1.0.0"]),
             dir: tempfile::tempdir().expect("a temporary directory"),
@@ -120,9 +118,8 @@ impl Shop {
     }
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_stack_has_its_options_in_the_containers() {
-    require!(engine::present());
     let shop = Shop::start();
     let web = format!("{}_web", shop.name);
     // The network is on this machine, beside those of other clusters.
@@ -155,13 +152,12 @@ fn a_stack_has_its_options_in_the_containers() {
     });
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_volume_that_cannot_be_used_is_explained() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let name = format!("gone{}", free_port());
+    let name = format!("gone{}", reserve_port());
     let _volumes = Volumes(vec![format!("{name}-directory")]);
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     let missing = "volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/no/such/directory";
     for (service, options, expected) in [
         ("directory", missing, "check the options of its driver"),
@@ -185,11 +181,10 @@ fn a_volume_that_cannot_be_used_is_explained() {
     }
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn logs_of_a_driver_that_cannot_be_read_say_so() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     let image = images.name("1.0.0");
     let create = ["service", "create", "--quiet", "--name", "web"];
     daemon.ok(&[&create[..], &["--log-driver", "none", &image]].concat());

@@ -1,29 +1,22 @@
 //! A tag is resolved once, with a real registry. All tasks then run that digest, even if the tag
 //! moves.
 
-use muster_require::require;
 use std::{collections::BTreeMap, time::Duration};
 
 use muster_cli::{connect, object};
+use muster_lab::{require, wait};
 use muster_proto::v1;
 use muster_tests::{
+    binary,
     daemon::Daemon,
     engine,
     registry::{self, PushedImage, Registry},
-    wait,
 };
 use muster_types::{restart::RestartPolicy, time::Timestamp};
-
-use crate::MUSTER;
 
 const DIGEST: &str = "{{.Spec.TaskTemplate.ContainerSpec.ImageDigest}}";
 /// Number of backoff delays that are compared. More would take longer.
 const DELAYS: usize = 3;
-
-fn present() -> Result<(), String> {
-    engine::present()?;
-    registry::present()
-}
 
 fn digest(daemon: &Daemon) -> String {
     daemon.ok(&["service", "inspect", "--format", DIGEST, "web"])
@@ -45,13 +38,13 @@ fn runs_only(daemon: &Daemon, image: &PushedImage, count: usize) {
     });
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn every_replica_runs_the_resolved_digest_even_if_the_tag_moves() {
-    require!(present());
+    require!(registry::present());
     let mut registry = Registry::start();
     let stable = registry.name("app:stable");
     let first = registry.push("1.0.0", "app", "stable");
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
 
     daemon.ok(&[
         "service",
@@ -94,13 +87,13 @@ fn every_replica_runs_the_resolved_digest_even_if_the_tag_moves() {
     runs_only(&daemon, &first, 3);
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn pinned_services_can_be_changed_without_their_registry() {
-    require!(present());
+    require!(registry::present());
     let mut registry = Registry::start();
     let stable = registry.name("app:stable");
     let pushed = registry.push("1.0.0", "app", "stable");
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     daemon.ok(&["service", "create", "--quiet", "--name", "web", &stable]);
 
     registry.stop();
@@ -114,13 +107,13 @@ fn pinned_services_can_be_changed_without_their_registry() {
     runs_only(&daemon, &pushed, 2);
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn an_update_to_an_image_that_its_registry_does_not_have_says_so_and_rolls_back() {
-    require!(present());
+    require!(registry::present());
     let mut registry = Registry::start();
     let stable = registry.name("app:stable");
     let pushed = registry.push("1.0.0", "app", "stable");
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     daemon.ok(&["service", "create", "--quiet", "--name", "web", &stable]);
 
     let missing = registry.name("app:9.9.9");
@@ -140,13 +133,13 @@ fn an_update_to_an_image_that_its_registry_does_not_have_says_so_and_rolls_back(
     runs_only(&daemon, &pushed, 1);
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn pulls_from_an_unreachable_registry_are_retried_with_backoff() {
-    require!(present());
+    require!(registry::present());
     let mut registry = Registry::start();
     let pushed = registry.push("1.0.0", "app", "stable");
     let stable = registry.name("app:stable");
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     registry.stop();
 
     let printed = daemon.run(&["service", "create", "--detach", "--name", "web", &stable]);
@@ -228,10 +221,9 @@ fn finished_attempts(daemon: &Daemon, service: &str) -> BTreeMap<Timestamp, Time
         .collect()
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn an_unavailable_image_is_given_up_after_the_last_attempt_and_not_during_backoff() {
-    require!(engine::present());
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     let mut create = vec![
         "service",
         "create",

@@ -1,16 +1,17 @@
 //! Published ports with real containers on several hosts. The application sees the client's address,
 //! wherever its task runs.
 
-use muster_require::require;
 use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpStream, UdpSocket},
     time::Duration,
 };
 
-use muster_tests::site::{self, HostCluster};
-
-use crate::MUSTER;
+use muster_lab::require;
+use muster_tests::{
+    binary,
+    site::{self, HostCluster},
+};
 
 const PUBLISHED: u16 = 8080;
 /// Time after which a lost datagram is sent again, and the number of attempts.
@@ -53,10 +54,10 @@ fn who_udp(server: SocketAddr) -> (String, String) {
     panic!("{server} does not respond");
 }
 
-#[test]
+#[muster_lab::test(gate(embedded), full(docker))]
 fn applications_see_the_addresses_of_their_clients() {
     require!(site::present());
-    let site = HostCluster::make(MUSTER, 2, 1);
+    let site = HostCluster::make(binary(), 2, 1);
     site.cluster[0].ok(&["network", "create", "app"]);
     for (name, flags) in [
         ("plain", &["-p", "8080:8000", "-p", "8080:8000/udp"][..]),

@@ -1,17 +1,15 @@
 //! A worker's host loses its power while clients send requests through the other nodes. Only
 //! requests that were sent to that host fail, and none fail after the node is known to be down.
 
-use muster_require::require;
 use std::{collections::BTreeSet, net::SocketAddr, time::Instant};
 
 use muster::demo::load::{self, Connections, Load, Tally};
+use muster_lab::{require, wait};
 use muster_tests::{
+    binary,
     site::{self, HostCluster},
-    wait,
 };
 use tokio::runtime::Runtime;
-
-use crate::MUSTER;
 
 const HOSTS: usize = 3;
 /// Host that loses its power. Clients connect to the others.
@@ -36,7 +34,7 @@ impl PowerTestbed {
     /// Starts a cluster with a replica on each host. Clients reach the replicas through the other
     /// two nodes.
     fn make() -> Self {
-        let site = HostCluster::make(MUSTER, HOSTS, 1);
+        let site = HostCluster::make(binary(), HOSTS, 1);
         let publish = format!("{PORT}:8000");
         let create = ["--replicas", "3", "-p", &publish];
         site.create(
@@ -189,7 +187,7 @@ fn wait_requests(loads: &[&Load]) {
     });
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), failover)]
 fn a_host_without_power_fails_only_requests_sent_to_it_before_it_is_known_as_down() {
     require!(site::present());
     let mut testbed = PowerTestbed::make();

@@ -1,8 +1,7 @@
 //! Tasks leave a drained node and return to it, on three nodes with the simulated engine.
 
-use muster_tests::{cluster::Cluster, daemon::Engine, wait};
-
-use crate::MUSTER;
+use muster_lab::wait;
+use muster_tests::{binary, cluster::Cluster, daemon::Engine};
 
 /// Returns how many tasks of `web` run on the node.
 fn on(cluster: &Cluster, via: usize, node: &str) -> usize {
@@ -25,7 +24,7 @@ fn on(cluster: &Cluster, via: usize, node: &str) -> usize {
 /// Starts six tasks of one service on two of three nodes. The last node was drained until its tasks
 /// had left.
 fn crowded(parallelism: &str) -> (Cluster, String) {
-    let cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 0);
+    let cluster = Cluster::local(binary(), &Engine::Sim, 3, 0);
     cluster.wait_ready(0);
     let create = [
         "service",
@@ -51,7 +50,7 @@ fn crowded(parallelism: &str) -> (Cluster, String) {
     (cluster, id)
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_rebalance_fills_the_node_that_came_back_and_comes_to_rest() {
     let (cluster, id) = crowded("1");
     let planned = cluster[1].ok(&[
@@ -81,15 +80,12 @@ fn a_rebalance_fills_the_node_that_came_back_and_comes_to_rest() {
 /// The planned moves belong to the replicated state, and not to the leader. The killed leader's
 /// node runs no task of the service. A task that stops with its host would be replaced in place and
 /// not move.
-#[test]
+#[muster_lab::test(full)]
 fn a_rebalance_continues_after_the_leader_is_killed() {
-    let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 0);
+    let mut cluster = Cluster::local(binary(), &Engine::Sim, 3, 0);
     cluster.wait_ready(0);
     let leader = cluster.leader();
     let (other, id) = ((leader + 1) % 3, cluster[(leader + 2) % 3].node_id());
-    // A daemon that gets no CPU time for longer than its lease would have its moves
-    // cancelled.
-    cluster[leader].ok(&["cluster", "update", "--lease", "60s"]);
     let elsewhere = format!("node.id!={}", cluster[leader].node_id());
     let create = [
         "service",
@@ -123,7 +119,7 @@ fn a_rebalance_continues_after_the_leader_is_killed() {
     cluster[other].wait_running("web", 6);
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn tasks_move_by_themselves_with_auto_rebalance() {
     let (cluster, id) = crowded("2");
     cluster[1].ok(&["cluster", "update", "--auto-rebalance", "true"]);

@@ -2,16 +2,16 @@
 
 use std::net::TcpStream;
 
-use muster_require::require;
+use muster_lab::{require, wait};
 use muster_tests::{
+    binary,
     busybox::{self, BusyboxCluster},
     daemon::Engine,
     engine,
     site::{self, HostCluster},
-    wait,
 };
 
-use crate::{MUSTER, networks::call_during};
+use crate::networks::call_during;
 
 const HOSTS: usize = 3;
 const PUBLISHED: u16 = 8080;
@@ -35,17 +35,17 @@ pub(crate) fn prepare_shutdown(site: &HostCluster, host: usize) -> String {
         let socket = site.engines[host].socket();
         options.push(format!("--docker-socket={}", socket.display()));
     }
-    let mut command = site.hosts.command(host, MUSTER);
+    let mut command = site.hosts.command(host, binary());
     let output = command.arg("prepare-shutdown").args(options).output();
     let output = output.expect("muster runs");
     assert!(output.status.success(), "{output:?}\n{}", daemon.log());
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), failover)]
 fn a_reboot_of_each_host_in_turn_drops_no_request() {
     require!(site::present());
-    let mut site = HostCluster::make(MUSTER, HOSTS, HOSTS);
+    let mut site = HostCluster::make(binary(), HOSTS, HOSTS);
     site.cluster[0].ok(&["network", "create", "app"]);
     // The only task of `single` serves until its successor runs. The tasks of `global` cannot move.
     let services = [
@@ -91,10 +91,10 @@ fn a_reboot_of_each_host_in_turn_drops_no_request() {
     assert_eq!(prepare_shutdown(&site, 2), "stopped 1 task");
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn containers_get_one_stop_signal_while_their_database_runs_and_return_after_the_reboot() {
     require!(busybox::present());
-    let mut lab = BusyboxCluster::make(MUSTER, 1);
+    let mut lab = BusyboxCluster::make(binary(), 1);
     lab.muster("network create app");
     // All three exit with 0 at their stop signal.
     let common = "--network app --restart-condition on-failure";

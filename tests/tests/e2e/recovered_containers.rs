@@ -1,21 +1,19 @@
 //! Recovery after a loss of quorum, and from a backup, while real containers run. None of them is
 //! touched.
 
-use muster_require::require;
 use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     cluster::{Cluster, Loopback},
     daemon::Daemon,
     engine::{self, Images},
-    settings, wait,
 };
-
-use crate::MUSTER;
 
 /// Returns the ids of a cluster's running containers.
 fn running(cluster: &str) -> BTreeSet<String> {
@@ -31,14 +29,11 @@ pub(crate) fn passphrase(dir: &Path, text: &str) -> PathBuf {
     path
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn quorum_lost_and_recovered_with_containers_untouched() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let mut cluster = Cluster::local(MUSTER, &engine::real(), 3, 0);
+    let mut cluster = Cluster::local(binary(), &engine::real(), 3, 0);
     let id = cluster[0].cluster_id();
-    // Keeps nodes whose daemon is down for a while from affecting the test.
-    settings::change(&cluster[0], |spec| spec.lease_ms = 60_000);
     cluster.wait_ready(0);
     cluster[0].ok(&[
         "service",
@@ -88,9 +83,8 @@ fn quorum_lost_and_recovered_with_containers_untouched() {
 }
 
 /// The worker knows only one address, where no manager listens any more.
-#[test]
+#[muster_lab::test(full(embedded, docker), lease = 300)]
 fn a_manager_that_was_restored_elsewhere_contacts_the_workers() {
-    require!(engine::present());
     let dir = tempfile::tempdir().unwrap();
     let (file, secret) = (
         dir.path().join("cluster.backup"),
@@ -98,10 +92,8 @@ fn a_manager_that_was_restored_elsewhere_contacts_the_workers() {
     );
     let (file, secret) = (file.to_str().unwrap(), secret.to_str().unwrap());
     let images = Images::make(&["1.0.0"]);
-    let mut cluster = Cluster::local(MUSTER, &engine::real(), 1, 1);
+    let mut cluster = Cluster::local(binary(), &engine::real(), 1, 1);
     let id = cluster[0].cluster_id();
-    // Keeps the duration of the restore from affecting the test.
-    settings::change(&cluster[0], |spec| spec.lease_ms = 120_000);
     cluster.wait_ready(0);
     let there = ["--constraint", "node.role==worker"];
     let create = [
@@ -119,7 +111,7 @@ fn a_manager_that_was_restored_elsewhere_contacts_the_workers() {
     cluster[0].ok(&["backup", "--passphrase-file", secret, file]);
     cluster[0].kill();
 
-    let mut now = Daemon::start_at(MUSTER, engine::real(), Loopback::random().place(0));
+    let mut now = Daemon::start_at(binary(), engine::real(), Loopback::random().place(0));
     now.ok(&["restore", "--passphrase-file", secret, file]);
     now.note_cluster();
     wait::until("the worker to be a node of the restored cluster", || {

@@ -3,13 +3,14 @@
 
 use std::{collections::BTreeSet, fs};
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     cluster::{Cluster, Loopback},
     daemon::{Daemon, Engine, PORT},
-    wait,
 };
 
-use crate::{MUSTER, recovered_containers::passphrase};
+use crate::recovered_containers::passphrase;
 
 fn create(daemon: &Daemon, name: &str) {
     daemon.ok(&[
@@ -33,15 +34,15 @@ fn names(daemon: &Daemon) -> BTreeSet<String> {
         .collect()
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_recovery_is_rejected_while_a_majority_responds() {
-    let mut cluster = Cluster::of(MUSTER, 3);
+    let mut cluster = Cluster::of(binary(), 3);
     create(&cluster[0], "kept");
     let said = cluster[0].rejected(&["recover", "--yes"]);
     assert!(said.contains("--force"), "{said}");
     assert_eq!(names(&cluster[1]), ["kept".to_owned()].into());
     // `recover` is also rejected on a host in no cluster.
-    let alone = Daemon::start(MUSTER, Engine::Sim);
+    let alone = Daemon::start(binary(), Engine::Sim);
     assert!(alone.rejected(&["recover", "--yes"]).contains("no cluster"));
     cluster[2].kill();
     let said = cluster[0].rejected(&["recover", "--yes"]);
@@ -59,9 +60,9 @@ const CERTIFICATE_END: &[&str] = &[
     "self",
 ];
 
-#[test]
+#[muster_lab::test(full)]
 fn former_managers_that_return_with_a_quorum_of_their_own_are_rejected_and_go_on_as_workers() {
-    let mut cluster = Cluster::of(MUSTER, 3);
+    let mut cluster = Cluster::of(binary(), 3);
     create(&cluster[0], "kept");
     let before = cluster[0].run(CERTIFICATE_END).stdout;
     cluster[1].kill();
@@ -120,9 +121,9 @@ fn former_managers_that_return_with_a_quorum_of_their_own_are_rejected_and_go_on
     assert!(!former.exists());
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_recovery_is_rejected_on_a_demoted_manager() {
-    let cluster = Cluster::of(MUSTER, 3);
+    let cluster = Cluster::of(binary(), 3);
     let leader = cluster.leader();
     let demoted = cluster.after(leader);
     cluster[leader].ok(&["node", "demote", &cluster[demoted].node_id()]);
@@ -137,7 +138,7 @@ fn a_recovery_is_rejected_on_a_demoted_manager() {
     create(&cluster[leader], "web");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn unusable_backups_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
@@ -146,7 +147,7 @@ fn unusable_backups_are_rejected() {
         passphrase(dir.path(), "wrong passphrase"),
     );
     let (right, wrong) = (right.to_str().unwrap(), wrong.to_str().unwrap());
-    let cluster = Cluster::of(MUSTER, 1);
+    let cluster = Cluster::of(binary(), 1);
     create(&cluster[0], "web");
     let file = path("good.backup");
     cluster[0].ok(&["backup", "--passphrase-file", right, &file]);
@@ -178,7 +179,7 @@ fn unusable_backups_are_rejected() {
         (file, wrong),
         (path("missing"), right),
     ];
-    let host = Daemon::start(MUSTER, Engine::Sim);
+    let host = Daemon::start(binary(), Engine::Sim);
     for (file, secret) in &cases {
         let said = host.rejected(&["restore", "--passphrase-file", secret, file]);
         assert!(
@@ -192,7 +193,7 @@ fn unusable_backups_are_rejected() {
     }
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_backup_is_restored_on_new_addresses() {
     let dir = tempfile::tempdir().unwrap();
     let (file, secret) = (
@@ -200,7 +201,7 @@ fn a_backup_is_restored_on_new_addresses() {
         passphrase(dir.path(), "correct horse battery"),
     );
     let (file, secret) = (file.to_str().unwrap(), secret.to_str().unwrap());
-    let cluster = Cluster::of(MUSTER, 3);
+    let cluster = Cluster::of(binary(), 3);
     create(&cluster[0], "web");
     let old = cluster[0].cluster_id();
     // Backups work on any manager.
@@ -210,7 +211,7 @@ fn a_backup_is_restored_on_new_addresses() {
     drop(cluster);
 
     let network = Loopback::random();
-    let mut first = Daemon::start_at(MUSTER, Engine::Sim, network.place(0));
+    let mut first = Daemon::start_at(binary(), Engine::Sim, network.place(0));
     let nobody = format!("{}:{PORT}", network.address(9));
     let said = first.rejected(&[
         "restore",
@@ -233,13 +234,13 @@ fn a_backup_is_restored_on_new_addresses() {
         said.contains("already") || said.contains("muster leave"),
         "{said}"
     );
-    let mut second = Daemon::start_at(MUSTER, Engine::Sim, network.place(1));
+    let mut second = Daemon::start_at(binary(), Engine::Sim, network.place(1));
     second.join(&first, "manager");
     assert_eq!(names(&second), ["web".to_owned()].into());
 }
 
 /// The former managers do not know the present one. Two of three could lead a cluster of their own.
-#[test]
+#[muster_lab::test(full)]
 fn former_managers_that_return_after_a_restore_elsewhere_go_on_as_workers() {
     let dir = tempfile::tempdir().unwrap();
     let (file, secret) = (
@@ -247,11 +248,11 @@ fn former_managers_that_return_after_a_restore_elsewhere_go_on_as_workers() {
         passphrase(dir.path(), "correct horse battery"),
     );
     let (file, secret) = (file.to_str().unwrap(), secret.to_str().unwrap());
-    let mut cluster = Cluster::of(MUSTER, 3);
+    let mut cluster = Cluster::of(binary(), 3);
     create(&cluster[0], "web");
     cluster[0].ok(&["backup", "--passphrase-file", secret, file]);
     let network = Loopback::random();
-    let mut now = Daemon::start_at(MUSTER, Engine::Sim, network.place(0));
+    let mut now = Daemon::start_at(binary(), Engine::Sim, network.place(0));
     let rejected = |now: &Daemon, running: &Daemon| {
         let said = now.rejected(&["restore", "--passphrase-file", secret, file]);
         assert!(

@@ -1,7 +1,5 @@
 //! Private images with a real registry: the credentials reach the nodes that pull, and no disk.
 
-use muster_require::require;
-use muster_tests::daemon::Engine;
 use std::{
     fs::{self, File},
     io::{self, Write},
@@ -10,21 +8,17 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE};
+use muster_lab::{require, wait};
 use muster_tests::{
+    binary,
     cluster::Cluster,
-    daemon::Daemon,
+    daemon::{Daemon, Engine},
     engine,
     registry::{self, PASSWORD, Registry, USER},
-    wait,
 };
 use serde_json::json;
 
-use crate::{MUSTER, secrets::found};
-
-fn present() -> Result<(), String> {
-    engine::present()?;
-    registry::present()
-}
+use crate::secrets::found;
 
 /// Returns a registry with the private image `app:1`, and the image's name.
 fn private_image() -> (Registry, String) {
@@ -84,11 +78,11 @@ fn check_disks(cluster: &Cluster) {
     assert!(!shown.contains(PASSWORD), "{shown}");
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_private_image_is_pulled_with_the_clusters_credentials() {
-    require!(present());
+    require!(registry::present());
     let (registry, image) = private_image();
-    let cluster = Cluster::local(MUSTER, &engine::real(), 1, 1);
+    let cluster = Cluster::local(binary(), &engine::real(), 1, 1);
     cluster.wait_ready(0);
     let manager = &cluster[0];
     let worker = format!("node.id=={}", cluster[1].node_id());
@@ -139,11 +133,11 @@ fn call_api(daemon: &Daemon, request: &str, credentials: &str, body: &str) -> St
     io::read_to_string(stream).expect("a response")
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_docker_client_logs_in_and_looks_up_an_image() {
-    require!(present());
+    require!(registry::present());
     let (registry, image) = private_image();
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     let credentials = |password: &str| {
         let address = registry.address();
         json!({"username": USER, "password": password, "serveraddress": address}).to_string()
@@ -171,11 +165,11 @@ fn write_config(dir: &Path, registry: &Registry) {
     fs::set_permissions(&helper, fs::Permissions::from_mode(0o700)).expect("an executable");
 }
 
-#[test]
+#[muster_lab::test(gate(embedded), full(docker))]
 fn a_service_brings_the_credentials_of_the_docker_command() {
-    require!(present());
+    require!(registry::present());
     let (registry, image) = private_image();
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     let dir = tempfile::tempdir().expect("a temporary directory");
     write_config(dir.path(), &registry);
     let path = std::env::var("PATH").unwrap_or_default();
@@ -200,12 +194,12 @@ fn a_service_brings_the_credentials_of_the_docker_command() {
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn credentials_of_a_deployment_belong_to_its_service() {
-    require!(present());
+    require!(registry::present());
     let (mut registry, image) = private_image();
     registry.push("2.0.0", "other", "1");
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     let credentials = json!({"username": USER, "password": PASSWORD}).to_string();
     let spec = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": image}}});
     let created = call_api(
@@ -228,13 +222,13 @@ fn credentials_of_a_deployment_belong_to_its_service() {
     assert!(other.stderr.contains("requires credentials"), "{other:?}");
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn an_image_that_runs_is_found_by_its_tag_while_its_registry_is_away() {
-    require!(present());
+    require!(registry::present());
     let mut registry = Registry::start();
     let pushed = registry.push("1.0.0", "app", "1");
     let (daemon, image) = (
-        Daemon::cluster(MUSTER, engine::real()),
+        Daemon::cluster(binary(), engine::real()),
         registry.name("app:1"),
     );
     let create = |name| {

@@ -1,20 +1,20 @@
 //! Data that released versions wrote, and their binaries beside the present one.
 
-use muster_chaos::hosts::{self, Hosts};
-use muster_require::require;
 use std::{net::SocketAddr, path::Path, process::Command};
 
 use muster::demo::load::{self, Load};
+use muster_lab::{
+    hosts::{self, Hosts},
+    require, reserve_port, wait,
+};
 use muster_tests::{
+    binary,
     cluster::{Cluster, Loopback},
-    daemon::{Daemon, Engine, free_port},
+    daemon::{Daemon, Engine},
     engine::{self, Images},
     released::{self, ReleasedBinary},
-    wait,
 };
 use serde_json::Value;
-
-use crate::MUSTER;
 
 fn objects(daemon: &Daemon, services: &[&str]) -> Vec<Value> {
     let shown = daemon.ok(&[&["service", "inspect"], services].concat());
@@ -64,7 +64,7 @@ fn check_specs(daemon: &Daemon, release: &str) {
 /// Starts a daemon over the data directory of a release, and checks its services.
 fn open(release: &str, labels: &str) -> Daemon {
     let place = Loopback::random().place(0);
-    let mut daemon = Daemon::prepare(MUSTER, Engine::Sim, place.clone());
+    let mut daemon = Daemon::prepare(binary(), Engine::Sim, place.clone());
     daemon.move_to(place);
     let unpacked = Command::new("tar")
         .args(["--no-same-owner", "-xzf"])
@@ -88,24 +88,24 @@ fn open(release: &str, labels: &str) -> Daemon {
 }
 
 fn restored(release: &str) -> Daemon {
-    let daemon = Daemon::start(MUSTER, Engine::Sim);
+    let daemon = Daemon::start(binary(), Engine::Sim);
     let path = |name: &str| released::data(release).join(name).display().to_string();
     daemon.ok(&["restore", "--key-file", &path("key"), &path("state.backup")]);
     check_specs(&daemon, release);
     daemon
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_data_directory_of_the_first_release_opens_whole() {
     open(released::FIRST, "n=40,zone=a").wait_running("broken", 1);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_backup_of_the_first_release_is_restored() {
     restored(released::FIRST).wait_running("broken", 1);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn data_from_before_secrets_opens_and_can_have_secrets() {
     for daemon in [
         open(released::BEFORE_SECRETS, "zone=a"),
@@ -124,10 +124,10 @@ fn data_from_before_secrets_opens_and_can_have_secrets() {
     }
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn an_update_by_the_first_release_keeps_younger_settings() {
     let first = require!(ReleasedBinary::of(released::FIRST));
-    let mut daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let mut daemon = Daemon::cluster(binary(), Engine::Sim);
     daemon.ok(&["network", "create", "app"]);
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("password");
@@ -151,7 +151,7 @@ fn an_update_by_the_first_release_keeps_younger_settings() {
         "team",
         "web",
     ]);
-    daemon.install(Path::new(MUSTER));
+    daemon.install(Path::new(binary()));
     let after = objects(&daemon, &["web"]).remove(0)["Spec"].take();
     assert_ne!(after, before);
     before["Labels"] = serde_json::json!({});
@@ -178,7 +178,7 @@ impl WebService {
             1,
         );
         cluster.wait_ready(0);
-        let port = free_port();
+        let port = reserve_port();
         let (publish, image) = (format!("{port}:8000"), images.name("1.0.0"));
         let create = [
             "service",
@@ -192,8 +192,6 @@ impl WebService {
             &publish,
         ];
         cluster[0].ok(&[&create[..], &["--health-http", "8000/healthz", &image]].concat());
-        // A daemon with open connections takes seconds to stop, which is most of the default lease.
-        cluster[0].ok(&["cluster", "update", "--lease", "30s"]);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -247,12 +245,11 @@ impl WebService {
     }
 }
 
-#[test]
+#[muster_lab::test(full(docker))]
 fn a_cluster_is_upgraded_one_host_at_a_time_and_back() {
-    require!(engine::present());
     let first = require!(ReleasedBinary::of(released::FIRST));
     let mut web = WebService::start(&first.path());
-    web.install_everywhere(Path::new(MUSTER));
+    web.install_everywhere(Path::new(binary()));
     web.cluster[0].ok(&[
         "service",
         "update",
@@ -270,7 +267,7 @@ fn a_cluster_is_upgraded_one_host_at_a_time_and_back() {
     assert!(response.starts_with("version 2.0.0 "), "{response}");
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn an_upgraded_cluster_keeps_no_new_privileges_and_can_go_back() {
     let release = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
     let mut daemon = Daemon::cluster(release.path().to_str().expect("UTF-8"), Engine::Sim);
@@ -282,7 +279,7 @@ fn an_upgraded_cluster_keeps_no_new_privileges_and_can_go_back() {
     let default =
         |daemon: &Daemon| daemon.ok(&["info", "--format", "{{.Cluster.DefaultNoNewPrivileges}}"]);
     daemon.ok(&["network", "create", "app"]);
-    run(&mut daemon, Path::new(MUSTER));
+    run(&mut daemon, Path::new(binary()));
     daemon.ok(&[
         "service",
         "create",
@@ -299,7 +296,7 @@ fn an_upgraded_cluster_keeps_no_new_privileges_and_can_go_back() {
     daemon.ok(&["service", "scale", "--quiet", "web=2"]);
 
     // The earlier command line does not know the new settings, and keeps them.
-    run(&mut daemon, Path::new(MUSTER));
+    run(&mut daemon, Path::new(binary()));
     once_upgraded(
         &daemon,
         &["cluster", "update", "--default-no-new-privileges", "false"],
@@ -315,7 +312,7 @@ fn an_upgraded_cluster_keeps_no_new_privileges_and_can_go_back() {
     daemon.install(&release.path());
     daemon.ok(&["cluster", "update", "--task-history-limit", "4"]);
     daemon.ok(&["service", "update", "--detach", "--env-add", "A=1", "web"]);
-    daemon.install(Path::new(MUSTER));
+    daemon.install(Path::new(binary()));
     assert_eq!(default(&daemon), "false");
     assert_eq!(
         objects(&daemon, &["web"])[0]["Spec"]["TaskTemplate"]["ContainerSpec"]["Privileges"]["NoNewPrivileges"],
@@ -323,14 +320,18 @@ fn an_upgraded_cluster_keeps_no_new_privileges_and_can_go_back() {
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn data_from_before_security_options_opens_whole() {
-    require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
+    require!(
+        released::data(released::BEFORE_SECURITY_OPTIONS)
+            .metadata()
+            .map_err(|_| "it needs ../shared/released")
+    );
     require!(hosts::present());
     let (release, hosts) = (released::BEFORE_SECURITY_OPTIONS, Hosts::make(1));
     drop(restored(release));
 
-    let mut daemon = Daemon::prepare(MUSTER, Engine::Embedded, hosts.place(0));
+    let mut daemon = Daemon::prepare(binary(), Engine::Embedded, hosts.place(0));
     daemon.move_to(hosts.place(0));
     daemon.separate_images();
     let mut unpack = Command::new("tar");

@@ -1,19 +1,16 @@
 //! No request fails on three nodes, whichever node gets it. The tests cover updates in either
 //! order, a drain, a rebalance, scaling down, a rollback, and connections that are idle meanwhile.
 
-use muster_require::require;
 use std::net::SocketAddr;
 
 use muster::demo::load::{self, Client, Connections, Load, Tally};
+use muster_lab::{reserve_port, wait};
 use muster_tests::{
+    binary,
     cluster::Cluster,
-    daemon::free_port,
     engine::{self, Images},
-    wait,
 };
 use tokio::runtime::Runtime;
-
-use crate::MUSTER;
 
 /// Minimum number of requests to each node.
 const REQUESTS_MIN: u64 = 3_400;
@@ -35,9 +32,9 @@ struct WebService {
 impl WebService {
     fn start() -> Self {
         let images = Images::make(&["1.0.0", "2.0.0"]);
-        let cluster = Cluster::local(MUSTER, &engine::real(), 3, 0);
+        let cluster = Cluster::local(binary(), &engine::real(), 3, 0);
         cluster.wait_ready(0);
-        let port = free_port();
+        let port = reserve_port();
         let publish = format!("{port}:8000");
         let mut create = vec![
             "service",
@@ -148,9 +145,8 @@ fn wait_second_version(loads: &[Load]) {
     });
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn ten_thousand_requests_to_three_nodes_and_none_failed() {
-    require!(engine::present());
     let web = WebService::start();
     let cluster = &web.cluster;
     let drained = cluster[1].node_id();
@@ -242,9 +238,8 @@ impl<'a> IdleClients<'a> {
     }
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn no_request_fails_during_stop_first_updates_and_scaling_or_on_idle_connections() {
-    require!(engine::present());
     let web = WebService::start();
     let cluster = &web.cluster;
     let mut resting = IdleClients::connect(&web);

@@ -1,17 +1,15 @@
 //! Updates of real containers: no request fails, and a bad update is handled as configured and shows its
 //! evidence.
 
-use muster_require::require;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use muster::demo::load::Load;
+use muster_lab::{reserve_port, wait};
 use muster_tests::{
-    daemon::{Daemon, free_port},
+    binary,
+    daemon::Daemon,
     engine::{self, Images},
-    wait,
 };
-
-use crate::MUSTER;
 
 const REQUESTS_MIN: u64 = 10_000;
 
@@ -39,12 +37,11 @@ fn under_load(port: u16, work: impl FnOnce()) -> muster::demo::load::Tally {
     runtime.block_on(load.finish())
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn ten_thousand_requests_none_failed_in_update_scale_and_rollback() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0", "2.0.0"]);
-    let daemon = Daemon::cluster(MUSTER, engine::real());
-    let port = free_port();
+    let daemon = Daemon::cluster(binary(), engine::real());
+    let port = reserve_port();
     let publish = format!("{port}:8000");
     let mut create = vec![
         "service",
@@ -103,11 +100,10 @@ fn ten_thousand_requests_none_failed_in_update_scale_and_rollback() {
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn an_update_to_an_image_that_does_not_exist_rolls_back() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     daemon.ok(&[
         "service",
         "create",
@@ -134,11 +130,10 @@ fn an_update_to_an_image_that_does_not_exist_rolls_back() {
 
 /// The tasks of this service are to run forever. An exit without an error is a failure, too, and the
 /// output is the only trace of its cause.
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn an_update_whose_tasks_exit_with_zero_rolls_back_and_shows_their_last_output() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     daemon.ok(&[
         "service",
         "create",
@@ -163,11 +158,10 @@ fn an_update_whose_tasks_exit_with_zero_rolls_back_and_shows_their_last_output()
     daemon.wait_running("web", 2);
 }
 
-#[test]
+#[muster_lab::test(gate(embedded), full(docker))]
 fn an_update_that_never_becomes_healthy_pauses_as_configured_and_keeps_the_evidence() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let daemon = Daemon::cluster(MUSTER, engine::real());
+    let daemon = Daemon::cluster(binary(), engine::real());
     let image = images.name("1.0.0");
     daemon.ok(&[
         "service",

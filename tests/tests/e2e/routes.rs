@@ -2,16 +2,15 @@
 
 use std::{fs, path::Path, sync::atomic::AtomicBool, thread};
 
-use muster_require::require;
+use muster_lab::{require, wait};
 use muster_tests::{
-    daemon,
+    binary, daemon,
     released::{self, ReleasedBinary},
     routes::{HttpsClient, self_signed},
     site::{self, HostCluster},
-    wait,
 };
 
-use crate::{MUSTER, daemon_restarts::SetOnDrop, reboot::prepare_shutdown};
+use crate::{daemon_restarts::SetOnDrop, reboot::prepare_shutdown};
 
 const HOST: &str = "shop.test";
 
@@ -25,7 +24,7 @@ fn muster(site: &HostCluster, line: &str) -> String {
 
 /// Returns a client for each host, and the site with the service `web`.
 fn start(hosts: usize, replicas: usize) -> (Vec<HttpsClient>, HostCluster) {
-    let site = HostCluster::make(MUSTER, hosts, 1);
+    let site = HostCluster::make(binary(), hosts, 1);
     site.create("web", &words(&format!("--replicas {replicas} --route {HOST}:8000 --health-http 8000/healthz --update-monitor 1s")));
     let root = muster(&site, "cert root");
     let clients: Vec<_> = (0..hosts)
@@ -75,7 +74,7 @@ fn lossless(name: &str, clients: &[HttpsClient], method: &str, step: impl FnOnce
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), failover)]
 fn no_request_fails_through_changes_an_upgrade_and_a_power_loss() {
     require!(site::present());
     let (clients, mut site) = start(3, 4);
@@ -90,7 +89,7 @@ fn no_request_fails_through_changes_an_upgrade_and_a_power_loss() {
         lossless(line, &clients, "POST", || drop(muster(&site, line)));
     }
     let next = site.hosts.dir().join("muster-next");
-    daemon::copy_binary(MUSTER, &next);
+    daemon::copy_binary(binary(), &next);
     lossless("upgrade", &clients, "POST", || {
         for host in 0..3 {
             let before = site.cluster[host].processes("ingress-process");
@@ -129,13 +128,11 @@ fn no_request_fails_through_changes_an_upgrade_and_a_power_loss() {
     assert!(!stored.contains("PRIVATE KEY"));
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_service_of_the_last_release_gets_a_route_once_all_nodes_are_upgraded() {
     require!(site::present());
     let release = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
     let mut site = HostCluster::make(release.path().to_str().expect("UTF-8"), 3, 1);
-    // The tasks have to outlast the restarts of their daemon.
-    muster(&site, "cluster update --lease 60s");
     site.create(
         "web",
         &[
@@ -146,7 +143,7 @@ fn a_service_of_the_last_release_gets_a_route_once_all_nodes_are_upgraded() {
     let tasks = muster(&site, "service ps -q web");
     let upgrade = |site: &mut HostCluster, host: usize| {
         site.cluster[host].stop();
-        site.cluster[host].install(Path::new(MUSTER));
+        site.cluster[host].install(Path::new(binary()));
         site.cluster[host].restart();
     };
     let until_said = |site: &HostCluster, line: &str, expected: &str| {
@@ -187,11 +184,10 @@ fn a_service_of_the_last_release_gets_a_route_once_all_nodes_are_upgraded() {
     assert_eq!(muster(&site, "service ps -q web"), tasks);
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn requests_decide_about_canaries() {
     require!(site::present());
     let (clients, site) = start(2, 2);
-    muster(&site, "cluster update --lease 30s");
     let update = |flags: &str| {
         let mut is_success = false;
         let line = format!("service update -q --canary 1 {flags} web");
@@ -233,7 +229,7 @@ fn requests_decide_about_canaries() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate(embedded), full(docker))]
 fn routes_change_without_new_tasks_and_mistakes_are_explained() {
     require!(site::present());
     let (clients, site) = start(1, 1);

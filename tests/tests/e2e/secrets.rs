@@ -1,7 +1,6 @@
 //! Secrets in real containers: delivery, new content, rollback, and the places where the content must
 //! not be.
 
-use muster_require::require;
 use std::{
     fs,
     net::SocketAddr,
@@ -9,14 +8,13 @@ use std::{
 };
 
 use muster::demo::load;
+use muster_lab::{reserve_port, wait};
 use muster_tests::{
+    binary,
     cluster::Cluster,
-    daemon::{Daemon, free_port},
+    daemon::Daemon,
     engine::{self, Images},
-    wait,
 };
-
-use crate::MUSTER;
 
 const FIRST: &str = "first-content-6f1d0c2b";
 const SECOND: &str = "second-content-b81e77a4";
@@ -69,9 +67,9 @@ struct WebService {
 impl WebService {
     fn start() -> Self {
         let images = Images::make(&["1.0.0"]);
-        let cluster = Cluster::local(MUSTER, &engine::real(), 1, 1);
+        let cluster = Cluster::local(binary(), &engine::real(), 1, 1);
         cluster.wait_ready(0);
-        let port = free_port();
+        let port = reserve_port();
         let target = (cluster[1].address().ip(), port).into();
         let web = Self {
             cluster,
@@ -127,9 +125,8 @@ impl WebService {
     }
 }
 
-#[test]
+#[muster_lab::test(gate(embedded), full(docker))]
 fn a_secret_reaches_its_tasks_and_no_disk() {
-    require!(engine::present());
     let mut web = WebService::start();
     web.wait_for(FIRST);
     assert_eq!(get(web.target, "/etc/site").as_deref(), Ok("listen 80"));

@@ -3,16 +3,15 @@
 
 use std::fs;
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     daemon::{Daemon, Engine},
-    wait,
 };
 
-use crate::MUSTER;
-
-#[test]
+#[muster_lab::test(gate)]
 fn a_service_from_create_to_rm() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     let id = daemon.ok(&[
         "service",
         "create",
@@ -81,9 +80,9 @@ fn a_service_from_create_to_rm() {
     assert_eq!(daemon.ok(&["service", "ls", "-q"]), "");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_global_service_runs_once_on_the_node() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     daemon.ok(&[
         "service", "create", "--mode", "global", "--name", "watch", "sim:1",
     ]);
@@ -94,9 +93,9 @@ fn a_global_service_runs_once_on_the_node() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_crash_loop_backs_off_and_stays_manageable() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     daemon.ok(&[
         "service",
         "create",
@@ -129,9 +128,9 @@ fn a_crash_loop_backs_off_and_stays_manageable() {
     assert_eq!(daemon.states("crash"), ["Running"]);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_task_that_cannot_be_placed_says_why() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     daemon.ok(&[
         "service",
         "create",
@@ -162,9 +161,9 @@ fn a_task_that_cannot_be_placed_says_why() {
     assert_eq!(daemon.states("far"), ["Running"]);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn leaving_dissolves_the_cluster_and_init_creates_another() {
-    let mut daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let mut daemon = Daemon::cluster(binary(), Engine::Sim);
     daemon.ok(&["service", "create", "--quiet", "--name", "web", "sim:1"]);
     let said = daemon.rejected(&["leave"]);
     assert!(
@@ -182,9 +181,9 @@ fn leaving_dissolves_the_cluster_and_init_creates_another() {
     assert_eq!(daemon.ok(&["service", "ls", "-q"]), "");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_scale_is_done_while_an_update_is_held() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     let create = [
         "service",
         "create",
@@ -235,9 +234,9 @@ fn a_scale_is_done_while_an_update_is_held() {
     assert!(rejected.contains("muster service resume web"), "{rejected}");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_cluster_rejects_services_that_break_its_practices() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     let create = |name: &str, more: &[&str]| {
         let create = ["service", "create", "--quiet", "--name", name];
         [&create[..], more, &["app"]]
@@ -273,9 +272,9 @@ fn a_cluster_rejects_services_that_break_its_practices() {
     daemon.ok(&as_strs(&create("new", &[])));
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_stack_runs_its_jobs_once() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("compose.yml");
     let text = "

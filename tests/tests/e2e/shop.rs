@@ -8,14 +8,11 @@ use std::{
     path::Path,
 };
 
-use muster_require::require;
+use muster_lab::{require, wait};
 use muster_tests::{
-    engine,
+    binary, engine,
     shop::{self, HOSTS, Sessions, Shop, Tally},
-    wait,
 };
-
-use crate::MUSTER;
 
 struct ShopScenario {
     shop: Shop,
@@ -147,11 +144,11 @@ fn lossless(step: &str, tally: &Tally) {
     assert_eq!(tally.failures, Vec::<String>::new(), "{step}");
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), lease = 15, minutes = 15, alone)]
 fn the_shop_loses_no_order_and_its_releases_drop_no_request() {
     require!(shop::present());
     let mut week = ShopScenario {
-        shop: Shop::prepare(MUSTER),
+        shop: Shop::prepare(binary()),
         version: "",
         orders: 0,
     };
@@ -212,10 +209,10 @@ fn the_shop_loses_no_order_and_its_releases_drop_no_request() {
         tally.failures.iter().all(|failure| failure.contains("404")),
         "{tally:?}"
     );
-    let tally = week.restart_each_daemon(Path::new(MUSTER));
+    let tally = week.restart_each_daemon(Path::new(binary()));
     lossless("restart of each daemon", &tally);
     let next = week.shop.site.hosts.dir().join("muster-next");
-    muster_tests::daemon::copy_binary(MUSTER, &next);
+    muster_tests::daemon::copy_binary(binary(), &next);
     lossless("upgrade of each daemon", &week.restart_each_daemon(&next));
     // Traefik finds the new tasks only if its socket has outlived the daemons.
     lossless(

@@ -2,13 +2,12 @@
 
 use std::fs;
 
-use muster_require::require;
+use muster_lab::require;
 use muster_tests::{
+    binary,
     busybox::{self, BusyboxCluster},
     site::HostCluster,
 };
-
-use crate::MUSTER;
 
 fn deploy(lab: &BusyboxCluster, stack: &str, text: &str) {
     let file = lab.hosts.dir().join("compose.yml");
@@ -19,10 +18,10 @@ fn deploy(lab: &BusyboxCluster, stack: &str, text: &str) {
     ));
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn two_stacks_share_a_network_and_each_finds_its_own_services() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     lab.muster("network create proxy");
     let text = r#"
 services:
@@ -46,10 +45,10 @@ networks: {proxy: {external: true}}
     }
 }
 
-#[test]
+#[muster_lab::test(gate(embedded), full(docker))]
 fn a_stack_of_swarm_deploys_keeps_its_scale_and_is_done_when_the_old_tasks_are() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     let text = r#"
 services:
   db:
@@ -79,11 +78,10 @@ configs: {c: {content: text}}
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), failover)]
 fn a_cluster_without_faults_logs_no_warning_and_names_its_nodes() {
     require!(busybox::present());
-    muster_tests::machine::use_alone();
-    let site = HostCluster::make(MUSTER, 3, 3);
+    let site = HostCluster::make(binary(), 3, 3);
     let manager = &site.cluster[0];
     manager.ok(&["network", "create", "app"]);
     site.create(

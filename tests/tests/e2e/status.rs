@@ -1,12 +1,11 @@
 //! `muster status` on a cluster with simulated engines, from one problem to the next and back.
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     cluster::{Cluster, Loopback},
     daemon::{Daemon, Engine},
-    wait,
 };
-
-use crate::MUSTER;
 
 /// Waits until the problems are of exactly these kinds, and the output for people has these words.
 fn wait_kinds(daemon: &Daemon, kinds: &[&str], words: &[&str]) {
@@ -32,9 +31,9 @@ fn run(daemon: &Daemon, line: &str) {
     daemon.ok(&line.split(' ').collect::<Vec<_>>());
 }
 
-#[test]
+#[muster_lab::test(gate, lease = 10)]
 fn problems_are_listed_until_they_are_solved() {
-    let mut cluster = Cluster::local(MUSTER, &Engine::Sim, 3, 1);
+    let mut cluster = Cluster::local(binary(), &Engine::Sim, 3, 1);
     let first = &cluster[0];
     run(
         first,
@@ -79,9 +78,9 @@ fn problems_are_listed_until_they_are_solved() {
     wait_kinds(&cluster[0], &[], &[]);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_host_outside_a_cluster_is_referred_to_init() {
-    let daemon = Daemon::start_at(MUSTER, Engine::Sim, Loopback::random().place(0));
+    let daemon = Daemon::start_at(binary(), Engine::Sim, Loopback::random().place(0));
     let rejected = daemon.rejected(&["status"]);
     assert!(rejected.contains("`muster init`"), "{rejected}");
 }

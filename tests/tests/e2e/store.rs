@@ -3,12 +3,13 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
-use muster_tests::daemon::{Daemon, Engine};
-
-use crate::MUSTER;
+use muster_tests::{
+    binary,
+    daemon::{Daemon, Engine},
+};
 
 fn stopped_cluster() -> Daemon {
-    let mut daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let mut daemon = Daemon::cluster(binary(), Engine::Sim);
     daemon.ok(&["service", "create", "--quiet", "--name", "kept", "sim:1"]);
     daemon.stop();
     daemon
@@ -31,7 +32,7 @@ fn largest_file(dir: &Path) -> std::path::PathBuf {
     largest.1
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_store_cut_short_is_rejected_and_left_alone() {
     let mut daemon = stopped_cluster();
     let file = largest_file(&daemon.data_dir().join("manager/log"));
@@ -53,7 +54,7 @@ fn a_store_cut_short_is_rejected_and_left_alone() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_store_that_is_gone_is_rejected() {
     let mut daemon = stopped_cluster();
     fs::remove_dir_all(daemon.data_dir().join("manager")).unwrap();
@@ -64,7 +65,7 @@ fn a_store_that_is_gone_is_rejected() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_lost_membership_record_is_rejected() {
     let mut daemon = stopped_cluster();
     fs::remove_file(daemon.data_dir().join("member/node.json")).unwrap();
@@ -72,7 +73,7 @@ fn a_lost_membership_record_is_rejected() {
     assert!(said.contains("holds the state of a cluster"), "{said}");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_directory_of_another_format_is_rejected() {
     let mut daemon = stopped_cluster();
     fs::write(
@@ -84,7 +85,7 @@ fn a_directory_of_another_format_is_rejected() {
     assert!(said.contains("run the version that wrote it"), "{said}");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_directory_that_is_a_file_is_rejected() {
     let mut daemon = stopped_cluster();
     fs::remove_dir_all(daemon.data_dir()).unwrap();
@@ -97,10 +98,10 @@ fn a_directory_that_is_a_file_is_rejected() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn two_daemons_do_not_share_a_directory() {
-    let daemon = Daemon::start(MUSTER, Engine::Sim);
-    let output = std::process::Command::new(MUSTER)
+    let daemon = Daemon::start(binary(), Engine::Sim);
+    let output = std::process::Command::new(binary())
         .args(["daemon", "--engine", "sim", "--listen-addr", "127.0.0.1:0"])
         .arg("--data-dir")
         .arg(daemon.data_dir())
@@ -116,9 +117,9 @@ fn two_daemons_do_not_share_a_directory() {
     );
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn acknowledged_writes_survive_a_kill() {
-    let mut daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let mut daemon = Daemon::cluster(binary(), Engine::Sim);
     for round in 0..5 {
         daemon.ok(&[
             "service",

@@ -1,17 +1,15 @@
 //! Failures of nodes with real containers. The tasks of a dead node run again elsewhere, and those of a
 //! daemon that restarts go on.
 
-use muster_require::require;
 use std::collections::BTreeSet;
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     cluster::Cluster,
     daemon::Daemon,
     engine::{self, Images},
-    settings, wait,
 };
-
-use crate::MUSTER;
 
 /// Returns the running tasks and their nodes according to manager `via`.
 pub(crate) fn placed(cluster: &Cluster, via: usize) -> BTreeSet<(String, String)> {
@@ -31,11 +29,10 @@ pub(crate) fn placed(cluster: &Cluster, via: usize) -> BTreeSet<(String, String)
     found
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker), lease = 10)]
 fn tasks_of_a_dead_worker_run_elsewhere_and_its_surplus_stops_when_it_returns() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let mut cluster = Cluster::local(MUSTER, &engine::real(), 3, 1);
+    let mut cluster = Cluster::local(binary(), &engine::real(), 3, 1);
     cluster.wait_ready(0);
     cluster[0].ok(&[
         "service",
@@ -75,17 +72,10 @@ fn tasks_of_a_dead_worker_run_elsewhere_and_its_surplus_stops_when_it_returns() 
     assert_eq!(placed(&cluster, 0), kept);
 }
 
-/// Sets a lease that does not expire by accident on a loaded machine.
-fn long_lease(cluster: &Cluster) {
-    settings::change(&cluster[0], |spec| spec.lease_ms = 60_000);
-}
-
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_restart_of_the_daemons_restarts_no_container() {
-    require!(engine::present());
     let images = Images::make(&["1.0.0"]);
-    let mut cluster = Cluster::local(MUSTER, &engine::real(), 3, 0);
-    long_lease(&cluster);
+    let mut cluster = Cluster::local(binary(), &engine::real(), 3, 0);
     cluster.wait_ready(0);
     cluster[0].ok(&[
         "service",

@@ -2,14 +2,12 @@
 
 use std::{fs, path::Path, process::Command};
 
-use muster_require::require;
+use muster_lab::{require, wait};
 use muster_tests::{
+    binary,
     busybox::{self, BusyboxCluster},
     released::{self, ReleasedBinary},
-    wait,
 };
-
-use crate::MUSTER;
 
 fn rejected(lab: &BusyboxCluster, line: &str, wanted: &str) {
     let line = line.replace("IMAGE", &lab.image);
@@ -43,10 +41,10 @@ fn until_read(lab: &BusyboxCluster, service: &str, wanted: &str) {
     );
 }
 
-#[test]
+#[muster_lab::test(gate(embedded), full(docker))]
 fn a_volume_moves_through_an_archive_with_everything_that_its_files_have() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 2);
+    let lab = BusyboxCluster::make(binary(), 2);
     let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
     lab.muster(&format!(
         "volume create --node {second} --label team=shop files"
@@ -149,10 +147,10 @@ fn a_volume_moves_through_an_archive_with_everything_that_its_files_have() {
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_task_waits_for_a_volume_that_is_gone_or_has_several_copies() {
     require!(busybox::present());
-    let mut lab = BusyboxCluster::make(MUSTER, 2);
+    let mut lab = BusyboxCluster::make(binary(), 2);
     let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
     // A cache may go anywhere, and leaves data on both nodes.
     for host in [0, 1] {
@@ -252,10 +250,10 @@ fn a_task_waits_for_a_volume_that_is_gone_or_has_several_copies() {
     until_read(&lab, "kept", "rows");
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn a_renamed_service_and_a_scaled_one_keep_their_data() {
     require!(busybox::present());
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     let file = lab.hosts.dir().join("compose.yml");
     // The lock stays if a task is killed, and a second writer fails at it.
     let script = "mkdir /v/lock || { touch /v/twice; exit 1; }; trap 'sleep 1; rmdir /v/lock; exit' TERM; sleep 1000 & wait";
@@ -289,10 +287,10 @@ fn a_renamed_service_and_a_scaled_one_keep_their_data() {
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn after_a_restore_the_newest_generation_on_the_disks_counts() {
     require!(busybox::present());
-    let mut lab = BusyboxCluster::make(MUSTER, 3);
+    let mut lab = BusyboxCluster::make(binary(), 3);
     let [second, third] = [1, 2].map(|host| lab.cluster[host].node_id());
     lab.muster(&format!("volume create --node {second} data"));
     lab.create("app", "--mount source=data,target=/v IMAGE");
@@ -335,13 +333,11 @@ fn after_a_restore_the_newest_generation_on_the_disks_counts() {
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded, docker))]
 fn an_upgrade_pins_the_volumes_that_tasks_use() {
     require!(busybox::present());
     let release = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
     let mut lab = BusyboxCluster::make(release.path().to_str().expect("UTF-8"), 2);
-    // On a loaded machine, the restart of a daemon can outlast the default lease.
-    lab.muster("cluster update --lease 30s");
     let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
     let drain = |lab: &BusyboxCluster, node: &str, flags: &str| {
         lab.muster(&format!("node update --availability {flags} {node}"))
@@ -362,7 +358,7 @@ fn an_upgrade_pins_the_volumes_that_tasks_use() {
 
     for host in [0, 1] {
         lab.cluster[host].stop();
-        lab.cluster[host].install(Path::new(MUSTER));
+        lab.cluster[host].install(Path::new(binary()));
         lab.cluster[host].restart();
         // Nobody has run a command about volumes, and the worker may still have the earlier version.
         for volume in ["once", "twice"] {

@@ -5,6 +5,7 @@ use std::{
     io::{Seek, SeekFrom, Write},
 };
 
+use muster_lab::require;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use tar::EntryType;
@@ -62,6 +63,7 @@ fn image(content: &str) -> ImageParts {
 
 #[tokio::test]
 async fn archives_of_docker_hold_several_images() {
+    require!(require::root());
     let (one, two) = (image("one"), image("two"));
     let archive = docker(&[("web:1", &one), ("", &two)]);
     for bytes in [gzip(&archive), archive] {
@@ -82,6 +84,7 @@ async fn archives_of_docker_hold_several_images() {
 
 #[tokio::test]
 async fn old_archives_link_to_repeated_layers() {
+    require!(require::root());
     let layer = Layer::new().file("a", b"a").bytes();
     let id = digest::of(&layer);
     let config = json!({"rootfs": {"diff_ids": [id, id]}}).to_string();
@@ -104,6 +107,7 @@ async fn old_archives_link_to_repeated_layers() {
 
 #[tokio::test]
 async fn oci_archives_name_images_in_annotations() {
+    require!(require::root());
     for (annotations, tags) in [
         (
             json!({"io.containerd.image.name": "docker.io/library/web:1", "org.opencontainers.image.ref.name": "1"}),
@@ -183,6 +187,7 @@ fn with_rows(count: usize, config: &[u8]) -> Vec<u8> {
 
 #[test]
 fn small_archives_take_little_memory() {
+    require!(require::root());
     let name = "n".repeat(1 << 20);
     let mut names = Layer::new();
     for number in 0..20 {

@@ -6,6 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
+use muster_lab::require;
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
@@ -34,6 +35,7 @@ fn daemon_process() {
 
 #[tokio::test]
 async fn a_killed_daemon_leaves_nothing_but_whole_layers() {
+    require!(require::root());
     let image = ImageParts::new(&[
         Layer::new().file("one", &noise(300_000)).bytes(),
         Layer::new().file("two", &noise(200_000)).bytes(),
@@ -85,6 +87,7 @@ fn mount_disk(dir: &Path, size: &str) {
 
 #[tokio::test]
 async fn an_archive_that_unpacks_to_much_leaves_space_on_the_disk() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     mount_disk(home.path(), "size=100m");
     let store = open(home.path());
@@ -102,6 +105,7 @@ async fn an_archive_that_unpacks_to_much_leaves_space_on_the_disk() {
 
 #[tokio::test]
 async fn a_full_disk_is_named_and_gets_its_space_back() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     mount_disk(home.path(), "size=1m");
     let (store, registry) = (open(home.path()), Registry::start());

@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use muster_lab::require;
 use muster_types::lock::MutexExt;
 use serde_json::json;
 
@@ -35,6 +36,7 @@ fn assert_empty(store: &Store) {
 
 #[tokio::test]
 async fn an_image_arrives_with_its_layers() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (open(home.path()), Registry::start());
     let image = ImageParts::new(&[
@@ -64,6 +66,7 @@ async fn an_image_arrives_with_its_layers() {
 
 #[tokio::test]
 async fn a_broken_connection_continues_at_its_offset() {
+    require!(require::root());
     let faults = [100_000, 50_000, usize::MAX].map(Fault::Break);
     // A registry without ranges begins anew each time.
     let whole = [100_000, 150_000, usize::MAX].map(Fault::Break);
@@ -86,6 +89,7 @@ async fn a_broken_connection_continues_at_its_offset() {
 
 #[tokio::test]
 async fn a_connection_that_hangs_is_replaced() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (impatient(home.path()), Registry::start());
     let image = large(300_000);
@@ -97,6 +101,7 @@ async fn a_connection_that_hangs_is_replaced() {
 
 #[tokio::test]
 async fn bad_layers_leave_nothing_and_say_why() {
+    require!(require::root());
     let good = large(10_000);
     let path = blob_path(&good.layers[0]);
     let short = good.layers[0][..5_000].to_vec();
@@ -130,6 +135,7 @@ async fn bad_layers_leave_nothing_and_say_why() {
 
 #[tokio::test]
 async fn images_that_lie_about_themselves_are_rejected() {
+    require!(require::root());
     let layer = Layer::new().file("a", b"a").bytes();
     let id = digest::of(&layer);
     let config = |ids: &[&str]| json!({"rootfs": {"diff_ids": ids}});
@@ -200,6 +206,7 @@ async fn wrong_and_endless_documents_are_rejected() {
 
 #[tokio::test]
 async fn an_index_leads_to_the_image_of_this_platform() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (open(home.path()), Registry::start());
     let image = large(10);
@@ -243,6 +250,7 @@ fn credentials(secret: Secret) -> Credentials {
 
 #[tokio::test]
 async fn all_kinds_of_credentials_are_accepted() {
+    require!(require::root());
     // "anna:hunter2" in base64.
     let basic = "Basic YW5uYTpodW50ZXIy".to_owned();
     let token = |credentials: &str| AuthScheme::Token {
@@ -359,10 +367,7 @@ async fn unresponsive_registries_are_distinguished() {
     let hanging = store.pull(&registry.name("1"), None, &silent).await;
     let is_away = |error| matches!(error, PullError::Registry(RegistryError::Unreachable(_)));
     assert!(hanging.is_err_and(is_away));
-    // Nobody listens on the port of a listener that is gone.
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let name = format!("{}/web:1", listener.local_addr().expect("an address"));
-    drop(listener);
+    let name = format!("{}/web:1", muster_lab::reserve_address());
     assert!(store.pull(&name, None, &silent).await.is_err_and(is_away));
     let error = store.pull("Web", None, &silent).await.expect_err("no name");
     assert!(matches!(error, PullError::Name(_)), "{error}");
@@ -370,6 +375,7 @@ async fn unresponsive_registries_are_distinguished() {
 
 #[tokio::test]
 async fn everybody_who_wants_an_image_shares_one_pull() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (open(home.path()), Registry::start());
     let image = large(10_000);
@@ -383,6 +389,7 @@ async fn everybody_who_wants_an_image_shares_one_pull() {
 
 #[tokio::test]
 async fn images_with_a_common_layer_fetch_it_once() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (open(home.path()), Registry::start());
     let base = Layer::new().file("base", &noise(10_000)).bytes();
@@ -430,6 +437,7 @@ async fn a_pull_that_nobody_waits_for_stops_and_cleans_up() {
 
 #[tokio::test]
 async fn huge_sizes_of_present_layers_do_not_overflow_the_progress() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let (store, registry) = (open(home.path()), Registry::start());
     let image = ImageParts::new(&["a", "b"].map(|path| Layer::new().file(path, b"one").bytes()));

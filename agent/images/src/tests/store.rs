@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeSet, fs, io};
 
+use muster_lab::require;
+
 use super::{
     archive::{docker, file},
     image::{ImageParts, Layer},
@@ -35,6 +37,7 @@ fn set(ids: &[&String]) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn removal_spares_shared_layers_and_used_images() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let (one, two) = two(&store).await;
@@ -58,6 +61,7 @@ async fn removal_spares_shared_layers_and_used_images() {
 
 #[tokio::test]
 async fn prune_removes_images_without_tags_or_all() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let (one, two) = two(&store).await;
@@ -82,6 +86,7 @@ async fn prune_removes_images_without_tags_or_all() {
 
 #[tokio::test]
 async fn layers_of_a_running_pull_are_not_pruned() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let (one, _) = two(&store).await;
@@ -97,6 +102,7 @@ async fn layers_of_a_running_pull_are_not_pruned() {
 
 #[tokio::test]
 async fn a_second_opener_removes_only_the_work_of_the_dead() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let (one, _) = two(&store).await;
@@ -118,6 +124,7 @@ async fn a_second_opener_removes_only_the_work_of_the_dead() {
 
 #[tokio::test]
 async fn an_image_without_all_of_its_layers_does_not_exist() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let (one, two_) = two(&store).await;
@@ -135,6 +142,7 @@ async fn an_image_without_all_of_its_layers_does_not_exist() {
 
 #[tokio::test]
 async fn the_names_are_the_only_extra_fact() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let (one, _) = two(&store).await;

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use muster_lab::require;
 use proptest::prelude::*;
 use rustix::fs::{getxattr, lgetxattr};
 use tar::EntryType;
@@ -42,6 +43,7 @@ fn is_whiteout(path: &Path) -> bool {
 
 #[tokio::test]
 async fn empty_numbers_are_zero() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let empty = |header: &mut tar::Header| {
         let fields = header.as_old_mut();
@@ -57,6 +59,7 @@ async fn empty_numbers_are_zero() {
 
 #[tokio::test]
 async fn files_keep_owner_mode_time_and_attributes() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let capability = [
         1, 0, 0, 2, b'\n', b'\n', 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
@@ -109,6 +112,7 @@ async fn files_keep_owner_mode_time_and_attributes() {
 
 #[tokio::test]
 async fn removed_files_become_whiteouts() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let layer = Layer::new()
         .file("a/.wh.old", b"")
@@ -133,6 +137,7 @@ async fn removed_files_become_whiteouts() {
 
 #[tokio::test]
 async fn unlisted_directories_look_like_those_below() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let store = open(home.path());
     let below = Layer::new()
@@ -168,6 +173,7 @@ async fn unlisted_directories_look_like_those_below() {
 
 #[tokio::test]
 async fn nothing_leaves_the_directory_of_a_layer() {
+    require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     let outside = home.path().join("outside");
     fs::create_dir(&outside).expect("a directory");
@@ -209,6 +215,7 @@ async fn nothing_leaves_the_directory_of_a_layer() {
 
 #[tokio::test]
 async fn hostile_layers_fail_with_a_message() {
+    require!(require::root());
     let endless = |kind| Layer::new().add(kind, "x", |header| header.set_size(1 << 40), b"");
     for (layer, words) in [
         (endless(EntryType::GNULongName), "above 1 MiB"),

@@ -2,6 +2,7 @@
 
 use std::{fs, os::unix::fs::MetadataExt};
 
+use muster_lab::require;
 use serde_json::json;
 use tar::EntryType;
 
@@ -28,6 +29,7 @@ async fn pull(name: &str, access: Option<&Credentials>) -> String {
 
 #[tokio::test]
 async fn the_challenge_of_each_request_gets_a_response() {
+    require!(require::root());
     let parts = image(b"a");
     let anna = Credentials {
         username: "anna".to_owned(),
@@ -138,6 +140,7 @@ async fn failing_pulls_spare_the_allowance_of_the_registry() {
 
 #[tokio::test]
 async fn the_best_member_of_an_index_is_chosen() {
+    require!(require::root());
     let (registry, own, other) = (Registry::start(), image(b"own"), image(b"other"));
     registry.push("own", &own);
     registry.push("other", &other);
@@ -177,6 +180,7 @@ async fn the_best_member_of_an_index_is_chosen() {
 
 #[tokio::test]
 async fn layers_may_refer_to_those_below_and_have_sparse_files() {
+    require!(require::root());
     let lower = Layer::new()
         .file("usr/lib/a", b"a")
         .link(EntryType::Symlink, "lib", "usr/lib");

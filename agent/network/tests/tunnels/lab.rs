@@ -4,7 +4,7 @@
 use std::{io, net::Ipv4Addr, process::Command, sync::Arc, thread, time::Duration};
 
 use futures_util::future::BoxFuture;
-use muster_chaos::hosts::Hosts;
+use muster_lab::hosts::Hosts;
 use muster_network::{LinkConnector, TlsLink, Tunnels, View, bridge, tap};
 use muster_types::{
     id::{NetworkId, NodeId, ServiceId, TaskId},

@@ -5,7 +5,6 @@ mod fake;
 mod harness;
 mod versions;
 
-use muster_require::require;
 use std::{
     io::{Read, Write},
     net::{Ipv4Addr, TcpListener},
@@ -42,9 +41,9 @@ async fn until_port_listens(address: IpAddr, port: u16) {
     }
 }
 
-#[tokio::test]
+#[muster_lab::test(full(docker))]
 async fn a_container_in_the_network_of_the_host_listens_there() {
-    let bench = require!(DockerHarness::new(&[]).await);
+    let bench = DockerHarness::new(&[]).await;
     let free = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).expect("a free port");
     let port = free.local_addr().expect("its address").port();
     drop(free);
@@ -58,9 +57,9 @@ async fn a_container_in_the_network_of_the_host_listens_there() {
     until_port_listens(Ipv4Addr::LOCALHOST.into(), port).await;
 }
 
-#[tokio::test]
+#[muster_lab::test(gate(docker))]
 async fn a_container_lives_and_goes() {
-    let bench = require!(DockerHarness::new(&[]).await);
+    let bench = DockerHarness::new(&[]).await;
     let docker = &bench.docker;
     let task = bench.assignment(1, |_, _| {});
     let container = bench.prepared(&task).await;
@@ -156,9 +155,9 @@ async fn a_container_lives_and_goes() {
     ));
 }
 
-#[tokio::test]
+#[muster_lab::test(full(docker))]
 async fn exits_are_distinguished() {
-    let bench = require!(DockerHarness::new(&[]).await);
+    let bench = DockerHarness::new(&[]).await;
     let exit = bench
         .exit_of(&bench.assignment(1, |container, _| container.args = strings(&["exit", "3"])))
         .await;
@@ -201,11 +200,9 @@ async fn exits_are_distinguished() {
     assert_eq!(exit, Exit::new(EXIT_SIGKILL));
 }
 
-#[tokio::test]
+#[muster_lab::test(full(docker))]
 async fn the_engine_gets_all_settings_of_a_container() {
-    let bench = require!(
-        DockerHarness::new(&["HEALTHCHECK --interval=2s CMD [\"/app\", \"check\"]"]).await
-    );
+    let bench = DockerHarness::new(&["HEALTHCHECK --interval=2s CMD [\"/app\", \"check\"]"]).await;
     let task = bench.assignment(1, |container, limits| {
         container.labels = labels(&[("tier", "front"), ("muster.node", "forged")]);
         container.hostname = Some("webhost".to_owned());
@@ -289,9 +286,9 @@ async fn the_engine_gets_all_settings_of_a_container() {
     assert_eq!(host.mounts.map(|list| list.len()), Some(1));
 }
 
-#[tokio::test]
+#[muster_lab::test(full(docker))]
 async fn logs_come_by_stream_tail_and_time() {
-    let bench = require!(DockerHarness::new(&[]).await);
+    let bench = DockerHarness::new(&[]).await;
     let task = bench.assignment(1, |_, _| {});
     let container = bench.prepared(&task).await;
     let address = bench
@@ -382,9 +379,9 @@ async fn logs_come_by_stream_tail_and_time() {
     );
 }
 
-#[tokio::test]
+#[muster_lab::test(full(docker))]
 async fn a_second_try_adopts_what_the_first_made() {
-    let bench = require!(DockerHarness::new(&[]).await);
+    let bench = DockerHarness::new(&[]).await;
     let task = bench.assignment(1, |_, _| {});
     let container = bench.prepared(&task).await;
     assert_eq!(bench.prepared(&task).await, container);
@@ -402,9 +399,9 @@ async fn a_second_try_adopts_what_the_first_made() {
     );
 }
 
-#[tokio::test]
+#[muster_lab::test(full(docker))]
 async fn a_creation_that_was_broken_off_is_in_the_next_list() {
-    let bench = require!(DockerHarness::new(&[]).await);
+    let bench = DockerHarness::new(&[]).await;
     let task = bench.assignment(1, |_, _| {});
     let begun = tokio::sync::Notify::new();
     let progress = |message: String| {
@@ -429,9 +426,9 @@ async fn a_creation_that_was_broken_off_is_in_the_next_list() {
         .expect("removed");
 }
 
-#[tokio::test]
+#[muster_lab::test(full(docker))]
 async fn a_container_that_can_never_run_is_rejected() {
-    let bench = require!(DockerHarness::new(&[]).await);
+    let bench = DockerHarness::new(&[]).await;
     let absent = bench.assignment(1, |container, _| container.entrypoint = strings(&["/nope"]));
     let container = bench.prepared(&absent).await;
     let rejection = bench
@@ -476,9 +473,9 @@ async fn a_container_that_can_never_run_is_rejected() {
     );
 }
 
-#[tokio::test]
+#[muster_lab::test(full(docker))]
 async fn a_host_port_that_is_taken_fails_with_a_sentence() {
-    let bench = require!(DockerHarness::new(&[]).await);
+    let bench = DockerHarness::new(&[]).await;
     let taken = TcpListener::bind("0.0.0.0:0").expect("a port");
     let port = taken.local_addr().expect("bound").port();
     let task = bench.assignment_on_host_ports(1, &[port]);
@@ -517,9 +514,9 @@ async fn a_host_port_that_is_taken_fails_with_a_sentence() {
     );
 }
 
-#[tokio::test]
+#[muster_lab::test(full(docker))]
 async fn each_host_port_of_one_container_port_opens() {
-    let bench = require!(DockerHarness::new(&[]).await);
+    let bench = DockerHarness::new(&[]).await;
     let free = [(); 2].map(|()| TcpListener::bind("0.0.0.0:0").expect("a port"));
     let ports = free.map(|listener| listener.local_addr().expect("bound").port());
     let container = bench
@@ -535,9 +532,9 @@ async fn each_host_port_of_one_container_port_opens() {
     }
 }
 
-#[tokio::test]
+#[muster_lab::test(full(docker))]
 async fn a_cpu_limit_above_the_hosts_cores_limits_nothing() {
-    let bench = require!(DockerHarness::new(&[]).await);
+    let bench = DockerHarness::new(&[]).await;
     let host = bench.docker.describe().await.resources.nano_cpus;
     for requested in [host + 1, host * 100, host, host / 2] {
         let container = bench
@@ -582,9 +579,9 @@ fn empty_registry() -> u16 {
     port
 }
 
-#[tokio::test]
+#[muster_lab::test(full(docker))]
 async fn an_image_no_registry_has_is_rejected_and_a_registry_that_is_away_is_not_final() {
-    let bench = require!(DockerHarness::new(&[]).await);
+    let bench = DockerHarness::new(&[]).await;
     assert_eq!(
         bench.docker.resolve(&bench.tag, None).await.expect("local"),
         ImagePin::LocalId(bench.image_id.clone()).into()
@@ -645,9 +642,9 @@ async fn an_image_no_registry_has_is_rejected_and_a_registry_that_is_away_is_not
     assert!(matches!(&failure, ExecutorError::Failed(_)), "{failure:?}");
 }
 
-#[tokio::test]
+#[muster_lab::test(full(docker))]
 async fn the_engine_describes_itself() {
-    let bench = require!(DockerHarness::new(&[]).await);
+    let bench = DockerHarness::new(&[]).await;
     let description = bench.docker.describe().await;
     assert_eq!(
         (description.name, &description.health),

@@ -124,7 +124,9 @@ struct Service {
 
 impl Manager {
     pub(crate) async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::bind(muster_lab::reserve_address())
+            .await
+            .unwrap();
         let address = listener.local_addr().unwrap();
         let (word, received, changed) = (
             watch::Sender::default(),

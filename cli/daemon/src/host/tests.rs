@@ -12,7 +12,7 @@ use muster_types::{
     node::{Availability, Role},
     trust::Digest,
 };
-use tokio::{net::TcpListener, time::timeout};
+use tokio::time::timeout;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::Request;
 
@@ -51,11 +51,7 @@ fn token() -> JoinToken {
 
 /// Returns a join request for an address where nothing listens.
 async fn in_vain() -> v1::JoinClusterRequest {
-    let nobody = TcpListener::bind("127.0.0.1:0")
-        .await
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let nobody = muster_lab::reserve_address();
     v1::JoinClusterRequest {
         token: token().to_string(),
         address: nobody.to_string(),
@@ -404,12 +400,7 @@ async fn a_node_that_others_know_is_not_recovered_at_an_address_of_its_own_host(
 async fn a_host_that_is_not_at_its_address_begins_nothing_and_leaves_nothing_behind() {
     let dir = tempfile::tempdir().unwrap();
     let host = host(dir.path()).await;
-    let nobody = TcpListener::bind("127.0.0.1:0")
-        .await
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .to_string();
+    let nobody = muster_lab::reserve_address().to_string();
     let rejections = [
         host.init(&nobody, false).await.map(drop),
         host.check_restore(&nobody).await,

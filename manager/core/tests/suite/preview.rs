@@ -236,7 +236,7 @@ fn what_happens_anyway_is_left_out() {
     assert_eq!(preview(&world, command).tasks.len(), 1);
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn a_thousand_services_fit_the_limit_and_a_huge_rollout_does_not() {
     let mut world = cluster(&[]);
     let mut simulation = simulation(&world);

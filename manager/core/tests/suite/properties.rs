@@ -92,16 +92,17 @@ enum NodeOp {
     Label,
 }
 
-/// Runs `cases` histories, which is few enough for every build, or as many as the environment calls
-/// for.
+/// Runs a quarter of `cases` histories. `MUSTER_CASES` is another number, or `all` in the full tier.
 pub(crate) fn config(cases: u32) -> ProptestConfig {
     // The tester chooses the number of cases. No decision of a manager depends on it.
     #[expect(clippy::disallowed_methods)]
-    let requested = std::env::var("MUSTER_CASES")
-        .ok()
-        .map(|cases| cases.parse().expect("a number of cases"));
+    let requested = std::env::var("MUSTER_CASES");
     ProptestConfig {
-        cases: requested.unwrap_or(cases),
+        cases: match requested.as_deref() {
+            Ok("all") => cases,
+            Ok(number) => number.parse().expect("a number of cases"),
+            Err(_) => cases.div_ceil(4),
+        },
         ..ProptestConfig::default()
     }
 }

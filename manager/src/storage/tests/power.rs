@@ -408,7 +408,7 @@ fn watermark_of(files: &Files) -> Vec<u8> {
         .clone()
 }
 
-#[tokio::test]
+#[muster_lab::test(gate)]
 async fn acknowledged_writes_survive_power_loss() {
     let (mut begun, mut restarts) = (0, 0);
     for seed in 0..SEEDS {

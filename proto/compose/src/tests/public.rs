@@ -1,13 +1,14 @@
 //! Stacks that people have published. They are not part of the repository, and are read if they are
 //! beside it.
 
-use muster_require::require;
 use std::{fs, path::Path};
+
+use muster_lab::require;
 
 use super::FakeInputs;
 use crate::Severity;
 
-#[test]
+#[muster_lab::test(full)]
 fn public_stacks_have_no_mistakes() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/stacks");
     let entries = require!(fs::read_dir(dir).map_err(|_| "it needs ../shared/stacks"));

@@ -7,7 +7,8 @@ use std::{
 };
 
 use anyhow::Context;
-use muster_tests::{cluster::Loopback, wait};
+use muster_lab::wait;
+use muster_tests::cluster::Loopback;
 use tonic::{client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
 use tonic_prost::ProstCodec;
 

@@ -7,12 +7,8 @@ use std::{
 };
 
 use muster::demo::load::{Client, Connections};
-use muster_tests::{
-    cluster::Cluster,
-    daemon::{Engine, free_port},
-    engine::Images,
-    wait,
-};
+use muster_lab::{reserve_port, wait};
+use muster_tests::{cluster::Cluster, daemon::Engine, engine::Images};
 use tokio::{runtime::Runtime, task::JoinSet};
 
 use crate::distribution;
@@ -60,7 +56,7 @@ pub(crate) fn run(binary: &str, size: HopOptions) -> anyhow::Result<()> {
     let images = Images::make(&["1.0.0"]);
     let cluster = Cluster::local(binary, &Engine::Docker, 1, 1);
     cluster.wait_ready(0);
-    let port = free_port();
+    let port = reserve_port();
     let place = format!("node.id=={}", cluster[0].node_id());
     let publish = format!("{port}:8000");
     let create = [

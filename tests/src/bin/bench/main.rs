@@ -1,5 +1,5 @@
 //! Benchmarks for the figures of the README, to be run by hand on this machine. Build them in
-//! the profile of packages with `cargo build --profile dist -p muster-tests --bins`, and run
+//! the profile of packages with `cargo build --profile dist -p muster-tests --features bench`, and run
 //! `target/dist/bench [idle|converge|commands|failover|hop|writes|memory|nodes|networks|backends|engine|docker-api]`.
 //!
 //! The benchmark prints distributions and ratios and does not judge them. The machine must be
@@ -230,7 +230,7 @@ fn binary() -> anyhow::Result<String> {
     let binary: PathBuf = dir.join("muster-under-test");
     anyhow::ensure!(
         binary.exists(),
-        "{} is not built; run `cargo build --profile dist -p muster-tests --bins` first",
+        "{} is not built; run `cargo build --profile dist -p muster-tests --features bench` first",
         binary.display()
     );
     Ok(binary.display().to_string())

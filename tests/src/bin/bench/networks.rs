@@ -9,16 +9,16 @@ use std::{
 };
 
 use anyhow::Context;
-use muster_chaos::{
+use muster_chaos::traffic::{self, Namespace, TurnMedians};
+use muster_lab::{
+    docker::DockerEngine,
     hosts::{self, Hosts},
-    traffic::{self, Namespace, TurnMedians},
+    wait,
 };
 use muster_tests::{
     cluster::Cluster,
     daemon::{Daemon, Engine},
     engine::Images,
-    host_engine::HostEngine,
-    wait,
 };
 use serde_json::Value;
 
@@ -83,7 +83,7 @@ impl NetworkPath {
 struct NetworkTestbed {
     // Fields are dropped in this order: daemons, engines, hosts.
     cluster: Cluster,
-    engines: [HostEngine; 2],
+    engines: [DockerEngine; 2],
     hosts: Hosts,
     images: Images,
 }
@@ -92,9 +92,9 @@ impl NetworkTestbed {
     fn make(binary: &str) -> Self {
         let images = Images::make(&["1.0.0"]);
         let hosts = Hosts::make(2);
-        let engines = [0, 1].map(|host| HostEngine::start(&hosts, host));
+        let engines = [0, 1].map(|host| DockerEngine::start(&hosts, host));
         for engine in &engines {
-            engine.load(&images.name("1.0.0"));
+            muster_tests::engine::make_image_in(engine, &images.name("1.0.0"));
         }
         let start = |host: usize| {
             let engine = Engine::DockerAt(engines[host].socket());
@@ -189,7 +189,7 @@ pub(crate) fn run(binary: &str, size: NetworksOptions) -> anyhow::Result<()> {
     )
 }
 
-fn only_container(engine: &HostEngine) -> anyhow::Result<Namespace> {
+fn only_container(engine: &DockerEngine) -> anyhow::Result<Namespace> {
     let shown = std::process::Command::new("sh")
         .args([
             "-c",

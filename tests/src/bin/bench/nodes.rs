@@ -18,13 +18,15 @@ use std::{
 use anyhow::{Context, bail};
 use bollard::query_parameters::ListContainersOptionsBuilder;
 use muster::demo::image;
-use muster_chaos::hosts::{self, Hosts};
+use muster_lab::{
+    docker::DockerEngine,
+    hosts::{self, Hosts},
+};
 use muster_proto::v1;
 use muster_tests::{
     cluster::Cluster,
     daemon::{Daemon, Engine},
     engine::Images,
-    host_engine::HostEngine,
 };
 use tokio::runtime::Runtime;
 
@@ -47,7 +49,7 @@ const REMOVALS: usize = 5;
 struct NodeTestbed {
     // Fields are dropped in this order: daemons, engines, hosts.
     cluster: Cluster,
-    engines: Vec<Option<HostEngine>>,
+    engines: Vec<Option<DockerEngine>>,
     hosts: Hosts,
     images: Images,
     runtime: Runtime,
@@ -100,9 +102,9 @@ impl NodeTestbed {
         let mut nodes: Vec<Daemon> = Vec::new();
         let mut joins = Vec::new();
         for host in 0..HOSTS {
-            let engine = HostEngine::start(&hosts, host);
-            engine.load(&images.name("1.0.0"));
-            engine.load(&images.name("2.0.0"));
+            let engine = DockerEngine::start(&hosts, host);
+            muster_tests::engine::make_image_in(&engine, &images.name("1.0.0"));
+            muster_tests::engine::make_image_in(&engine, &images.name("2.0.0"));
             let mut node =
                 Daemon::start_at(binary, Engine::DockerAt(engine.socket()), hosts.place(host));
             match nodes.first() {

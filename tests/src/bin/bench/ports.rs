@@ -8,11 +8,10 @@ use std::{
 
 use anyhow::Context;
 use muster::demo::{image::Image, load};
-use muster_chaos::hosts::Hosts;
+use muster_lab::{hosts::Hosts, wait};
 use muster_tests::{
     cluster::Cluster,
     daemon::{Daemon, Engine},
-    wait,
 };
 
 use crate::{

@@ -11,14 +11,13 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use muster_chaos::hosts::Hosts;
+use muster_lab::{hosts::Hosts, wait};
 use muster_tests::{
     backup_store::output,
     busybox::ImageFiles,
     cluster::Cluster,
     daemon::Engine,
     routes::{connect, self_signed, trusting},
-    wait,
 };
 
 use crate::{spread, volume_data::mebibytes};

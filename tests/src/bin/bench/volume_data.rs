@@ -11,13 +11,13 @@ use std::{
 };
 
 use anyhow::ensure;
-use muster_chaos::hosts::Hosts;
+use muster_lab::{hosts::Hosts, wait};
 use muster_tests::{
     backup_store::{self, S3Server, data_of, output, volume_processes},
     busybox::ImageFiles,
     cluster::Cluster,
     daemon::Engine,
-    shop, wait,
+    shop,
 };
 use rand::RngCore;
 

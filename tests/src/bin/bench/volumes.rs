@@ -1,7 +1,5 @@
 //! `volume ls` with many volumes, and the start of tasks while a large volume is measured.
 
-use muster_chaos::hosts::Hosts;
-use muster_tests::{cluster::Cluster, daemon::Engine};
 use std::{
     fs::{self, File},
     path::Path,
@@ -10,7 +8,8 @@ use std::{
 };
 
 use anyhow::ensure;
-use muster_tests::{busybox::BusyboxCluster, wait};
+use muster_lab::{hosts::Hosts, wait};
+use muster_tests::{busybox::BusyboxCluster, cluster::Cluster, daemon::Engine};
 
 use crate::spread;
 

@@ -1,9 +1,9 @@
 //! Ansible's modules for Docker Swarm. A playbook describes a state, so its second run changes
 //! nothing.
 
-use muster_require::require;
 use std::{fs, path::Path};
 
+use muster_lab::require;
 use muster_tests::daemon::Daemon;
 
 use super::{Managers, client, present, said};
@@ -33,7 +33,7 @@ fn play(daemon: &Daemon, home: &Path) -> String {
     printed
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn a_playbook_finds_nothing_to_change_the_second_time() {
     let commands: &[&[&str]] = &[
         &["docker", "--version"],

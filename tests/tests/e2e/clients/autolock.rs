@@ -5,11 +5,13 @@ use std::{
     process::{Output, Stdio},
 };
 
-use muster_tests::daemon::{Daemon, Engine};
+use muster_tests::{
+    binary,
+    daemon::{Daemon, Engine},
+};
 use tempfile::TempDir;
 
 use super::{client, said};
-use crate::MUSTER;
 
 fn docker(daemon: &Daemon, home: &TempDir, args: &[&str], input: &str) -> Output {
     let mut command = client("docker", daemon, home.path());
@@ -27,10 +29,11 @@ fn docker(daemon: &Daemon, home: &TempDir, args: &[&str], input: &str) -> Output
     child.wait_with_output().expect("docker runs")
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn docker_unlocks_a_manager() {
+    muster_lab::require!(muster_lab::require::command(&["docker", "--version"]));
     let home = tempfile::tempdir().expect("a temporary directory");
-    let mut daemon = Daemon::start(MUSTER, Engine::Sim);
+    let mut daemon = Daemon::start(binary(), Engine::Sim);
     let ok = |daemon: &Daemon, args: &[&str]| {
         let output = docker(daemon, &home, args, "");
         assert!(output.status.success(), "{args:?}: {}", said(&output));

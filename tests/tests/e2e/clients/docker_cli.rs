@@ -1,7 +1,6 @@
 //! Docker's command line. The transcripts were recorded with Docker Swarm, so a user reads the same
 //! here. The commands for the cluster itself are in [`a_cluster_is_created_and_dissolved`].
 
-use muster_require::require;
 use std::{
     fs,
     os::unix::fs::symlink,
@@ -9,8 +8,8 @@ use std::{
     process::Command,
 };
 
-use muster_chaos::hosts::Hosts;
-use muster_tests::{daemon::Daemon, wait};
+use muster_lab::{hosts::Hosts, require, wait};
+use muster_tests::daemon::Daemon;
 use tempfile::TempDir;
 
 use super::{Managers, client, daemons, present, said, transcript::replay};
@@ -40,7 +39,7 @@ fn versions() -> Vec<PathBuf> {
     versions.into_iter().map(|(_, binary)| binary).collect()
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn output_reads_as_with_docker_swarm() {
     require!(present(&[&["docker", "--version"]],));
     let managers = Managers::start();
@@ -92,7 +91,7 @@ fn rejected(daemon: &Daemon, home: &TempDir, args: &[&str]) -> String {
     printed
 }
 
-#[test]
+#[muster_lab::test(full, lease = 10)]
 fn a_cluster_is_created_and_dissolved() {
     require!(present(&[&["docker", "--version"]]));
     for version in versions() {

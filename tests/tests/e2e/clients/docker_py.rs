@@ -1,12 +1,13 @@
 //! Docker's library for Python, with a script as administrators write them.
 
+use muster_lab::require;
+
 use super::{Managers, client, present, said};
-use muster_require::require;
 
 /// Debian's Python, for which the package installs the library.
 const PYTHON: &str = "/usr/bin/python3";
 
-#[test]
+#[muster_lab::test(full)]
 fn a_script_with_docker_py_works() {
     let commands: &[&[&str]] = &[&[PYTHON, "-c", "import docker"]];
     require!(present(commands));

@@ -2,19 +2,19 @@
 
 use std::os::unix::net::UnixStream;
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     daemon::{Daemon, Engine},
-    wait,
 };
 
 use super::{docker_socket, http};
-use crate::MUSTER;
 
 const STEPS: [&str; 14] = [
     "network create old",
     "network create new",
-    "service create --quiet --name web --replicas 3 --network old shop:1",
-    "service create --quiet --name other --mode global --network old shop:1",
+    "service create --quiet --update-monitor 100ms --rollback-monitor 100ms --name web --replicas 3 --network old shop:1",
+    "service create --quiet --update-monitor 100ms --rollback-monitor 100ms --name other --mode global --network old shop:1",
     "service update --quiet --env-add A=1 web",
     "service scale web=5",
     "service update --quiet --network-rm old --network-add new web",
@@ -27,9 +27,9 @@ const STEPS: [&str; 14] = [
     "service scale web=1",
 ];
 
-#[test]
+#[muster_lab::test(full)]
 fn cached_responses_equal_new_ones() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     let get = |path: &str| {
         let stream = UnixStream::connect(docker_socket(&daemon)).expect("the daemon listens");
         http::get(stream, path)

@@ -1,6 +1,5 @@
 //! Prometheus finds what it measures with `dockerswarm_sd_configs`.
 
-use muster_require::require;
 use std::{
     collections::BTreeSet,
     fs::{self, File},
@@ -8,10 +7,8 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use muster_tests::{
-    daemon::{Daemon, free_port},
-    wait,
-};
+use muster_lab::{require, reserve_port, wait};
+use muster_tests::daemon::Daemon;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -26,7 +23,7 @@ struct Prometheus {
 impl Prometheus {
     fn start(daemon: &Daemon) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, reserve_port()));
         let config = include_str!("prometheus.yml")
             .replace("SOCKET", &docker_socket(daemon).to_string_lossy())
             .replace("OWN_ADDRESS", &address.to_string());
@@ -91,7 +88,7 @@ impl Drop for Prometheus {
     }
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn prometheus_finds_services_tasks_and_nodes() {
     require!(present(&[&["prometheus", "--version"]]));
     let managers = Managers::start();

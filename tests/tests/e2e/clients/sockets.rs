@@ -7,14 +7,14 @@ use std::{
     path::Path,
 };
 
+use muster_lab::wait;
 use muster_tests::{
+    binary,
     daemon::{Daemon, Engine},
-    wait,
 };
 use serde_json::Value;
 
 use super::{docker_socket, http};
-use crate::MUSTER;
 
 fn connect(socket: &Path) -> UnixStream {
     wait::until("the daemon to listen", || UnixStream::connect(socket))
@@ -39,9 +39,9 @@ fn rejection(socket: &Path, request: &str, length: usize, body: &[u8]) -> (Strin
     (status.to_owned(), message.to_owned())
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn broken_requests_get_dockers_errors_and_change_nothing() {
-    let daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
     let socket = docker_socket(&daemon);
     let spec = br#"{"Name":"web","TaskTemplate":{"ContainerSpec":{"Image":"web:1"}}}"#;
     let large = [&spec[..], &[b' '; 5 << 20]].concat();
@@ -61,9 +61,9 @@ fn broken_requests_get_dockers_errors_and_change_nothing() {
     assert_eq!(daemon.ok(&["service", "ls", "--quiet"]), "");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn the_socket_for_reading_changes_nothing_and_shows_no_tokens() {
-    let mut daemon = Daemon::cluster(MUSTER, Engine::Sim);
+    let mut daemon = Daemon::cluster(binary(), Engine::Sim);
     daemon.ok(&["service", "create", "--quiet", "--name", "web", "web:1"]);
     let socket = daemon.dir.join("named/docker.sock");
     daemon.stop();

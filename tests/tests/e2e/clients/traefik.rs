@@ -1,10 +1,10 @@
 //! Traefik is in no package of Debian, so its requests are repeated here as versions 2.11.2, 3.0.0 and 3.6.12
 //! made them. The addresses are found in the responses as Traefik finds them.
 
-use muster_require::require;
 use std::{collections::BTreeSet, os::unix::net::UnixStream};
 
-use muster_tests::{daemon::Daemon, wait};
+use muster_lab::{require, wait};
+use muster_tests::daemon::Daemon;
 use serde_json::Value;
 
 use super::{Managers, docker_socket, http, present};
@@ -58,7 +58,7 @@ fn servers(daemon: &Daemon, version: &str, label: &str) -> BTreeSet<String> {
     servers
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn traefik_finds_the_addresses_of_tasks() {
     require!(present(&[]));
     let managers = Managers::start();

@@ -8,7 +8,8 @@
 
 use std::{path::Path, process::Command};
 
-use muster_tests::{daemon::Daemon, wait};
+use muster_lab::wait;
+use muster_tests::daemon::Daemon;
 
 use super::{client, said};
 

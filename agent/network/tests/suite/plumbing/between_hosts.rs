@@ -1,9 +1,8 @@
 //! Tasks on two hosts.
 
-use muster_require::require;
 use std::io;
 
-use muster_chaos::hosts::Hosts;
+use muster_lab::{hosts::Hosts, require};
 use muster_network::tap;
 
 use super::{
@@ -62,7 +61,7 @@ pub(super) fn task(node: usize, d: u8) -> std::net::Ipv4Addr {
     at(0, u8::try_from(node).expect("few nodes"), d)
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_service_spreads_connections_over_tasks_on_both_hosts() {
     require!(present());
     let (one, other) = (task(0, 2), task(1, 2));
@@ -100,7 +99,7 @@ fn a_service_spreads_connections_over_tasks_on_both_hosts() {
 }
 
 /// The kernel would send from the first address, from which the other host takes no frames.
-#[test]
+#[muster_lab::test(gate)]
 fn a_host_uses_the_address_that_its_peers_know() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -118,7 +117,7 @@ fn a_host_uses_the_address_that_its_peers_know() {
     assert_eq!(response.client, client.address);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_service_without_ready_tasks_refuses_connections_at_once() {
     require!(present());
     let mut service = None;
@@ -150,7 +149,7 @@ fn a_service_without_ready_tasks_refuses_connections_at_once() {
 }
 
 /// A host without power does not respond. The client's next packet goes to another task.
-#[test]
+#[muster_lab::test(gate)]
 fn a_connection_without_a_response_moves_to_another_task() {
     require!(present());
     let (dead, alive) = (task(1, 3), task(1, 2));
@@ -178,7 +177,7 @@ fn a_connection_without_a_response_moves_to_another_task() {
 }
 
 /// A connection that is forgotten while it opens loses its translation, and hangs.
-#[test]
+#[muster_lab::test(gate)]
 fn a_task_that_is_not_ready_gets_time_to_accept_connections() {
     require!(present());
     let silent = task(1, 3);
@@ -200,7 +199,7 @@ fn a_task_that_is_not_ready_gets_time_to_accept_connections() {
 }
 
 /// A task on a host without power keeps its address, and each datagram keeps the flow alive.
-#[test]
+#[muster_lab::test(gate)]
 fn datagrams_from_one_port_leave_a_task_that_is_not_ready() {
     require!(present());
     let (first, second) = (task(1, 2), task(0, 2));
@@ -228,7 +227,7 @@ fn datagrams_from_one_port_leave_a_task_that_is_not_ready() {
     assert_eq!(server_with([false, true]), second);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_leaving_task_keeps_its_connections_and_gets_no_new_ones() {
     require!(present());
     let (stays, leaves) = (task(0, 2), task(1, 2));
@@ -274,7 +273,7 @@ fn a_leaving_task_keeps_its_connections_and_gets_no_new_ones() {
     two.nodes[1].wait_for_no_connection_to(leaves);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_connection_that_the_host_has_forgotten_stays_with_its_leaving_task() {
     require!(present());
     let (stays, leaves) = (task(0, 2), task(1, 2));
@@ -296,7 +295,7 @@ fn a_connection_that_the_host_has_forgotten_stays_with_its_leaving_task() {
 }
 
 /// A cable between the hosts takes the place of the encrypted tunnel.
-#[test]
+#[muster_lab::test(gate)]
 fn an_encrypted_network_uses_the_tunnel_as_soon_as_it_exists() {
     require!(present());
     let two = TwoHosts::new(|cluster| {

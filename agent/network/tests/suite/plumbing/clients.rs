@@ -1,12 +1,11 @@
 //! Connections to a container from the addresses of clients that are elsewhere.
 
-use muster_require::require;
 use std::{
     io,
     net::{Ipv4Addr, SocketAddrV4},
 };
 
-use muster_chaos::hosts::Hosts;
+use muster_lab::{hosts::Hosts, require};
 use muster_network::plumbing::clients;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
@@ -45,7 +44,7 @@ async fn request_udp(server: Ipv4Addr) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&response[..length]).into_owned())
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_container_sees_the_clients_address_until_the_last_node_has_left() {
     require!(present());
     let hosts = Hosts::make(1);
@@ -89,7 +88,7 @@ fn a_container_sees_the_clients_address_until_the_last_node_has_left() {
     assert!(!tables.contains("clients"), "{tables}");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_container_of_the_default_bridge_sees_the_clients_address() {
     require!(present());
     let hosts = Hosts::make(1);

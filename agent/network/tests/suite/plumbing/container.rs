@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use muster_chaos::hosts::Hosts;
+use muster_lab::hosts::Hosts;
 use muster_types::network::ethernet_address;
 use socket2::SockRef;
 

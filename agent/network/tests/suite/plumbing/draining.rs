@@ -1,7 +1,7 @@
 //! The connections of a task that is about to stop.
 
+use muster_lab::require;
 use muster_network::Drain;
-use muster_require::require;
 
 use super::{
     between_hosts::{CLIENT, TwoHosts, task},
@@ -10,7 +10,7 @@ use super::{
 };
 
 /// Late connections close with the address of the leaving task.
-#[test]
+#[muster_lab::test(gate)]
 fn late_connections_hold_up_a_leaving_task() {
     require!(present());
     let (stays, leaves) = (task(0, 2), task(1, 2));
@@ -39,7 +39,7 @@ fn late_connections_hold_up_a_leaving_task() {
     assert!((0..10_000).any(|_| check() == 0));
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn only_closed_connections_through_a_virtual_address_are_forgotten_before_a_stop() {
     require!(present());
     let (server, service) = (task(0, 2), virtual_address(0, 1));
@@ -64,7 +64,7 @@ fn only_closed_connections_through_a_virtual_address_are_forgotten_before_a_stop
     assert_eq!(open.request().expect("it is still open").server, server);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_drain_leaves_no_closed_connection_to_the_engine() {
     require!(present());
     let server = task(0, 2);

@@ -1,9 +1,8 @@
 //! Default bridges and their containers.
 
-use muster_require::require;
 use std::{net::Ipv4Addr, thread};
 
-use muster_chaos::hosts::Hosts;
+use muster_lab::{hosts::Hosts, require};
 use muster_network::plumbing::{
     HostBridge, PublishedPort, host_bridge, publish, remove_host_bridge,
 };
@@ -105,7 +104,7 @@ fn traces(hosts: &Hosts) -> String {
     outputs.join("\n")
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn containers_and_hosts_reach_each_other() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -137,7 +136,7 @@ fn containers_and_hosts_reach_each_other() {
     assert_eq!(traces(&hosts), before);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn nodes_that_start_at_once_have_separate_bridges() {
     require!(present());
     let hosts = Hosts::make(1);
@@ -168,7 +167,7 @@ fn nodes_that_start_at_once_have_separate_bridges() {
     assert_eq!(traces(&hosts), before);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn damage_is_repaired_and_containers_return() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -199,7 +198,7 @@ fn damage_is_repaired_and_containers_return() {
     assert_eq!(seen_client(), hosts.address(0));
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn the_bridge_fits_the_routes_of_the_host() {
     require!(present());
     let hosts = Hosts::make(1);
@@ -229,7 +228,7 @@ fn the_bridge_fits_the_routes_of_the_host() {
 }
 
 /// Docker Engine, for example, sets this policy.
-#[test]
+#[muster_lab::test(gate)]
 fn a_firewall_that_drops_forwarded_packets_lets_containers_pass() {
     require!(present());
     let hosts = Hosts::make(2);

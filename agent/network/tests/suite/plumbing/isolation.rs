@@ -1,9 +1,8 @@
 //! Networks do not reach each other, and internal ones reach nothing else.
 
-use muster_require::require;
 use std::io::ErrorKind;
 
-use muster_chaos::hosts::Hosts;
+use muster_lab::{hosts::Hosts, require};
 
 use super::{
     cluster::{Cluster, at, gateway},
@@ -13,7 +12,7 @@ use super::{
 };
 
 /// A host outside of the network sends frames with the right number to one of its tasks.
-#[test]
+#[muster_lab::test(gate)]
 fn frames_from_other_hosts_are_dropped() {
     require!(present());
     let hosts = Hosts::make(3);
@@ -35,7 +34,7 @@ fn frames_from_other_hosts_are_dropped() {
     assert_eq!(nodes[0].forget_udp(task), 1, "only the peer's");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn networks_are_isolated_and_internal_ones_have_no_way_out() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -84,7 +83,7 @@ fn networks_are_isolated_and_internal_ones_have_no_way_out() {
 }
 
 /// Docker's own rules forbid this too, but they stay away after a flush of the ruleset.
-#[test]
+#[muster_lab::test(gate)]
 fn other_containers_and_hosts_do_not_reach_tasks() {
     require!(present());
     let hosts = Hosts::make(2);

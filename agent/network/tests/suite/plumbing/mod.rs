@@ -13,10 +13,10 @@ mod published;
 mod repair;
 mod shared_host;
 
-use muster_chaos::hosts;
+use muster_lab::hosts;
 
 /// Checks that this machine can make hosts with nftables rules.
 fn present() -> Result<(), String> {
     hosts::present()?;
-    muster_require::command(&["nft", "--version"])
+    muster_lab::require::command(&["nft", "--version"])
 }

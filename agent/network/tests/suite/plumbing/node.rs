@@ -3,7 +3,7 @@
 use std::{fs::File, net::Ipv4Addr, path::Path, sync::mpsc, thread, time::Duration};
 
 use futures_util::{FutureExt, future::LocalBoxFuture};
-use muster_chaos::hosts::Hosts;
+use muster_lab::hosts::Hosts;
 use muster_network::{
     Drain, Flows, View, conntrack,
     plumbing::{ApplyOutcome, Plumbing},

@@ -1,13 +1,12 @@
 //! Ports that a host publishes for its containers.
 
-use muster_require::require;
 use std::{
     io::ErrorKind,
     net::{IpAddr, Ipv4Addr},
     process::Command,
 };
 
-use muster_chaos::hosts::Hosts;
+use muster_lab::{hosts::Hosts, require};
 use muster_network::plumbing::PublishedPort;
 use muster_types::endpoint::Protocol;
 
@@ -38,7 +37,7 @@ fn ports(on: Option<Ipv4Addr>, published: u16, to: &Container) -> [PublishedPort
     })
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn published_ports_lead_to_containers_from_everywhere() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -72,7 +71,7 @@ fn published_ports_lead_to_containers_from_everywhere() {
     }
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn udp_clients_that_keep_sending_reach_the_newest_container() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -91,7 +90,7 @@ fn udp_clients_that_keep_sending_reach_the_newest_container() {
     }
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn ports_of_containers_in_cluster_networks_are_published() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -129,7 +128,7 @@ fn ports_of_containers_in_cluster_networks_are_published() {
 
 /// Packets to 127.0.0.1 arrive from a container and from another host, which never happens by
 /// accident.
-#[test]
+#[muster_lab::test(gate)]
 fn only_the_host_itself_reaches_its_loopback_address() {
     require!(present());
     let hosts = Hosts::make(2);

@@ -1,8 +1,7 @@
 //! Repeated calls, repairs, restarts and removal.
 
-use muster_chaos::hosts::Hosts;
+use muster_lab::{hosts::Hosts, require};
 use muster_network::{plumbing, vxlan};
-use muster_require::require;
 use muster_types::network::ethernet_address;
 
 use super::{
@@ -45,7 +44,7 @@ fn cluster(hosts: &Hosts) -> Cluster {
     cluster
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn damage_is_repaired_and_reported() {
     require!(present());
     let hosts = Hosts::make(1 + 1);
@@ -96,7 +95,7 @@ fn damage_is_repaired_and_reported() {
     }
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn rules_that_were_flushed_right_after_a_change_are_restored() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -110,7 +109,7 @@ fn rules_that_were_flushed_right_after_a_change_are_restored() {
     assert!(on(&hosts, "nft", "list ruleset").contains("vmap @services"));
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn rules_that_the_previous_process_wrote_during_a_takeover_are_replaced() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -131,7 +130,7 @@ fn rules_that_the_previous_process_wrote_during_a_takeover_are_replaced() {
     assert!(on(&hosts, "nft", "list ruleset").contains("vmap @services"));
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn own_changes_of_the_rules_are_no_damage() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -150,7 +149,7 @@ fn own_changes_of_the_rules_are_no_damage() {
     }
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn rules_of_other_tools_are_left_alone() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -166,7 +165,7 @@ fn rules_of_other_tools_are_left_alone() {
     assert_eq!(on(&hosts, "nft", "-a list ruleset"), before);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn one_broken_network_does_not_stop_the_others() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -191,7 +190,7 @@ fn one_broken_network_does_not_stop_the_others() {
     node.follow(cluster.view(0));
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn things_that_a_view_lacks_are_removed() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -218,7 +217,7 @@ fn things_that_a_view_lacks_are_removed() {
     assert_eq!(interfaces(), before);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_restarted_node_removes_networks_that_it_has_left() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -239,7 +238,7 @@ fn a_restarted_node_removes_networks_that_it_has_left() {
     assert_eq!(state(&hosts), before, "nothing is left");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_bridge_goes_with_its_last_container() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -253,7 +252,7 @@ fn a_bridge_goes_with_its_last_container() {
     assert!(!on(&hosts, "ip", "link").contains(&bridge_of(0)));
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn containers_return_to_a_bridge_that_was_removed() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -274,7 +273,7 @@ fn containers_return_to_a_bridge_that_was_removed() {
     assert!(first.contains(&gateway(0, 0).to_string()), "{addresses}");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_restarted_node_repairs_bridges_that_were_removed_before_its_first_view() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -298,7 +297,7 @@ fn a_restarted_node_repairs_bridges_that_were_removed_before_its_first_view() {
     assert_eq!(response.expect("it responds").server, task.address);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn nothing_is_left_of_a_network_whose_bridge_was_removed() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -310,7 +309,7 @@ fn nothing_is_left_of_a_network_whose_bridge_was_removed() {
     assert_eq!(state(&hosts), before);
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn an_interface_that_is_too_small_for_the_packets_is_reported() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -326,7 +325,7 @@ fn an_interface_that_is_too_small_for_the_packets_is_reported() {
 }
 
 /// The host's own network must not be cut off by a container network.
-#[test]
+#[muster_lab::test(gate)]
 fn a_network_whose_subnet_the_host_uses_is_rejected() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -345,7 +344,7 @@ fn a_network_whose_subnet_the_host_uses_is_rejected() {
 }
 
 /// After a reboot, Docker may make the bridge before the daemon runs.
-#[test]
+#[muster_lab::test(gate)]
 fn a_bridge_of_the_engine_is_adopted() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -368,7 +367,7 @@ fn a_bridge_of_the_engine_is_adopted() {
     assert!(on(&hosts, "ip", &format!("link show {bridge}")).contains(&mac.join(":")));
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn the_host_is_examined() {
     require!(present());
     let hosts = Hosts::make(2);
@@ -391,7 +390,7 @@ fn the_host_is_examined() {
     assert_eq!(routes, after, "without the networks of the node");
 }
 
-#[test]
+#[muster_lab::test(gate)]
 fn the_bypass_of_an_earlier_version_is_removed_and_its_settings_are_restored() {
     require!(present());
     let hosts = Hosts::make(2);

@@ -1,9 +1,8 @@
 //! Several nodes on one host.
 
-use muster_require::require;
 use std::{net::Ipv4Addr, thread};
 
-use muster_chaos::hosts::Hosts;
+use muster_lab::{hosts::Hosts, require};
 use muster_network::tap;
 
 use super::{
@@ -13,7 +12,7 @@ use super::{
     present,
 };
 
-#[test]
+#[muster_lab::test(gate)]
 fn nodes_on_one_host_share_the_bridge() {
     require!(present());
     // The third node is on the other host.
@@ -87,7 +86,7 @@ fn nodes_on_one_host_share_the_bridge() {
 }
 
 /// Cables without another end take the place of the encrypted tunnels.
-#[test]
+#[muster_lab::test(gate)]
 fn nodes_on_one_host_use_each_others_tunnels() {
     require!(present());
     let hosts = Hosts::make(2);

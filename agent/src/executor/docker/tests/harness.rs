@@ -1,17 +1,13 @@
-//! Test harness for a real engine. It creates an image that contains only the demo app, and removes
-//! everything afterwards, even if the test fails.
+//! Test harness for a real engine. It creates an image that contains only the demo app.
 
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     process::Command,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::{Arc, OnceLock},
 };
 
-use bollard::query_parameters::{CreateImageOptions, RemoveImageOptions};
+use bollard::query_parameters::CreateImageOptions;
 use futures_util::StreamExt;
 use muster_types::{
     assignment::Assignment,
@@ -31,10 +27,7 @@ use muster_types::{
 use super::*;
 use crate::executor::LogRecord;
 
-static BENCHES: AtomicU32 = AtomicU32::new(0);
-
-/// Returns the demo app, which is the only file in the image. It is compiled once for all tests of
-/// this process.
+/// Returns the demo app, which is the only file in the image.
 fn app() -> &'static [u8] {
     static APP: OnceLock<Vec<u8>> = OnceLock::new();
     APP.get_or_init(|| {
@@ -46,7 +39,6 @@ fn app() -> &'static [u8] {
             .args([
                 "--edition",
                 "2024",
-                "-O",
                 "-C",
                 "target-feature=+crt-static",
                 "-C",
@@ -81,20 +73,11 @@ pub(super) struct DockerHarness {
 }
 
 impl DockerHarness {
-    /// Creates the image. Fails if there is no engine.
-    pub(super) async fn new(changes: &[&str]) -> std::result::Result<Self, &'static str> {
-        if !Path::new(Docker::SOCKET).exists() {
-            return Err("it needs Docker Engine");
-        }
-        let unique = u128::from(std::process::id()) << 64
-            | u128::from(BENCHES.fetch_add(1, Ordering::Relaxed));
-        let started = std::time::UNIX_EPOCH
-            .elapsed()
-            .expect("after 1970")
-            .as_nanos();
+    /// Creates the image.
+    pub(super) async fn new(changes: &[&str]) -> Self {
         let identity = Identity {
-            cluster_id: ClusterId::from_bits(unique ^ started << 16),
-            node_id: NodeId::from_bits(unique),
+            cluster_id: ClusterId::from_bits(1),
+            node_id: NodeId::from_bits(2),
         };
         let docker = connect(Docker::SOCKET, identity);
         let repository = format!("muster-test-{}", identity.cluster_id);
@@ -125,12 +108,12 @@ impl DockerHarness {
             .expect("it is there now")
             .id
             .expect("it has an id");
-        Ok(Self {
+        Self {
             docker,
             identity,
             tag,
             image_id,
-        })
+        }
     }
 
     pub(super) fn assignment(
@@ -219,41 +202,6 @@ impl DockerHarness {
                     LogItem::CaughtUp => panic!("it is not followed"),
                 });
         items.collect().await
-    }
-}
-
-impl Drop for DockerHarness {
-    /// Cleans up on a separate thread, because values are dropped inside a runtime, also while a
-    /// test panics.
-    fn drop(&mut self) {
-        let (identity, image) = (self.identity, self.image_id.clone());
-        let removal = std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .expect("a runtime");
-            runtime.block_on(async {
-                let docker = connect(Docker::SOCKET, identity);
-                for found in docker.list().await.expect("listed") {
-                    docker.remove(&found.container).await.expect("removed");
-                }
-                let options = RemoveImageOptions {
-                    force: true,
-                    ..RemoveImageOptions::default()
-                };
-                docker
-                    .client()
-                    .await?
-                    .remove_image(&image, Some(options), None)
-                    .await
-                    .map_err(failure::of_engine)
-            })
-        });
-        match removal.join() {
-            Ok(Ok(_)) => {}
-            Ok(Err(error)) => eprintln!("an image of a test is left: {error}"),
-            Err(_) => eprintln!("containers of a test are left"),
-        }
     }
 }
 

@@ -90,7 +90,9 @@ fn unclear(address: &str, why: ProbeError) -> ProbeReport {
 }
 
 async fn listen() -> (TcpListener, String) {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+    let listener = TcpListener::bind(muster_lab::reserve_address())
+        .await
+        .unwrap();
     let address = listener.local_addr().unwrap().to_string();
     (listener, address)
 }

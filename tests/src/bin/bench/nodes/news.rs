@@ -11,8 +11,8 @@ use std::{
 };
 
 use muster::demo::load::{Client, Connections};
+use muster_lab::docker::DockerEngine;
 use muster_proto::v1;
-use muster_tests::host_engine::HostEngine;
 use tokio::task::JoinSet;
 
 use super::{HOSTS, NodeTestbed, POLL, PORT};
@@ -84,7 +84,7 @@ impl NodeTestbed {
         self.cluster[host].kill();
         self.engines[host] = None;
         self.hosts.heal(host);
-        self.engines[host] = Some(HostEngine::start(&self.hosts, host));
+        self.engines[host] = Some(DockerEngine::start(&self.hosts, host));
         self.cluster[host].restart();
         self.cluster.wait_ready(0);
     }

@@ -12,6 +12,7 @@ const POLL_MIN: Duration = Duration::from_millis(25);
 const POLL_MAX: Duration = Duration::from_millis(250);
 
 /// Calls `poll` until it returns a value. Panics at the deadline with the last error.
+#[track_caller]
 pub fn until<T, S: Debug>(what: &str, mut poll: impl FnMut() -> Result<T, S>) -> T {
     let began = Instant::now();
     loop {

@@ -1,16 +1,15 @@
 //! `muster doctor` on broken hosts, and containers behind a firewall like ufw.
 
-use muster_chaos::hosts::{self, Hosts};
-use muster_require::require;
+use muster_lab::{
+    hosts::{self, Hosts},
+    require, wait,
+};
 use muster_tests::{
+    binary,
     site::{self, HostCluster},
-    wait,
 };
 
-use crate::{
-    MUSTER,
-    networks::{WEB, call_service, create_services, failures},
-};
+use crate::networks::{WEB, call_service, create_services, failures};
 
 /// The structure of ufw's chains with `default reject incoming`, `default reject routed` and `allow 8080/tcp`.
 const UFW: &str = "*filter
@@ -53,10 +52,10 @@ fn wait_findings(site: &HostCluster, host: usize, expected: &[&str]) {
     });
 }
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn ufw_needs_the_port_for_nodes_and_nothing_else() {
     require!(site::present());
-    let site = HostCluster::make(MUSTER, 2, 1);
+    let site = HostCluster::make(binary(), 2, 1);
     let restore = format!("printf %s '{UFW}' | iptables-restore --noflush");
     shell(&site.hosts, WEB, &restore);
     let port = site.cluster[WEB].address().port();
@@ -89,7 +88,7 @@ fn ufw_needs_the_port_for_nodes_and_nothing_else() {
     });
 }
 
-#[test]
+#[muster_lab::test(gate(embedded))]
 fn a_host_without_a_daemon_is_checked_and_left_unchanged() {
     require!(hosts::present());
     let hosts = Hosts::make(1);
@@ -97,7 +96,7 @@ fn a_host_without_a_daemon_is_checked_and_left_unchanged() {
     let hide_cgroups = "mount -t tmpfs none /sys/fs/cgroup && exec \"$@\"";
     let mut doctor = hosts.command(0, "unshare");
     doctor
-        .args(["--mount", "sh", "-c", hide_cgroups, "sh", MUSTER])
+        .args(["--mount", "sh", "-c", hide_cgroups, "sh", binary()])
         .args(DOCTOR)
         .args(["--engine", "embedded", "--data-dir"])
         .arg(directory.path().join("data"))

@@ -2,8 +2,7 @@
 //! disconnected, be made deaf to another host in one direction, and be powered off.
 //!
 //! Names and addresses are unique to each run. A separate process waits for this process to exit
-//! and removes the hosts, so they are removed however this process exits. This module deliberately
-//! knows nothing about Muster.
+//! and removes the hosts, so they are removed however this process exits.
 
 mod guardian;
 
@@ -16,7 +15,10 @@ use std::{
     time::Duration,
 };
 
+use muster_processes::{DaemonAddress, PORT};
+
 use self::guardian::Guardian;
+use crate::require;
 
 /// Last byte of the first host's address. The bridge has 1.
 const FIRST: u8 = 11;
@@ -41,10 +43,10 @@ struct Host {
 
 /// Checks that this machine can make hosts.
 pub fn present() -> Result<(), String> {
-    muster_require::root()?;
+    require::root()?;
     [["ip", "-V"], ["iptables", "-V"], ["nsenter", "--version"]]
         .iter()
-        .try_for_each(|words| muster_require::command(words))
+        .try_for_each(|words| require::command(words))
 }
 
 impl Hosts {
@@ -140,13 +142,13 @@ impl Hosts {
     }
 
     /// Replaces the namespace of a host without processes, so it loses its interfaces and rules as in a reboot.
-    pub(crate) fn renew(&self, host: usize) {
+    pub fn renew(&self, host: usize) {
         done(&["ip", "link", "del", self.cable(host)]);
         done(&["ip", "netns", "del", self.namespace(host)]);
         self.make_host(host);
     }
 
-    pub(crate) fn cable(&self, host: usize) -> &str {
+    pub fn cable(&self, host: usize) -> &str {
         &self.hosts[host].cable
     }
 
@@ -160,6 +162,16 @@ impl Hosts {
         let [a, b] = self.network;
         let number = u8::try_from(host).expect("few hosts");
         Ipv4Addr::new(10, a, b, FIRST + number)
+    }
+
+    /// Returns the address of a daemon on a host. It listens on all of the host's addresses.
+    #[must_use]
+    pub fn place(&self, host: usize) -> DaemonAddress {
+        DaemonAddress {
+            prefix: self.prefix(host).into(),
+            listen: (Ipv4Addr::UNSPECIFIED, PORT).into(),
+            address: (self.address(host), PORT).into(),
+        }
     }
 
     /// Name of the host's namespace for `ip netns` and `nsenter`.
@@ -184,7 +196,7 @@ impl Hosts {
     }
 
     /// Returns the beginning of a command line that runs on the host.
-    pub(crate) fn prefix(&self, host: usize) -> [String; 2] {
+    fn prefix(&self, host: usize) -> [String; 2] {
         let namespace = format!("--net=/run/netns/{}", self.namespace(host));
         ["nsenter".to_owned(), namespace]
     }
@@ -317,21 +329,22 @@ mod tests {
         assert_eq!(ids, [0xffff, 0x8000, 0x8001]);
     }
 
-    #[test]
+    #[muster_lab::test(gate)]
     fn no_connection_passes_while_frames_are_dropped() {
         use std::{io::ErrorKind, net::TcpStream, thread, time::Duration};
 
-        muster_require::require!(super::present());
+        crate::require!(super::present());
         let hosts = super::Hosts::make(2);
-        let client = crate::traffic::Namespace::of_host(hosts.namespace(0));
         let closed = (hosts.address(1), 9).into();
         let responds = || {
-            client
-                .within(|| TcpStream::connect_timeout(&closed, Duration::from_millis(100)))
+            TcpStream::connect_timeout(&closed, Duration::from_millis(100))
                 .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
         };
-        let wait =
-            || crate::lab::until(10, || responds().then_some(()).ok_or("no response")).unwrap();
+        let wait = || {
+            crate::wait::until("a response", || {
+                responds().then_some(()).ok_or("no response")
+            })
+        };
         wait();
         thread::scope(|scope| {
             let cut = scope.spawn(|| hosts.drop_frames_for(1, Duration::from_secs(2)));

@@ -6,16 +6,16 @@ use std::{
     process::{Child, Stdio},
 };
 
-use muster_chaos::hosts::{self, Hosts};
-use muster_require::require;
+use muster_lab::{
+    hosts::{self, Hosts},
+    require, wait,
+};
 use muster_tests::{
+    binary,
     cluster::Cluster,
     daemon::Engine,
     routes::{HttpsClient, self_signed},
-    wait,
 };
-
-use crate::MUSTER;
 
 const BINDING_KEY: &str = "bm90LWEtc2VjcmV0LW5vdC1hLXNlY3JldC1ub3QtYS1zZWNyZXQ";
 
@@ -28,7 +28,7 @@ struct AcmeSite {
 
 fn present() -> Result<(), String> {
     hosts::present()?;
-    muster_require::command(&["sh", "-c", "command -v pebble && command -v python3"])
+    require::command(&["sh", "-c", "command -v pebble && command -v python3"])
 }
 
 impl AcmeSite {
@@ -38,7 +38,7 @@ impl AcmeSite {
         let address = hosts.address(managers);
         let mut site = Self {
             servers: Vec::new(),
-            cluster: Cluster::on(MUSTER, &hosts, &Engine::Sim, managers),
+            cluster: Cluster::on(binary(), &hosts, &Engine::Sim, managers),
             hosts,
             root: String::new(),
         };
@@ -157,7 +157,7 @@ impl Drop for AcmeSite {
     }
 }
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn a_new_leader_continues_an_order_in_each_state() {
     require!(present());
     let mut site = AcmeSite::start(3, 80, 86_400);
@@ -189,7 +189,7 @@ fn a_new_leader_continues_an_order_in_each_state() {
     }
 }
 
-#[test]
+#[muster_lab::test(gate(embedded))]
 fn failures_are_explained_and_tls_alpn_takes_over_from_a_blocked_port_80() {
     require!(present());
     let site = AcmeSite::start(1, 81, 86_400);
@@ -240,14 +240,14 @@ fn wait_renewed(mode: &str, validity_seconds: u32) -> bool {
     site.requests("replaces") > 0
 }
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn a_certificate_is_renewed_early_if_the_authority_suggests_it() {
     require!(present());
     // Without the suggestion, the renewal would come after the longest wait of a test.
     assert!(wait_renewed("early", 180));
 }
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn a_certificate_is_renewed_without_a_suggestion() {
     require!(present());
     assert!(!wait_renewed("plain", 30));

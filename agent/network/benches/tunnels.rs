@@ -1,7 +1,7 @@
 //! Measures the encrypted tunnels beside a plain VXLAN between the same two hosts. Needs root and
 //! iperf3.
 //!
-//! `cargo run --release -p muster-network --example tunnels -- ROUNDS SECONDS`
+//! `cargo bench -p muster-network --bench tunnels -- ROUNDS SECONDS`
 
 #[path = "../tests/tunnels/lab.rs"]
 #[allow(dead_code, reason = "the integration test uses the rest")]
@@ -31,7 +31,7 @@ const ECHO_PORT: u16 = 8007;
 const ROUND_TRIPS: usize = 5_000;
 
 fn main() {
-    let mut arguments = std::env::args().skip(1);
+    let mut arguments = std::env::args().skip(1).filter(|word| word != "--bench");
     let mut number = |default| arguments.next().map_or(default, |a| a.parse().expect(&a));
     let (rounds, seconds): (u32, u32) = (number(3), number(4));
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");

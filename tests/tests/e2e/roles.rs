@@ -3,20 +3,17 @@
 use std::fmt::Write;
 
 use http_body_util::{BodyExt, Full};
-use muster_chaos::hosts;
 use muster_cli::{
     connect::{Daemon, Host},
     service::update::PreparedUpdate,
 };
+use muster_lab::{hosts, require};
 use muster_proto::{rights, v1};
-use muster_require::require;
-use muster_tests::{daemon::Engine, engine::block_on, laptop::Laptop};
+use muster_tests::{binary, daemon::Engine, engine::block_on, laptop::Laptop};
 use muster_types::service::ServiceSpec;
 use prost::{Message, bytes::Bytes};
 use tonic::{Code, Status, body::Body};
 use tower::ServiceExt;
-
-use crate::MUSTER;
 
 const ROLES: [&str; 4] = ["viewer", "operator", "deployer", "admin"];
 const COMPOSE: &str = r#"
@@ -35,7 +32,7 @@ configs: {site: {content: hunter2}}
 
 /// The other stack's name begins with that of the tokens' own.
 fn two_stacks() -> Laptop {
-    let laptop = Laptop::new(MUSTER, &Engine::Sim, 3);
+    let laptop = Laptop::new(binary(), &Engine::Sim, 3);
     laptop.write("compose.yml", COMPOSE);
     laptop.ok("STACK=shop admin stack deploy -c compose.yml shop; STACK=other admin stack deploy -c compose.yml shop_other");
     laptop.ok("admin stack allow shop --route shop.example.test");
@@ -161,7 +158,7 @@ async fn allowed(admin: &Daemon, callers: &[Daemon], rpc: &str, stack: &str) -> 
         while result
             .as_ref()
             .is_err_and(|status| status.code() == Code::Unavailable)
-            && began.elapsed() < muster_tests::wait::DEADLINE / 3
+            && began.elapsed() < muster_lab::wait::DEADLINE / 3
         {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             result = call(caller, rpc, &message).await;
@@ -196,7 +193,7 @@ async fn allowed(admin: &Daemon, callers: &[Daemon], rpc: &str, stack: &str) -> 
     (*roles.first().unwrap_or(&"nobody")).to_owned()
 }
 
-#[test]
+#[muster_lab::test(full)]
 fn every_rpc_needs_its_role_and_its_stack_on_every_manager() {
     require!(hosts::present());
     let laptop = two_stacks();
@@ -311,7 +308,7 @@ const GUARDED: &[(&str, &str, &str)] = &[
     ("networks: {proxy: {aliases: [api.bank.test]}}", "networks: {proxy: {external: true}}", "--setting aliases"),
 ];
 
-#[test]
+#[muster_lab::test(gate)]
 fn a_deployer_reaches_neither_the_host_nor_another_stack_without_a_grant() {
     require!(hosts::present());
     let laptop = two_stacks();

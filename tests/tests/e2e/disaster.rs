@@ -3,16 +3,16 @@
 
 use std::{env, fs, os::unix::fs::symlink, process::Command};
 
-use muster_chaos::hosts::Hosts;
-use muster_require::require;
+use muster_lab::{hosts::Hosts, require, wait};
 use muster_tests::{
     backup_store::{self, S3Server, output},
+    binary,
     cluster::Cluster,
     daemon::{Daemon, Engine},
-    shop, wait,
+    shop,
 };
 
-use crate::{MUSTER, database::psql};
+use crate::database::psql;
 
 const PAGE: &str = include_str!("../../../docs/runbook/all-hosts-lost.md");
 
@@ -30,14 +30,13 @@ volumes:
 secrets: {key: {environment: KEY}}
 "#;
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
     require!(shop::present().and_then(|()| backup_store::present()));
     let hosts = Hosts::make(5);
-    let start = |host| Daemon::start_at(MUSTER, Engine::Embedded, hosts.place(host));
+    let start = |host| Daemon::start_at(binary(), Engine::Embedded, hosts.place(host));
     let mut lost = Cluster::form(vec![start(0), start(1)], 1);
     let server = S3Server::start(&hosts, 4);
-    lost[0].ok(&["cluster", "update", "--lease", "30s"]);
     server.add_to(&lost[0]);
     lost[0].ok(&[
         "image",
@@ -82,7 +81,7 @@ fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
     let mut new = [start(2), start(3)];
     drop(lost);
 
-    symlink(MUSTER, server.dir.join("muster")).expect("a link");
+    symlink(binary(), server.dir.join("muster")).expect("a link");
     let path = format!(
         "{}:{}",
         server.dir.display(),

@@ -1,13 +1,11 @@
 //! Webhooks through the loss of a host, a change of leader, and the host's return.
 
-use muster_chaos::hosts;
-use muster_require::require;
+use muster_lab::{hosts, require};
 use muster_tests::{
+    binary,
     daemon::Engine,
     laptop::{Laptop, NODES, PYTHON},
 };
-
-use crate::MUSTER;
 
 /// Appends each request to the file that its path names.
 const SERVER: &str = r#"
@@ -25,10 +23,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
 socketserver.ThreadingTCPServer(("", 8000), Handler).serve_forever()
 "#;
 
-#[test]
+#[muster_lab::test(gate, lease = 15)]
 fn a_problem_is_announced_once_and_its_end_too_whatever_other_webhooks_do() {
-    require!(hosts::present().and_then(|()| muster_require::command(&[PYTHON, "-V"])));
-    let mut laptop = Laptop::new(MUSTER, &Engine::Sim, NODES);
+    require!(hosts::present().and_then(|()| require::command(&[PYTHON, "-V"])));
+    let mut laptop = Laptop::new(binary(), &Engine::Sim, NODES);
     laptop.write("server.py", SERVER);
     let _server = laptop.spawn(NODES, &format!("{PYTHON} server.py 2>/dev/null"));
     for (name, format) in [

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use muster_require::require;
+use muster_lab::{require, wait};
 use muster_tests::{
+    binary,
     busybox::{self, BusyboxCluster},
-    wait,
 };
 use nix::{
     sys::signal::{Signal, kill},
@@ -13,12 +13,10 @@ use nix::{
 };
 use serde_json::Value;
 
-use crate::MUSTER;
-
-#[test]
+#[muster_lab::test(gate(embedded))]
 fn a_task_that_the_shutdown_stops_is_neither_complete_nor_failed() {
     require!(busybox::present());
-    let mut lab = BusyboxCluster::make(MUSTER, 1);
+    let mut lab = BusyboxCluster::make(binary(), 1);
     // The image's command exits with 0 at SIGTERM.
     lab.create("app", "--restart-condition on-failure IMAGE");
     lab.create("job", "--detach --mode replicated-job IMAGE");

@@ -2,15 +2,13 @@
 
 use std::{fs, path::Path, process::Command};
 
-use muster_require::require;
+use muster_lab::{require, wait};
 use muster_tests::{
     backup_store::{self, S3Server, data_of, output},
+    binary,
     busybox::{self, BusyboxCluster},
     small_disk::{self, SmallDisk},
-    wait,
 };
-
-use crate::MUSTER;
 
 fn fails(lab: &BusyboxCluster, line: &str, reason: &str) {
     let printed = lab.cluster[0].rejected(&line.split(' ').collect::<Vec<_>>());
@@ -27,7 +25,7 @@ fn shell(directory: &Path, script: &str) {
 
 /// Returns a cluster whose service `app` has the volume `db` on the given host.
 fn with_volume(hosts: usize, home: usize) -> BusyboxCluster {
-    let lab = BusyboxCluster::make(MUSTER, hosts);
+    let lab = BusyboxCluster::make(binary(), hosts);
     lab.muster(&format!(
         "volume create --node {} db",
         lab.cluster[home].node_id()
@@ -43,7 +41,7 @@ fn with_volume(hosts: usize, home: usize) -> BusyboxCluster {
     lab
 }
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn a_store_that_is_full_read_only_or_damaged_fails_the_backup() {
     require!(busybox::present().and_then(|()| small_disk::present()));
     let lab = with_volume(1, 0);
@@ -94,7 +92,7 @@ fn a_store_that_is_full_read_only_or_damaged_fails_the_backup() {
     fails(&lab, &add, "has backups with another password");
 }
 
-#[test]
+#[muster_lab::test(full(embedded), lease = 10)]
 fn a_full_target_changes_nothing_and_a_host_that_returns_keeps_its_copy_unused() {
     require!(
         busybox::present()
@@ -103,7 +101,6 @@ fn a_full_target_changes_nothing_and_a_host_that_returns_keeps_its_copy_unused()
     );
     let mut lab = with_volume(2, 1);
     let (server, target) = (S3Server::start(&lab.hosts, 0), lab.cluster[0].node_id());
-    lab.muster("cluster update --lease 10s");
     server.add_to(&lab.cluster[0]);
     for (wrong, reason) in [
         (("9000", "9001"), "is unreachable"),

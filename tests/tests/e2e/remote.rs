@@ -1,13 +1,11 @@
 //! The command line on a laptop, through ssh and with tokens, and the audit log of what it does.
 
-use muster_require::require;
+use muster_lab::require;
 use muster_tests::{
-    busybox,
+    binary, busybox,
     daemon::Engine,
     laptop::{Laptop, NODES},
 };
-
-use crate::MUSTER;
 
 const COMPOSE: &str = r#"
 x-muster: {context: prod}
@@ -33,20 +31,16 @@ const SSHD: &str = r#"exec /usr/sbin/sshd -D -f /dev/null -E $HOME/sshd.log -h $
     -oStrictModes=no -oPidFile=none -oUsePAM=yes -o "SetEnv=PATH=$HOME/remote HOME=$HOME MUSTER_HOST=$SOCKET""#;
 
 fn laptop() -> Laptop {
-    let laptop = Laptop::new(MUSTER, &Engine::Embedded, NODES);
+    let laptop = Laptop::new(binary(), &Engine::Embedded, NODES);
     laptop.load_busybox(&["remote-test:1"]);
     laptop.write("compose.yml", COMPOSE);
     laptop.write("key.txt", "hunter2");
     laptop
 }
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn ssh_carries_each_command_in_one_connection_to_a_manager_that_works() {
-    require!(busybox::present().and_then(|()| muster_require::command(&[
-        "test",
-        "-x",
-        "/usr/sbin/sshd"
-    ])));
+    require!(busybox::present().and_then(|()| require::command(&["test", "-x", "/usr/sbin/sshd"])));
     let mut laptop = laptop();
     laptop.ok(SSH_SETUP);
     let _servers = [0, 1].map(|host| laptop.spawn(host, &format!("SOCKET=$SOCKET{host}; {SSHD}")));
@@ -100,7 +94,7 @@ fn ssh_carries_each_command_in_one_connection_to_a_manager_that_works() {
     laptop.cluster[0].restart();
 }
 
-#[test]
+#[muster_lab::test(gate(embedded))]
 fn a_token_works_until_it_is_removed_and_the_audit_log_has_its_calls() {
     require!(busybox::present());
     let mut laptop = laptop();

@@ -2,10 +2,11 @@
 
 use std::process::Command;
 
-use muster_require::require;
-use muster_tests::busybox::{self, BusyboxCluster};
-
-use crate::MUSTER;
+use muster_lab::require;
+use muster_tests::{
+    binary,
+    busybox::{self, BusyboxCluster},
+};
 
 /// Runs a script with `client`, which is docker-py on the socket of a new cluster. `web` is the container of a
 /// service with a health check and the volume `data`.
@@ -21,12 +22,12 @@ def status(call, *arguments, **named):
         return error.status_code
 "#;
     require!(busybox::present());
-    require!(muster_require::command(&[
+    require!(require::command(&[
         "/usr/bin/python3",
         "-c",
         "import docker"
     ]));
-    let lab = BusyboxCluster::make(MUSTER, 1);
+    let lab = BusyboxCluster::make(binary(), 1);
     let flags = "--health-interval 1s --health-retries 1 --mount source=data,target=/data --init --health-cmd";
     lab.create_with(
         "web",
@@ -51,7 +52,7 @@ def status(call, *arguments, **named):
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn output_of_short_commands_reaches_a_client_that_reads_the_header_late() {
     python(
         r#"
@@ -67,7 +68,7 @@ for _ in range(3):
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn containers_show_their_health_and_have_events() {
     python(
         r#"
@@ -89,7 +90,7 @@ assert event["Actor"]["Attributes"]["exitCode"] == "143" and event["Actor"]["Att
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn logs_stop_at_a_time() {
     python(
         r#"
@@ -109,7 +110,7 @@ assert response.content[8:] == b"first\n", response.content
     );
 }
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn volumes_containers_and_images_are_created_and_removed() {
     python(
         r#"

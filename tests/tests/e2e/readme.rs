@@ -8,15 +8,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use muster_chaos::hosts::Hosts;
-use muster_require::require;
+use muster_lab::{hosts::Hosts, require};
 use muster_tests::{
+    binary,
     busybox::{self, ImageFiles},
     daemon::{Daemon, Engine, PORT},
 };
 use serde_json::json;
-
-use crate::MUSTER;
 
 const README: &str = include_str!("../../../README.md");
 
@@ -118,9 +116,7 @@ fn present() -> Result<(), String> {
         ["curl", "--version"],
         ["openssl", "version"],
     ];
-    tools
-        .iter()
-        .try_for_each(|words| muster_require::command(words))
+    tools.iter().try_for_each(|words| require::command(words))
 }
 
 /// A reader's shell on hosts whose daemons run and are in no cluster.
@@ -152,7 +148,7 @@ impl Shell {
             }
             // The daemon would take this address from the default route.
             let advertise = format!("--advertise-addr={}", place.address);
-            let mut daemon = Daemon::prepare(MUSTER, Engine::Embedded, place);
+            let mut daemon = Daemon::prepare(binary(), Engine::Embedded, place);
             daemon.add_flag(&advertise);
             daemon.separate_images();
             daemon.restart();
@@ -200,7 +196,7 @@ impl Shell {
         let mut bash = self.hosts.command(host, "bash");
         bash.args(["-ec", &whole])
             .current_dir(&self.working_directory)
-            .env("MUSTER", MUSTER)
+            .env("MUSTER", binary())
             .env("MUSTER_HOST", self.daemons[host].host())
             .env("no_proxy", "*");
         let output = bash.output().expect("bash runs");
@@ -255,7 +251,7 @@ fn every_command_is_run_or_accounted_for() {
     }
 }
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn the_installation_leads_to_a_service_on_port_80() {
     require!(present());
     let mut shell = Shell::start(1, false);
@@ -266,7 +262,7 @@ fn the_installation_leads_to_a_service_on_port_80() {
     assert_eq!(shell.run(0, request), "no orders\n");
 }
 
-#[test]
+#[muster_lab::test(gate(embedded))]
 fn the_quick_start_deploys_and_updates_the_shop() {
     require!(present());
     let mut shell = Shell::start(3, false);
@@ -290,7 +286,7 @@ fn the_quick_start_deploys_and_updates_the_shop() {
     assert!(services.contains("shop/api:2.0.0"), "{services}");
 }
 
-#[test]
+#[muster_lab::test(full(embedded))]
 fn the_further_commands_work_from_the_source_tree() {
     require!(present());
     let mut shell = Shell::start(1, true);
