@@ -1,10 +1,12 @@
-# `verify` only reads, and is what CI runs; `fix` writes.
+# `verify` changes no source file, and is what CI runs; `fix` does.
 
 # Everything that must hold before a change lands
 verify:
-    cargo fmt --check
-    cargo clippy --workspace --all-targets -- -D warnings
-    cargo test --workspace
+    .ci/run
+
+# Every test on both engines, or a part or an area of them
+full *ARGS:
+    tests/full {{ARGS}}
 
 # Licences, bans and sources of the dependencies; advisories where there is a network
 deny:
@@ -14,12 +16,12 @@ deny:
 # Format, apply what clippy can mend, and rewrite golden files
 fix:
     cargo fmt
-    cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+    cargo clippy --workspace --all-targets --features muster-tests/bench --fix --allow-dirty --allow-staged
     UPDATE_EXPECT=1 cargo test --workspace
 
 # Figures: idle, converge, commands, failover, writes, memory, nodes
 bench *ARGS:
-    cargo build --profile dist -p muster-tests --bins
+    cargo build --profile dist -p muster-tests --features bench
     target/dist/bench {{ARGS}}
 
 # Many seeds of the simulation, each a run of several managers under faults
