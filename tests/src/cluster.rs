@@ -1,6 +1,9 @@
 //! Clusters of several daemons, on loopback addresses of this machine or on separate test hosts.
 
-use std::ops::{Index, IndexMut};
+use std::{
+    ops::{Index, IndexMut},
+    time::UNIX_EPOCH,
+};
 
 use muster_lab::hosts::Hosts;
 pub use muster_processes::Loopback;
@@ -64,10 +67,17 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until node `via` reports that all nodes are ready.
+    /// Waits until node `via` reports that all nodes are ready, and have sent a heartbeat since this call. A lost node
+    /// counts as ready for the rest of its lease.
     pub fn wait_ready(&self, via: usize) {
+        let began = UNIX_EPOCH
+            .elapsed()
+            .expect("a clock after 1970")
+            .as_millis();
         until_nodes(&self[via], "all nodes to be ready", |nodes| {
-            let ready = nodes.iter().filter(|node| node.state() == NodeState::Ready);
+            let ready = nodes.iter().filter(|node| {
+                node.state() == NodeState::Ready && node.last_seen.map(u128::from) >= Some(began)
+            });
             (ready.count() == self.nodes.len()).then_some(())
         });
     }

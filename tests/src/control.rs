@@ -37,9 +37,10 @@ pub(crate) fn until_nodes<T>(
             .nodes;
         let describe = |node: &v1::Node| {
             format!(
-                "{} {:?} leader={} {:?}",
+                "{} {:?} seen={:?} leader={} {:?}",
                 node.address,
                 node.state(),
+                node.last_seen,
                 node.leader,
                 node.manager
             )

@@ -23,7 +23,8 @@ use crate::raft::{
 const REPORT_AFTER: Duration = Duration::from_millis(5);
 
 /// A leader without responses from a majority for this long has been replaced, or cannot change
-/// anything.
+/// anything. It does not grow with the election timeout, so a leader that is cut off stops before the default
+/// lease of its nodes expires.
 const ALONE_MAX: Duration = Duration::from_secs(2);
 /// Width of the range from which a manager draws its election timeout.
 const ELECTION_JITTER: Duration = Duration::from_millis(400);

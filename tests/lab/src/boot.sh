@@ -44,6 +44,8 @@ for root in $(findmnt -rn -t cgroup,cgroup2 -o TARGET | grep ^/sys/); do
     # The cgroups of the last boot.
     [ ! -d "$root/$CGROUP" ] || find "$root/$CGROUP" -depth -type d -delete || true
     mkdir -p "$root/$CGROUP"
+    # systemd enables this controller only when a unit needs it. A container engine enables it in the same way.
+    if grep -qsw cpu "$root/cgroup.controllers"; then echo +cpu >"$root/cgroup.subtree_control" || true; fi
     if [ -e "$root/tasks" ] && [ -e "$root/cpuset.cpus" ]; then
         for file in cpuset.cpus cpuset.mems; do cat "$root/$file" >"$root/$CGROUP/$file"; done
     fi

@@ -4,7 +4,7 @@
 use std::{
     env,
     fmt::Display,
-    fs::File,
+    fs::{self, File},
     io::{self, Write},
     process::Command,
     sync::{
@@ -75,7 +75,7 @@ pub fn command(words: &[&str]) -> Result<(), String> {
     }
 }
 
-/// Checks that this process can create namespaces and cgroups. Root in an ordinary container cannot.
+/// Checks that this process can create the namespaces and cgroups of a sandbox. Root in an ordinary container cannot.
 pub fn root() -> Result<(), String> {
     static RESULT: LazyLock<Result<(), String>> = LazyLock::new(|| {
         if !geteuid().is_root() {
@@ -86,17 +86,28 @@ pub fn root() -> Result<(), String> {
             "unshare", "--net", "--mount", "ip", "link", "set", "lo", "up",
         ])
         .map_err(|_| "it needs the right to create namespaces")?;
-        let is_writable = |path: &&str| access(*path, AccessFlags::W_OK).is_ok();
-        let roots = [
-            "/sys/fs/cgroup/cgroup.procs",
-            "/sys/fs/cgroup/memory/cgroup.procs",
-        ];
-        let has_cgroups = roots.iter().any(is_writable);
-        has_cgroups
-            .then_some(())
-            .ok_or_else(|| "it needs the right to create cgroups".to_owned())
+        if !has_cgroups() {
+            return Err("it needs the right to create cgroups with limits".to_owned());
+        }
+        for path in [env::current_exe().unwrap_or_default(), env::temp_dir()] {
+            if let Some(own) = ["/run", "/dev/shm"]
+                .iter()
+                .find(|own| path.starts_with(own))
+            {
+                return Err(format!("it needs the build and TMPDIR outside of {own}"));
+            }
+        }
+        Ok(())
     });
     RESULT.clone()
+}
+
+fn has_cgroups() -> bool {
+    let is_writable = |path: &str| access(path, AccessFlags::W_OK).is_ok();
+    match fs::read_to_string("/sys/fs/cgroup/cgroup.subtree_control") {
+        Ok(controllers) => controllers.contains("memory") && is_writable("/sys/fs/cgroup"),
+        Err(_version_1) => is_writable("/sys/fs/cgroup/memory"),
+    }
 }
 
 /// Checks that `/bin/busybox` runs in a container without libraries. Many machines have one that does not.

@@ -28,6 +28,7 @@ struct AcmeSite {
 
 fn present() -> Result<(), String> {
     hosts::present()?;
+    require::command(&["curl", "--version"])?;
     require::command(&["sh", "-c", "command -v pebble && command -v python3"])
 }
 

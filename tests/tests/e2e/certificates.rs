@@ -33,7 +33,7 @@ fn expiries(daemon: &Daemon) -> Vec<String> {
     ids.lines().map(expiry).collect()
 }
 
-#[muster_lab::test(full)]
+#[muster_lab::test(full, failover)]
 fn certificates_are_renewed_while_everything_runs() {
     let cluster = Cluster::local(binary(), &Engine::Sim, 3, 1);
     cluster[0].ok(&[
@@ -141,12 +141,9 @@ fn a_single_manager_that_was_paused_too_long_heals_itself() {
             && expiries(&cluster[0])
                 .first()
                 .is_some_and(|next| *next > expiry);
-        if is_ready {
-            Ok(())
-        } else {
-            Err((shown, cluster[0].log()))
-        }
+        if is_ready { Ok(()) } else { Err(shown) }
     });
+    cluster.wait_ready(0);
 }
 
 fn millis() -> u64 {
@@ -158,6 +155,15 @@ fn millis() -> u64 {
 
 #[muster_lab::test(gate)]
 fn the_root_is_rotated_and_nothing_is_interrupted() {
+    rotate_the_root();
+}
+
+#[muster_lab::test(full, failover)]
+fn a_rotation_closes_no_session_for_as_long_as_the_default_lease() {
+    rotate_the_root();
+}
+
+fn rotate_the_root() {
     let mut cluster = Cluster::local(binary(), &Engine::Sim, 3, 1);
     cluster[0].ok(&[
         "service",

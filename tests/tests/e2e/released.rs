@@ -88,7 +88,7 @@ fn open(release: &str, labels: &str) -> Daemon {
 }
 
 fn restored(release: &str) -> Daemon {
-    let daemon = Daemon::start(binary(), Engine::Sim);
+    let daemon = Daemon::start_at(binary(), Engine::Sim, Loopback::random().place(0));
     let path = |name: &str| released::data(release).join(name).display().to_string();
     daemon.ok(&["restore", "--key-file", &path("key"), &path("state.backup")]);
     check_specs(&daemon, release);

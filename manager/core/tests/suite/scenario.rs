@@ -73,7 +73,7 @@ fn scenarios() {
     }
     assert!(
         differing.is_empty(),
-        "{}\n`UPDATE_EXPECT=1 cargo test` writes them anew",
+        "{}\n`UPDATE_EXPECT=1 cargo test -p muster-core` writes them anew",
         differing.join("\n")
     );
 }

@@ -12,6 +12,8 @@ use std::{
     thread,
 };
 
+use nix::unistd::{Pid, getppid, getsid};
+
 use super::{ContainerEngine, FAILED, FINISHED, SKIPPED, TestSpec};
 use crate::docker::DockerEngine;
 
@@ -60,7 +62,17 @@ fn record_failure(logs: &Path, message: &dyn Display) {
         .open(logs.join(FAILED));
     let _ = failed.and_then(|mut failed| writeln!(failed, "{message}"));
     if let Ok(file) = File::create_new(logs.join("processes")) {
-        let _ = Command::new("ps").arg("xfww").stdout(file).status();
+        // Without a namespace, other sessions have the user's own processes.
+        let session = getsid(None).map_or(0, Pid::as_raw);
+        let selection = if getppid().as_raw() == 1 {
+            "-e".to_owned()
+        } else {
+            format!("-s{session}")
+        };
+        let _ = Command::new("ps")
+            .args(["-fwwH", &selection])
+            .stdout(file)
+            .status();
     }
     copy_logs(&env::temp_dir(), logs, LOG_DEPTH);
 }

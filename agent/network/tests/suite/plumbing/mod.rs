@@ -18,5 +18,7 @@ use muster_lab::hosts;
 /// Checks that this machine can make hosts with nftables rules.
 fn present() -> Result<(), String> {
     hosts::present()?;
-    muster_lab::require::command(&["nft", "--version"])
+    ["nft", "iptables-legacy", "iptables-nft", "sysctl"]
+        .iter()
+        .try_for_each(|program| muster_lab::require::command(&[program, "--version"]))
 }
