@@ -231,8 +231,7 @@ fn requests_decide_about_canaries() {
 
 #[muster_lab::test(gate(embedded), full(docker))]
 fn routes_change_without_new_tasks_and_mistakes_are_explained() {
-    require!(require::command(&["openssl", "version"]));
-    require!(site::present());
+    require!(site::present().and(require::command(&["openssl", "version"])));
     let (clients, site) = start(1, 1);
     let (tasks, image) = (
         muster(&site, "service ps -q web"),
