@@ -335,7 +335,8 @@ mod tests {
 
     #[test]
     fn nothing_is_written_to_a_disk() {
-        let disk = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+        // `/tmp` is often in memory.
+        let disk = tempfile::tempdir_in("/var/tmp").unwrap();
         let path = disk.path().join("files/db");
         memory::write(&path, b"hunter2", &secret(1)).expect_err("a disk");
         assert!(!path.exists());

@@ -94,6 +94,7 @@ mod tests {
 
     #[test]
     fn nobody_can_write_to_the_executable() {
+        muster_lab::require!(muster_lab::require::root());
         let dir = tempfile::tempdir().unwrap();
         for file in [overlay(dir.path()).unwrap(), copy().unwrap()] {
             let binary = OwnBinary { file };
