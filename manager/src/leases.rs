@@ -26,7 +26,7 @@ use tokio::{
 pub(crate) use crate::leases::ledger::TICK;
 use crate::{
     leases::ledger::{ClockReading, Ledger},
-    platform::clock::Clock,
+    platform::{Slowdown, clock::Clock},
 };
 
 #[derive(Clone, Debug)]
@@ -37,6 +37,7 @@ struct Inner {
     /// Origin of the elapsed time, on tokio's clock.
     origin: Instant,
     clock: Arc<dyn Clock>,
+    slowdown: Slowdown,
     ledger: Mutex<Ledger>,
     changed: Notify,
     /// Nodes that are down, for readers that must not direct traffic there.
@@ -47,10 +48,11 @@ struct Inner {
 
 impl Leases {
     #[must_use]
-    pub fn new(clock: Arc<dyn Clock>) -> Self {
+    pub fn new(clock: Arc<dyn Clock>, slowdown: Slowdown) -> Self {
         Self(Arc::new(Inner {
             origin: Instant::now(),
             clock,
+            slowdown,
             ledger: Mutex::new(Ledger::default()),
             changed: Notify::new(),
             down: watch::Sender::default(),
@@ -153,6 +155,7 @@ impl Leases {
     pub(crate) fn tick(&self, now: Timestamp) {
         let now = self.now(now);
         let mut ledger = self.ledger();
+        ledger.grace = self.0.slowdown.lease_grace();
         if ledger.tick(now) {
             self.0.changed.notify_one();
             self.publish(&ledger);

@@ -14,6 +14,7 @@ pub(crate) mod open_error;
 mod peer;
 pub mod preflight;
 pub mod random;
+pub(crate) mod slowdown;
 pub(crate) mod store;
 pub(crate) mod tasks;
 pub mod transport;
@@ -25,6 +26,7 @@ pub use self::{
     network::Network,
     peer::Peer,
     random::Random,
+    slowdown::Slowdown,
     store::{Pair, Store, Write},
     tasks::{TaskGate, inherit},
 };
@@ -39,6 +41,7 @@ pub struct Platform {
     pub disk: Arc<dyn Disk>,
     /// The manager's tasks pass this gate each time they continue. None: they are never held up.
     pub gate: Option<Arc<dyn TaskGate>>,
+    pub slowdown: Slowdown,
 }
 
 impl Platform {
@@ -49,6 +52,7 @@ impl Platform {
             tasks::TaskContext {
                 random: self.random.clone(),
                 gate: self.gate.clone(),
+                slowdown: self.slowdown.clone(),
             },
             work,
         )

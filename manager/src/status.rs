@@ -4,8 +4,8 @@
 use muster_core::{command::CommandOutcome, rejection::Rejection};
 use muster_proto::{
     metadata::{
-        LEADER_METADATA, NEXT_MANAGER_METADATA, NOT_AS_SUCH_METADATA, REPEAT_METADATA,
-        UNTOUCHED_METADATA,
+        ELECTING_METADATA, LEADER_METADATA, NEXT_MANAGER_METADATA, NOT_AS_SUCH_METADATA,
+        REPEAT_METADATA, UNTOUCHED_METADATA,
     },
     rejection::RejectionReason,
 };
@@ -194,7 +194,16 @@ pub(crate) fn not_leading(now: &Leadership) -> Status {
 
 /// Rejects a call because no manager leads.
 pub(crate) fn leaderless(report: &LeaderlessReport) -> Status {
-    elsewhere(Status::unavailable(report.to_string()))
+    electing(elsewhere(Status::unavailable(report.to_string())), report)
+}
+
+/// Marks a rejection if a leader can be expected.
+pub(crate) fn electing(mut rejection: Status, report: &LeaderlessReport) -> Status {
+    if report.has_quorum() {
+        let metadata = rejection.metadata_mut();
+        metadata.insert(ELECTING_METADATA, MetadataValue::from_static("1"));
+    }
+    rejection
 }
 
 /// Rejects a call before anything was done, because this manager is stopping.

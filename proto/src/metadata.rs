@@ -8,6 +8,9 @@ pub const REQUEST_ID_METADATA: &str = "muster-request-id";
 /// reject a call.
 pub const LEADER_METADATA: &str = "muster-leader";
 
+/// Metadata of a rejection for lack of a leader, if a majority of the managers responds.
+pub const ELECTING_METADATA: &str = "muster-electing";
+
 /// Response metadata of a host without a manager. A host with a manager may respond differently.
 pub const NO_MANAGER_METADATA: &str = "muster-no-manager";
 

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use muster_proto::metadata::ELECTING_METADATA;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Streaming};
 
@@ -12,8 +13,10 @@ use crate::{error::Error, out::Out};
 
 /// Delay between two attempts to connect.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Maximum time without a response. A daemon restart or a leader election takes much less.
+/// Maximum time without a response. A daemon restart takes much less.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// Maximum time without a response while the managers are up and have no leader. Starved hosts can need many elections.
+const ELECTIONS_MAX: Duration = Duration::from_mins(10);
 
 /// Time after which the user is notified of a lost connection. A leader that hands over is back sooner.
 const REPORT_AFTER: Duration = Duration::from_secs(2);
@@ -108,12 +111,45 @@ where
             return Err(error);
         }
         let silence = self.lost_at.get_or_insert_with(Instant::now).elapsed();
-        if silence >= SILENCE_MAX {
+        if silence >= silence_max(&error) {
             return Err(error);
         }
         if silence >= REPORT_AFTER && !std::mem::replace(&mut self.is_reported, true) {
             out.note("lost the connection to the daemon or the leader; trying again");
         }
         Ok(())
+    }
+}
+
+fn silence_max(error: &Error) -> Duration {
+    match error {
+        Error::Rejected(status) if status.metadata().contains_key(ELECTING_METADATA) => {
+            ELECTIONS_MAX
+        }
+        _ => SILENCE_MAX,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Status;
+
+    use super::*;
+
+    /// Returns how long a wait lasts if each attempt gets this rejection.
+    async fn time_to_give_up(rejection: Status) -> Duration {
+        let began = Instant::now();
+        let mut stream = ResumingStream::<(), _>::new(async |_| Err(rejection.clone().into()));
+        assert!(stream.next(&mut Out::captured().0).await.is_err());
+        began.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_outlasts_elections_but_not_the_loss_of_the_quorum() {
+        let mut rejection = Status::unavailable("no leader");
+        assert_eq!(time_to_give_up(rejection.clone()).await, SILENCE_MAX);
+        let mark = "1".parse().unwrap();
+        rejection.metadata_mut().insert(ELECTING_METADATA, mark);
+        assert_eq!(time_to_give_up(rejection).await, ELECTIONS_MAX);
     }
 }

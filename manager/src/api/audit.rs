@@ -55,6 +55,7 @@ pub struct Auditor {
 impl Handle {
     #[must_use]
     pub fn auditor(&self, connect: Arc<dyn Connect>) -> Arc<Auditor> {
+        let connect = self.platform.slowdown.adapt(connect);
         Arc::new(Auditor {
             handle: self.clone(),
             connect,

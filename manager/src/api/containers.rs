@@ -44,6 +44,7 @@ impl Handle {
     /// Returns the service for commands in containers.
     #[must_use]
     pub fn containers(&self, connect: Arc<dyn Connect>) -> ContainersServer<Relay> {
+        let connect = self.platform.slowdown.adapt(connect);
         ContainersServer::new(Relay {
             handle: self.clone(),
             connect,

@@ -39,6 +39,7 @@ impl Handle {
     /// Returns the service for events.
     #[must_use]
     pub fn events(&self, connect: Arc<dyn Connect>) -> EventsServer<Service> {
+        let connect = self.platform.slowdown.adapt(connect);
         EventsServer::new(Service {
             handle: self.clone(),
             connect,

@@ -25,7 +25,7 @@ use http::{HeaderValue, request::Parts};
 use http_body_util::{BodyExt, Full, Limited};
 use muster_proto::metadata::{REPEAT_METADATA, REQUEST_ID_METADATA, UNTOUCHED_METADATA};
 use muster_types::{id::RequestId, lock::MutexExt};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Status, body::Body, server::NamedService, transport::Channel};
 use tower::{Service, ServiceExt};
 
@@ -43,7 +43,7 @@ use crate::{
 
 /// Maximum overhead of gRPC around a request.
 const FRAME_BYTES_MAX: usize = 1 << 10;
-/// Maximum time for retries of a call, from its first failure.
+/// Maximum time for retries of a call, from its first failure. A slowdown lengthens it.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between two attempts at the same leader.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -68,7 +68,7 @@ impl Handle {
         LeaderForwarder {
             handle: Arc::new(self.clone()),
             leader: Arc::new(Leader {
-                connect,
+                connect: self.platform.slowdown.adapt(connect),
                 channel: Mutex::default(),
             }),
             inner: service,
@@ -237,7 +237,7 @@ where
 
     async fn serve_until_done(&self, call: &Call) -> http::Response<Body> {
         let mut leadership = self.handle.replica().leadership();
-        let (mut give_up, mut reached) = (None, ReachedManagers::Nobody);
+        let (mut failed_at, mut reached) = (None, ReachedManagers::Nobody);
         loop {
             let now = leadership.borrow_and_update().clone();
             let attempt = async {
@@ -247,15 +247,16 @@ where
                     Leadership::Nobody => std::future::pending().await,
                 }
             };
-            let until = match (give_up, &now) {
-                (None, Leadership::Nobody) => {
-                    Some(*give_up.insert(Instant::now() + LEADER_TIMEOUT))
-                }
-                (Some(until), Leadership::Nobody) => Some(until),
-                (_, Leadership::Me { .. } | Leadership::Other { .. }) => None,
-            };
+            let leaderless_since =
+                (!now.is_known()).then(|| *failed_at.get_or_insert_with(Instant::now));
             let given_up = async {
-                elapsed(until).await;
+                let Some(since) = leaderless_since else {
+                    return std::future::pending().await;
+                };
+                // The limit may grow meanwhile.
+                while since.elapsed() < self.leader_timeout() {
+                    sleep_until(since + self.leader_timeout()).await;
+                }
                 self.handle.probe_managers().await
             };
             let another = leadership.wait_for(|then| then.is_known() && *then != now);
@@ -277,8 +278,9 @@ where
                     return reached.mark(status::untouched(status::leaderless(&report)).into_http());
                 }
             };
-            if *give_up.get_or_insert_with(|| Instant::now() + LEADER_TIMEOUT) <= Instant::now() {
-                return reached.mark(failed.into_http());
+            if failed_at.get_or_insert_with(Instant::now).elapsed() >= self.leader_timeout() {
+                let report = self.handle.probe_managers().await;
+                return reached.mark(status::electing(failed, &report).into_http());
             }
             if !failed.metadata().contains_key(UNTOUCHED_METADATA) {
                 reached = ReachedManagers::Somebody;
@@ -289,6 +291,10 @@ where
                 Ok(Err(_closed)) => return reached.mark(status::replaced().into_http()),
             }
         }
+    }
+
+    fn leader_timeout(&self) -> Duration {
+        self.handle.platform.slowdown.stretch(LEADER_TIMEOUT)
     }
 
     async fn serve_here(&self, call: &Call, leadership: &Leadership) -> http::Response<Body> {
@@ -330,16 +336,6 @@ where
 impl Call {
     fn request(&self) -> http::Request<Body> {
         http::Request::from_parts(self.parts.clone(), Body::new(Full::new(self.body.clone())))
-    }
-}
-
-async fn elapsed(until: Option<Instant>) {
-    match until {
-        // The timeout is the expected outcome.
-        Some(until) => {
-            let _ = timeout_at(until, std::future::pending::<()>()).await;
-        }
-        None => std::future::pending().await,
     }
 }
 

@@ -26,6 +26,7 @@ impl Handle {
         let led = async { drop(leadership.wait_for(Leadership::is_known).await) };
         let factor = election::stretch(self.replica.read(|state| state.nodes().len()));
         let election = self.config.election_timeout.duration() + ELECTION_MAX;
+        let factor = factor.max(self.platform.slowdown.factor());
         let missed = async { tokio::join!(sleep(election * factor), self.probe_managers()).1 };
         tokio::select! {
             biased;

@@ -6,6 +6,8 @@
 //! - A node is Down only if its lease expired while the leader was awake for all of it. The leader
 //!   cannot know what it slept through, so after a gap between two ticks every running lease begins
 //!   anew.
+//! - While the managers' hosts are starved, heartbeats are late as well. A node is then Down only some
+//!   time after its lease. The agent does not know of this grace, and relies on the lease alone.
 //! - The monotonic clock stands still while the host is suspended, but the wall clock does not. A
 //!   jump of either clock counts as a gap, so a clock that is set forward costs one lease of
 //!   time and no more. The wall clock has no other use here.
@@ -52,6 +54,8 @@ pub(super) struct Ledger {
     leading: Option<LeaderState>,
     liveness: Liveness,
     changed: BTreeSet<NodeId>,
+    /// Time from the expiry of a lease until its node is Down.
+    pub(super) grace: Duration,
 }
 
 #[derive(Debug)]
@@ -192,7 +196,7 @@ impl Ledger {
         let over = leading
             .expiries
             .iter()
-            .filter(|(_, end)| **end <= now.elapsed);
+            .filter(|(_, end)| **end + self.grace <= now.elapsed);
         let expired: Vec<_> = over.map(|(node, _)| *node).collect();
         for node in &expired {
             leading.expiries.remove(node);
@@ -477,5 +481,13 @@ mod tests {
         ledger.end();
         assert!(!ledger.renew(ms(100), A, TIMING.lease));
         assert_eq!(ledger.liveness().of(A), NodeState::Unknown);
+    }
+
+    #[test]
+    fn a_node_is_down_only_after_the_grace() {
+        let mut ledger = begun(&[A]);
+        ledger.grace = ms(2_000);
+        let down = (200..).step_by(200).find(|now| ledger.tick(at(*now)));
+        assert_eq!(down, Some(5_000));
     }
 }

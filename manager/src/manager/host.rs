@@ -21,6 +21,7 @@ impl Platform {
             network: Arc::new(HostNetwork),
             disk: Arc::new(HostDisk),
             gate: None,
+            slowdown: crate::platform::Slowdown::default(),
         }
     }
 

@@ -239,7 +239,8 @@ async fn replicate(
     machine.attribution.log = audit.clone();
     let shared = machine.shared();
     let peers = PeerAuthorization::new(config.cluster_id, config.raft_id, shared.clone());
-    let (contact, invited) = (LastContact::new(), Invited::default());
+    let contact = LastContact::new(platform.slowdown.clone());
+    let invited = Invited::default();
     let network = Network {
         peers: peers.clone(),
         transport,
@@ -318,7 +319,7 @@ pub(super) async fn start(
         failure: failure.clone(),
         queue: readers,
     };
-    let leases = Leases::new(platform.clock.clone());
+    let leases = Leases::new(platform.clock.clone(), platform.slowdown.clone());
     let (reports, batching) = reports::new(replica.clone());
     let in_flight = Arc::new(Semaphore::new(proposer::IN_FLIGHT_MAX));
     let members = Members::new(raft.clone(), network);

@@ -18,6 +18,11 @@ pub struct LeaderlessReport {
 pub(crate) struct LastCheck(pub(crate) Arc<Mutex<Option<(Instant, LeaderlessReport)>>>);
 
 impl LeaderlessReport {
+    /// Returns whether enough managers respond to elect a leader.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.managers > 0 && !self.is_quorum_lost()
+    }
+
     fn is_quorum_lost(&self) -> bool {
         self.managers > 0 && self.managers.saturating_sub(self.silent.len()) <= self.managers / 2
     }

@@ -15,7 +15,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::platform::Peer;
+use crate::platform::{Peer, Slowdown};
 
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -26,6 +26,31 @@ pub type Stream = Box<dyn Duplex>;
 pub trait Connect: fmt::Debug + Send + Sync + 'static {
     /// Opens a stream for HTTP/2 to the manager on exactly this node.
     fn connect(&self, peer: &Peer) -> BoxFuture<'static, io::Result<Stream>>;
+
+    /// Returns the factor for the timeouts of these connections.
+    fn timeout_factor(&self) -> u32 {
+        1
+    }
+}
+
+#[derive(Debug)]
+struct AdaptiveConnector(Arc<dyn Connect>, Slowdown);
+
+impl Connect for AdaptiveConnector {
+    fn connect(&self, peer: &Peer) -> BoxFuture<'static, io::Result<Stream>> {
+        self.0.connect(peer)
+    }
+
+    fn timeout_factor(&self) -> u32 {
+        self.1.factor()
+    }
+}
+
+impl Slowdown {
+    /// Returns a connector whose timeouts follow this slowdown.
+    pub(crate) fn adapt(&self, connect: Arc<dyn Connect>) -> Arc<dyn Connect> {
+        Arc::new(AdaptiveConnector(connect, self.clone()))
+    }
 }
 
 /// Connection timeout. It is below the election timeout so that a lost first packet leaves time
@@ -46,7 +71,13 @@ const WINDOW_BYTES: u32 = 2 << 20;
 /// break.
 pub(crate) fn channel(connect: &Arc<dyn Connect>, peer: &Peer, ping_max: Duration) -> Channel {
     let (connect, peer) = (connect.clone(), peer.clone());
-    let connector = tower::service_fn(move |_uri: Uri| connected(connect.connect(&peer)));
+    let ping_max = ping_max * connect.timeout_factor();
+    let connector = tower::service_fn(move |_uri: Uri| {
+        connected(
+            connect.connect(&peer),
+            CONNECT_MAX * connect.timeout_factor(),
+        )
+    });
     endpoint(ping_max).connect_with_connector_lazy(connector)
 }
 
@@ -74,8 +105,9 @@ fn endpoint(ping_max: Duration) -> Endpoint {
 
 async fn connected(
     connecting: impl Future<Output = io::Result<Stream>>,
+    timeout: Duration,
 ) -> io::Result<TokioIo<Stream>> {
-    match tokio::time::timeout(CONNECT_MAX, connecting).await {
+    match tokio::time::timeout(timeout, connecting).await {
         Ok(stream) => stream.map(TokioIo::new),
         Err(_elapsed) => Err(io::Error::new(
             io::ErrorKind::TimedOut,

@@ -11,7 +11,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use crate::platform::random::Random;
+use crate::platform::{random::Random, slowdown::Slowdown};
 
 pub trait TaskGate: Debug + Send + Sync + 'static {
     /// Returns ready if the task may continue. After pending, the task is woken when it may.
@@ -22,6 +22,7 @@ pub trait TaskGate: Debug + Send + Sync + 'static {
 pub(crate) struct TaskContext {
     pub(crate) random: Arc<dyn Random>,
     pub(crate) gate: Option<Arc<dyn TaskGate>>,
+    pub(crate) slowdown: Slowdown,
 }
 
 tokio::task_local! {
@@ -31,6 +32,12 @@ tokio::task_local! {
 /// Returns the manager's part that the running task belongs to, if any.
 pub(crate) fn current() -> Option<TaskContext> {
     PART.try_with(Clone::clone).ok()
+}
+
+/// Returns the slowdown of the manager that the running task belongs to. Outside of a manager there is none.
+pub(crate) fn slowdown() -> Slowdown {
+    PART.try_with(|part| part.slowdown.clone())
+        .unwrap_or_default()
 }
 
 pub(crate) fn run_as<F: Future>(

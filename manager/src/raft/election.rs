@@ -4,6 +4,8 @@
 //! It replaces openraft's own timer, which has two weaknesses. Openraft draws its timeout once per
 //! process, so two candidates can split the votes again and again. It also counts from the time at
 //! which a message was processed, so a slow local disk would look like a silent leader.
+//!
+//! The timeouts grow with the size of the cluster, or with the [slowdown](crate::platform::Slowdown) of its hosts.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -13,9 +15,9 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    platform::Random,
+    platform::{Random, Slowdown},
     raft::{
-        LEASE, Metrics, Raft, last_contact::LastContact, leadership::missed_after,
+        LEASE, Metrics, Raft, last_contact::LastContact, leadership::election_range,
         members::Members, shared::SharedState,
     },
     storage::disk_space::DiskSpace,
@@ -82,8 +84,7 @@ impl Service {
     async fn watch(&self) -> Option<()> {
         let mut metrics = self.raft.metrics();
         let mut since = Instant::now();
-        let first = self.timeout.duration()..missed_after(self.timeout);
-        let mut range = first.clone();
+        let mut has_stood = false;
         loop {
             let now = part(&metrics.borrow_and_update());
             match now {
@@ -92,7 +93,7 @@ impl Service {
                         .wait_for(|now| part(now) != ElectionRole::None)
                         .await
                         .ok()?;
-                    (since, range) = (Instant::now(), first.clone());
+                    (since, has_stood) = (Instant::now(), false);
                 }
                 ElectionRole::Alone => {
                     self.raft.trigger().elect().await.ok()?;
@@ -104,24 +105,38 @@ impl Service {
                 ElectionRole::Voter => {
                     let last_seen = self.contact.leader();
                     if last_seen > since {
-                        (since, range) = (last_seen, first.clone());
+                        (since, has_stood) = (last_seen, false);
                     }
-                    let nodes = self.shared.read(|state| state.nodes().len());
-                    let until = since + self.random.duration(range.clone()) * stretch(nodes);
-                    sleep_until(until).await;
+                    sleep_until(since + self.random.duration(self.range(has_stood))).await;
                     if self.disk_space.is_full() {
                         // Without disk space this manager could not even begin to lead, but others
                         // may.
                         since = Instant::now();
                     } else if self.is_silent(since)
+                        // The slowdown may have grown meanwhile.
+                        && since.elapsed() >= self.range(has_stood).start
                         && part(&metrics.borrow_and_update()) == ElectionRole::Voter
                     {
                         self.stand(since).await?;
-                        (since, range) = (Instant::now(), AGAIN);
+                        (since, has_stood) = (Instant::now(), true);
                     }
                 }
             }
         }
+    }
+
+    /// Returns the range of the next timeout.
+    fn range(&self, has_stood: bool) -> Range<Duration> {
+        let range = |slowdown: &Slowdown| {
+            if has_stood {
+                slowdown.stretch(AGAIN.start)..slowdown.stretch(AGAIN.end)
+            } else {
+                election_range(self.timeout, slowdown)
+            }
+        };
+        let (plain, slow) = (range(&Slowdown::default()), range(self.contact.slowdown()));
+        let size = stretch(self.shared.read(|state| state.nodes().len()));
+        slow.start.max(plain.start * size)..slow.end.max(plain.end * size)
     }
 
     fn is_silent(&self, since: Instant) -> bool {

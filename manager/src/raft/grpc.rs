@@ -28,6 +28,7 @@ use tonic::{Code, Status, transport::Channel};
 use crate::{
     platform::{
         connect::{self, Connect, LONG_PING_MAX, SHORT_PING_MAX},
+        tasks,
         transport::{
             Call, Chunks, MESSAGE_BYTES_MAX, SHORT_BYTES_MAX, Target, Transport, TransportError,
         },
@@ -100,7 +101,7 @@ impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
         if self.responded.load(Ordering::Relaxed) {
             self.link.touch();
-        } else if self.link.silent_for() > SILENCE_MAX {
+        } else if self.link.silent_for() > tasks::slowdown().stretch(SILENCE_MAX) {
             self.grpc.replace(&self.target.peer, self.width, &self.link);
         }
     }
@@ -113,6 +114,11 @@ impl Grpc {
             connect,
             links: Mutex::default(),
         }
+    }
+
+    fn channel(&self, peer: &Peer, ping_max: Duration) -> Channel {
+        let connect = tasks::slowdown().adapt(self.connect.clone());
+        connect::channel(&connect, peer, ping_max)
     }
 
     fn link(&self, peer: &Peer, width: SizeClass) -> Link {
@@ -132,7 +138,7 @@ impl Grpc {
             SizeClass::Short => SHORT_PING_MAX,
             SizeClass::Long => LONG_PING_MAX,
         };
-        let channel = connect::channel(&self.connect, peer, ping_max);
+        let channel = self.channel(peer, ping_max);
         Link {
             address: peer.address.clone(),
             channel,
@@ -190,7 +196,7 @@ impl Grpc {
         offer: Vec<u8>,
         chunks: Chunks,
     ) -> Result<Vec<u8>, TransportError> {
-        let mut client = client(connect::channel(&self.connect, &target.peer, LONG_PING_MAX));
+        let mut client = client(self.channel(&target.peer, LONG_PING_MAX));
         let (moved, mut progress) = watch::channel(Progress::Moving(Instant::now()));
         let sent = client.install_snapshot(pieces(offer, chunks, moved));
         tokio::select! {

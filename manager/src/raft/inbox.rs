@@ -152,6 +152,7 @@ impl Inbox {
     async fn append(&self, mut append: Append) -> Result<Vec<u8>, InboxError> {
         // Recorded here and not by openraft, which may be waiting for the disk.
         self.contact.led(*append.vote.leader_id());
+        self.contact.record_append(*append.vote.leader_id());
         let term = self.raft.metrics().borrow().current_term;
         if append.vote.leader_id().term >= term {
             self.contact.record_leader();
@@ -169,10 +170,11 @@ impl Inbox {
     }
 
     /// Handles a pre-vote. A leader that others follow does not miss a leader, and neither does a
-    /// member that has had contact with one within [`LEASE`].
+    /// member that has had contact with one within [`LEASE`], or longer during a slowdown.
     fn pre_vote(&self) -> PreVoteResponse {
+        let lease = self.contact.slowdown().stretch(LEASE);
         let misses_leader =
-            !self.quorum_contact.is_fresh(LEASE) && self.contact.leader().elapsed() > LEASE;
+            !self.quorum_contact.is_fresh(lease) && self.contact.leader().elapsed() > lease;
         PreVoteResponse { misses_leader }
     }
 

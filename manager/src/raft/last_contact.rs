@@ -12,6 +12,11 @@ use std::{
 use muster_types::lock::MutexExt;
 use tokio::{sync::Notify, time::Instant};
 
+use crate::{platform::Slowdown, raft::HEARTBEAT};
+
+/// A longer gap between two appends is an outage. No timeout is lengthened that far.
+const GAP_MAX: Duration = Duration::from_secs(5);
+
 /// An openraft term and the leader in it.
 pub(crate) type LeaderId = openraft::LeaderId<u64>;
 
@@ -22,11 +27,14 @@ pub(crate) struct LastContact(Arc<Inner>);
 struct Inner {
     times: Mutex<ContactTimes>,
     noted: Notify,
+    slowdown: Slowdown,
 }
 
 #[derive(Debug)]
 struct ContactTimes {
     leader: Instant,
+    /// The last append of each member, which sent it as this leader.
+    appends: BTreeMap<u64, (LeaderId, Instant)>,
     responses: BTreeMap<u64, Instant>,
     followed: BTreeMap<u64, FollowerAck>,
     latest: Option<LeaderId>,
@@ -43,10 +51,11 @@ struct FollowerAck {
 }
 
 impl LastContact {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(slowdown: Slowdown) -> Self {
         let (responses, followed) = (BTreeMap::new(), BTreeMap::new());
         let times = Mutex::new(ContactTimes {
             leader: Instant::now(),
+            appends: BTreeMap::new(),
             responses,
             followed,
             latest: None,
@@ -55,7 +64,25 @@ impl LastContact {
         Self(Arc::new(Inner {
             times,
             noted: Notify::new(),
+            slowdown,
         }))
+    }
+
+    pub(crate) fn slowdown(&self) -> &Slowdown {
+        &self.0.slowdown
+    }
+
+    /// Records an append, and how late it is. That of a leader which was replaced meanwhile counts too, because it
+    /// shows that the leader was only slow.
+    pub(crate) fn record_append(&self, leader_id: LeaderId) {
+        let now = (leader_id, Instant::now());
+        let previous = self.times().appends.insert(leader_id.node_id, now);
+        let gap = previous.and_then(|(sender, at)| (sender == leader_id).then(|| at.elapsed()));
+        if let Some(gap) = gap.filter(|gap| *gap <= GAP_MAX) {
+            // Openraft checks whether a heartbeat is due every one and a half intervals.
+            let delay = gap.saturating_sub(HEARTBEAT * 3 / 2);
+            self.0.slowdown.record_delay(delay);
+        }
     }
 
     fn times(&self) -> MutexGuard<'_, ContactTimes> {
@@ -181,7 +208,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_is_backed_from_the_request_time_not_the_response_time() {
-        let contact = LastContact::new();
+        let contact = LastContact::new(Slowdown::default());
         let sets = [set([1, 2, 3])];
         assert_eq!(
             contact.quorum_contact(1, LEADER, &[set([1])]),
@@ -204,8 +231,24 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn late_appends_lengthen_the_timeouts_but_outages_and_new_leaders_do_not() {
+        let factor = async |gap_ms: u64, terms: [u64; 3]| {
+            let contact = LastContact::new(Slowdown::default());
+            for term in terms {
+                contact.record_append(LeaderId { term, node_id: 1 });
+                tokio::time::advance(Duration::from_millis(gap_ms)).await;
+            }
+            contact.slowdown().factor()
+        };
+        assert_eq!(factor(150, [4, 4, 4]).await, 1);
+        assert_eq!(factor(1_100, [4, 4, 4]).await, 5);
+        assert_eq!(factor(1_100, [4, 5, 6]).await, 1);
+        assert_eq!(factor(6_000, [4, 4, 4]).await, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn every_voter_set_needs_a_majority_and_counts_the_leader_only_as_a_voter() {
-        let contact = LastContact::new();
+        let contact = LastContact::new(Slowdown::default());
         let now = Instant::now();
         contact.follows(2, LEADER, now);
         assert_eq!(
@@ -228,7 +271,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_follower_of_an_earlier_term_does_not_back_a_later_leader() {
-        let contact = LastContact::new();
+        let contact = LastContact::new(Slowdown::default());
         let (sets, later) = (
             [set([1, 2, 3])],
             LeaderId {

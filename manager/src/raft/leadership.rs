@@ -5,7 +5,7 @@
 //! checks openraft's last report again on a timer, together with the messages that have passed
 //! between the managers since.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use muster_types::{election_timeout::ElectionTimeout, version::Term};
 use openraft::ServerState;
@@ -15,26 +15,29 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::raft::{
-    Metrics, Peer, Raft, last_contact::LastContact, propose_error::ProposeError, term_of,
+use crate::{
+    platform::Slowdown,
+    raft::{Metrics, Peer, Raft, last_contact::LastContact, propose_error::ProposeError, term_of},
 };
 
 /// Maximum delay until [`Service`] has published a change that openraft already knows.
 const REPORT_AFTER: Duration = Duration::from_millis(5);
 
 /// A leader without responses from a majority for this long has been replaced, or cannot change
-/// anything. It does not grow with the election timeout, so a leader that is cut off stops before the default
-/// lease of its nodes expires.
+/// anything. It grows with the grace of leases and not with the election timeout, so a leader that is cut off stops
+/// before it finds its nodes down.
 const ALONE_MAX: Duration = Duration::from_secs(2);
 /// Width of the range from which a manager draws its election timeout.
 const ELECTION_JITTER: Duration = Duration::from_millis(400);
 /// Interval between checks while no event arrives.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns the silence after which a leader is considered lost. By then, every manager that can stand
-/// for election does so.
-pub(crate) fn missed_after(timeout: ElectionTimeout) -> Duration {
-    timeout.duration() + ELECTION_JITTER
+/// Returns the range from which a manager draws its election timeout. At its end, every manager that can stand for
+/// election has done so. A slowdown lengthens the default, so it adds nothing to a setting that is longer.
+pub(crate) fn election_range(timeout: ElectionTimeout, slowdown: &Slowdown) -> Range<Duration> {
+    let factor = slowdown.factor();
+    let start = (timeout.duration()).max(ElectionTimeout::DEFAULT.duration() * factor);
+    start..start + ELECTION_JITTER * factor
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,6 +72,8 @@ impl Leadership {
     fn of(metrics: &Metrics, contact: &LastContact, timeout: ElectionTimeout) -> Self {
         let leader_id = *metrics.vote.leader_id();
         let term = term_of(leader_id);
+        let alone_max = ALONE_MAX + contact.slowdown().lease_grace();
+        let missed_after = election_range(timeout, contact.slowdown()).end;
         match metrics.current_leader {
             None => Leadership::Nobody,
             // Openraft's word is not enough for this manager's own leadership, because its basis
@@ -76,7 +81,7 @@ impl Leadership {
             Some(leader) if leader == metrics.id => {
                 let leads = metrics.state == ServerState::Leader && !contact.is_over(leader_id);
                 match quorum_contact(metrics, contact) {
-                    Some(at) if leads && at.elapsed() <= ALONE_MAX => Leadership::Me { term },
+                    Some(at) if leads && at.elapsed() <= alone_max => Leadership::Me { term },
                     // The others may have a leader that is not known here, or this manager is about
                     // to lead.
                     Some(_) | None => Leadership::Nobody,
@@ -84,7 +89,7 @@ impl Leadership {
             }
             // A silent leader counts as none, because this manager may not stand for election, or
             // may be unable to win one.
-            Some(_) if contact.leader().elapsed() > missed_after(timeout) => Leadership::Nobody,
+            Some(_) if contact.leader().elapsed() > missed_after => Leadership::Nobody,
             Some(leader) => match metrics.membership_config.membership().get_node(&leader) {
                 Some(peer) => Leadership::Other {
                     term,
@@ -228,7 +233,10 @@ impl Service {
         let mut metrics = self.raft.metrics();
         let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checked = Instant::now();
         loop {
+            let gap = std::mem::replace(&mut checked, Instant::now()).elapsed();
+            (self.contact.slowdown()).record_delay(gap.saturating_sub(POLL_INTERVAL));
             self.publish(&metrics.borrow_and_update());
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -267,7 +275,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_has_caught_up_after_an_entry_of_its_term_and_while_others_follow() {
-        let (contact, vote) = (LastContact::new(), Vote::new_committed(4, 1));
+        let (contact, vote) = (
+            LastContact::new(Slowdown::default()),
+            Vote::new_committed(4, 1),
+        );
         let group = Membership::new(vec![BTreeSet::from([1, 2, 3])], None);
         let metrics = Metrics {
             vote,

@@ -298,7 +298,8 @@ impl Members {
             }
             true
         };
-        timeout(VOTE_MAX, counted).await.unwrap_or(false)
+        let limit = self.network.contact.slowdown().stretch(VOTE_MAX);
+        timeout(limit, counted).await.unwrap_or(false)
     }
 
     /// Returns the number of voters, and the other voters that do not respond to this manager.
@@ -321,7 +322,8 @@ impl Members {
             }
         };
         // Managers that have not responded in time stay in the list.
-        let _ = timeout(SILENT_AFTER, collecting).await;
+        let limit = self.network.contact.slowdown().stretch(SILENT_AFTER);
+        let _ = timeout(limit, collecting).await;
         (group.voters.len(), silent.into_values().collect())
     }
 
@@ -353,7 +355,11 @@ impl Members {
                 },
             );
             async move {
+                let sent = Instant::now();
                 let response = network.call(&target, Call::Vote, ballot).await;
+                if response.is_ok() {
+                    network.contact.slowdown().record_round_trip(sent.elapsed());
+                }
                 (target, response)
             }
         });

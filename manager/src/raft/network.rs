@@ -22,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     platform::{
+        slowdown::FACTOR_MAX,
         tasks,
         transport::{Call, Target, Transport, TransportError},
     },
@@ -53,6 +54,9 @@ const BEAT_MAX: Duration = Duration::from_millis(500);
 /// the loss of two heartbeats in a row.
 const CUT_AFTER: Duration = Duration::from_millis(1_200);
 
+/// Maximum time for the response to a heartbeat that measures the round trip. No timeout is lengthened further.
+const PROBE_MAX: Duration = HEARTBEAT.saturating_mul(2 * FACTOR_MAX);
+
 /// Reasons for stopping the heartbeats alongside a longer message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HeartbeatOutcome {
@@ -78,6 +82,9 @@ pub(crate) struct Link {
     load: Option<InFlightAppend>,
     /// Start of the last load that failed. The next load from there may take as long as it needs.
     failed_at: Option<(Vote, Option<LogId>)>,
+    /// Openraft has given up on the last heartbeat.
+    is_overdue: bool,
+    probe: Option<AbortOnDropHandle<()>>,
 }
 
 /// Entries in transit. Openraft waits one heartbeat interval for a response, gives up, and sends the
@@ -107,6 +114,23 @@ impl InFlightAppend {
 }
 
 impl Link {
+    /// Sends an append without entries. If openraft has given up on the previous one, a copy continues in the
+    /// background. Otherwise a member that is always too slow would look dead, and no timeout would grow.
+    async fn heartbeat(&mut self, request: Append) -> Result<Appended, TransportError> {
+        let was_overdue = std::mem::replace(&mut self.is_overdue, true);
+        if was_overdue && (self.probe.as_ref()).is_none_or(AbortOnDropHandle::is_finished) {
+            let (network, target, vote) = (self.network.clone(), self.target.clone(), request.vote);
+            let probe = async move {
+                // `append` records the response.
+                let _ = timeout(PROBE_MAX, network.append(&target, empty_append(vote))).await;
+            };
+            self.probe = Some(AbortOnDropHandle::new(tokio::spawn(tasks::inherit(probe))));
+        }
+        let response = self.network.append(&self.target, request).await;
+        self.is_overdue = false;
+        response
+    }
+
     async fn carry(&mut self, request: Append, last: LogId) -> Result<Appended, TransportError> {
         let (vote, prev, leader_commit) =
             (request.vote, request.prev_log_id, request.leader_commit);
@@ -148,7 +172,7 @@ impl Link {
                 entries: Vec::new(),
                 leader_commit,
             };
-            let response = self.network.append(&self.target, again).await?;
+            let response = self.heartbeat(again).await?;
             if response != Appended::Success {
                 self.load = None;
                 return Ok(response);
@@ -156,6 +180,15 @@ impl Link {
         }
         self.load = None;
         Ok(so_far(carried, last))
+    }
+}
+
+fn empty_append(vote: Vote) -> Append {
+    Append {
+        vote,
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
     }
 }
 
@@ -180,6 +213,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             },
             load: None,
             failed_at: None,
+            is_overdue: false,
+            probe: None,
         }
     }
 }
@@ -199,6 +234,8 @@ impl Network {
                 if has_entries {
                     self.contact
                         .set_disk_full(target.raft_id, response.is_err());
+                } else {
+                    self.contact.slowdown().record_round_trip(sent.elapsed());
                 }
             }
             Ok(Appended::HigherVote(_))
@@ -253,16 +290,12 @@ impl Network {
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             beats.tick().await;
-            let beat = Append {
-                vote,
-                prev_log_id: None,
-                entries: Vec::new(),
-                leader_commit: None,
-            };
-            match timeout(BEAT_MAX, self.append(target, beat)).await {
+            let slowdown = self.contact.slowdown();
+            let beat = self.append(target, empty_append(vote));
+            match timeout(slowdown.stretch(BEAT_MAX), beat).await {
                 Ok(Ok(Appended::HigherVote(higher))) => return HeartbeatOutcome::Outvoted(higher),
                 Ok(Ok(Appended::Success | Appended::PartialSuccess(_) | Appended::Conflict)) => {
-                    if responded.elapsed() > CUT_AFTER {
+                    if responded.elapsed() > slowdown.stretch(CUT_AFTER) {
                         return HeartbeatOutcome::Back;
                     }
                     responded = Instant::now();
@@ -384,7 +417,7 @@ impl RaftNetwork<TypeConfig> for Link {
         let last = request.entries.last().map(|entry| entry.log_id);
         let response = match last {
             Some(last) => self.carry(request, last).await,
-            None => self.network.append(&self.target, request).await,
+            None => self.heartbeat(request).await,
         };
         response.map_err(|why| rpc_error(&why))
     }

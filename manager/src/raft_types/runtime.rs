@@ -1,6 +1,6 @@
-//! Tokio as openraft's runtime, with two differences: the tasks that openraft spawns remain part of
-//! their manager, and openraft's random numbers come from that manager's source. See
-//! [`crate::platform`].
+//! Tokio as openraft's runtime, with three differences: the tasks that openraft spawns remain part of
+//! their manager, openraft's random numbers come from that manager's source, and the timeouts of its
+//! requests follow that manager's slowdown. See [`crate::platform`].
 
 use std::{future::Future, time::Duration};
 
@@ -76,7 +76,8 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        // Openraft uses this for appends, votes and read indexes. Its settings cannot change while it runs.
+        TokioRuntime::timeout(tasks::slowdown().stretch(duration), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -203,6 +203,7 @@ impl Host {
             network: Arc::new(NoNewcomers),
             disk: Arc::new(disk.clone()),
             gate: Some(process.clone()),
+            slowdown: muster_manager::platform::Slowdown::default(),
         };
         let stop = CancellationToken::new();
         let life = ProcessInstance {

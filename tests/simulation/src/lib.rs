@@ -20,5 +20,6 @@ pub mod invariants;
 pub mod network;
 pub mod run;
 pub mod schedules;
+pub mod starvation;
 pub mod trace;
 pub mod volumes;

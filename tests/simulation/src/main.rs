@@ -1,7 +1,7 @@
 //! Does one run in this process: `muster-simulation --seed 17`. Prints the violations and exits
 //! with 1, or with 0 if there are none.
 
-use muster_simulation::volumes::PlantedBug;
+use muster_simulation::{starvation::Starvation, volumes::PlantedBug};
 use std::{thread, time::Duration};
 
 use clap::{Parser, ValueEnum};
@@ -22,6 +22,9 @@ struct Args {
     /// Follows a nightly job through these days of a year, instead of the usual run.
     #[arg(long, num_args = 2, value_names = ["FIRST", "END"])]
     schedule_days: Vec<u32>,
+    /// Starves the hosts in this way, instead of the usual run.
+    #[arg(long, value_enum)]
+    starve: Option<Starvation>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -73,8 +76,16 @@ fn main() -> anyhow::Result<()> {
         .enable_time()
         .start_paused(true)
         .build()?;
-    if let [first, end] = args.schedule_days[..] {
-        let result = runtime.block_on(muster_simulation::schedules::run(args.seed, first..end));
+    let scenario = match (&args.schedule_days[..], args.starve) {
+        (&[first, end], _) => {
+            Some(runtime.block_on(muster_simulation::schedules::run(args.seed, first..end)))
+        }
+        (_, Some(how)) => {
+            Some(runtime.block_on(muster_simulation::starvation::run(args.seed, how)))
+        }
+        (_, None) => None,
+    };
+    if let Some(result) = scenario {
         let (Ok(said) | Err(said)) = &result;
         println!("seed {}: {said}", args.seed);
         std::process::exit(i32::from(result.is_err()));

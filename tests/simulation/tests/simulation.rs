@@ -140,3 +140,11 @@ fn a_due_time_starts_one_run_across_elections_and_daylight_saving_time() {
         assert!(output.status.success(), "{}", said(&output));
     }
 }
+
+#[test]
+fn starved_managers_settle_on_a_leader_and_fail_over_fast_afterwards() {
+    for (seed, how) in [(1, "pauses"), (2, "pauses"), (1, "slow-responses")] {
+        let output = run(seed, &["--starve", how]);
+        assert!(output.status.success(), "{how}: {}", said(&output));
+    }
+}

@@ -205,3 +205,22 @@ fn shell(text: &str) -> String {
     assert!(output.status.success(), "{text}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
+
+#[muster_lab::test(full(embedded, docker), failover, minutes = 20)]
+fn the_demo_succeeds_on_a_starved_machine() {
+    /// The demo's processes get about a twentieth of a core each.
+    const LOOPS_PER_CORE: usize = 19;
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    // They end with the sandbox.
+    let _loops: Vec<_> = (0..cores * LOOPS_PER_CORE)
+        .map(|_| {
+            Command::new("sh")
+                .args(["-c", "while :; do :; done"])
+                .spawn()
+                .unwrap()
+        })
+        .collect();
+    let dir = tempfile::tempdir().unwrap();
+    let status = demo(dir.path()).status().unwrap();
+    assert!(status.success(), "{status}");
+}

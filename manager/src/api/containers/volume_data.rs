@@ -26,6 +26,7 @@ impl Handle {
     /// Returns the service for the data of volumes.
     #[must_use]
     pub fn volume_data(&self, connect: Arc<dyn Connect>) -> VolumeDataServer<Relay> {
+        let connect = self.platform.slowdown.adapt(connect);
         VolumeDataServer::new(Relay {
             handle: self.clone(),
             connect,

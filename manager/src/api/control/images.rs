@@ -53,6 +53,7 @@ impl PassedOn for ClusterImagesServer<ImageService> {
 impl Handle {
     #[must_use]
     pub fn images(&self, connect: Arc<dyn Connect>) -> Arc<ImageService> {
+        let connect = self.platform.slowdown.adapt(connect);
         Arc::new(ImageService {
             control: Control {
                 handle: self.clone(),

@@ -65,6 +65,7 @@ impl PassedOn for OverviewServer<OverviewService> {
 impl Handle {
     #[must_use]
     pub fn overview(&self, connect: Arc<dyn Connect>) -> OverviewServer<OverviewService> {
+        let connect = self.platform.slowdown.adapt(connect);
         OverviewServer::new(OverviewService {
             handle: self.clone(),
             connect,

@@ -129,7 +129,7 @@ fn network(transport: Arc<dyn Transport>) -> (Network, tempfile::TempDir) {
         snapshots: Arc::new(
             Snapshots::open(Arc::new(HostDisk), dir.path().to_owned(), None).unwrap(),
         ),
-        contact: LastContact::new(),
+        contact: LastContact::new(crate::platform::Slowdown::default()),
         invited: Invited::default(),
     };
     (network, dir)
