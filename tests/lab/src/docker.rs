@@ -1,5 +1,7 @@
 //! Docker Engine of a test host or of a sandbox, with its own bridge, data and images. That of a host also has its own
 //! mount namespace, so its mounts disappear with its processes.
+//!
+//! The version is that of the first `dockerd` in `PATH`.
 
 use std::{
     env,
@@ -8,6 +10,7 @@ use std::{
     os::{fd::AsRawFd, unix::net::UnixStream},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::LazyLock,
 };
 
 use nix::{
@@ -35,6 +38,22 @@ pub struct DockerEngine {
 pub fn present() -> Result<(), String> {
     crate::hosts::present()?;
     require::command(&["dockerd", "--version"])
+}
+
+/// Returns whether engines use the containerd image store. Those from version 28 do, like a new installation of 29.
+#[must_use]
+pub fn has_containerd_store() -> bool {
+    static MAJOR: LazyLock<Option<u32>> = LazyLock::new(|| {
+        let output = Command::new("dockerd").arg("--version").output().ok()?;
+        let version = String::from_utf8(output.stdout).ok()?;
+        version
+            .strip_prefix("Docker version ")?
+            .split('.')
+            .next()?
+            .parse()
+            .ok()
+    });
+    MAJOR.is_some_and(|major| major >= 28)
 }
 
 impl DockerEngine {
@@ -136,6 +155,9 @@ impl DockerEngine {
             ("--pidfile", "engine.pid"),
         ] {
             dockerd.arg(flag).arg(self.dir.join(name));
+        }
+        if has_containerd_store() {
+            dockerd.args(["--feature", "containerd-snapshotter=true"]);
         }
         let child = dockerd
             // Swarm would otherwise wait for a registry before each task, also if the host has the image.
