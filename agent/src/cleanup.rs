@@ -168,12 +168,17 @@ impl ImageCleanup {
         let Some(store) = self.0.executor.images() else {
             return RETENTION;
         };
-        let Ok(directory) = store.directory().await else {
+        let Ok(directories) = store.directories().await else {
             return RETENTION;
         };
-        match tokio::task::spawn_blocking(move || is_nearly_full(&directory)).await {
-            Ok(Ok(true)) => SHORT_RETENTION,
-            Ok(Ok(false) | Err(_)) | Err(_) => RETENTION,
+        let is_full = move || {
+            directories
+                .iter()
+                .any(|dir| is_nearly_full(dir).unwrap_or(false))
+        };
+        match tokio::task::spawn_blocking(is_full).await {
+            Ok(true) => SHORT_RETENTION,
+            Ok(false) | Err(_) => RETENTION,
         }
     }
 

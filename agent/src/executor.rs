@@ -165,6 +165,8 @@ pub struct UnmanagedContainer {
     pub process: Option<i32>,
     /// Addresses that the engine gives to the container in networks of clusters.
     pub addresses: BTreeMap<NetworkId, Ipv4Addr>,
+    /// The container is in a network in which the engine resolves names.
+    pub has_engine_names: bool,
     /// Reason why the container cannot join a network, with the next step.
     pub rejection: Option<String>,
 }

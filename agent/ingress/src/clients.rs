@@ -119,9 +119,11 @@ impl ClientAddressDialer {
         };
         let ip = *client.ip();
         let mut state = self.state();
-        // A client in the task's own subnet would get the replies directly.
+        // A client in the task's own subnet would get the replies directly. Since 28.2, Docker Engine drops those
+        // for a container of another bridge.
         let is_near = |at: &HostAddress| {
-            at.address == ip || at.subnet.contains(ip) && at.subnet.contains(task)
+            at.address == ip
+                || at.subnet.contains(ip) && (at.has_containers || at.subnet.contains(task))
         };
         let is_usable = !state.host.is_empty()
             && !ip.is_loopback()
@@ -276,6 +278,7 @@ mod tests {
         HostAddress {
             address: address.into(),
             subnet: Subnet::around(address.into(), prefix),
+            has_containers: false,
         }
     }
 
@@ -289,13 +292,18 @@ mod tests {
             found.map(|source| source.to_string())
         };
         assert_eq!(source("192.0.2.1"), None, "the host has no nftables rules");
-        clients.state().host = [at([10, 0, 0, 5], 24), at([172, 17, 0, 1], 16)].into();
+        let bridge = HostAddress {
+            has_containers: true,
+            ..at([172, 18, 0, 1], 16)
+        };
+        clients.state().host = [at([10, 0, 0, 5], 24), at([172, 17, 0, 1], 16), bridge].into();
         for (client, expected) in [
             ("192.0.2.1", Some("192.0.2.1:99")),
             ("::ffff:192.0.2.1", Some("192.0.2.1:99")),
             ("10.0.0.6", Some("10.0.0.6:99")),
             ("10.0.0.5", None),
             ("172.17.0.3", None),
+            ("172.18.0.3", None),
             ("127.0.0.1", None),
             ("0.0.0.0", None),
             ("2001:db8::1", None),

@@ -5,6 +5,7 @@
 //! names are forwarded to the DNS servers of the task or of this host. Nothing is cached: clients
 //! see a change with their next query.
 
+pub(crate) mod engine;
 mod forward;
 mod frame;
 mod index;
@@ -26,6 +27,7 @@ use std::{
     time::Duration,
 };
 
+use engine::EngineResolver;
 use hickory_proto::op::ResponseCode;
 use index::{Index, Zone};
 use muster_types::{id::NetworkId, network::NetworkAddress};
@@ -236,6 +238,39 @@ impl DnsState {
         let index = self.index.borrow().clone();
         let turn = usize::from(forward::random());
         responder::decide(&index, from, query, transport, turn)
+    }
+
+    /// Returns Docker Engine's resolver if a query from this port was meant for it.
+    fn engine_resolver(&self, from: NetworkAddress, port: u16) -> Option<EngineResolver> {
+        if !engine::INTERCEPTED_PORTS.contains(&port) {
+            return None;
+        }
+        Some(EngineResolver {
+            gateway: self.index.borrow().gateway_of_foreign(from)?,
+            container: from.address,
+        })
+    }
+
+    /// Carries out a decision. Returns the response.
+    async fn resolve(
+        &self,
+        decision: Decision,
+        engine: Option<EngineResolver>,
+        query: &[u8],
+        transport: Transport,
+    ) -> Option<Vec<u8>> {
+        let of_engine = async |is_known| {
+            let (engine, _slot) = (engine?, self.forwarded.try_acquire().ok()?);
+            engine.resolve(query, transport, is_known).await
+        };
+        match decision {
+            Decision::Ignore => None,
+            Decision::Reply(reply) => of_engine(true).await.or(Some(reply)),
+            Decision::Forward(servers) => match of_engine(false).await {
+                None => self.forward(query, servers, transport).await,
+                response => response,
+            },
+        }
     }
 
     /// Returns the response of other DNS servers, or an error if they have none. An empty list

@@ -15,6 +15,7 @@
 mod bypass;
 mod changes;
 pub mod clients;
+mod container;
 mod desired;
 mod entries;
 mod firewall;
@@ -43,11 +44,12 @@ use muster_types::id::{NetworkId, NodeId};
 
 pub use self::{
     changes::RemovalWatcher,
+    container::set_ethernet_addresses,
     firewall::Firewalls,
     host_bridge::{HostBridge, host_bridge, remove_host_bridge},
     probe::{probe, probe_modules, probe_nft, probe_tap},
     published::{PublishedPort, publish},
-    redirect::redirect_names,
+    redirect::{NameRedirect, ResolverPorts, redirect_names},
     routes::{default_mtu, path_mtu, routes_of_host},
 };
 use self::{

@@ -8,6 +8,7 @@
 mod attach;
 mod auth;
 mod client;
+mod containerd;
 mod create;
 mod describe;
 mod failure;
@@ -21,6 +22,7 @@ mod networks;
 mod origin;
 mod output;
 mod own_rules;
+mod read_back;
 mod reference;
 mod removal;
 mod run;
@@ -269,10 +271,12 @@ impl Executor for Docker {
         let setting = create::HostEnvironment {
             identity: &self.options.identity,
             run: &run,
+            api: client.client_version(),
             resolv_conf,
             files: &self.options.files,
         };
         let body = create::body(&setting, assignment, &limits, &local.name);
+        let requested = body.host_config.clone().unwrap_or_default();
         progress("creating the container".to_owned());
         let creating = self.creating.clone().read_owned().await;
         // The creation continues if the caller is cancelled, because the engine completes it in any
@@ -291,7 +295,15 @@ impl Executor for Docker {
             Err(error) if failure::is_conflict(&error) => self.adopt(assignment, &name).await?,
             Err(error) => return Err(failure::of_create(error)),
         };
-        networks::connect_others(&client, assignment, &container.0).await?;
+        let found = inspected(&client, &container.0).await?;
+        if let Err(dropped) =
+            read_back::restrictions(&requested, &found.host_config.clone().unwrap_or_default())
+        {
+            // A container that exists could be started after a restart of the agent.
+            removal::remove(&client, &container).await?;
+            return Err(dropped);
+        }
+        networks::connect_others(&client, assignment, &container.0, found).await?;
         Ok(PreparedContainer {
             container,
             image_health,
@@ -319,11 +331,14 @@ impl Executor for Docker {
             return Err(failure::of_start(error));
         }
         match self.inspected(&container.0).await {
-            Ok(found) => Ok(inspect::address(
-                found
-                    .network_settings
-                    .and_then(|settings| settings.networks),
-            )),
+            Ok(found) => {
+                if let Err(unreachable) = read_back::addresses(&found).await {
+                    removal::remove(&self.client().await?, container).await?;
+                    return Err(unreachable);
+                }
+                let networks = found.network_settings.and_then(|all| all.networks);
+                Ok(inspect::address(networks))
+            }
             // The container has run, so these errors must not count as a failed start.
             Err(ExecutorError::Gone) => Ok(None),
             Err(error) => Err(ExecutorError::Unavailable(error.into_reason())),

@@ -96,8 +96,8 @@ pub trait ImageStore: Send + Sync {
     /// Returns the id of the image that the spec is pinned to, if this host has it.
     async fn held(&self, spec: &ContainerSpec) -> Result<Option<String>>;
 
-    /// Returns a directory on the disk that has the images.
-    async fn directory(&self) -> Result<PathBuf>;
+    /// Returns a directory on each disk that has images.
+    async fn directories(&self) -> Result<Vec<PathBuf>>;
 
     /// Stores the images of an archive, which `docker save` or another tool has written. Returns
     /// their names.

@@ -15,7 +15,7 @@ use std::{
 use anyhow::{anyhow, bail};
 use muster_agent::executor::{Executor, ExecutorError, UnmanagedContainer};
 use muster_manager::ca::IdentityKeeper;
-use muster_network::plumbing;
+use muster_network::plumbing::{self, NameRedirect, ResolverPorts};
 use muster_proto::v1;
 use muster_types::{
     id::NetworkId,
@@ -51,11 +51,27 @@ pub(super) struct Containers {
 
 #[derive(Debug, Default)]
 pub(super) struct AttachmentState {
-    /// Held while connections are changed. Has the first process of each container whose name queries
-    /// are redirected, and the DNS server.
-    redirected: Mutex<BTreeMap<String, (i32, Ipv4Addr)>>,
+    /// Held while connections are changed. Has the containers whose namespaces are set up.
+    configured: Mutex<BTreeMap<String, NamespaceSettings>>,
     /// Result of the last check of each place: the reason why the container is not connected.
     results: watch::Sender<BTreeMap<AttachmentKey, Option<String>>>,
+}
+
+/// What Muster sets in the network namespace of a connected container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct NamespaceSettings {
+    /// The container's first process.
+    process: i32,
+    addresses: Vec<Ipv4Addr>,
+    /// `None` if the container is in no network of the cluster.
+    names: Option<NameRedirect>,
+}
+
+impl NamespaceSettings {
+    async fn apply(&self) -> std::io::Result<()> {
+        plumbing::set_ethernet_addresses(self.process, self.addresses.clone()).await?;
+        plumbing::redirect_names(self.process, self.names).await
+    }
 }
 
 impl Containers {
@@ -144,7 +160,7 @@ impl Containers {
 
     /// Disconnects the container before somebody else can get its address.
     async fn free(&self, place: &AttachmentKey) -> anyhow::Result<()> {
-        let mut redirected = self.shared.redirected.lock().await;
+        let mut configured = self.shared.configured.lock().await;
         let (network, container) = place;
         match self.executor.disconnect(container, *network).await {
             Ok(()) | Err(ExecutorError::Gone) => {}
@@ -165,7 +181,7 @@ impl Containers {
         });
         // Otherwise the next pass would connect the container again.
         let is_gone = timeout(EFFECT_MAX, is_gone).await.is_ok();
-        self.redirect(&mut redirected).await;
+        self.configure(&mut configured).await;
         if is_gone {
             return Ok(());
         }
@@ -184,7 +200,7 @@ impl Containers {
 
     /// Makes the engine match what the managers send.
     async fn reconcile(&self) {
-        let mut redirected = self.shared.redirected.lock().await;
+        let mut configured = self.shared.configured.lock().await;
         let mut results = BTreeMap::new();
         for (network, other) in self.attached() {
             let place = (network.id, other.container.id.clone());
@@ -194,7 +210,7 @@ impl Containers {
             }
             results.insert(place, result.err().map(|error| format!("{error:#}")));
         }
-        let problems = self.redirect(&mut redirected).await;
+        let problems = self.configure(&mut configured).await;
         for (place, problem) in problems {
             results.insert(place, Some(problem));
         }
@@ -227,45 +243,68 @@ impl Containers {
         Ok(())
     }
 
-    /// Has the network's DNS server serve the containers. Returns the places where that failed.
-    async fn redirect(
+    /// Sets up the network namespaces of the containers. Returns the places where that failed.
+    async fn configure(
         &self,
-        redirected: &mut BTreeMap<String, (i32, Ipv4Addr)>,
+        configured: &mut BTreeMap<String, NamespaceSettings>,
     ) -> Vec<(AttachmentKey, String)> {
-        let mut servers: BTreeMap<String, (NetworkId, Ipv4Addr)> = BTreeMap::new();
-        for (network, other) in self.attached() {
-            let server = (network.id, network.gateway);
-            servers.entry(other.container.id).or_insert(server);
-        }
+        let attached = self.attached();
+        let wanted = attached.iter().map(|(_, other)| &other.container.id);
+        let all: BTreeSet<String> = configured.keys().chain(wanted).cloned().collect();
         let mut problems = Vec::new();
-        let known = redirected.keys().chain(servers.keys());
-        let all: BTreeSet<String> = known.cloned().collect();
         for container in all {
-            let process = match self.executor.foreign(&container).await {
-                Ok(UnmanagedContainer {
-                    process: Some(process),
-                    ..
-                }) => process,
-                Ok(_) | Err(ExecutorError::Gone) => {
-                    redirected.remove(&container);
-                    continue;
-                }
-                Err(_) => continue,
+            let (process, found) =
+                match self.executor.foreign(&container).await {
+                    Ok(
+                        found @ UnmanagedContainer {
+                            process: Some(process),
+                            ..
+                        },
+                    ) => (process, found),
+                    Ok(_) | Err(ExecutorError::Gone) => {
+                        configured.remove(&container);
+                        continue;
+                    }
+                    Err(error) => {
+                        let own = attached
+                            .iter()
+                            .filter(|(_, other)| other.container.id == container);
+                        problems.extend(own.map(|(network, _)| {
+                            ((network.id, container.clone()), error.to_string())
+                        }));
+                        continue;
+                    }
+                };
+            let connected: Vec<_> = attached
+                .iter()
+                .filter(|(network, other)| {
+                    other.container.id == container
+                        && found.addresses.get(&network.id) == Some(&other.address)
+                })
+                .collect();
+            let next = NamespaceSettings {
+                process,
+                addresses: connected.iter().map(|(_, other)| other.address).collect(),
+                names: connected.first().map(|(network, other)| NameRedirect {
+                    address: other.address,
+                    gateway: network.gateway,
+                    resolver: found
+                        .has_engine_names
+                        .then(|| ResolverPorts::find(process))
+                        .flatten(),
+                }),
             };
-            let server = servers.get(&container);
-            let next = server.map(|(_, gateway)| (process, *gateway));
-            if redirected.get(&container).copied() == next {
+            let known = configured.get(&container);
+            if known.map_or(connected.is_empty(), |known| *known == next) {
                 continue;
             }
-            let done = plumbing::redirect_names(process, next.map(|(_, gateway)| gateway)).await;
-            match (done, next) {
-                (Ok(()), Some(next)) => drop(redirected.insert(container.clone(), next)),
-                (Ok(()), None) => drop(redirected.remove(&container)),
-                (Err(error), _) => {
-                    let place = server.map(|(network, _)| (*network, container.clone()));
-                    let problem = format!("its name queries cannot be redirected: {error}");
-                    problems.extend(place.map(|place| (place, problem)));
-                }
+            match next.apply().await {
+                Ok(()) if connected.is_empty() => drop(configured.remove(&container)),
+                Ok(()) => drop(configured.insert(container, next)),
+                Err(error) => problems.extend(connected.iter().map(|(network, _)| {
+                    let problem = format!("its network namespace cannot be set up: {error}");
+                    ((network.id, container.clone()), problem)
+                })),
             }
         }
         problems

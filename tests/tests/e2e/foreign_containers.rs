@@ -12,6 +12,7 @@ use muster::demo::image;
 use muster_lab::{docker::DockerEngine, require, wait};
 use muster_tests::{
     binary,
+    busybox::{self, BusyboxCluster},
     engine::block_on,
     site::{self, HostCluster},
 };
@@ -191,4 +192,76 @@ fn containers_started_with_docker_join_a_network() {
             Ok(())
         }
     });
+}
+
+/// Runs Docker's command line on the container's host.
+fn docker(lab: &BusyboxCluster, line: &str, arguments: &[&str]) -> Result<String, String> {
+    let host = format!("unix://{}", lab.engines[HOST].socket().display());
+    let mut command = std::process::Command::new("docker");
+    let command = command
+        .args(["-H", &host])
+        .args(line.split(' '))
+        .args(arguments);
+    let output = command.output().expect("docker runs");
+    let [stdout, stderr] = [output.stdout, output.stderr]
+        .map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
+    output.status.success().then_some(stdout).ok_or(stderr)
+}
+
+#[muster_lab::test(full(docker))]
+fn a_connected_container_keeps_the_names_of_its_other_networks() {
+    require!(busybox::present());
+    let mut lab = BusyboxCluster::make(binary(), 2);
+    lab.muster("network create --attachable app");
+    for name in ["db", "cache"] {
+        lab.create(
+            name,
+            &format!("HOST0 --network app --hostname service-{name} IMAGE"),
+        );
+    }
+    docker(&lab, "network create own", &[]).unwrap();
+    for name in ["shell", "db", "queue"] {
+        let line = format!("run -d --network own --name {name} --hostname own-{name}");
+        docker(&lab, &line, &[&lab.image]).unwrap();
+    }
+    lab.cluster[HOST].ok(&["network", "connect", "app", "shell"]);
+    // The last name is queried over TCP, and its response has one record.
+    let script = r"for name in db queue cache; do timeout 5 wget -qO- $name; done
+        ! timeout 20 nslookup -type=a unknown. >/dev/null
+        printf '\0\27\0\1\1\0\0\1\0\0\0\0\0\0\5queue\0\0\1\0\1' | timeout 3 nc 127.0.0.11 53 | head -c 10 | tail -c 1 | od -An -tu1 | xargs";
+    let expect_names = |lab: &BusyboxCluster| {
+        wait::until("each name to keep its meaning", || {
+            match docker(lab, "exec shell sh -ec", &[script]) {
+                Ok(said) if said == "own-db\nown-queue\nservice-cache\n1" => Ok(()),
+                other => Err(other),
+            }
+        });
+    };
+    expect_names(&lab);
+    // Its resolver then has other ports.
+    lab.engines[HOST].restart();
+    expect_names(&lab);
+
+    // The ingress has to see that it cannot use the address of such a client.
+    let show_client = r#"mkdir /tmp/cgi-bin; printf '#!/bin/sh\necho; echo $REMOTE_ADDR' >/tmp/cgi-bin/who; chmod +x /tmp/cgi-bin/who; exec serve"#;
+    lab.create_with(
+        "web",
+        "HOST1 --network app -p 8080:80 IMAGE sh -c",
+        &[show_client],
+    );
+    let url = format!("http://{}:8080/cgi-bin/who", lab.hosts.address(HOST));
+    wait::until("the port to respond", || {
+        docker(&lab, "exec queue timeout 5 wget -qO-", &[&url])
+    });
+    let client = lab
+        .hosts
+        .command(0, "busybox")
+        .args(["wget", "-qO-", &url])
+        .output()
+        .expect("wget runs");
+    let client = String::from_utf8_lossy(&client.stdout);
+    assert!(
+        client.contains(&lab.hosts.address(0).to_string()),
+        "{client}"
+    );
 }

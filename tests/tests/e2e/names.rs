@@ -155,3 +155,28 @@ fn a_task_leaves_a_host_that_has_got_a_route_into_its_network() {
     lab.create("web", "--detach --network app --replicas 2 IMAGE");
     lab.cluster[0].wait_running("web", 2);
 }
+
+#[muster_lab::test(full(embedded, docker))]
+fn each_network_of_a_task_reaches_other_hosts() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 2);
+    lab.muster("network create front");
+    lab.muster("network create back");
+    lab.muster("network create --opt encrypted=false plain");
+    lab.create(
+        "api",
+        "HOST1 --hostname api --network front --network back --network plain IMAGE",
+    );
+    for network in ["front", "back", "plain"] {
+        let name = format!("in-{network}");
+        lab.create(
+            &name,
+            &format!("HOST0 --hostname {name} --network {network} IMAGE"),
+        );
+        assert_eq!(
+            lab.until_shell("api", &format!("timeout 3 wget -qO- {name}")),
+            name
+        );
+        assert_eq!(lab.until_shell(&name, "timeout 3 wget -qO- api"), "api");
+    }
+}

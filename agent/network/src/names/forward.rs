@@ -12,7 +12,7 @@ use hickory_proto::{
     serialize::binary::{BinDecodable, BinDecoder},
 };
 use tokio::{
-    net::{TcpStream, UdpSocket},
+    net::{TcpSocket, UdpSocket},
     time::{Instant, timeout_at},
 };
 
@@ -38,7 +38,7 @@ pub(super) async fn forward(
         pending.extend(
             servers
                 .next()
-                .map(|server| query_server(*server, query, transport)),
+                .map(|server| query_server(None, *server, query, transport)),
         );
         let until = match servers.len() {
             0 => deadline,
@@ -53,13 +53,23 @@ pub(super) async fn forward(
     }
 }
 
-async fn query_server(server: SocketAddr, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+/// Without `from`, the kernel chooses the source address.
+pub(super) async fn query_server(
+    from: Option<IpAddr>,
+    server: SocketAddr,
+    query: &[u8],
+    transport: Transport,
+) -> Option<Vec<u8>> {
+    let from = from.unwrap_or(match server {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    });
     let id = *query.first_chunk::<2>()?;
     let mut query = query.to_vec();
     set_id(&mut query, random().to_be_bytes());
     let response = match transport {
-        Transport::Udp => query_udp(server, &query).await,
-        Transport::Tcp => query_tcp(server, &query).await,
+        Transport::Udp => query_udp(from, server, &query).await,
+        Transport::Tcp => query_tcp(from, server, &query).await,
     };
     let log =
         |error: &io::Error| tracing::debug!(%server, %error, "a DNS server cannot be queried");
@@ -79,13 +89,8 @@ fn set_id(message: &mut [u8], id: [u8; 2]) {
     }
 }
 
-async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let any: IpAddr = if server.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        Ipv6Addr::UNSPECIFIED.into()
-    };
-    let socket = UdpSocket::bind((any, 0)).await?;
+async fn query_udp(from: IpAddr, server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let socket = UdpSocket::bind((from, 0)).await?;
     socket.connect(server).await?;
     socket.send(query).await?;
     loop {
@@ -97,8 +102,13 @@ async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     }
 }
 
-async fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(server).await?;
+async fn query_tcp(from: IpAddr, server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let socket = match from {
+        IpAddr::V4(_) => TcpSocket::new_v4()?,
+        IpAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.bind((from, 0).into())?;
+    let mut stream = socket.connect(server).await?;
     frame::write(&mut stream, query).await?;
     let response = frame::read(&mut stream).await?;
     if is_response_to(query, &response) {

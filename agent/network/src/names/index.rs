@@ -145,6 +145,12 @@ impl Index {
         })
     }
 
+    /// Returns the client's gateway, if it is a container that was started without Muster.
+    pub(super) fn gateway_of_foreign(&self, from: NetworkAddress) -> Option<Ipv4Addr> {
+        let zone = self.networks.get(&from.network_id)?;
+        self.clients.get(&from)?.is_foreign.then_some(zone.gateway)
+    }
+
     /// Returns the stack of the client's service, or an empty string.
     pub(super) fn stack_of(&self, client: &Client) -> &str {
         client

@@ -129,14 +129,18 @@ async fn respond(
     let Some(client) = sender(network, from) else {
         return;
     };
+    let engine = shared.engine_resolver(client, from.port());
     match shared.decide(client, query, Transport::Udp) {
         Decision::Ignore => {}
-        Decision::Reply(reply) => send(socket, &reply, from).await,
-        Decision::Forward(servers) => {
+        Decision::Reply(reply) if engine.is_none() => send(socket, &reply, from).await,
+        decision @ (Decision::Reply(_) | Decision::Forward(_)) => {
             let (socket, shared, query) = (socket.clone(), shared.clone(), query.to_vec());
             let tracker = shared.tracker.clone();
             tracker.spawn(async move {
-                if let Some(reply) = shared.forward(&query, servers, Transport::Udp).await {
+                if let Some(reply) = shared
+                    .resolve(decision, engine, &query, Transport::Udp)
+                    .await
+                {
                     send(&socket, &reply, from).await;
                 }
             });
@@ -170,7 +174,7 @@ async fn serve_tcp(
                 let tracker = shared.tracker.clone();
                 tracker.spawn(async move {
                     // Clients close connections at any time, so an error means nothing here.
-                    let _closed = converse(stream, client, &shared, &closing).await;
+                    let _closed = converse(stream, client, from.port(), &shared, &closing).await;
                     drop(slot);
                 });
             }
@@ -199,6 +203,7 @@ async fn accept(
 pub(super) async fn converse(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     client: NetworkAddress,
+    port: u16,
     shared: &DnsState,
     closing: &CancellationToken,
 ) -> io::Result<()> {
@@ -208,11 +213,11 @@ pub(super) async fn converse(
             query = timeout(IDLE_MAX, frame::read(&mut stream)) => query??,
             () = closing.cancelled() => return Ok(()),
         };
-        let reply = match shared.decide(client, &query, Transport::Tcp) {
-            Decision::Ignore => None,
-            Decision::Reply(reply) => Some(reply),
-            Decision::Forward(servers) => shared.forward(&query, servers, Transport::Tcp).await,
-        };
+        let decision = shared.decide(client, &query, Transport::Tcp);
+        let engine = shared.engine_resolver(client, port);
+        let reply = shared
+            .resolve(decision, engine, &query, Transport::Tcp)
+            .await;
         let Some(reply) = reply else { return Ok(()) };
         timeout(IDLE_MAX, frame::write(&mut stream, &reply)).await??;
     }

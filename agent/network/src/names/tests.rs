@@ -407,7 +407,7 @@ async fn an_idle_connection_is_closed() {
     // A part of a message does not keep the connection open.
     client.write_all(&[0, 100, 1]).await.expect("sent");
     let stop = CancellationToken::new();
-    let result = converse(server, at(1, "10.1.0.10"), &names.shared, &stop).await;
+    let result = converse(server, at(1, "10.1.0.10"), 40_000, &names.shared, &stop).await;
     let error = result.expect_err("it has no complete query");
     assert_eq!(error.kind(), std::io::ErrorKind::TimedOut);
 }

@@ -27,7 +27,7 @@ use tokio::net::{TcpSocket, UdpSocket};
 
 use super::{
     kernel::{Kernel, io_error},
-    nft, rules,
+    nft, published, rules,
 };
 
 /// Packet mark of the connections. No other software should use it.
@@ -47,6 +47,8 @@ const TABLE_PREFIX: &str = "muster-clients-";
 pub struct HostAddress {
     pub address: Ipv4Addr,
     pub subnet: Subnet,
+    /// The subnet is that of a bridge with containers.
+    pub has_containers: bool,
 }
 
 /// Makes the nftables rules and the route if they are missing. Returns the addresses of this host. The
@@ -166,11 +168,18 @@ fn is_own(rule: &RuleMessage) -> bool {
 }
 
 async fn addresses(kernel: &Kernel) -> io::Result<Vec<HostAddress>> {
-    let all = kernel.addresses().await?.into_iter();
+    let snapshot = kernel.snapshot().await?;
+    let docker = published::docker_bridges(&snapshot);
+    let has_containers = |index| {
+        let mut links = snapshot.links.iter().filter(|link| link.index == index);
+        links.any(|link| link.name.starts_with("mu-") || docker.contains(link.name.as_str()))
+    };
+    let all = snapshot.addresses.iter();
     let ipv4 = all.filter_map(|found| match found.address {
         IpAddr::V4(address) => Some(HostAddress {
             address,
             subnet: Subnet::around(address, found.prefix),
+            has_containers: has_containers(found.link),
         }),
         IpAddr::V6(_) => None,
     });

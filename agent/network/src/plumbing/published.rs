@@ -242,7 +242,7 @@ fn bridge_of(snapshot: &Snapshot, container: Ipv4Addr) -> Option<&Link> {
 }
 
 /// Returns the bridges of Docker Engine's own networks.
-fn docker_bridges(snapshot: &Snapshot) -> BTreeSet<&str> {
+pub(super) fn docker_bridges(snapshot: &Snapshot) -> BTreeSet<&str> {
     let is_id = |id: &str| id.bytes().all(|byte| byte.is_ascii_hexdigit());
     let is_docker = |name: &&str| {
         let is_network =

@@ -47,6 +47,7 @@ fn labels(setting: &HostEnvironment<'_>, assignment: &Assignment) -> HashMap<Str
 pub(super) struct HostEnvironment<'a> {
     pub(super) identity: &'a Identity,
     pub(super) run: &'a EngineRun,
+    pub(super) api: bollard::ClientVersion,
     /// File for a container in networks of the cluster.
     pub(super) resolv_conf: Option<PathBuf>,
     /// Directory with the secrets and configs of tasks.
@@ -135,7 +136,7 @@ pub(super) fn body(
             },
             ..host_config(assignment, limits, host_ports, setting)
         }),
-        networking_config: networks::first(assignment),
+        networking_config: networks::at_creation(assignment, setting.api),
         ..ContainerCreateBody::default()
     }
 }
@@ -434,6 +435,7 @@ mod tests {
         let setting = HostEnvironment {
             identity: &identity,
             run: &EngineRun::of(None, Some(&label)),
+            api: *bollard::API_DEFAULT_VERSION,
             resolv_conf: None,
             files: Path::new("/files"),
         };

@@ -84,7 +84,17 @@ impl Docker {
 fn description(engine: SystemInfo) -> EngineDescription {
     let positive = |value: Option<i64>| value.and_then(|v| u64::try_from(v).ok()).unwrap_or(0);
     let version = engine.server_version.unwrap_or_default();
-    let problems = problems(&version, &engine.security_options.unwrap_or_default());
+    let mut problems = problems(&version, &engine.security_options.unwrap_or_default());
+    for (is_supported, controller) in [(engine.memory_limit, "memory"), (engine.pids_limit, "pids")]
+    {
+        // The engine accepts such a limit, and discards it.
+        if is_supported == Some(false) {
+            problems.push(format!(
+                "Docker Engine lacks the cgroup controller \"{controller}\", so containers run without that limit; \
+                 add cgroup_enable={controller} to the kernel's command line, and reboot"
+            ));
+        }
+    }
     EngineDescription {
         name: Docker::NAME,
         version,

@@ -40,12 +40,13 @@ enum RegistryResponse {
 /// Messages and their meaning, checked in this order. "dial tcp" comes before "denied" because
 /// a host may be denied the connection to its registry. "denied" comes before "does not exist"
 /// because a registry may return "denied" to anonymous requests for images that it does not have.
-const KNOWN_MESSAGES: [(&str, RegistryResponse); 19] = [
+const KNOWN_MESSAGES: [(&str, RegistryResponse); 20] = [
     ("manifest unknown", RegistryResponse::Absent),
     ("name unknown", RegistryResponse::Absent),
     ("dial tcp", RegistryResponse::Silence),
     ("denied", RegistryResponse::Denied),
     ("unauthorized", RegistryResponse::Denied),
+    ("forbidden", RegistryResponse::Denied),
     ("authentication required", RegistryResponse::Denied),
     ("no basic auth credentials", RegistryResponse::Denied),
     ("no such host", RegistryResponse::Silence),
@@ -156,9 +157,16 @@ pub(super) fn of_pull(image: &str, access: RegistryAccess<'_>, error: Error) -> 
     }
 }
 
-/// Returns whether the registry has rejected the credentials of a pull.
+/// Returns whether the registry may have rejected the credentials of a pull.
 pub(super) fn is_denied(image: &str, error: &Error) -> bool {
-    !is_unavailable(error) && classify(&error.to_string(), image) == RegistryResponse::Denied
+    let text = error.to_string();
+    !is_unavailable(error)
+        && match classify(&text, image) {
+            RegistryResponse::Denied => true,
+            // The containerd store passes on the registry's own words without its error code.
+            RegistryResponse::Other => text.contains("error from registry:"),
+            RegistryResponse::Silence | RegistryResponse::Absent => false,
+        }
 }
 
 /// Returns true if an error message says that the registry rejects the credentials.

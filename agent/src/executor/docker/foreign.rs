@@ -4,7 +4,7 @@
 //! start. Each connection carries the id of the node that has made it, because several nodes can share
 //! an engine.
 
-use std::{collections::HashMap, net::Ipv4Addr};
+use std::collections::HashMap;
 
 use bollard::{
     Docker as Client,
@@ -17,7 +17,11 @@ use muster_types::{
     network::{AssignedNetwork, ForeignContainer},
 };
 
-use super::{Docker, failure, networks};
+use super::{
+    Docker, failure,
+    networks::{self, network_of, requested_address},
+    run::DEFAULT_NETWORK,
+};
 use crate::executor::{Identity, Result, UnmanagedContainer, labels};
 
 /// Option of a connection with the id of the node that has made it. The engine ignores it.
@@ -34,7 +38,7 @@ impl Docker {
         let found = super::inspected(&client, container).await?;
         let name = networks::name(network);
         if let Some(known) = connections(found).remove(&name) {
-            if address(&known) == Some(network.address) {
+            if requested_address(&known) == Some(network.address) {
                 return Ok(());
             }
             // It is left over from an earlier membership of this host.
@@ -102,16 +106,6 @@ fn connections(found: ContainerInspectResponse) -> HashMap<String, EndpointSetti
     networks.unwrap_or_default()
 }
 
-/// Returns the network of the cluster that the engine's network belongs to.
-fn network_of(name: &str) -> Option<NetworkId> {
-    name.rsplit_once('.')?.1.parse().ok()
-}
-
-fn address(connection: &EndpointSettings) -> Option<Ipv4Addr> {
-    let requested = connection.ipam_config.as_ref()?.ipv4_address.as_ref()?;
-    requested.parse().ok()
-}
-
 fn foreign(found: ContainerInspectResponse) -> UnmanagedContainer {
     let state = found.state.clone().unwrap_or_default();
     let process = state
@@ -137,8 +131,12 @@ fn foreign(found: ContainerInspectResponse) -> UnmanagedContainer {
         process: process.and_then(|pid| i32::try_from(pid).ok()),
         addresses: connections
             .iter()
-            .filter_map(|(name, connection)| Some((network_of(name)?, address(connection)?)))
+            .filter_map(|(name, connection)| {
+                Some((network_of(name)?, requested_address(connection)?))
+            })
             .collect(),
+        has_engine_names: (connections.keys())
+            .any(|name| name != DEFAULT_NETWORK && network_of(name).is_none()),
         rejection,
     }
 }

@@ -21,7 +21,7 @@ use futures_util::{Stream, StreamExt, stream};
 use muster_types::{container::ContainerSpec, pin::ResolveError, registry::RegistryCredentials};
 use tokio::{fs::File, io::AsyncReadExt, time::timeout};
 
-use super::{Docker, RegistryAccess, auth, failure, image, reference::ImageReference};
+use super::{Docker, RegistryAccess, auth, containerd, failure, image, reference::ImageReference};
 use crate::executor::{
     ExecutorError, Result,
     images::{ImagePlatform, ImageStore, ImageSummary, Progress, PruneResult, RemoteImage},
@@ -39,7 +39,14 @@ const NO_NAME: &str = "<none>";
 /// Words before the name or the id of a loaded image.
 const LOADED: [&str; 2] = ["Loaded image: ", "Loaded image ID: "];
 /// Errors about archives that contain no image. The engine expects these files.
-const NO_IMAGE: [&str; 3] = ["manifest.json", "repositories", "invalid tar header"];
+const NO_IMAGE: [&str; 4] = [
+    "manifest.json",
+    "repositories",
+    "invalid tar header",
+    "unrecognized image format",
+];
+/// With the containerd store, the engine reports this error as ordinary output, after the image's name.
+const NOT_UNPACKED: &str = "Error unpacking image";
 
 #[async_trait]
 impl ImageStore for Docker {
@@ -52,10 +59,9 @@ impl ImageStore for Docker {
         Ok(held.and_then(|local| local.inspected.id))
     }
 
-    async fn directory(&self) -> Result<PathBuf> {
+    async fn directories(&self) -> Result<Vec<PathBuf>> {
         let info = self.client().await?.info().await;
-        let directory = info.map_err(failure::of_engine)?.docker_root_dir;
-        Ok(directory.unwrap_or_default().into())
+        Ok(containerd::image_directories(info.map_err(failure::of_engine)?).await)
     }
 
     async fn load(&self, archive: File, progress: Progress<'_>) -> Result<Vec<String>> {
@@ -66,6 +72,16 @@ impl ImageStore for Docker {
         let mut names = Vec::new();
         while let Some(response) = responses.next().await {
             let response = response.map_err(|error| of_load(failure::of_engine(error)))?;
+            if let Some(line) = response
+                .stream
+                .as_ref()
+                .filter(|line| line.starts_with(NOT_UNPACKED))
+            {
+                return Err(ExecutorError::Failed(format!(
+                    "Docker Engine cannot use the image: {}; check that its disk has room",
+                    failure::one_line(line.trim())
+                )));
+            }
             names.extend(loaded(&response));
         }
         if names.is_empty() {

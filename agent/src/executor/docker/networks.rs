@@ -11,10 +11,10 @@ use std::{
 };
 
 use bollard::{
-    Docker as Client,
+    ClientVersion, Docker as Client,
     models::{
-        ContainerSummary, EndpointIpamConfig, EndpointSettings, Ipam, IpamConfig,
-        NetworkConnectRequest, NetworkCreateRequest, NetworkInspect, NetworkingConfig,
+        ContainerInspectResponse, ContainerSummary, EndpointIpamConfig, EndpointSettings, Ipam,
+        IpamConfig, NetworkConnectRequest, NetworkCreateRequest, NetworkInspect, NetworkingConfig,
     },
     query_parameters::{InspectNetworkOptions, ListContainersOptions, ListNetworksOptions},
 };
@@ -24,12 +24,17 @@ use muster_types::{
     network::{AssignedNetwork, ethernet_address},
 };
 
-use super::{failure, foreign};
+use super::{failure, foreign, read_back};
 use crate::executor::{Connection, ExecutorError, Identity, Result, labels};
 
 /// States in which a container is or will be attached to its networks. Tasks that have finished are kept
 /// for their logs and need no network.
 const ATTACHED: [&str; 4] = ["created", "restarting", "running", "paused"];
+/// Engine 25 and newer accept several networks at the creation of a container.
+const SEVERAL_NETWORKS_SINCE: ClientVersion = ClientVersion {
+    major_version: 1,
+    minor_version: 44,
+};
 const LABEL_NETWORK: &str = "muster.network";
 /// Marks a container's endpoint in an internal network. The bridge driver ignores it.
 pub(super) const INTERNAL: &str = "muster.internal";
@@ -37,6 +42,16 @@ pub(super) const INTERNAL: &str = "muster.internal";
 /// Name of the engine's network. It is the same for all nodes that share an engine.
 pub(super) fn name(network: &AssignedNetwork) -> String {
     format!("{}.{}", network.name, network.id)
+}
+
+/// Returns the network of the cluster that the engine's network belongs to.
+pub(super) fn network_of(name: &str) -> Option<NetworkId> {
+    name.rsplit_once('.')?.1.parse().ok()
+}
+
+pub(super) fn requested_address(endpoint: &EndpointSettings) -> Option<Ipv4Addr> {
+    let requested = endpoint.ipam_config.as_ref()?.ipv4_address.as_ref()?;
+    requested.parse().ok()
 }
 
 /// Makes the engine's networks for containers, if they do not exist.
@@ -48,8 +63,12 @@ pub(super) async fn ensure(
     let identity = &docker.options.identity;
     for network in networks {
         let _making = docker.making_networks.lock().await;
+        let request = request(identity, network);
         match found(client, network).await? {
-            Some(found) if !is_outdated(&found) => continue,
+            Some(found) if !is_outdated(&found) => {
+                read_back::network(&request, &found)?;
+                continue;
+            }
             Some(_)
                 if !containers(client, &name(network), &ATTACHED)
                     .await?
@@ -63,12 +82,17 @@ pub(super) async fn ensure(
             }
             None => {}
         }
-        let created = client.create_network(request(identity, network)).await;
+        let created = client.create_network(request.clone()).await;
         // Another node that shares this engine may have been faster.
-        if let Err(error) = created
-            && found(client, network).await?.is_none()
-        {
-            return Err(rejected(network, error));
+        match (found(client, network).await?, created) {
+            (Some(found), _) => read_back::network(&request, &found)?,
+            (None, Err(error)) => return Err(rejected(network, error)),
+            (None, Ok(_)) => {
+                return Err(ExecutorError::Failed(format!(
+                    "Docker Engine's network {} was removed right after its creation; keep it on this host",
+                    request.name
+                )));
+            }
         }
     }
     Ok(())
@@ -146,15 +170,20 @@ fn request(identity: &Identity, network: &AssignedNetwork) -> NetworkCreateReque
     }
 }
 
+/// Returns the Ethernet address that other hosts expect, in the engine's form.
+pub(super) fn mac_address(address: Ipv4Addr) -> String {
+    let bytes = ethernet_address(address).map(|byte| format!("{byte:02x}"));
+    bytes.join(":")
+}
+
 pub(super) fn endpoint(network: &AssignedNetwork) -> EndpointSettings {
-    let mac = ethernet_address(network.address).map(|byte| format!("{byte:02x}"));
     EndpointSettings {
         ipam_config: Some(EndpointIpamConfig {
             ipv4_address: Some(network.address.to_string()),
             ..EndpointIpamConfig::default()
         }),
         // Engines before 25 ignore it, and choose the same one by themselves.
-        mac_address: Some(mac.join(":")),
+        mac_address: Some(mac_address(network.address)),
         driver_opts: network
             .internal
             .then(|| HashMap::from([(INTERNAL.to_owned(), "true".to_owned())])),
@@ -162,11 +191,18 @@ pub(super) fn endpoint(network: &AssignedNetwork) -> EndpointSettings {
     }
 }
 
-/// Returns the first network, with which the container is created. Older engines take only one.
-pub(super) fn first(assignment: &Assignment) -> Option<NetworkingConfig> {
-    let network = assignment.networks.first()?;
-    Some(NetworkingConfig {
-        endpoints_config: Some(HashMap::from([(name(network), endpoint(network))])),
+/// Returns the networks with which the container is created: as many as the engine accepts. Engines 28.0 to 29.2
+/// ignore the Ethernet address for a network that is connected later.
+pub(super) fn at_creation(assignment: &Assignment, api: ClientVersion) -> Option<NetworkingConfig> {
+    let count = if api >= SEVERAL_NETWORKS_SINCE {
+        usize::MAX
+    } else {
+        1
+    };
+    let networks = assignment.networks.iter().take(count);
+    let endpoints = networks.map(|network| (name(network), endpoint(network)));
+    (!assignment.networks.is_empty()).then(|| NetworkingConfig {
+        endpoints_config: Some(endpoints.collect()),
     })
 }
 
@@ -176,11 +212,8 @@ pub(super) async fn connect_others(
     client: &Client,
     assignment: &Assignment,
     container: &str,
+    found: ContainerInspectResponse,
 ) -> Result<()> {
-    if assignment.networks.len() < 2 {
-        return Ok(());
-    }
-    let found = super::inspected(client, container).await?;
     let attached = found
         .network_settings
         .and_then(|settings| settings.networks);

@@ -23,7 +23,7 @@ use super::failure;
 use crate::executor::{ExecutorError, Result};
 
 /// Name of the engine's default network.
-const NETWORK: &str = "bridge";
+pub(super) const DEFAULT_NETWORK: &str = "bridge";
 const LABEL_RUN: &str = "muster.engine-run";
 
 /// A run of the engine, identified by the id of its default network. None if the id is unknown, for
@@ -34,7 +34,7 @@ pub(super) struct EngineRun(Option<String>);
 impl EngineRun {
     pub(super) async fn present(client: &Client) -> Result<Self> {
         let filter = |key: &str, value: &str| (key.to_owned(), vec![value.to_owned()]);
-        let filters = HashMap::from([filter("name", NETWORK), filter("type", "builtin")]);
+        let filters = HashMap::from([filter("name", DEFAULT_NETWORK), filter("type", "builtin")]);
         match client
             .list_networks(Some(ListNetworksOptions {
                 filters: Some(filters),
@@ -45,7 +45,7 @@ impl EngineRun {
             Ok(networks) => {
                 let network = networks
                     .into_iter()
-                    .find(|network| network.name.as_deref() == Some(NETWORK));
+                    .find(|network| network.name.as_deref() == Some(DEFAULT_NETWORK));
                 Ok(Self(network.and_then(|network| network.id)))
             }
             Err(error) => match failure::of_engine(error) {
@@ -64,7 +64,8 @@ impl EngineRun {
         networks: Option<&HashMap<String, EndpointSettings>>,
         labels: Option<&HashMap<String, String>>,
     ) -> Self {
-        let network = networks.and_then(|networks| networks.get(NETWORK)?.network_id.clone());
+        let network =
+            networks.and_then(|networks| networks.get(DEFAULT_NETWORK)?.network_id.clone());
         let network = network.or_else(|| labels?.get(LABEL_RUN).cloned());
         Self(network.filter(|id| !id.is_empty()))
     }
@@ -92,7 +93,10 @@ mod tests {
                 network_id: Some(id.to_owned()),
                 ..EndpointSettings::default()
             };
-            EngineRun::of(Some(&HashMap::from([(NETWORK.to_owned(), endpoint)])), None)
+            EngineRun::of(
+                Some(&HashMap::from([(DEFAULT_NETWORK.to_owned(), endpoint)])),
+                None,
+            )
         };
         let labelled = HashMap::from([run("a").label().expect("a known run")]);
         assert!(run("b").has_followed(&EngineRun::of(None, Some(&labelled))));

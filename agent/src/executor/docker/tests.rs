@@ -643,6 +643,42 @@ async fn an_image_no_registry_has_is_rejected_and_a_registry_that_is_away_is_not
 }
 
 #[muster_lab::test(full(docker))]
+async fn the_directories_of_images_have_their_layers() {
+    let harness = DockerHarness::new(&[]).await;
+    harness.prepared(&harness.assignment(1, |_, _| {})).await;
+    let directories = harness
+        .docker
+        .images()
+        .expect("a store")
+        .directories()
+        .await
+        .expect("a response");
+    let found = std::process::Command::new("find")
+        .args(&directories)
+        .args(["-name", "app"])
+        .output()
+        .expect("find runs");
+    assert!(
+        found.status.success() && !found.stdout.is_empty(),
+        "{directories:?}"
+    );
+    // The engine's own directory would be right only as long as it starts containerd itself.
+    let engine = harness
+        .docker
+        .client()
+        .await
+        .expect("a client")
+        .info()
+        .await
+        .expect("a response");
+    let own = std::path::PathBuf::from(engine.docker_root_dir.expect("a directory"));
+    assert_eq!(
+        directories.contains(&own),
+        !muster_lab::docker::has_containerd_store()
+    );
+}
+
+#[muster_lab::test(full(docker))]
 async fn the_engine_describes_itself() {
     let bench = DockerHarness::new(&[]).await;
     let description = bench.docker.describe().await;

@@ -315,8 +315,8 @@ impl ImageStore for EmbeddedExecutor {
         Ok(held(&self.0.images, spec).map(|image| image.id))
     }
 
-    async fn directory(&self) -> Result<PathBuf> {
-        Ok(self.0.images.layers())
+    async fn directories(&self) -> Result<Vec<PathBuf>> {
+        Ok(vec![self.0.images.layers()])
     }
 
     async fn load(&self, archive: tokio::fs::File, progress: Progress<'_>) -> Result<Vec<String>> {

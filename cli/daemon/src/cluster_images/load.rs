@@ -1,6 +1,7 @@
 //! Loads an image of the cluster into this node's engine, as an archive of `docker save`.
 //!
-//! Both engines skip the layers that they have. So the first archive lacks those that this node has loaded before.
+//! The embedded engine and Docker's own image store skip the layers that they have. So the first archive lacks those
+//! that this node has loaded before. Docker's containerd store rejects it, and gets the whole image.
 
 use std::{
     fs::{self, File},

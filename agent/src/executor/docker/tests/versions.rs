@@ -88,6 +88,7 @@ async fn an_image_is_found_after_its_tag_has_moved() {
     let fake = FakeEngine::start("1.53", |request| match request {
         request if request == format!("GET /images/{HERE}/json") => Some(json!({"Id": HERE})),
         "POST /containers/create" => Some(json!({"Id": "c1", "Warnings": []})),
+        "GET /containers/c1/json" => Some(json!({})),
         _ => None,
     });
     let mut task = (*fixture::assignment(1)).clone();
@@ -107,6 +108,36 @@ async fn an_image_is_found_after_its_tag_has_moved() {
         .expect("created");
     assert_eq!(body["Image"], HERE);
     assert!(!fake.was_requested("/images/create"), "{requests:?}");
+}
+
+#[tokio::test]
+async fn an_engine_that_discards_limits_is_a_problem_of_the_node() {
+    let fake = FakeEngine::start("1.53", |request| {
+        (request == "GET /info").then(|| json!({"MemoryLimit": false, "PidsLimit": true}))
+    });
+    let problems = fake.docker.describe().await.problems;
+    assert!(
+        problems.len() == 1 && problems[0].contains("cgroup_enable=memory"),
+        "{problems:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_container_whose_restriction_the_engine_has_dropped_is_removed() {
+    let fake = FakeEngine::start("1.53", |request| match request {
+        request if request.starts_with("GET /images/") => Some(json!({"Id": HERE})),
+        "POST /containers/create" => Some(json!({"Id": "c1", "Warnings": []})),
+        "GET /containers/c1/json" => Some(json!({"HostConfig": {"ReadonlyRootfs": false}})),
+        _ => None,
+    });
+    let mut task = (*fixture::assignment(1)).clone();
+    Arc::make_mut(&mut task.template).spec.container.read_only = true;
+    let error = fake.docker.prepare(&task, &|_| {}).await.unwrap_err();
+    assert!(
+        error.to_string().contains("read-only file system"),
+        "{error}"
+    );
+    assert!(fake.was_requested("DELETE /v1.53/containers/c1"));
 }
 
 /// Returns an engine with a container that exited with 0 in the default network `first`. The

@@ -63,7 +63,9 @@ pub(super) fn peers(state: &State, network: &Network) -> Vec<Value> {
             .address
             .rsplit_once(':')
             .map_or(&*node.address, |(host, _)| host);
-        json!({"Name": node.id.to_string(), "IP": host.trim_matches(['[', ']'])})
+        // Docker's command line 29 rejects the whole response if this is a host name.
+        let ip = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+        json!({"Name": node.id.to_string(), "IP": ip.map(|ip| ip.to_string()).unwrap_or_default()})
     });
     peers.collect()
 }
