@@ -2,6 +2,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod builder;
+mod export_cache;
 pub mod load;
 pub mod ls;
 pub(crate) mod progress;

@@ -1,7 +1,7 @@
 //! Finds the blobs of an image, for all its platforms, in an archive of `docker save` or in an OCI archive.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, BufRead, BufReader, Read, Seek, SeekFrom},
     path::{Component, Path},
@@ -15,6 +15,8 @@ use serde_json::Value;
 const FILES_MAX: usize = 100_000;
 const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
 const DOCUMENTS_MAX: usize = 256;
+/// Containerd notes under this prefix the registries that an image was pulled from or pushed to.
+const SOURCE_ANNOTATION: &str = "containerd.io/distribution.source.";
 const GZIP: &[u8] = b"\x1f\x8b";
 const ZSTD: &[u8] = b"\x28\xb5\x2f\xfd";
 
@@ -30,11 +32,23 @@ pub(crate) struct ArchivedFile {
 pub(crate) struct LocalImage {
     pub(crate) variants: Vec<v1::ImageVariant>,
     pub(crate) blobs: BTreeMap<String, ArchivedFile>,
+    /// The digests of its configurations, manifests and indexes. Image stores differ in which of them is the id.
+    pub(crate) ids: BTreeSet<String>,
+    /// The archive says that a registry has the image.
+    pub(crate) is_in_registry: bool,
+}
+
+/// What the indexes of an archive say about an image.
+#[derive(Clone, Default)]
+struct IndexEntry {
+    names: Vec<String>,
+    digests: Vec<String>,
+    is_in_registry: bool,
 }
 
 /// The paths of one platform's files.
 struct ListedImage {
-    names: Vec<String>,
+    entry: IndexEntry,
     config: String,
     layers: Vec<String>,
 }
@@ -94,6 +108,24 @@ fn items(value: &Value) -> std::slice::Iter<'_, Value> {
     value.as_array().map_or(&[][..], Vec::as_slice).iter()
 }
 
+impl IndexEntry {
+    /// Returns the entry of an index's member.
+    fn with(&self, member: &Value) -> Self {
+        let (mut entry, annotations) = (self.clone(), &member["annotations"]);
+        let names = [
+            "io.containerd.image.name",
+            "org.opencontainers.image.ref.name",
+        ];
+        entry
+            .names
+            .extend(names.map(|key| string(&annotations[key])));
+        entry.digests.push(string(&member["digest"]));
+        let mut keys = annotations.as_object().into_iter().flatten();
+        entry.is_in_registry |= keys.any(|(key, _)| key.starts_with(SOURCE_ANNOTATION));
+        entry
+    }
+}
+
 impl ArchiveIndex {
     fn read(file: File) -> io::Result<Self> {
         let (archive, mut files, mut links) =
@@ -114,6 +146,7 @@ impl ArchiveIndex {
                     links.push((normal(&path), normal(&path.with_file_name("").join(target))))
                 }
                 Some(target) => links.push((normal(&path), normal(&target))),
+                None if entry.header().entry_type().is_dir() => {}
                 None => {
                     _ = files.insert(
                         normal(&path),
@@ -155,7 +188,10 @@ impl ArchiveIndex {
         // Docker's list has only one platform.
         if self.file("index.json").is_err() {
             let row = |row: &Value| ListedImage {
-                names: items(&row["RepoTags"]).map(string).collect(),
+                entry: IndexEntry {
+                    names: items(&row["RepoTags"]).map(string).collect(),
+                    ..IndexEntry::default()
+                },
                 config: string(&row["Config"]),
                 layers: items(&row["Layers"]).map(string).collect(),
             };
@@ -167,9 +203,12 @@ impl ArchiveIndex {
         let path = |descriptor: &Value| {
             format!("blobs/{}", string(&descriptor["digest"]).replace(':', "/"))
         };
-        let (mut open, mut images) = (vec![("index.json".to_owned(), Vec::new())], Vec::new());
+        let (mut open, mut images) = (
+            vec![("index.json".to_owned(), IndexEntry::default())],
+            Vec::new(),
+        );
         for _ in 0..DOCUMENTS_MAX {
-            let Some((file, names)) = open.pop() else {
+            let Some((file, entry)) = open.pop() else {
                 break;
             };
             let document = self.document(&file)?.0;
@@ -179,15 +218,14 @@ impl ArchiveIndex {
                     member["platform"]["os"] != "unknown" && self.file(&path(member)).is_ok()
                 })
             {
-                let own = [
-                    "io.containerd.image.name",
-                    "org.opencontainers.image.ref.name",
-                ]
-                .map(|key| string(&member["annotations"][key]));
-                open.push((path(member), [&names, &own[..]].concat()));
+                open.push((path(member), entry.with(member)));
+            }
+            // An index has no configuration.
+            if document["config"].is_null() {
+                continue;
             }
             let image = ListedImage {
-                names,
+                entry,
                 config: path(&document["config"]),
                 layers: items(&document["layers"]).map(path).collect(),
             };
@@ -206,11 +244,17 @@ impl ArchiveIndex {
 }
 
 impl LocalImage {
+    /// Returns the digests of its configurations, by which the cluster knows an image.
+    pub(crate) fn configs(&self) -> Vec<String> {
+        self.variants.iter().map(|one| one.config.clone()).collect()
+    }
+
     /// Adds the platforms of the archive's only image, or of the one with this name.
     pub(crate) fn add(&mut self, archive: File, name: &str) -> io::Result<()> {
         let index = ArchiveIndex::read(archive)?;
         let (named, others): (Vec<_>, _) = index.images()?.into_iter().partition(|image| {
             image
+                .entry
                 .names
                 .iter()
                 .any(|own| full_tag(own) == full_tag(name))
@@ -221,6 +265,9 @@ impl LocalImage {
         }
         for image in images {
             let (config, digest) = index.document(&image.config)?;
+            self.ids
+                .extend(image.entry.digests.into_iter().chain([digest.clone()]));
+            self.is_in_registry |= image.entry.is_in_registry;
             let variant = v1::ImageVariant {
                 os: string(&config["os"]),
                 architecture: string(&config["architecture"]),
@@ -253,5 +300,41 @@ impl LocalImage {
             self.variants.push(variant);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each tool has built `app:1` from `FROM scratch`, `COPY v /v` and `CMD ["/v"]`, and has exported it.
+    #[test]
+    fn the_archive_of_each_tool_is_read() {
+        for (tool, architectures, is_in_registry) in [
+            ("buildah", "amd64", false),
+            ("buildah-platforms", "amd64 arm64", false),
+            ("docker-20.10", "amd64", false),
+            ("docker-28", "amd64", false),
+            ("docker-28-containerd", "amd64", false),
+            ("docker-28-containerd-platforms", "amd64 arm64", false),
+            ("docker-28-containerd-pulled", "amd64", true),
+        ] {
+            let path = format!(
+                "{}/src/image/archive/{tool}.tar.gz",
+                env!("CARGO_MANIFEST_DIR")
+            );
+            let mut image = LocalImage::default();
+            let added = image.add(File::open(path).unwrap(), "app:1");
+            added.unwrap_or_else(|error| panic!("{tool}: {error}"));
+            let found = BTreeSet::from_iter(image.variants.iter().map(|one| &*one.architecture));
+            assert_eq!(found, architectures.split(' ').collect(), "{tool}");
+            assert_eq!(image.is_in_registry, is_in_registry, "{tool}");
+            for (digest, file) in &image.blobs {
+                let mut content = Vec::new();
+                let mut reader = decompressed(file.open().unwrap()).unwrap();
+                reader.read_to_end(&mut content).unwrap();
+                assert_eq!(&format!("sha256:{}", digest_of(&content)), digest, "{tool}");
+            }
+        }
     }
 }

@@ -17,11 +17,22 @@ use crate::{environment::CommandEnvironment, error::Error};
 
 /// An engine that hangs must not stop a deployment.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);
+const BUILDKIT: (&str, &str) = ("DOCKER_BUILDKIT", "1");
 
 #[derive(Debug)]
 pub(crate) struct ImageBuilder {
     pub(crate) name: &'static str,
     path: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ImageOrigin {
+    /// No registry is known to have the image.
+    Built,
+    Registry,
+    /// Docker's containerd store lists a digest for every image: its id, which is not the digest of its configuration.
+    /// Only an export shows the origin and that digest.
+    Unknown,
 }
 
 impl ImageBuilder {
@@ -79,41 +90,40 @@ impl ImageBuilder {
                 },
             )
             .await?;
-        Some(format!("sha256:{}", id.trim_start_matches("sha256:")))
+        Some(with_algorithm(&id))
     }
 
-    /// In milliseconds since 1970.
-    pub(crate) async fn created_at(&self, image: &str) -> Option<u64> {
-        let format = if self.name == "docker" {
-            "{{.Created}}"
-        } else if self.name == "podman" {
-            "{{.Created.UnixMilli}}"
-        } else {
-            "{{.OCIv1.Created.UnixMilli}}"
+    /// Returns when the image was built or got its name on this machine, in milliseconds since 1970. A build from the
+    /// cache keeps an older time of creation.
+    pub(crate) async fn built_at(&self, image: &str) -> Option<u64> {
+        let format = match self.name {
+            "docker" => "{{.Created}} {{json .Metadata.LastTagTime}}",
+            "podman" => "{{.Created.UnixMilli}}",
+            _ => "{{.OCIv1.Created.UnixMilli}}",
         };
-        let time = self.inspect(image, format).await?;
-        time.parse().ok().or_else(|| {
-            chrono::DateTime::parse_from_rfc3339(&time)
-                .ok()?
-                .timestamp_millis()
-                .try_into()
-                .ok()
-        })
+        let times = self.inspect(image, format).await?;
+        let millis = |time: &str| {
+            time.parse().ok().or_else(|| {
+                let time = chrono::DateTime::parse_from_rfc3339(time.trim_matches('"')).ok()?;
+                time.timestamp_millis().try_into().ok()
+            })
+        };
+        times.split(' ').filter_map(millis).max()
     }
 
-    /// Returns whether no registry is known to have the image.
-    pub(crate) async fn has_built(&self, image: &str) -> bool {
-        if self.name == "docker" {
-            self.inspect(image, "{{json .RepoDigests}}")
-                .await
-                .is_some_and(|digests| !digests.contains('@'))
-        } else {
-            self.id(&format!(
-                "localhost/{}",
-                image.trim_start_matches("localhost/")
-            ))
-            .await
-            .is_some()
+    /// Returns what the builder says about the image with this name and id.
+    pub(crate) async fn origin(&self, image: &str, id: &str) -> ImageOrigin {
+        if self.name != "docker" {
+            let local = format!("localhost/{}", image.trim_start_matches("localhost/"));
+            return match self.id(&local).await {
+                Some(_) => ImageOrigin::Built,
+                None => ImageOrigin::Registry,
+            };
+        }
+        match self.inspect(image, "{{json .RepoDigests}}").await {
+            Some(digests) if digests.contains(id) => ImageOrigin::Unknown,
+            Some(digests) if !digests.contains('@') => ImageOrigin::Built,
+            Some(_) | None => ImageOrigin::Registry,
         }
     }
 
@@ -140,44 +150,71 @@ impl ImageBuilder {
                 self.command(["save", "--output", &path, name])
             })
             .await?;
-            into.add(File::open(path)?, name)
+            File::open(path)
         };
-        saved.await.map_err(|error| {
+        let archive = saved.await.map_err(|error| {
             Error::Failed(format!(
                 "cannot export image {name}: {error}; check that TMPDIR has room for it"
+            ))
+        })?;
+        into.add(archive, name).map_err(|error| {
+            Error::Failed(format!(
+                "cannot read {}'s export of image {name}: {error}; build or pull the image again",
+                self.name
             ))
         })
     }
 
-    /// `None` builds for this machine.
+    /// Returns whether `docker build` is buildx. Some of its builders keep the result in their cache by default.
+    async fn has_load_flag(&self, needs_buildkit: bool) -> bool {
+        let mut help = self.command(["build", "--help"]);
+        help.envs(needs_buildkit.then_some(BUILDKIT));
+        let help = timeout(INSPECT_TIMEOUT, help.output()).await;
+        let help = help.ok().and_then(Result::ok);
+        help.is_some_and(|help| String::from_utf8_lossy(&help.stdout).contains("--load"))
+    }
+
+    /// Builds the image and returns one of its [`LocalImage::ids`]. `None` builds for this machine.
     pub(crate) async fn build(
         &self,
         name: &str,
         build: &BuildCommand,
         platform: Option<&str>,
-    ) -> io::Result<()> {
+    ) -> io::Result<String> {
         let (mut command, dir) = (self.command(["build", "--tag", name]), tempfile::tempdir()?);
         // An attestation has the time of its build.
         command
             .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
             .args(&build.flags)
             .args(platform.map(|platform| format!("--platform={platform}")));
-        if self.name != "docker" {
+        if self.name == "docker" {
+            let needs_buildkit = build.flags.iter().any(|flag| {
+                ["--secret", "--ssh", "--build-context"]
+                    .iter()
+                    .any(|name| flag.starts_with(name))
+            });
+            command.envs(needs_buildkit.then_some(BUILDKIT));
+            command.args(self.has_load_flag(needs_buildkit).await.then_some("--load"));
+        } else {
             // Without the cache each build differs, and the format of OCI has no health check.
             command.args(["--layers", "--format=docker"]);
-        } else if build.flags.iter().any(|flag| {
-            ["--secret", "--ssh", "--build-context"]
-                .iter()
-                .any(|name| flag.starts_with(name))
-        }) {
-            command.env("DOCKER_BUILDKIT", "1");
         }
         if let Some(text) = &build.inline_dockerfile {
             let file = dir.path().join("Dockerfile");
             fs::write(&file, text)?;
             command.arg("--file").arg(file);
         }
+        let id = dir.path().join("id");
+        command.arg("--iidfile").arg(&id);
         command.arg("--").arg(&build.context);
-        self.run(command).await
+        self.run(command).await?;
+        let id = fs::read_to_string(id)
+            .map_err(|_| io::Error::other(format!("{} has named no image", self.name)))?;
+        Ok(with_algorithm(id.trim()))
     }
+}
+
+/// Podman and buildah print ids without it.
+fn with_algorithm(id: &str) -> String {
+    format!("sha256:{}", id.trim_start_matches("sha256:"))
 }

@@ -6,7 +6,12 @@ use muster_proto::v1::{self, locate_images_response::Location};
 use muster_types::{pin::full_tag, registry::Registry};
 use tonic::Code;
 
-use super::{archive::LocalImage, builder::ImageBuilder, push};
+use super::{
+    archive::LocalImage,
+    builder::{ImageBuilder, ImageOrigin},
+    export_cache::ExportCache,
+    push,
+};
 use crate::{connect::Daemon, context::Context, error::Error};
 
 pub(crate) async fn locate(
@@ -58,41 +63,93 @@ pub(crate) async fn local_images<'a>(
         }
         located => located?,
     };
-    for (name, Location { configs, common_id }) in located {
-        let common_id = common_id.filter(|_| configs.is_empty());
+    for (name, known) in located {
         // This host is a node, so it has the same image as the others.
-        if common_id
-            .as_ref()
-            .is_some_and(|id| id.is_empty() || context.host.socket().is_some())
+        if known.configs.is_empty()
+            && known
+                .common_id
+                .as_ref()
+                .is_some_and(|id| id.is_empty() || context.host.socket().is_some())
         {
             continue;
         }
         for builder in &builders {
-            let Some(id) = builder.id(&name).await else {
-                continue;
-            };
-            if configs.contains(&id) || common_id == Some(id) {
+            if let Some(id) = builder.id(&name).await {
+                share(builder, (&name, &id), &known, daemon, context).await?;
                 break;
             }
-            // Last week's build on this machine must not replace a colleague's push.
-            let is_newer = configs.is_empty()
-                || configs.len() == 1
-                    && builder.created_at(&name).await > pushed_at(daemon, &name).await?;
-            if is_newer && builder.has_built(&name).await {
-                context.out.note(format_args!(
-                    "sharing image {name}, which {} has on this machine",
-                    builder.name
-                ));
-                let mut image = LocalImage::default();
-                builder.save(&name, &mut image).await?;
-                push::send(&name, &image, daemon, context.out).await?;
-            } else if !configs.is_empty() {
-                context.out.warn(&[format!("the cluster's image {name} is used, and may differ from the one on this machine; `muster image push {name}` replaces it")]);
-            }
-            break;
         }
     }
     Ok(())
+}
+
+/// Pushes the builder's image if it differs from the cluster's, was built here, and is the newer one.
+async fn share(
+    builder: &ImageBuilder,
+    (name, id): (&str, &str),
+    known: &Location,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    if has(known, &[id.to_owned()]) {
+        return Ok(());
+    }
+    // Last week's build on this machine must not replace a colleague's push.
+    let is_newer =
+        known.configs.is_empty() || builder.built_at(name).await > pushed_at(daemon, name).await?;
+    let mut image = LocalImage::default();
+    let (configs, is_built) = match builder.origin(name, id).await {
+        ImageOrigin::Built => (vec![id.to_owned()], true),
+        ImageOrigin::Registry => (vec![id.to_owned()], false),
+        ImageOrigin::Unknown => {
+            let cache = ExportCache::new(context.environment);
+            // An image that would be pushed is exported in any case.
+            match cache
+                .get(id)
+                .filter(|seen| seen.is_in_registry || !is_newer || has(known, &seen.configs))
+            {
+                Some(seen) => (seen.configs, !seen.is_in_registry),
+                None => {
+                    context.out.note(format_args!(
+                        "inspecting image {name}, which {} has on this machine",
+                        builder.name
+                    ));
+                    builder.save(name, &mut image).await?;
+                    cache.insert(id, &image);
+                    (image.configs(), !image.is_in_registry)
+                }
+            }
+        }
+    };
+    if has(known, &configs) {
+        return Ok(());
+    }
+    // An image for fewer platforms would not run on some nodes.
+    if is_built && is_newer && configs.len() >= known.configs.len() {
+        context.out.note(format_args!(
+            "sharing image {name}, which {} has on this machine",
+            builder.name
+        ));
+        if image.variants.is_empty() {
+            builder.save(name, &mut image).await?;
+        }
+        push::send(name, &image, daemon, context.out).await?;
+    } else if !known.configs.is_empty() {
+        context.out.warn(&[format!(
+            "the cluster's image {name} is used, and may differ from the one on this machine; \
+             `muster image push {name}` replaces it"
+        )]);
+    }
+    Ok(())
+}
+
+/// Returns whether the cluster or each of its nodes has the image with these ids, one for each platform.
+fn has(known: &Location, ids: &[String]) -> bool {
+    if known.configs.is_empty() {
+        known.common_id.as_ref().is_some_and(|id| ids.contains(id))
+    } else {
+        ids.iter().all(|id| known.configs.contains(id))
+    }
 }
 
 async fn pushed_at(daemon: &Daemon, name: &str) -> Result<Option<u64>, Error> {

@@ -125,24 +125,30 @@ pub(super) async fn build_and_push(
                     (platforms.len() > 1 || *platform != own).then_some(platform),
                 )
                 .await;
-            built.map_err(|error| Error::Failed(format!("nothing was changed: the build of {name} did not succeed, because {error}; read its output above")))?;
-            if platforms.len() == 1
-                && builder
-                    .id(&name)
-                    .await
-                    .is_some_and(|id| known.configs == [id])
-            {
-                context.out.note(format_args!("image {name} is unchanged"));
-            } else {
-                builder.save(&name, &mut image).await?;
+            let id = built.map_err(|error| Error::Failed(format!(
+                "nothing was changed: the build of {name} did not succeed, because {error}; read its output above"
+            )))?;
+            if platforms.len() == 1 && known.configs == std::slice::from_ref(&id) {
+                break;
             }
+            builder.save(&name, &mut image).await?;
+            if !image.ids.contains(&id) {
+                return Err(Error::Failed(format!(
+                    "nothing was changed: the image {name} that {} has is not the one that was just built; repeat the \
+                     command while nothing else builds that name",
+                    builder.name
+                )));
+            }
+        }
+        if image.variants.is_empty()
+            || BTreeSet::from_iter(image.configs()) == BTreeSet::from_iter(known.configs)
+        {
+            context.out.note(format_args!("image {name} is unchanged"));
+            continue;
         }
         images.push((name, image));
     }
-    for (name, image) in images
-        .iter()
-        .filter(|(_, image)| !image.variants.is_empty())
-    {
+    for (name, image) in &images {
         push::send(name, image, daemon, context.out).await?;
     }
     Ok(())

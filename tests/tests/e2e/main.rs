@@ -26,6 +26,7 @@ mod deployments;
 mod disaster;
 mod disk;
 mod docker_engine_api;
+mod docker_images;
 mod docker_socket;
 mod doctor;
 mod engine_api;

@@ -1,0 +1,124 @@
+//! Images that `docker build` has made on a laptop or a node, whichever image store and builder it uses.
+
+use std::fs;
+
+use muster_lab::{require, require::command};
+use muster_tests::{
+    binary,
+    busybox::{self, ImageFiles},
+    engine,
+    laptop::Laptop,
+};
+
+const DOCKERFILE: &str =
+    "FROM scratch\nADD root.tar /\nCOPY version /\nENV PATH=/bin\nCMD [\"serve\"]\n";
+const COMPOSE: &str = "services:
+  web:
+    build: app
+    deploy: {update_config: {monitor: 1s}}
+";
+/// The first node's engine builds.
+const DOCKER: &str = "export MUSTER_BUILDER=docker DOCKER_HOST=$DOCKER0; exec 2>&1";
+
+fn laptop() -> Laptop {
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), 2, 1);
+    let image = ImageFiles::default().into_image("box:1", &serde_json::json!({}));
+    laptop.ok("mkdir -p app .docker/cli-plugins
+        ! command -v docker-buildx || ln -s $(command -v docker-buildx) .docker/cli-plugins");
+    fs::write(laptop.home().join("app/root.tar"), &image.layer).expect("a file");
+    laptop.write("app/Dockerfile", DOCKERFILE);
+    laptop
+}
+
+#[muster_lab::test(full(docker))]
+fn an_image_that_docker_has_built_is_shared_and_one_of_a_registry_is_not() {
+    require!(busybox::present().and_then(|()| command(&["docker-registry", "--version"])));
+    let laptop = laptop();
+    let run = |script: &str| laptop.ok(&format!("{DOCKER}; {script}"));
+    let build = |version, name| {
+        run(&format!(
+            "echo {version} >app/version; docker build -q -t {name} app"
+        ))
+    };
+    let update = "admin service update -q --image app:1 web";
+    let node = laptop.cluster[1].node_id();
+
+    build(1, "app:1");
+    let said = run(&format!(
+        "admin service create -q --name web --update-monitor 1s --constraint node.id=={node} app:1"
+    ));
+    assert!(said.contains("sharing image app:1"), "{said}");
+    assert_eq!(run("admin exec web cat /version"), "1");
+    build(2, "app:1");
+    run(update);
+    assert_eq!(run("admin exec web cat /version"), "2");
+    // The image is the same, so there is nothing to export, share or warn about.
+    let said = run(update);
+    assert!(!said.contains("image app:1"), "{said}");
+
+    build(3, "app:1");
+    run("admin image push app:1");
+    let said = run(update);
+    assert!(
+        !said.contains("may differ") && !said.contains("sharing"),
+        "{said}"
+    );
+    assert_eq!(run("admin exec web cat /version"), "3");
+
+    // A later push from elsewhere stays.
+    build(4, "other:1");
+    run("docker save -o other.tar other:1; admin image push --archive other.tar app:1");
+    assert!(run(update).contains("may differ"));
+    assert_eq!(run("admin exec web cat /version"), "4");
+
+    let registry = format!("{}:5000", laptop.hosts.address(2));
+    laptop.write(
+        "registry.yml",
+        "version: 0.1\nstorage: {inmemory: {}}\nhttp: {addr: ':5000'}\n",
+    );
+    let _registry = laptop.spawn(
+        2,
+        "exec docker-registry serve registry.yml >registry.log 2>&1",
+    );
+    build(5, &format!("{registry}/public:1"));
+    laptop.until(&format!("{DOCKER}; docker push {registry}/public:1"));
+    run(&format!(
+        "docker tag {registry}/public:1 public:1; admin service create -d --name public public:1"
+    ));
+    assert!(!run("admin image ls --cluster").contains("public"));
+}
+
+#[muster_lab::test(full(docker))]
+fn a_builder_that_keeps_its_result_in_its_cache_deploys_that_result() {
+    require!(busybox::present());
+    require!(command(&["docker-buildx", "version"]).and_then(|()| command(&["socat", "-V"])));
+    let laptop = laptop();
+    laptop.write("compose.yml", COMPOSE);
+    let deploy = |version| {
+        laptop.ok(&format!(
+            "{DOCKER}; echo {version} >app/version; admin stack deploy --build -c compose.yml shop"
+        ))
+    };
+    deploy(1);
+    // The driver `remote` behaves like `docker-container`, and needs no image of BuildKit.
+    let relay = "exec socat UNIX-LISTEN:buildkit.sock,fork 'EXEC:docker buildx dial-stdio --builder default'";
+    let _buildkit = laptop.spawn(2, &format!("{DOCKER}; {relay}"));
+    laptop.until("test -S buildkit.sock");
+    laptop.ok(&format!(
+        "{DOCKER}; docker buildx create --name ci --driver remote unix://$PWD/buildkit.sock"
+    ));
+    let remote = format!(
+        "{DOCKER}; echo 2 >app/version; BUILDX_BUILDER=ci admin stack deploy --build -c compose.yml shop"
+    );
+    assert!(laptop.ok(&remote).contains("remote driver"));
+    assert_eq!(laptop.ok("admin exec shop_web cat /version"), "2");
+    assert!(laptop.ok(&remote).contains("image shop_web is unchanged"));
+
+    // Another job gives the name to its own image, between the build and the export.
+    laptop.ok(&format!(r#"{DOCKER}; echo 9 >app/version; docker build -q -t other:1 app
+        printf '#!/bin/sh\n[ $1 != save ] || %s tag other:1 shop_web\nexec %s "$@"\n' $(command -v docker docker) >docker
+        chmod +x docker"#));
+    let raced =
+        format!("{DOCKER}; echo 3 >app/version; admin stack deploy --build -c compose.yml shop");
+    laptop.fails(&raced, "is not the one that was just built");
+}
