@@ -11,7 +11,7 @@ services:
   web:
     image: ${PREFIX:-shop}/nginx:1.0.0
     ports: ["8080:80"]
-    networks: [back]
+    networks: [front]
     configs:
       - {source: site.conf, target: /etc/nginx/sites-enabled/site.conf}
     healthcheck:
@@ -25,6 +25,7 @@ services:
 
   api:
     <<: *api
+    networks: [front, back]
     depends_on:
       migrate: {condition: service_completed_successfully}
       cache: {condition: service_healthy}
@@ -74,7 +75,9 @@ services:
       test: [CMD, redis-cli, ping]
       interval: 5s
 
+# nginx reaches only the API.
 networks:
+  front:
   back:
 
 volumes:

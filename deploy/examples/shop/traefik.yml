@@ -24,7 +24,6 @@ services:
         constraints: [node.role==manager]
 
   web:
-    networks: [front, back]
     deploy:
       labels:
         - traefik.enable=true
@@ -34,15 +33,11 @@ services:
         - traefik.http.services.web.loadbalancer.server.port=80
 
   api:
-    networks: [front, back]
     deploy:
       labels:
         - traefik.enable=true
         - traefik.http.routers.api.rule=Host(`api.shop.test`)
         - traefik.http.services.api.loadbalancer.server.port=8000
-
-networks:
-  front:
 
 configs:
   tls.yml: {file: config/tls.yml}
