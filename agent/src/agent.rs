@@ -283,6 +283,7 @@ impl Agent {
             },
         );
         let sessions = Sessions {
+            grace: Default::default(),
             routes: NodeRoutes::restore(ingress.handle(), stored.route_table, config.node_key),
             volume_jobs: VolumeJobs::new(
                 context.volumes.clone(),

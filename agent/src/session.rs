@@ -64,6 +64,9 @@ pub(crate) struct Sessions {
     pub(crate) volumes: Volumes,
     pub(crate) volume_jobs: crate::volumes::VolumeJobs,
     pub(crate) shutdown: Arc<ShutdownState>,
+    /// Time that the leader last added to leases because hosts are starved. Its responses may take that much longer.
+    /// New connections would only add to the load.
+    pub(crate) grace: std::sync::Mutex<std::time::Duration>,
 }
 
 impl Sessions {

@@ -91,6 +91,11 @@ impl Leases {
         }
     }
 
+    /// Returns how long after the expiry of its lease a node is still not down.
+    pub(crate) fn grace(&self) -> Duration {
+        self.0.slowdown.lease_grace()
+    }
+
     pub(crate) fn shutting_down(&self) -> watch::Receiver<Arc<BTreeSet<NodeId>>> {
         self.0.shutting_down.subscribe()
     }
@@ -155,7 +160,7 @@ impl Leases {
     pub(crate) fn tick(&self, now: Timestamp) {
         let now = self.now(now);
         let mut ledger = self.ledger();
-        ledger.grace = self.0.slowdown.lease_grace();
+        ledger.grace = self.grace();
         if ledger.tick(now) {
             self.0.changed.notify_one();
             self.publish(&ledger);

@@ -115,7 +115,7 @@ impl<'a> SessionLink<'a> {
             sessions,
             out,
             queue: VecDeque::new(),
-            ack_timeout: ack_timeout(lease),
+            ack_timeout: ack_timeout(lease + sessions.grace()),
             acked_at: Instant::now(),
             heartbeats: 0,
             beats_sent: BTreeMap::new(),
@@ -303,6 +303,8 @@ impl<'a> SessionLink<'a> {
             }
             Some(manager_message::Message::HeartbeatAck(ack)) => {
                 self.acked_at = Instant::now();
+                self.sessions.set_grace(ack.grace_ms);
+                self.ack_timeout = ack_timeout(self.lease + self.sessions.grace());
                 if ack.may_shut_down {
                     let successors = &self.sessions.shutdown.successors;
                     successors.send_replace(SuccessorState::Settled);

@@ -16,6 +16,7 @@ use muster_proto::{
 use muster_types::{
     assignment::{AGENT_MESSAGE_BYTES_MAX, MANAGER_MESSAGE_BYTES_MAX, SESSION_PROTOCOL},
     endpoint::ClosedPort,
+    lock::MutexExt,
     node::{NodeDescription, NodeOrders},
 };
 use tokio::{
@@ -35,6 +36,9 @@ use super::Sessions;
 /// the meantime. The time allows for a lost packet, and for an election, during which a manager
 /// holds its response.
 const OPEN_MAX: Duration = Duration::from_secs(2);
+/// Limit for the grace that a manager names. It is far above that of this version's managers.
+const GRACE_MAX: Duration = Duration::from_secs(60);
+
 /// Maximum number of messages handed to the connection that it has not sent. The number is small,
 /// because messages that wait behind them can still be reordered.
 const OUT_MAX: usize = 4;
@@ -110,7 +114,9 @@ pub(super) async fn connect(
     sessions: &Sessions,
     manager: &str,
 ) -> Option<Result<Channel, SessionError>> {
-    let connected = timeout(OPEN_MAX, channel(sessions, manager)).await.ok()?;
+    let connected = timeout(OPEN_MAX + sessions.grace(), channel(sessions, manager))
+        .await
+        .ok()?;
     Some(connected.map_err(SessionError::from))
 }
 
@@ -120,9 +126,12 @@ pub(super) async fn greet(
     manager: &str,
     channel: Channel,
 ) -> Option<Result<OpenSession, SessionError>> {
-    timeout(OPEN_MAX, welcomed(sessions, manager, channel))
-        .await
-        .ok()
+    timeout(
+        OPEN_MAX + sessions.grace(),
+        welcomed(sessions, manager, channel),
+    )
+    .await
+    .ok()
 }
 
 async fn welcomed(
@@ -163,6 +172,7 @@ async fn welcomed(
     match inbound.message().await?.and_then(|message| message.message) {
         Some(manager_message::Message::Welcome(mut welcome)) => {
             sessions.meet(&mut welcome)?;
+            sessions.set_grace(welcome.grace_ms);
             sessions
                 .isolation
                 .renew(sent_at, Duration::from_millis(welcome.lease_ms));
@@ -181,6 +191,14 @@ async fn welcomed(
 }
 
 impl Sessions {
+    pub(super) fn grace(&self) -> Duration {
+        *self.grace.locked()
+    }
+
+    pub(super) fn set_grace(&self, millis: u64) {
+        *self.grace.locked() = Duration::from_millis(millis).min(GRACE_MAX);
+    }
+
     fn meet(&self, welcome: &mut Welcome) -> Result<(), String> {
         let (seen, now) = (self.known_managers.incarnation(), welcome.incarnation);
         if now < seen {

@@ -113,6 +113,20 @@ async fn new_settings_reach_a_task_that_runs() {
 }
 
 #[tokio::test]
+async fn a_session_outlasts_the_silence_of_a_manager_that_has_named_a_grace() {
+    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    manager.grant_grace(60_000);
+    manager.fall_silent(true);
+    let agent = Node::start(dir.path(), &sim, &manager).await;
+    manager.until_more_heartbeats(1).await;
+    let sessions = manager.sessions();
+    // These take two leases.
+    manager.until_more_heartbeats(20).await;
+    assert_eq!(manager.sessions(), sessions);
+    agent.stop().await;
+}
+
+#[tokio::test]
 async fn lost_session_changes_nothing_and_missed_reports_are_sent() {
     let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
     let agent = Node::start(dir.path(), &sim, &manager).await;

@@ -17,6 +17,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Maximum time without a response while the managers are up and have no leader. Starved hosts can need many elections.
 const ELECTIONS_MAX: Duration = Duration::from_mins(10);
+/// Time for which one report of an election counts. A manager holds a request for up to 80 s before it sends the next.
+const ELECTING_MAX: Duration = Duration::from_mins(2);
 
 /// Time after which the user is notified of a lost connection. A leader that hands over is back sooner.
 const REPORT_AFTER: Duration = Duration::from_secs(2);
@@ -44,6 +46,8 @@ pub struct ResumingStream<A, O> {
     stream: Option<Streaming<A>>,
     attempt: Attempt,
     lost_at: Option<Instant>,
+    /// Time of the last rejection by managers that are electing a leader.
+    electing_at: Option<Instant>,
     /// The user knows that the connection is lost.
     is_reported: bool,
 }
@@ -58,6 +62,7 @@ where
             stream: None,
             attempt: Attempt::First,
             lost_at: None,
+            electing_at: None,
             is_reported: false,
         }
     }
@@ -111,7 +116,18 @@ where
             return Err(error);
         }
         let silence = self.lost_at.get_or_insert_with(Instant::now).elapsed();
-        if silence >= silence_max(&error) {
+        if matches!(&error, Error::Rejected(status) if status.metadata().contains_key(ELECTING_METADATA))
+        {
+            self.electing_at = Some(Instant::now());
+        }
+        let is_electing = (self.electing_at).is_some_and(|at| at.elapsed() < ELECTING_MAX);
+        if silence
+            >= if is_electing {
+                ELECTIONS_MAX
+            } else {
+                SILENCE_MAX
+            }
+        {
             return Err(error);
         }
         if silence >= REPORT_AFTER && !std::mem::replace(&mut self.is_reported, true) {
@@ -121,35 +137,34 @@ where
     }
 }
 
-fn silence_max(error: &Error) -> Duration {
-    match error {
-        Error::Rejected(status) if status.metadata().contains_key(ELECTING_METADATA) => {
-            ELECTIONS_MAX
-        }
-        _ => SILENCE_MAX,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tonic::Status;
 
     use super::*;
 
-    /// Returns how long a wait lasts if each attempt gets this rejection.
-    async fn time_to_give_up(rejection: Status) -> Duration {
-        let began = Instant::now();
-        let mut stream = ResumingStream::<(), _>::new(async |_| Err(rejection.clone().into()));
+    /// Returns how long a wait lasts. `is_electing` says which attempts find a majority of the managers.
+    async fn time_to_give_up(is_electing: fn(u32) -> bool) -> Duration {
+        let (began, mut attempts) = (Instant::now(), 0..);
+        let mut stream = ResumingStream::<(), _>::new(async |_| {
+            let mut rejection = Status::unavailable("no leader");
+            if attempts.next().is_some_and(is_electing) {
+                let mark = "1".parse().unwrap();
+                rejection.metadata_mut().insert(ELECTING_METADATA, mark);
+            }
+            Err(rejection.into())
+        });
         assert!(stream.next(&mut Out::captured().0).await.is_err());
         began.elapsed()
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_wait_outlasts_elections_but_not_the_loss_of_the_quorum() {
-        let mut rejection = Status::unavailable("no leader");
-        assert_eq!(time_to_give_up(rejection.clone()).await, SILENCE_MAX);
-        let mark = "1".parse().unwrap();
-        rejection.metadata_mut().insert(ELECTING_METADATA, mark);
-        assert_eq!(time_to_give_up(rejection).await, ELECTIONS_MAX);
+        assert_eq!(time_to_give_up(|_| false).await, SILENCE_MAX);
+        assert_eq!(time_to_give_up(|attempt| attempt == 0).await, ELECTING_MAX);
+        assert_eq!(
+            time_to_give_up(|attempt| attempt % 9 == 0).await,
+            ELECTIONS_MAX
+        );
     }
 }

@@ -37,11 +37,8 @@ impl Outbox {
     }
 
     /// Only the latest acknowledgement matters.
-    pub(super) fn ack_heartbeat(&mut self, sequence: u64, may_shut_down: bool) {
-        self.heartbeat_ack = Some(HeartbeatAck {
-            sequence,
-            may_shut_down,
-        });
+    pub(super) fn ack_heartbeat(&mut self, ack: HeartbeatAck) {
+        self.heartbeat_ack = Some(ack);
     }
 
     pub(super) fn ack_reports(&mut self, sequence: u64) {
@@ -163,7 +160,10 @@ mod tests {
         let mut outbox = Outbox::new(Welcome::default());
         outbox.put_log(Message::CloseLog(CloseLog { stream: 1 }));
         outbox.put_delta(Delta::default());
-        outbox.ack_heartbeat(1, false);
+        outbox.ack_heartbeat(HeartbeatAck {
+            sequence: 1,
+            ..HeartbeatAck::default()
+        });
         let sent = drain(&mut outbox);
         assert!(matches!(sent.first(), Some(Message::Welcome(_))));
         assert_eq!(
@@ -178,13 +178,16 @@ mod tests {
     fn a_slow_connection_gets_the_latest_heartbeat_and_every_report_acknowledged() {
         let mut outbox = Outbox::default();
         for sequence in 1..=3 {
-            outbox.ack_heartbeat(sequence, false);
+            outbox.ack_heartbeat(HeartbeatAck {
+                sequence,
+                ..HeartbeatAck::default()
+            });
             outbox.ack_reports(sequence);
         }
         let reports = (1..=3).map(|sequence| Message::ReportsAck(ReportsAck { sequence }));
         let latest = HeartbeatAck {
             sequence: 3,
-            may_shut_down: false,
+            ..HeartbeatAck::default()
         };
         let expected: Vec<_> = std::iter::once(Message::HeartbeatAck(latest))
             .chain(reports)

@@ -141,7 +141,9 @@ impl Session {
             .read(|state| dispatcher.route_tables.of(state))
             .services
             .is_empty();
-        let (welcome, orders, timing) = replica.read(|state| welcome(state, node, has_routes))?;
+        let grace = dispatcher.leases.grace();
+        let (welcome, orders, timing) =
+            replica.read(|state| welcome(state, node, has_routes, grace))?;
         let mut session = Self {
             node,
             quorum_contact: dispatcher.quorum_contact.clone(),
@@ -265,7 +267,12 @@ impl Session {
                 }
                 Event::Settled(settled) => self.settle(settled)?,
                 Event::Backed(sequence) => {
-                    self.outbox.ack_heartbeat(sequence, self.may_shut_down())
+                    self.outbox
+                        .ack_heartbeat(v1::manager_message::HeartbeatAck {
+                            sequence,
+                            may_shut_down: self.may_shut_down(),
+                            grace_ms: millis(self.leases.grace()),
+                        });
                 }
                 Event::Changed => self.turn = Some(self.views.clone().turn().boxed()),
                 Event::Check(_turn) => {
@@ -448,6 +455,7 @@ fn welcome(
     state: &State,
     node: NodeId,
     has_routes: bool,
+    grace: Duration,
 ) -> Result<(Welcome, NodeOrders, LeaseTiming), Status> {
     let cluster = state
         .cluster()
@@ -461,6 +469,7 @@ fn welcome(
         incarnation: cluster.incarnation,
         handles_shutdown: true,
         has_routes,
+        grace_ms: millis(grace),
     };
     Ok((welcome, orders, timing))
 }

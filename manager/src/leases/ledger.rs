@@ -7,7 +7,7 @@
 //!   cannot know what it slept through, so after a gap between two ticks every running lease begins
 //!   anew.
 //! - While the managers' hosts are starved, heartbeats are late as well. A node is then Down only some
-//!   time after its lease. The agent does not know of this grace, and relies on the lease alone.
+//!   time after its lease. The next leader may grant no such grace, so the agent relies on the lease alone.
 //! - The monotonic clock stands still while the host is suspended, but the wall clock does not. A
 //!   jump of either clock counts as a gap, so a clock that is set forward costs one lease of
 //!   time and no more. The wall clock has no other use here.

@@ -47,7 +47,7 @@ impl Connect for AdaptiveConnector {
 }
 
 impl Slowdown {
-    /// Returns a connector whose timeouts follow this slowdown.
+    /// Returns a connector whose timeouts follow this slowdown. A channel keeps the ping timeout of its creation.
     pub(crate) fn adapt(&self, connect: Arc<dyn Connect>) -> Arc<dyn Connect> {
         Arc::new(AdaptiveConnector(connect, self.clone()))
     }

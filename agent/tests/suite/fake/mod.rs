@@ -60,6 +60,7 @@ struct ManagerScript {
     incarnation: u64,
     /// Grants a lease that is longer than any test.
     long_lease: bool,
+    grace_ms: u64,
     /// Address of the manager that leads instead of this one.
     leader: Option<String>,
     /// Content of every secret.
@@ -285,6 +286,19 @@ impl Manager {
         .await;
     }
 
+    /// Names this grace in the welcome of later sessions.
+    pub(crate) fn grant_grace(&self, millis: u64) {
+        self.word.send_modify(|word| word.grace_ms = millis);
+    }
+
+    pub(crate) async fn until_more_heartbeats(&self, count: u32) {
+        let before = self.received.lock().unwrap().heartbeats;
+        self.until("heartbeats", |received| {
+            (received.heartbeats >= before + count).then_some(())
+        })
+        .await;
+    }
+
     pub(crate) async fn until_described(&self, find: impl Fn(&v1::NodeDescription) -> bool) {
         self.until("a description", |received| {
             received.described.last().filter(|d| find(d)).map(drop)
@@ -406,6 +420,7 @@ async fn serve(
         orders: Some(ordered.clone()),
         incarnation: said.incarnation,
         handles_shutdown: false,
+        grace_ms: said.grace_ms,
     }));
     let mut sent = 0;
     let mut log_open = false;
@@ -513,7 +528,7 @@ fn receive(
             }
             (!silent).then_some(Message::HeartbeatAck(HeartbeatAck {
                 sequence: heartbeat.sequence,
-                may_shut_down: false,
+                ..HeartbeatAck::default()
             }))
         }
         FromAgent::Volumes(_) | FromAgent::Routes(_) => panic!("a response without a request"),

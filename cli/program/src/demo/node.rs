@@ -8,8 +8,9 @@ use muster_processes::Daemon;
 use nix::sys::signal::Signal;
 use tokio::{net::UnixStream, process::Command, time::sleep};
 
-const DAEMON_START: Duration = Duration::from_secs(20);
-const COMMAND_MAX: Duration = Duration::from_secs(180);
+/// These limits only keep the demo from hanging. They leave room for a machine that is starved of CPU time.
+const DAEMON_START: Duration = Duration::from_mins(2);
+const COMMAND_MAX: Duration = Duration::from_mins(15);
 const POLL: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
