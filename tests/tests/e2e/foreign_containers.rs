@@ -264,4 +264,8 @@ fn a_connected_container_keeps_the_names_of_its_other_networks() {
         client.contains(&lab.hosts.address(0).to_string()),
         "{client}"
     );
+
+    lab.cluster[HOST].ok(&["leave"]);
+    let own = docker(&lab, "exec shell timeout 20 wget -qO- queue", &[]);
+    assert_eq!(own.as_deref(), Ok("own-queue"));
 }

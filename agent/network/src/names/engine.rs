@@ -2,11 +2,12 @@
 //!
 //! The container was started without Muster, and that resolver has the names of its other networks. They keep their
 //! meaning, also if a service has the same name. So the engine gets each query too, through the container's rules.
-//! It forwards unknown names to the outside, and only the TTL distinguishes its own records from those.
+//! It forwards unknown names to the outside, and only the TTL and the private address distinguish its own records
+//! from those.
 
 use std::{net::Ipv4Addr, ops::RangeInclusive, time::Duration};
 
-use hickory_proto::op::Message;
+use hickory_proto::{op::Message, rr::RData};
 use tokio::time::timeout;
 
 use super::{forward, responder::Transport};
@@ -57,6 +58,36 @@ impl EngineResolver {
 fn is_own(response: &[u8]) -> bool {
     Message::from_vec(response).is_ok_and(|response| {
         let records = &response.answers;
-        !records.is_empty() && records.iter().all(|record| record.ttl == ENGINE_TTL)
+        let is_private = |data: &RData| match data {
+            RData::A(address) => address.is_private(),
+            RData::AAAA(address) => address.is_unique_local(),
+            _ => false,
+        };
+        !records.is_empty()
+            && records
+                .iter()
+                .all(|record| record.ttl == ENGINE_TTL && is_private(&record.data))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::rr::{Name, Record, rdata::A};
+
+    use super::*;
+
+    #[test]
+    fn a_record_from_outside_does_not_hide_a_service() {
+        let is_own = |records: &[([u8; 4], u32)]| {
+            let mut response = Message::query();
+            response.add_answers(records.iter().map(|(address, ttl)| {
+                Record::from_rdata(Name::root(), *ttl, RData::A(A((*address).into())))
+            }));
+            is_own(&response.to_vec().unwrap())
+        };
+        assert!(is_own(&[([172, 18, 0, 2], 600)]));
+        assert!(!is_own(&[([172, 18, 0, 2], 300)]));
+        assert!(!is_own(&[([192, 0, 2, 1], 600)]));
+        assert!(!is_own(&[]));
+    }
 }

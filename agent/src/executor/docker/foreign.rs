@@ -78,14 +78,24 @@ pub(super) async fn give_up(
     network: &str,
 ) -> Result<()> {
     let found = super::inspected(client, container).await?;
-    let connection = connections(found).remove(network);
-    let options = connection.and_then(|connection| connection.driver_opts);
+    let process = foreign(found.clone()).process;
+    let mut connections = connections(found);
+    let options = connections
+        .remove(network)
+        .and_then(|connection| connection.driver_opts);
     let maker = options.and_then(|mut options| options.remove(OPTION_NODE));
-    if maker == Some(identity.node_id.to_string()) {
-        disconnect(client, container, network).await
-    } else {
-        Ok(())
+    if maker != Some(identity.node_id.to_string()) {
+        return Ok(());
     }
+    // Without its last network, the container's queries would go to a DNS server that it no longer reaches. This
+    // comes first, because nothing finds the container after its disconnection.
+    let is_last = !connections.keys().any(|name| network_of(name).is_some());
+    if let Some(process) = process.filter(|_| is_last)
+        && let Err(error) = muster_network::plumbing::redirect_names(process, None).await
+    {
+        tracing::warn!(container, %error, "a container resolves no names until it is restarted");
+    }
+    disconnect(client, container, network).await
 }
 
 async fn disconnect(client: &Client, container: &str, network: &str) -> Result<()> {
