@@ -94,10 +94,12 @@ impl ImageBuilder {
     }
 
     /// Returns when the image was built or got its name on this machine, in milliseconds since 1970. A build from the
-    /// cache keeps an older time of creation.
+    /// cache keeps an older time of creation. Docker has one time for all names, so it counts only for the sole one.
     pub(crate) async fn built_at(&self, image: &str) -> Option<u64> {
         let format = match self.name {
-            "docker" => "{{.Created}} {{json .Metadata.LastTagTime}}",
+            "docker" => {
+                "{{.Created}} {{if eq (len .RepoTags) 1}}{{json .Metadata.LastTagTime}}{{end}}"
+            }
             "podman" => "{{.Created.UnixMilli}}",
             _ => "{{.OCIv1.Created.UnixMilli}}",
         };

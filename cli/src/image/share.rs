@@ -114,7 +114,16 @@ async fn share(
                         "inspecting image {name}, which {} has on this machine",
                         builder.name
                     ));
-                    builder.save(name, &mut image).await?;
+                    match builder.save(name, &mut image).await {
+                        // The nodes may well get it from its registry.
+                        Err(error) if known.configs.is_empty() || !is_newer => {
+                            context.out.warn(&[format!(
+                                "image {name} is not shared with the cluster: {error}"
+                            )]);
+                            return Ok(());
+                        }
+                        saved => saved?,
+                    }
                     cache.insert(id, &image);
                     (image.configs(), !image.is_in_registry)
                 }

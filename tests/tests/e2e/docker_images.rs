@@ -68,6 +68,7 @@ fn an_image_that_docker_has_built_is_shared_and_one_of_a_registry_is_not() {
     // A later push from elsewhere stays.
     build(4, "other:1");
     run("docker save -o other.tar other:1; admin image push --archive other.tar app:1");
+    run("docker tag app:1 app:backup");
     assert!(run(update).contains("may differ"));
     assert_eq!(run("admin exec web cat /version"), "4");
 
