@@ -38,7 +38,7 @@ pub struct Registry {
 /// Ids of a pushed image in the engine and in the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PushedImage {
-    /// Equal on every host that has the image.
+    /// Equal on every host of the test that has the image. Docker's containerd store takes the digest for it.
     pub id: String,
     pub digest: String,
 }
@@ -173,6 +173,10 @@ impl Registry {
         if !self.pushed.contains(&repository) {
             self.pushed.push(repository);
         }
+        let engine = muster_lab::sandbox::current().and_then(|test| test.engine);
+        let is_digest = engine == Some(muster_lab::sandbox::ContainerEngine::Docker)
+            && muster_lab::docker::has_containerd_store();
+        let id = if is_digest { digest.clone() } else { id };
         PushedImage { id, digest }
     }
 }
