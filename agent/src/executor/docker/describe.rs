@@ -91,7 +91,7 @@ fn description(engine: SystemInfo) -> EngineDescription {
         if is_supported == Some(false) {
             problems.push(format!(
                 "Docker Engine lacks the cgroup controller \"{controller}\", so containers run without that limit; \
-                 add cgroup_enable={controller} to the kernel's command line, and reboot"
+                 enable it in the kernel, on a Raspberry Pi with `cgroup_enable=memory` on its command line"
             ));
         }
     }
