@@ -301,6 +301,32 @@ fn show_all(services: &BTreeSet<Service>) -> String {
     services.iter().map(show).collect::<Vec<_>>().join(", or ")
 }
 
+impl fmt::Display for CheckReport {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            out,
+            "writes    {} acknowledged, {} rejected, {} unknown\n\
+             kills     {}, of them {} while the daemon was starting\n\
+             faults    {} on one of several managers, whose states were compared {} times\n\
+             observed  {} times, {} services at the end\n\
+             verdict   {} violations",
+            self.acknowledged,
+            self.rejected,
+            self.unknown,
+            self.kills,
+            self.kills_while_starting,
+            self.strikes,
+            self.comparisons,
+            self.observations,
+            self.services,
+            self.violations.len(),
+        )?;
+        self.violations
+            .iter()
+            .try_for_each(|violation| write!(out, "\nviolation {violation}"))
+    }
+}
+
 impl fmt::Display for Violation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

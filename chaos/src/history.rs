@@ -1,21 +1,17 @@
-//! History of a run as the clients saw it. The file has one JSON object a line, in order, and each
-//! is written before anyone acts on the event.
+//! The released format of `history.jsonl`, which the presets write and `check` reads. The file has one JSON object a
+//! line, in order, and each is written before anyone acts on the event.
 
 use std::{
     collections::BTreeMap,
-    fs::File,
-    io::{BufRead, BufReader, Read, Write as _},
-    path::Path,
-    sync::{Mutex, PoisonError},
+    io::{BufRead, BufReader, Read},
 };
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    fault::Fault,
-    model::{Env, Write, WriteError},
-};
+use crate::model::{Env, Write, WriteError};
+
+pub(crate) const FILE: &str = "history.jsonl";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
@@ -49,7 +45,7 @@ pub(crate) enum Event {
         round: u32,
         /// Number of the manager, from 1.
         manager: usize,
-        fault: Fault,
+        fault: ManagerFault,
     },
     /// Applied index and state digest of each manager, read while no client writes.
     Compared {
@@ -76,56 +72,19 @@ pub(crate) enum DaemonPhase {
     Starting,
 }
 
-/// Writes the history. The clients share it, and the order of the file is the order of the history.
-#[derive(Debug)]
-pub(crate) struct Recorder {
-    file: Mutex<HistoryFile>,
-}
-
-#[derive(Debug)]
-struct HistoryFile {
-    file: File,
-    calls: u64,
-}
-
-impl Recorder {
-    pub(crate) fn create(path: &Path) -> anyhow::Result<Self> {
-        let file =
-            File::create_new(path).with_context(|| format!("cannot create {}", path.display()))?;
-        Ok(Self {
-            file: Mutex::new(HistoryFile { file, calls: 0 }),
-        })
-    }
-
-    /// Records a call and returns its number, by which the response refers to it.
-    pub(crate) fn invoke(&self, service: &str, write: &Write) -> anyhow::Result<u64> {
-        let mut open = self.file.lock().unwrap_or_else(PoisonError::into_inner);
-        open.calls += 1;
-        let call = open.calls;
-        open.append(&Event::Invoke {
-            call,
-            service: service.to_owned(),
-            write: write.clone(),
-        })?;
-        Ok(call)
-    }
-
-    pub(crate) fn record(&self, event: &Event) -> anyhow::Result<()> {
-        self.file
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .append(event)
-    }
-}
-
-impl HistoryFile {
-    fn append(&mut self, event: &Event) -> anyhow::Result<()> {
-        let mut line = serde_json::to_vec(event)?;
-        line.push(b'\n');
-        self.file
-            .write_all(&line)
-            .context("cannot write the history")
-    }
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ManagerFault {
+    /// SIGKILL, then a restart.
+    Kill,
+    /// SIGSTOP, then SIGCONT.
+    Pause,
+    /// Disconnected from the network, then connected again.
+    Cut,
+    /// Receives nothing from the other managers, which still receive its messages.
+    Deaf,
+    /// The other managers receive nothing from it, but it still receives their messages.
+    Mute,
 }
 
 pub(crate) fn read(from: impl Read) -> anyhow::Result<Vec<Event>> {
@@ -141,39 +100,6 @@ pub(crate) fn read(from: impl Read) -> anyhow::Result<Vec<Event>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn recorded_events_are_read_back_in_order() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let path = dir.path().join("history.jsonl");
-        let recorder = Recorder::create(&path).expect("the directory is empty");
-        let write = Write::SetEnv {
-            key: "K".into(),
-            value: "1".into(),
-        };
-        let call = recorder.invoke("w1", &write).expect("written");
-        let killed = Event::Killed {
-            round: 1,
-            moment: DaemonPhase::Starting,
-        };
-        recorder.record(&killed).expect("written");
-        let events = read(File::open(&path).expect("it is there")).expect("it is whole");
-        assert_eq!(
-            events,
-            [
-                Event::Invoke {
-                    call,
-                    service: "w1".into(),
-                    write
-                },
-                killed
-            ]
-        );
-        assert!(
-            Recorder::create(&path).is_err(),
-            "a history is never overwritten"
-        );
-    }
 
     #[test]
     fn a_damaged_line_is_named() {

@@ -1,6 +1,6 @@
 //! Fault tests with real Muster processes. Each subcommand starts the processes in its own directory,
-//! disturbs them, records the responses to the clients, and lets [`check`] judge whether the cluster
-//! kept its promises.
+//! disturbs them, records the responses to the clients, and checks whether the cluster kept its promises.
+//! [`run`] has the driver, and its presets with simulated containers.
 //!
 //! A seed decides the clients' writes and the moments of the faults. The processes themselves run
 //! freely, so the same seed repeats the load but not the interleaving. Only a recorded history
@@ -12,25 +12,14 @@
 pub mod bugs;
 mod chart;
 mod check;
-mod cli;
 pub mod compare;
-mod daemon;
-mod fault;
 mod history;
-pub mod kill_daemon;
 pub mod lab;
-pub mod managers;
 mod model;
 mod options;
-mod report;
 pub mod run;
 pub mod scale;
 pub mod traffic;
-mod trio;
-mod workload;
-mod writers;
-
-pub use options::Options;
 
 use std::path::Path;
 
@@ -42,6 +31,6 @@ pub fn check(history: &Path) -> anyhow::Result<bool> {
     let file = std::fs::File::open(history)
         .with_context(|| format!("cannot open {}", history.display()))?;
     let verdict = check::check(&history::read(file)?);
-    println!("{}", report::verdict(&verdict));
+    println!("{verdict}");
     Ok(verdict.violations.is_empty())
 }

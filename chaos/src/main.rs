@@ -3,7 +3,11 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::{Parser, Subcommand};
-use muster_chaos::{Options, bugs, compare, kill_daemon, managers, run, scale};
+use muster_chaos::{
+    bugs, compare,
+    run::{self, Preset, PresetOptions},
+    scale,
+};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -26,13 +30,13 @@ enum Command {
     /// Measure three managers with many simulated agents; needs root
     Scale(scale::ScaleOptions),
     /// Kill a daemon with SIGKILL at random moments while clients write through it
-    KillDaemon(Options),
+    KillDaemon(PresetOptions),
     /// Kill a random one of three managers while clients write through all of them
-    KillManager(Options),
+    KillManager(PresetOptions),
     /// Pause a random one of three managers while clients write, and resume it later
-    PauseManager(Options),
+    PauseManager(PresetOptions),
     /// Cut a random one of three managers off the network, in one direction or both; needs root
-    Partition(Options),
+    Partition(PresetOptions),
     /// Check the history of an earlier run
     Check {
         /// The run's history.jsonl
@@ -53,24 +57,15 @@ fn main() -> ExitCode {
 
 /// Returns whether the run passed.
 fn run(command: Command) -> anyhow::Result<bool> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?;
     match command {
         Command::Run(options) => run::run(&options),
-        Command::Bugs(options) => bugs::run(&options, &runtime),
+        Command::Bugs(options) => bugs::run(&options, &tokio::runtime::Runtime::new()?),
         Command::Compare(options) => compare::run(&options).map(|()| true),
         Command::Scale(options) => scale::run(&options),
-        Command::KillDaemon(options) => runtime.block_on(kill_daemon::run(&options)),
-        Command::KillManager(options) => {
-            runtime.block_on(managers::run(managers::FaultKind::Kill, &options))
-        }
-        Command::PauseManager(options) => {
-            runtime.block_on(managers::run(managers::FaultKind::Pause, &options))
-        }
-        Command::Partition(options) => {
-            runtime.block_on(managers::run(managers::FaultKind::Partition, &options))
-        }
+        Command::KillDaemon(options) => Preset::KillDaemon.run(&options),
+        Command::KillManager(options) => Preset::KillManager.run(&options),
+        Command::PauseManager(options) => Preset::PauseManager.run(&options),
+        Command::Partition(options) => Preset::Partition.run(&options),
         Command::Check { history } => muster_chaos::check(&history),
     }
 }

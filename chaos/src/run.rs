@@ -1,12 +1,16 @@
 //! Chaos on the whole product. Rounds of planned changes and of faults alternate while clients use the
 //! cluster. After each round, the cluster must converge. All checks read processes and responses, and take
 //! Muster's own reports only as claims to compare with these.
+//!
+//! The same driver runs the presets, which have managers alone and simulated containers.
 
 mod checks;
 mod clients;
+mod driver;
 mod faults;
 mod operations;
 mod page;
+mod presets;
 mod record;
 mod rounds;
 mod services;
@@ -15,23 +19,18 @@ use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
-    thread,
+    sync::Mutex,
 };
 
 use anyhow::{Context, Result, ensure};
 
+pub use self::presets::{Preset, PresetOptions};
 use self::{
-    faults::Fault,
-    operations::Operation,
-    record::{Invariant, Recorder},
+    driver::Scenario, faults::Fault, operations::Operation, record::Recorder,
     services::DesiredState,
 };
 use crate::{
-    lab::{self, Disk, Lab, Software},
+    lab::{self, Disk, Lab, Machine, Software},
     options,
 };
 
@@ -156,7 +155,6 @@ struct Run {
     recorder: Recorder,
     desired: Mutex<DesiredState>,
     logs: PathBuf,
-    stopped: AtomicBool,
 }
 
 /// Returns whether the run passed. The calling thread loses its network.
@@ -178,7 +176,6 @@ pub fn run(options: &RunOptions) -> Result<bool> {
         recorder: Recorder::new(),
         desired: Mutex::default(),
         logs,
-        stopped: AtomicBool::new(false),
     };
     let binary = run.lab.import(&binary, "current")?;
     let pristine = run.boot(options, &selection, &binary).with_context(|| {
@@ -191,22 +188,14 @@ pub fn run(options: &RunOptions) -> Result<bool> {
         .execute(options, &selection, seed, &binary)
         .and_then(|()| checks::leftovers::check(&run, &pristine))
     {
-        let invariant = error
-            .downcast_ref()
-            .copied()
-            .unwrap_or(Invariant::Completion);
-        run.recorder.violation(
-            invariant,
-            format!("{error:#}").trim_start_matches(&format!("{invariant}: ")),
-        );
+        driver::record_failure(&run, &error);
         run.save_state("after the violation");
     }
     checks::histories(&run, options.soak);
-    let record = run.recorder.record();
-    let page = out.join("index.html");
-    fs::write(&page, page::render(&record, seed))?;
-    println!("{}timeline: {}", record.summary(), page.display());
-    if record.violations.is_empty() {
+    let (summary, page) = (run.recorder.record().summary(), out.join("index.html"));
+    let passed = driver::conclude(&run, seed, &summary, &page)?;
+    println!("{summary}timeline: {}", page.display());
+    if passed {
         fs::remove_dir_all(&run.logs)?;
         println!("passed with seed {seed}");
     } else {
@@ -215,15 +204,32 @@ pub fn run(options: &RunOptions) -> Result<bool> {
             run.logs.display()
         );
     }
-    Ok(record.violations.is_empty())
+    Ok(passed)
 }
 
-/// Stops the clients, also after a panic.
-struct StopOnDrop<'a>(&'a AtomicBool);
+impl Scenario for Run {
+    type Host = Machine;
 
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
+    fn identify(host: &Machine) -> (usize, &str) {
+        (host.index, &host.name)
+    }
+
+    fn recorder(&self) -> &Recorder {
+        &self.recorder
+    }
+
+    fn converge(&self) -> Result<()> {
+        checks::convergence::wait(self)
+    }
+
+    fn logs(&self) -> Vec<(String, String)> {
+        let log = |Machine { name, .. }: &Machine| {
+            let read =
+                |file| fs::read(self.logs.join(format!("{name}-{file}"))).unwrap_or_default();
+            let log = ["muster.log", "state.txt"].map(read).concat();
+            (name.clone(), String::from_utf8_lossy(&log).into_owned())
+        };
+        self.lab.machines.iter().map(log).collect()
     }
 }
 
@@ -261,9 +267,7 @@ impl Run {
             faults::upgrade::prepare(self)?;
         }
         services::create(self)?;
-        thread::scope(|scope| {
-            let _stop = StopOnDrop(&self.stopped);
-            clients::start(self, scope)?;
+        driver::with_clients(clients::all(self)?, || {
             if selection.upgrade {
                 faults::upgrade::upgrade(self, binary)?;
             }

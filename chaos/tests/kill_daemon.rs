@@ -9,7 +9,8 @@ use std::{
 };
 
 /// Keeps one file for each service, with one line for each update. `FAULT=forget` empties the files
-/// when the daemon starts again. `FAULT=panic` logs a panic and continues.
+/// when the daemon starts again. `FAULT=panic` logs a panic and continues. `FAULT=exit` exits when the
+/// daemon starts again. `FAULT=signal` sends SIGTERM to the run when a client writes, and lets that command hang.
 const STAND_IN: &str = r#"#!/bin/sh
 set -eu
 if [ "$1" = daemon ]; then
@@ -22,6 +23,10 @@ if [ "$1" = daemon ]; then
     fi
     if [ "${FAULT:-}" = panic ]; then
         echo "thread 'leader' panicked at manager/src/leader.rs:1:1:" >&2
+    fi
+    if [ -d "$data" ] && [ "${FAULT:-}" = exit ]; then
+        echo "the log is damaged" >&2
+        exit 3
     fi
     mkdir -p "$data"
     echo $$ >"$socket.pid"
@@ -38,6 +43,10 @@ for name in "$@"; do :; done
 case "$1 ${2:-}" in
     'init ') ;;
     'service create')
+        if [ "${FAULT:-}" = signal ]; then
+            kill -TERM $PPID
+            exec sleep 600
+        fi
         name=$(echo "$*" | sed 's/.*--name \([^ ]*\).*/\1/')
         (set -C; : >"$data/$name") 2>/dev/null || { echo "a service named $name exists already" >&2; exit 1; } ;;
     'service update')
@@ -165,4 +174,32 @@ fn lost_writes_fail_the_run_and_a_later_check_of_its_history() {
     );
     assert_eq!(again.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&again.stdout).contains("but it must be present with K"));
+}
+
+/// Returns the directory that the error of a run names.
+fn kept_after_error(said: &str) -> PathBuf {
+    let (_, rest) = said.split_once("logs kept in ").expect(said);
+    rest.split_once(": ").expect(said).0.into()
+}
+
+#[test]
+fn a_daemon_that_exits_by_itself_stops_the_run() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (output, said) = kill_daemon(dir.path(), "exit");
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(
+        said.contains("exited by itself (exit status: 3); the end of its log:\nthe log is damaged"),
+        "{said}"
+    );
+    let page = fs::read_to_string(kept_after_error(&said).join("index.html")).expect("a page");
+    assert!(page.contains("<b>completion</b>"), "{page}");
+}
+
+#[test]
+fn a_signal_stops_the_run_and_its_daemon() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (output, said) = kill_daemon(dir.path(), "signal");
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(said.contains("interrupted by a signal"), "{said}");
+    assert_daemon_is_gone(&kept_after_error(&said));
 }

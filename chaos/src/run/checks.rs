@@ -7,8 +7,6 @@ mod linearizability;
 pub(super) mod rows;
 pub(super) mod usage;
 
-use std::fs;
-
 use super::{
     Run, Selection,
     clients::requests::Entry,
@@ -34,20 +32,6 @@ pub(super) fn histories(run: &Run, is_soak: bool) {
     report(run, Invariant::ExactlyOnce, executions::check);
     if is_soak {
         report(run, Invariant::FlatUsage, usage::check);
-    }
-    for machine in &run.lab.machines {
-        let mut log =
-            fs::read(run.logs.join(format!("{}-muster.log", machine.name))).unwrap_or_default();
-        log.extend(
-            fs::read(run.logs.join(format!("{}-state.txt", machine.name))).unwrap_or_default(),
-        );
-        for line in String::from_utf8_lossy(&log)
-            .lines()
-            .filter(|line| line.contains("panicked at"))
-        {
-            run.recorder
-                .violation(Invariant::NoPanic, &format!("{}: {line}", machine.name));
-        }
     }
 }
 

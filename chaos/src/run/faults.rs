@@ -29,10 +29,11 @@ use anyhow::{Result, anyhow};
 
 use super::{
     Run,
+    driver::Scenario,
     operations::{self, Operation},
     record::SpanKind,
 };
-use crate::lab::{HOSTS, Machine, Process, ProcessKind, Software};
+use crate::lab::{HOSTS, Process, ProcessKind, Software};
 
 /// Time for which a fault waits for its process. That of a backup starts with the operation.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -69,13 +70,13 @@ pub(super) static ALL: &[Fault] = &[
 ];
 
 #[derive(Debug)]
-pub(super) struct Fault {
+pub(super) struct Fault<S: Scenario = Run> {
     pub name: &'static str,
     pub victim: Victim,
     /// It can restart processes or expire data, which would hide a leak from a soak.
     pub restarts: bool,
     /// Returns `None` if the fault has missed its process.
-    inject: for<'a> fn(&'a Strike<'a>) -> Result<Option<Undo<'a>>>,
+    pub inject: for<'a> fn(&'a Strike<'a, S>) -> Result<Option<Undo<'a>>>,
 }
 
 /// The hosts that a fault can hit.
@@ -90,21 +91,21 @@ pub(super) enum Victim {
 
 /// One use of a fault.
 #[derive(Debug)]
-pub(super) struct Strike<'a> {
-    pub run: &'a Run,
-    pub host: &'a Machine,
+pub(super) struct Strike<'a, S: Scenario = Run> {
+    pub run: &'a S,
+    pub host: &'a S::Host,
     pub victim: Victim,
     /// A random number, which selects the variant.
     pub choice: usize,
 }
 
-type Undo<'a> = Box<dyn FnOnce() -> Result<()> + 'a>;
+pub(super) type Undo<'a> = Box<dyn FnOnce() -> Result<()> + 'a>;
 
-fn undo<'a>(undo: impl FnOnce() -> Result<()> + 'a) -> Result<Option<Undo<'a>>> {
+pub(super) fn undo<'a>(undo: impl FnOnce() -> Result<()> + 'a) -> Result<Option<Undo<'a>>> {
     Ok(Some(Box::new(undo)))
 }
 
-impl Fault {
+impl<S: Scenario> Fault<S> {
     pub(super) fn fits(&self, software: Software) -> bool {
         let absent = if software == Software::Embedded {
             ProcessKind::DockerEngine
@@ -126,13 +127,13 @@ impl Fault {
     /// Injects the fault, and undoes it after `hold`. Returns whether it has happened.
     pub(super) fn apply(
         &self,
-        strike: &Strike<'_>,
+        strike: &Strike<'_, S>,
         hold: impl FnOnce() -> Result<()>,
     ) -> Result<bool> {
-        let recorder = &strike.run.recorder;
-        let host = (self.victim != Victim::Registry).then_some(strike.host);
-        let title = host.map_or(self.name.to_owned(), |host| {
-            format!("{} {}", self.name, host.name)
+        let recorder = strike.run.recorder();
+        let host = (self.victim != Victim::Registry).then(|| S::identify(strike.host));
+        let title = host.map_or(self.name.to_owned(), |(_, name)| {
+            format!("{} {name}", self.name)
         });
         let began = recorder.now();
         recorder.print(&format!("fault: {title}"));
@@ -144,7 +145,7 @@ impl Fault {
         recorder.span(
             SpanKind::Fault,
             self.name,
-            host.map(|host| host.index),
+            host.map(|(index, _)| index),
             began,
         );
         result?;

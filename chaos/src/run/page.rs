@@ -28,8 +28,13 @@ struct Timeline {
     y: f64,
 }
 
-pub(super) fn render(record: &Record, seed: u64) -> String {
-    let seconds = record.tasks.last().map_or(1.0, |(at, _)| *at);
+pub(super) fn render(record: &Record, seed: u64, summary: &str) -> String {
+    let sampled = record.tasks.last().map_or(1.0, |(at, _)| *at);
+    let seconds = record
+        .spans
+        .iter()
+        .map(|span| span.ended)
+        .fold(sampled, f64::max);
     let mut timeline = Timeline {
         svg: Svg::default(),
         seconds,
@@ -49,28 +54,10 @@ pub(super) fn render(record: &Record, seed: u64) -> String {
         "Operations",
         &[SpanKind::Planned, SpanKind::Disturbed, SpanKind::Recovery],
     );
-    timeline.heading("Leader");
-    for term in record
-        .leaders
-        .chunk_by(|a, b| a.1 == b.1)
-        .filter(|term| term[0].1.is_some())
-    {
-        timeline.bar(term[0].0, term[term.len() - 1].0, term[0].1, "leader");
+    // Presets have no observer.
+    if !record.tasks.is_empty() {
+        timeline.samples(record);
     }
-    timeline.y += ROW;
-    let tasks = |host: usize| {
-        (
-            format!("host{}", host + 1),
-            COLOURS[host],
-            record
-                .tasks
-                .iter()
-                .map(|(at, tasks)| (*at, tasks[host] as f64))
-                .collect(),
-        )
-    };
-    timeline.chart("Tasks by host", (0..HOSTS).map(tasks).collect());
-    timeline.requests(&record.requests);
     let mut table = String::new();
     for (resource, series) in &record.usage {
         let colour = |name: &str| {
@@ -109,7 +96,7 @@ pub(super) fn render(record: &Record, seed: u64) -> String {
         } else {
             "failed"
         },
-        summary = escape(&record.summary()),
+        summary = escape(summary),
         table = escape(&table),
         timeline = timeline.svg.finish(LEFT + PLOT + 50.0, timeline.y + ROW)
     )
@@ -174,6 +161,31 @@ impl Timeline {
             }
             self.y += ROW;
         }
+    }
+
+    fn samples(&mut self, record: &Record) {
+        self.heading("Leader");
+        for term in record
+            .leaders
+            .chunk_by(|a, b| a.1 == b.1)
+            .filter(|term| term[0].1.is_some())
+        {
+            self.bar(term[0].0, term[term.len() - 1].0, term[0].1, "leader");
+        }
+        self.y += ROW;
+        let tasks = |host: usize| {
+            (
+                format!("host{}", host + 1),
+                COLOURS[host],
+                record
+                    .tasks
+                    .iter()
+                    .map(|(at, tasks)| (*at, tasks[host] as f64))
+                    .collect(),
+            )
+        };
+        self.chart("Tasks by host", (0..HOSTS).map(tasks).collect());
+        self.requests(&record.requests);
     }
 
     fn chart(&mut self, title: &str, series: Vec<Series>) {

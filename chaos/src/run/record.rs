@@ -3,12 +3,20 @@
 use std::{
     collections::BTreeMap,
     fmt,
+    fs::File,
+    io::Write,
+    path::Path,
     sync::{Mutex, MutexGuard},
     time::{Instant, SystemTime, UNIX_EPOCH},
 };
 
+use anyhow::{Context, Result};
+
 use super::clients::requests::Entry;
-use crate::lab::{HOSTS, lock};
+use crate::{
+    history::{self, Event},
+    lab::{HOSTS, lock},
+};
 
 /// Violations of one invariant that are kept. One cause can fail thousands of requests.
 const VIOLATIONS_MAX: usize = 10;
@@ -17,6 +25,7 @@ const VIOLATIONS_MAX: usize = 10;
 pub(super) enum Invariant {
     Durability,
     Linearizability,
+    History,
     SingleWriter,
     Generation,
     ExactlyOnce,
@@ -35,6 +44,7 @@ impl fmt::Display for Invariant {
         f.write_str(match self {
             Self::Durability => "durability",
             Self::Linearizability => "linearizability",
+            Self::History => "history",
             Self::SingleWriter => "single-writer",
             Self::Generation => "generation",
             Self::ExactlyOnce => "exactly-once",
@@ -55,6 +65,8 @@ pub(super) enum SpanKind {
     Fault,
     /// From the undo of the faults until the cluster has converged.
     Recovery,
+    /// From the undo of the faults until each manager of a preset responds.
+    Restart,
     /// An operation without faults, until the cluster has converged.
     Planned,
     /// An operation during faults.
@@ -164,6 +176,11 @@ impl Record {
         self.spans.iter().filter(move |span| span.kind == kind)
     }
 
+    pub(super) fn violations_of(&self, invariant: Invariant) -> impl Iterator<Item = &String> {
+        let violations = self.violations.iter();
+        violations.filter_map(move |(of, message)| (*of == invariant).then_some(message))
+    }
+
     pub(super) fn summary(&self) -> String {
         let counts = |kind| {
             let mut counts = BTreeMap::<_, usize>::new();
@@ -202,6 +219,13 @@ impl Record {
 pub(super) struct Recorder {
     began: Instant,
     record: Mutex<Record>,
+    files: Option<Mutex<RecordFiles>>,
+}
+
+#[derive(Debug)]
+struct RecordFiles {
+    history: File,
+    progress: File,
 }
 
 impl Recorder {
@@ -216,7 +240,32 @@ impl Recorder {
                 origin,
                 ..Record::default()
             }),
+            files: None,
         }
+    }
+
+    /// Creates a recorder that keeps a history, and writes its progress to a file instead of the terminal.
+    pub(super) fn in_files(dir: &Path) -> Result<Self> {
+        let create = |name| {
+            let path = dir.join(name);
+            File::create_new(&path).with_context(|| format!("cannot create {}", path.display()))
+        };
+        let files = RecordFiles {
+            history: create(history::FILE)?,
+            progress: create("progress.log")?,
+        };
+        Ok(Self {
+            files: Some(Mutex::new(files)),
+            ..Self::new()
+        })
+    }
+
+    /// Appends an event to the history.
+    pub(super) fn event(&self, event: &Event) -> Result<()> {
+        let line = serde_json::to_string(event)? + "\n";
+        let files = self.files.as_ref().context("this run has no history")?;
+        let written = lock(files).history.write_all(line.as_bytes());
+        written.context("cannot write the history")
     }
 
     pub(super) fn now(&self) -> f64 {
@@ -230,7 +279,12 @@ impl Recorder {
     /// Prints progress, with the time of day as in the daemons' logs.
     pub(super) fn print(&self, message: &str) {
         let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
-        println!("{} {:6.1} s  {message}", &time[11..21], self.now());
+        let line = format!("{} {:6.1} s  {message}\n", &time[11..21], self.now());
+        match &self.files {
+            // No check reads the progress.
+            Some(files) => drop(lock(files).progress.write_all(line.as_bytes())),
+            None => print!("{line}"),
+        }
     }
 
     /// Records a span that is over now.
@@ -246,14 +300,46 @@ impl Recorder {
     }
 
     pub(super) fn violation(&self, invariant: Invariant, message: &str) {
-        let violations = &mut self.record().violations;
-        let known: Vec<_> = violations
-            .iter()
-            .filter(|(known, _)| *known == invariant)
-            .collect();
-        if known.len() < VIOLATIONS_MAX && known.iter().all(|(_, known)| known != message) {
+        let mut record = self.record();
+        let known: Vec<_> = record.violations_of(invariant).collect();
+        if known.len() < VIOLATIONS_MAX && known.iter().all(|known| *known != message) {
             self.print(&format!("violation of {invariant}: {message}"));
-            violations.push((invariant, message.to_owned()));
+            record.violations.push((invariant, message.to_owned()));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{history::DaemonPhase, model};
+
+    #[test]
+    fn recorded_events_are_read_back_in_order() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let recorder = Recorder::in_files(dir.path()).expect("the directory is empty");
+        let events = [
+            Event::Invoke {
+                call: 1,
+                service: "w1".into(),
+                write: model::Write::SetEnv {
+                    key: "K".into(),
+                    value: "1".into(),
+                },
+            },
+            Event::Killed {
+                round: 1,
+                moment: DaemonPhase::Starting,
+            },
+        ];
+        for event in &events {
+            recorder.event(event).expect("written");
+        }
+        let file = File::open(dir.path().join(history::FILE)).expect("it is there");
+        assert_eq!(history::read(file).expect("it is whole"), events);
+        assert!(
+            Recorder::in_files(dir.path()).is_err(),
+            "a history is never overwritten"
+        );
     }
 }

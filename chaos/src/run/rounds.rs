@@ -8,11 +8,12 @@ use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use super::{
     Run, RunOptions, Selection,
     checks::{self, convergence},
+    driver,
     faults::{self, Fault, Strike, Victim},
     operations::{self, Operation, Operator},
     record::SpanKind,
 };
-use crate::lab::{self, HOSTS, ProcessKind, until};
+use crate::lab::{HOSTS, Machine, ProcessKind, until};
 
 /// Durations of faults: shorter than the lease, about as long, longer than a failover, and longer than the
 /// timeouts of connections. A run whose time is over uses only the first three.
@@ -22,14 +23,14 @@ const SOAK_REST: Duration = Duration::from_secs(20);
 /// Limit for faults that are dealt again because their process was gone.
 const MISSES_MAX: usize = 10;
 
-struct Deck<T> {
+pub(super) struct Deck<T> {
     all: Vec<T>,
     left: Vec<T>,
     shuffles: usize,
 }
 
 impl<T: Copy> Deck<T> {
-    fn new(all: Vec<T>) -> Self {
+    pub(super) fn new(all: Vec<T>) -> Self {
         Self {
             all,
             left: Vec::new(),
@@ -38,7 +39,7 @@ impl<T: Copy> Deck<T> {
     }
 
     /// Draws the next card that fits.
-    fn draw(&mut self, rng: &mut StdRng, fits: impl Fn(&T) -> bool) -> Option<T> {
+    pub(super) fn draw(&mut self, rng: &mut StdRng, fits: impl Fn(&T) -> bool) -> Option<T> {
         if self.left.is_empty() {
             self.left.clone_from(&self.all);
             self.left.shuffle(rng);
@@ -277,27 +278,18 @@ impl<'a> Dealer<'a> {
                     result
                 })
             });
-            let struck = lab::each(&strikes, |(fault, strike)| {
-                if fault.operation().is_none() {
-                    thread::sleep(lead);
+            let hold = |host: &Machine| {
+                if is_failover {
+                    return convergence::failover(run, host);
                 }
-                fault.apply(strike, || {
-                    if is_failover {
-                        convergence::failover(run, strike.host)
-                    } else {
-                        thread::sleep(lasts);
-                        Ok(())
-                    }
+                thread::sleep(lasts);
+                Ok(())
+            };
+            driver::disturb(run, &strikes, lead, hold, || {
+                operating.map_or(Ok(()), |thread| {
+                    thread.join().expect("an operation does not panic")
                 })
-            })?;
-            let began = run.recorder.now();
-            operating.map_or(Ok(()), |thread| {
-                thread.join().expect("an operation does not panic")
-            })?;
-            convergence::wait(run)?;
-            run.recorder
-                .span(SpanKind::Recovery, "recovery", None, began);
-            anyhow::Ok(struck)
+            })
         })?;
         for ((fault, _), has_struck) in strikes.iter().zip(struck) {
             if !has_struck && self.misses < MISSES_MAX {

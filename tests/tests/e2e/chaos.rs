@@ -2,9 +2,8 @@
 
 use clap::Parser;
 use muster_chaos::{
-    Options, kill_daemon, lab,
-    managers::{self, FaultKind},
-    run::RunOptions,
+    lab,
+    run::{Preset, PresetOptions, RunOptions},
     scale::ScaleOptions,
 };
 use muster_lab::{hosts, require};
@@ -13,58 +12,39 @@ use muster_tests::{
     released::{self, ReleasedBinary},
 };
 
-fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .expect("a runtime")
-}
-
-fn options(rounds: u32) -> Options {
-    Options {
+fn no_write_is_lost(preset: Preset, rounds: u32) {
+    let options = PresetOptions {
         rounds,
         clients: 3,
         seed: Some(1),
         muster: Some(binary().into()),
         keep: false,
-    }
+    };
+    assert!(
+        preset.run(&options).expect("the run completes"),
+        "a write was lost or a service did not settle; see output.log"
+    );
 }
 
 #[muster_lab::test(gate)]
 fn a_daemon_killed_while_clients_write_loses_no_acknowledged_write() {
-    let kept_its_word = runtime()
-        .block_on(kill_daemon::run(&options(5)))
-        .expect("the run completes");
-    assert!(
-        kept_its_word,
-        "a write was lost or a service did not settle; see output.log"
-    );
-}
-
-fn managers_stay_consistent(kind: FaultKind, rounds: u32) {
-    let kept_their_word = runtime()
-        .block_on(managers::run(kind, &options(rounds)))
-        .expect("the run completes");
-    assert!(
-        kept_their_word,
-        "a write was lost or a service did not settle; see output.log"
-    );
+    no_write_is_lost(Preset::KillDaemon, 5);
 }
 
 #[muster_lab::test(full, failover)]
 fn managers_killed_while_clients_write_lose_no_acknowledged_write() {
-    managers_stay_consistent(FaultKind::Kill, 4);
+    no_write_is_lost(Preset::KillManager, 4);
 }
 
 #[muster_lab::test(full, failover)]
 fn managers_paused_while_clients_write_lose_no_acknowledged_write() {
-    managers_stay_consistent(FaultKind::Pause, 2);
+    no_write_is_lost(Preset::PauseManager, 2);
 }
 
 #[muster_lab::test(full, failover)]
 fn managers_cut_off_while_clients_write_lose_no_acknowledged_write() {
     require!(hosts::present());
-    managers_stay_consistent(FaultKind::Partition, 4);
+    no_write_is_lost(Preset::Partition, 4);
 }
 
 fn invariants_hold(flags: &[&str]) {

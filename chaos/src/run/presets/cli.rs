@@ -1,11 +1,23 @@
 //! Runs the command line of the `muster` under test and classifies its responses for a client that
 //! must not make assumptions.
 
-use std::{collections::BTreeMap, path::PathBuf, process::Stdio, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    process::{Output, Stdio},
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
-use tokio::{process::Command, time::timeout};
+use tokio::{
+    process::Command,
+    runtime::{Builder, Runtime},
+    signal::unix::{SignalKind, signal},
+    sync::watch,
+    time::timeout,
+};
 
 use crate::{
     history::Progress,
@@ -20,15 +32,24 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(150);
 const EXIT_USAGE: i32 = 2;
 /// Maximum number of services in one `inspect` so that command lines do not grow without limit.
 const INSPECTED_AT_ONCE: usize = 50;
+const INTERRUPTED: &str = "interrupted by a signal; the daemons were killed";
 
 #[derive(Clone, Debug)]
-pub(crate) struct MusterCli {
+pub(super) struct MusterCli {
     pub binary: PathBuf,
     pub socket: PathBuf,
+    pub runner: Arc<CommandRunner>,
+}
+
+/// Runs commands with a timeout. After SIGINT or SIGTERM they all fail, so the run stops and kills its daemons.
+#[derive(Debug)]
+pub(super) struct CommandRunner {
+    runtime: Runtime,
+    interrupted: watch::Receiver<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum CommandOutcome {
+pub(super) enum CommandOutcome {
     Done(String),
     Rejected(WriteError, String),
     Unknown(String),
@@ -36,18 +57,57 @@ pub(crate) enum CommandOutcome {
 
 /// A line of `service ls`.
 #[derive(Clone, Debug)]
-pub(crate) struct ServiceRow {
+pub(super) struct ServiceRow {
     pub name: String,
     /// Running and wanted tasks, such as `1/1`.
     pub replicas: String,
 }
 
+impl CommandRunner {
+    pub(super) fn new() -> anyhow::Result<Self> {
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()?;
+        let (notify, interrupted) = watch::channel(false);
+        for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
+            let _context = runtime.enter();
+            let (mut signal, notify) = (signal(kind)?, notify.clone());
+            runtime.spawn(async move {
+                signal.recv().await;
+                notify.send_replace(true);
+            });
+        }
+        Ok(Self {
+            runtime,
+            interrupted,
+        })
+    }
+
+    pub(super) fn ensure_not_interrupted(&self) -> anyhow::Result<()> {
+        ensure!(!*self.interrupted.borrow(), INTERRUPTED);
+        Ok(())
+    }
+
+    /// Returns `None` after the timeout.
+    fn output(&self, command: &mut Command) -> anyhow::Result<Option<Output>> {
+        let mut interrupted = self.interrupted.clone();
+        let program = PathBuf::from(command.as_std().get_program());
+        command.stdin(Stdio::null()).kill_on_drop(true);
+        self.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                _ = interrupted.wait_for(|interrupted| *interrupted) => bail!(INTERRUPTED),
+                output = timeout(RESPONSE_TIMEOUT, command.output()) => {
+                    output.ok().transpose().with_context(|| format!("cannot run {}", program.display()))
+                }
+            }
+        })
+    }
+}
+
 impl MusterCli {
-    pub(crate) async fn write(
-        &self,
-        service: &str,
-        write: &Write,
-    ) -> anyhow::Result<CommandOutcome> {
+    pub(super) fn write(&self, service: &str, write: &Write) -> anyhow::Result<CommandOutcome> {
         match write {
             // The tasks of the service fail whenever the daemon dies. This must neither undo an
             // update nor slow down what follows.
@@ -63,23 +123,19 @@ impl MusterCli {
                 ];
                 let create = ["service", "create", "--name", service];
                 self.run(&[&create[..], &flags[..], &["sim:1"]].concat())
-                    .await
             }
             Write::SetEnv { key, value } => {
                 let pair = format!("{key}={value}");
                 self.run(&["service", "update", "--detach", "--env-add", &pair, service])
-                    .await
             }
-            Write::Remove => self.run(&["service", "rm", service]).await,
+            Write::Remove => self.run(&["service", "rm", service]),
         }
     }
 
     /// Returns the progress of this manager's own copy of the state, without querying another
     /// manager.
-    pub(crate) async fn copy(&self) -> anyhow::Result<Progress> {
-        let shown = self
-            .query(&["info", "--state-digest", "--format", "json"])
-            .await?;
+    pub(super) fn copy(&self) -> anyhow::Result<Progress> {
+        let shown = self.query(&["info", "--state-digest", "--format", "json"])?;
         let object = objects(&shown)?.pop().context("`info` shows nothing")?;
         let applied = object
             .pointer("/State/AppliedIndex")
@@ -91,8 +147,8 @@ impl MusterCli {
         })
     }
 
-    pub(crate) async fn list(&self) -> anyhow::Result<Vec<ServiceRow>> {
-        let rows = objects(&self.query(&["service", "ls", "--format", "json"]).await?)?;
+    pub(super) fn list(&self) -> anyhow::Result<Vec<ServiceRow>> {
+        let rows = objects(&self.query(&["service", "ls", "--format", "json"])?)?;
         rows.iter()
             .map(|row| {
                 Ok(ServiceRow {
@@ -104,23 +160,16 @@ impl MusterCli {
     }
 
     /// Returns all services with their environment.
-    pub(crate) async fn services(&self) -> anyhow::Result<BTreeMap<String, Env>> {
-        let names: Vec<String> = self
-            .list()
-            .await?
-            .into_iter()
-            .map(|listed| listed.name)
-            .collect();
+    pub(super) fn services(&self) -> anyhow::Result<BTreeMap<String, Env>> {
+        let names: Vec<String> = self.list()?.into_iter().map(|listed| listed.name).collect();
         let mut services = BTreeMap::new();
         for names in names.chunks(INSPECTED_AT_ONCE) {
             let inspect = ["service", "inspect", "--format", "json"].into_iter();
-            let output = self
-                .query(
-                    &inspect
-                        .chain(names.iter().map(String::as_str))
-                        .collect::<Vec<_>>(),
-                )
-                .await?;
+            let output = self.query(
+                &inspect
+                    .chain(names.iter().map(String::as_str))
+                    .collect::<Vec<_>>(),
+            )?;
             for service in objects(&output)? {
                 services.insert(text(&service, "/Spec/Name")?, env(&service)?);
             }
@@ -135,8 +184,8 @@ impl MusterCli {
     }
 
     /// Runs a command that must succeed and returns its output.
-    pub(crate) async fn query(&self, args: &[&str]) -> anyhow::Result<String> {
-        match self.run(args).await? {
+    pub(super) fn query(&self, args: &[&str]) -> anyhow::Result<String> {
+        match self.run(args)? {
             CommandOutcome::Done(output) => Ok(output),
             CommandOutcome::Rejected(_, text) | CommandOutcome::Unknown(text) => {
                 bail!("`muster {}` failed: {text}", args.join(" "))
@@ -144,19 +193,17 @@ impl MusterCli {
         }
     }
 
-    pub(crate) async fn run(&self, args: &[&str]) -> anyhow::Result<CommandOutcome> {
+    pub(super) fn run(&self, args: &[&str]) -> anyhow::Result<CommandOutcome> {
         let mut command = Command::new(&self.binary);
         command
             .arg("--host")
             .arg(format!("unix://{}", self.socket.display()))
             .args(args);
-        command.stdin(Stdio::null()).kill_on_drop(true);
-        let Ok(output) = timeout(RESPONSE_TIMEOUT, command.output()).await else {
+        let Some(output) = self.runner.output(&mut command)? else {
             return Ok(CommandOutcome::Unknown(format!(
                 "no response within {RESPONSE_TIMEOUT:?}"
             )));
         };
-        let output = output.with_context(|| format!("cannot run {}", self.binary.display()))?;
         let errors = String::from_utf8_lossy(&output.stderr).trim().to_owned();
         match output.status.code() {
             Some(0) => Ok(CommandOutcome::Done(

@@ -2,9 +2,9 @@
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
+use super::{cli::CommandOutcome, cluster::SimulatedCluster};
 use crate::{
-    cli::{CommandOutcome, MusterCli},
-    history::{Event, Recorder},
+    history::Event,
     model::{Write, WriteError},
 };
 
@@ -13,7 +13,7 @@ use crate::{
 const SERVICES_MAX: usize = 12;
 
 #[derive(Debug)]
-pub(crate) struct Client {
+pub(super) struct Client {
     number: u32,
     rng: StdRng,
     /// Services that were created and not removed, as far as this client knows.
@@ -24,7 +24,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(number: u32, seed: u64) -> Self {
+    pub(super) fn new(number: u32, seed: u64) -> Self {
         let rng =
             StdRng::seed_from_u64(seed ^ u64::from(number).wrapping_mul(0x9E37_79B9_7F4A_7C15));
         Self {
@@ -37,23 +37,19 @@ impl Client {
         }
     }
 
-    pub(crate) fn number(&self) -> u32 {
-        self.number
-    }
-
     /// Sends one write through one of several daemons. Records the call before it and the response
     /// after it.
-    pub(crate) async fn write(
-        &mut self,
-        endpoints: &[MusterCli],
-        history: &Recorder,
-    ) -> anyhow::Result<()> {
-        let muster = &endpoints[self.rng.random_range(0..endpoints.len())];
+    pub(super) fn write(&mut self, run: &SimulatedCluster, call: u64) -> anyhow::Result<()> {
+        let muster = &run.managers[self.rng.random_range(0..run.managers.len())].muster;
         let (service, write) = self.draw();
-        let call = history.invoke(&service, &write)?;
-        let response = muster.write(&service, &write).await?;
+        run.recorder.event(&Event::Invoke {
+            call,
+            service: service.clone(),
+            write: write.clone(),
+        })?;
+        let response = muster.write(&service, &write)?;
         self.learn(service, &write, &response);
-        history.record(&match response {
+        run.recorder.event(&match response {
             CommandOutcome::Done(_) => Event::Ok { call },
             CommandOutcome::Rejected(rejection, text) => Event::Rejected {
                 call,
