@@ -6,6 +6,7 @@ mod turn;
 use std::{fs, path::PathBuf};
 
 use anyhow::{Context, Result, bail};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 use crate::{
     lab::{self, Disk, Lab, Software},
@@ -36,7 +37,7 @@ pub struct CompareOptions {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=15))]
     swarm_heartbeat: u16,
     /// Measure only these, for a profile; no report is written
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', value_parser = contender())]
     only: Vec<Software>,
     /// The binary under test (default: `muster` beside this one, which `cargo run` builds)
     #[arg(long, value_name = "PATH")]
@@ -52,6 +53,14 @@ struct Figure {
     unit: &'static str,
     software: Software,
     value: f64,
+}
+
+fn contender() -> impl TypedValueParser<Value = Software> {
+    let all = [Software::Embedded, Software::Docker, Software::Swarm];
+    PossibleValuesParser::new(all.map(Software::name)).try_map(move |name| {
+        let found = all.into_iter().find(|software| software.name() == name);
+        found.ok_or("unknown software")
+    })
 }
 
 /// The calling thread loses its network.

@@ -1,37 +1,31 @@
 //! Five machines, a registry and an image of real programs, in a network without a route out.
 //! `run` and `compare` use them. The calling thread is the switch between the machines, and their client.
 
-mod http;
 mod image;
-mod machine;
-mod process;
 
 use std::{
     fs,
     net::Ipv4Addr,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread,
-    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
 use muster_lab::hosts::{self, Hosts};
-use nix::sched::{CloneFlags, unshare};
-
-pub(crate) use self::{
+pub(crate) use muster_lab::{
+    command::{output, shell},
+    hosts::isolate,
     http::Http,
-    image::Registry,
-    machine::{Disk, Machine, Software},
-    process::{Process, ProcessKind, mebibytes},
+    machine::{Disk, Machine, Process, ProcessKind, Software, mebibytes},
+    wait::{BOUND, retry as until},
 };
+
+pub(crate) use self::image::Registry;
 
 pub(crate) const HOSTS: usize = 5;
 /// The first hosts are the managers.
 pub(crate) const MANAGERS: usize = 3;
-/// Limit of a command and of a wait, and so the bound within which a cluster must converge.
-pub(crate) const BOUND: Duration = Duration::from_secs(150);
 
 #[derive(Debug)]
 pub(crate) struct Lab {
@@ -71,13 +65,6 @@ pub fn present() -> Result<(), String> {
     ))
 }
 
-/// Moves this thread, and all threads and processes that it starts, into an empty network.
-pub(crate) fn isolate() -> Result<()> {
-    unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)
-        .context("cannot create namespaces; run this command as root")?;
-    shell("mount --make-rprivate /; mkdir -p /run/netns; mount -t tmpfs netns /run/netns; ip link set lo up", &[]).map(drop)
-}
-
 impl Lab {
     /// Creates machines that are powered off. They write their logs to `logs`.
     pub(crate) fn make(logs: &Path, disk: Disk) -> Result<Self> {
@@ -96,12 +83,8 @@ impl Lab {
         let hosts = Arc::new(Hosts::make(HOSTS + 1));
         let http = Http::new()?;
         let registry = Registry::start(&hosts, HOSTS, &http, logs)?;
-        shell(
-            "printf %s \"$1\" | cc -O2 -shared -fPIC -x c - -o \"$2/clock.so\"",
-            &[include_str!("lab/clock.c"), &hosts.dir().to_string_lossy()],
-        )?;
         let machines = (0..HOSTS)
-            .map(|index| Machine::new(&hosts, index, logs, disk))
+            .map(|index| Machine::new(&hosts, index, logs, disk, hosts.address(HOSTS)))
             .collect::<Result<_>>()?;
         Ok(Self {
             machines,
@@ -172,45 +155,6 @@ impl Lab {
 
 fn role(host: usize) -> &'static str {
     if host < MANAGERS { "manager" } else { "worker" }
-}
-
-/// Runs a script with arguments outside of the machines.
-pub(crate) fn shell(script: &str, args: &[&str]) -> Result<String> {
-    output(
-        Command::new("bash")
-            .args(["-ec", script, "bash"])
-            .args(args),
-    )
-}
-
-/// Returns the output of a command that must succeed.
-pub(crate) fn output(command: &mut Command) -> Result<String> {
-    let output = command
-        .stdin(Stdio::null())
-        .output()
-        .with_context(|| format!("cannot run {}", command.get_program().display()))?;
-    let printed = String::from_utf8_lossy(&output.stdout);
-    ensure!(
-        output.status.success(),
-        "{}: {printed}{}",
-        output.status,
-        String::from_utf8_lossy(&output.stderr).trim()
-    );
-    Ok(printed.trim().to_owned())
-}
-
-/// Repeats an attempt until it succeeds. Returns its last error after [`BOUND`].
-pub(crate) fn until<T, E>(
-    interval_ms: u64,
-    mut attempt: impl FnMut() -> Result<T, E>,
-) -> Result<T, E> {
-    let began = Instant::now();
-    loop {
-        match attempt() {
-            Err(_) if began.elapsed() < BOUND => thread::sleep(Duration::from_millis(interval_ms)),
-            result => return result,
-        }
-    }
 }
 
 /// Does the work for all items at the same time.

@@ -5,6 +5,7 @@
 
 use std::{
     env,
+    ffi::OsString,
     fs::{self, File},
     io::{self, Read, Write},
     os::{fd::AsRawFd, unix::net::UnixStream},
@@ -148,22 +149,11 @@ impl DockerEngine {
 
     fn spawn(&mut self, dockerd: &mut Command) {
         let log = self.dir.join("engine.log");
-        for (flag, name) in [
-            ("--config-file", "engine.json"),
-            ("--data-root", "data"),
-            ("--exec-root", "exec"),
-            ("--pidfile", "engine.pid"),
-        ] {
-            dockerd.arg(flag).arg(self.dir.join(name));
-        }
-        if has_containerd_store() {
-            dockerd.args(["--feature", "containerd-snapshotter=true"]);
-        }
+        let files = ["engine.json", "data", "exec", "engine.pid"].map(|name| self.dir.join(name));
         let child = dockerd
             // Swarm would otherwise wait for a registry before each task, also if the host has the image.
             .env("DOCKER_SERVICE_PREFER_OFFLINE_IMAGE", "1")
-            .args(["-H", &format!("unix://{}", self.socket.display())])
-            .args(["--cgroup-parent", &self.cgroup])
+            .args(arguments(files, &self.socket, &self.cgroup))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(
@@ -186,6 +176,20 @@ impl DockerEngine {
             ping(&self.socket)
         });
     }
+}
+
+/// Returns the arguments of each `dockerd` of the lab. The files are its settings, its data directory, its runtime
+/// directory and its process id.
+pub(crate) fn arguments(files: [PathBuf; 4], socket: &Path, cgroup: &str) -> Vec<OsString> {
+    let flags = ["--config-file", "--data-root", "--exec-root", "--pidfile"];
+    let files = flags.into_iter().zip(files);
+    let host = format!("unix://{}", socket.display());
+    let store = has_containerd_store().then(|| "--feature=containerd-snapshotter=true".into());
+    files
+        .flat_map(|(flag, file)| [flag.into(), file.into()])
+        .chain(["-H", &host, "--cgroup-parent", cgroup].map(Into::into))
+        .chain(store)
+        .collect()
 }
 
 /// The engine opens its socket early, and responds once it is ready.

@@ -15,10 +15,12 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context;
 use muster_processes::{DaemonAddress, PORT};
+use nix::sched::{CloneFlags, unshare};
 
 use self::guardian::Guardian;
-use crate::require;
+use crate::{command::shell, require};
 
 /// Last byte of the first host's address. The bridge has 1.
 const FIRST: u8 = 11;
@@ -47,6 +49,13 @@ pub fn present() -> Result<(), String> {
     [["ip", "-V"], ["iptables", "-V"], ["nsenter", "--version"]]
         .iter()
         .try_for_each(|words| require::command(words))
+}
+
+/// Moves this thread, and all threads and processes that it starts, into an empty network.
+pub fn isolate() -> anyhow::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)
+        .context("cannot create namespaces; run this command as root")?;
+    shell("mount --make-rprivate /; mkdir -p /run/netns; mount -t tmpfs netns /run/netns; ip link set lo up", &[]).map(drop)
 }
 
 impl Hosts {

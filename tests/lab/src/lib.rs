@@ -6,8 +6,12 @@
 #[cfg(test)]
 extern crate self as muster_lab;
 
+pub mod command;
 pub mod docker;
 pub mod hosts;
+#[cfg(feature = "http")]
+pub mod http;
+pub mod machine;
 mod ports;
 pub mod require;
 pub mod sandbox;
@@ -17,4 +21,4 @@ pub use muster_lab_macros::test;
 pub use ports::{reserve_address, reserve_port};
 
 /// A script for `bash -ec` that runs its arguments as the first process of a machine of their own.
-pub const BOOT_SCRIPT: &str = include_str!("boot.sh");
+const BOOT_SCRIPT: &str = include_str!("boot.sh");

@@ -1,4 +1,4 @@
-//! A blocking HTTP client for services, the registry and Docker's API.
+//! A blocking HTTP client for services, registries and Docker's API.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Runtime};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
-pub(crate) struct Http {
+pub struct Http {
     pub client: Client,
     runtime: Arc<Runtime>,
 }
@@ -25,7 +25,7 @@ fn builder() -> ClientBuilder {
 
 impl Http {
     /// Creates a client that makes a connection for each request.
-    pub(crate) fn new() -> Result<Self> {
+    pub fn new() -> Result<Self> {
         // An error means that the process has a provider already.
         drop(rustls::crypto::ring::default_provider().install_default());
         let runtime = Builder::new_multi_thread()
@@ -39,21 +39,18 @@ impl Http {
     }
 
     /// Creates a client that keeps its connections.
-    pub(crate) fn with(
-        &self,
-        configure: impl FnOnce(ClientBuilder) -> ClientBuilder,
-    ) -> Result<Self> {
+    pub fn with(&self, configure: impl FnOnce(ClientBuilder) -> ClientBuilder) -> Result<Self> {
         Ok(Self {
             client: configure(builder()).build()?,
             runtime: self.runtime.clone(),
         })
     }
 
-    pub(crate) fn at_socket(&self, path: &Path) -> Result<Self> {
+    pub fn at_socket(&self, path: &Path) -> Result<Self> {
         self.with(|builder| builder.unix_socket(path))
     }
 
-    pub(crate) fn send(&self, request: RequestBuilder) -> Result<(HeaderMap, String)> {
+    pub fn send(&self, request: RequestBuilder) -> Result<(HeaderMap, String)> {
         self.runtime.block_on(async {
             let response = request.send().await?;
             let (status, headers) = (response.status(), response.headers().clone());
@@ -63,12 +60,12 @@ impl Http {
         })
     }
 
-    pub(crate) fn get(&self, url: &str) -> Result<String> {
+    pub fn get(&self, url: &str) -> Result<String> {
         Ok(self.send(self.client.get(url))?.1)
     }
 
     /// Calls Docker's API: POST with a body, and GET without.
-    pub(crate) fn api(&self, path: &str, body: Option<&Value>) -> Result<Value> {
+    pub fn api(&self, path: &str, body: Option<&Value>) -> Result<Value> {
         let url = format!("http://localhost/v1.41/{path}");
         let request = match body {
             Some(body) => self

@@ -6,7 +6,7 @@ use std::{
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ProcessKind {
+pub enum ProcessKind {
     Daemon,
     Network,
     Ingress,
@@ -19,7 +19,7 @@ pub(crate) enum ProcessKind {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Process {
+pub struct Process {
     /// The id in the machine's namespace.
     pub pid: u32,
     pub kind: ProcessKind,
@@ -29,14 +29,14 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    pub(crate) fn is_of(&self, service: &str) -> bool {
+    pub fn is_of(&self, service: &str) -> bool {
         self.name
             .split_once('@')
             .is_some_and(|(name, _)| name == service)
     }
 
     /// Returns the anonymous memory in MiB and the number of descriptors.
-    pub(crate) fn usage(&self) -> Option<(f64, f64)> {
+    pub fn usage(&self) -> Option<(f64, f64)> {
         let memory = mebibytes(&self.dir, "RssAnon:")?;
         Some((
             memory,
@@ -46,7 +46,7 @@ impl Process {
 }
 
 /// Returns a size from the status of the process with this directory.
-pub(crate) fn mebibytes(dir: &Path, field: &str) -> Option<f64> {
+pub fn mebibytes(dir: &Path, field: &str) -> Option<f64> {
     let status = fs::read_to_string(dir.join("status")).ok()?;
     let kibibytes: f64 = status
         .split_once(field)?
@@ -80,7 +80,7 @@ fn read(pid: u32, dir: PathBuf) -> Option<Process> {
         (_, Some("guard")) => ProcessKind::Guard,
         ("muster-shim", _) => ProcessKind::Shim,
         ("dockerd", _) => ProcessKind::DockerEngine,
-        // `image.sh` names the configuration file after the service and the version.
+        // The image of the chaos runs names the configuration file after the service and the version.
         ("nginx" | "redis-server" | "httpd", _) => {
             name = line.split_once("/tmp/")?.1.split_once(".conf")?.0;
             ProcessKind::Task

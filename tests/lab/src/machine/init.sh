@@ -1,5 +1,6 @@
 # shellcheck shell=bash
 # The first process of a machine. It mounts the machine's disk, and restarts its services as systemd does.
+# Its arguments are those of dockerd.
 if [ -d "$HOME/disk" ]; then
     mount --bind "$HOME/disk" /var/lib
 else
@@ -21,7 +22,7 @@ supervise() { # NAME COMMAND...
         sleep 1
     done
 }
-[ "$SOFTWARE" = embedded ] || supervise docker dockerd --storage-driver overlay2 &
+[ "$SOFTWARE" = embedded ] || supervise docker dockerd "$@" &
 umask 077
 [ "$SOFTWARE" = swarm ] || supervise muster muster daemon --engine "$SOFTWARE" &
 : >/run/booted

@@ -1,16 +1,17 @@
 //! A test host that boots. It has its own processes, mounts, cgroups, `/etc`, `/run`, and a disk at `/var/lib`.
 
+mod process;
+
 use std::{
     fs::{self, File},
     net::Ipv4Addr,
     os::{fd::AsRawFd, unix::fs::symlink},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use anyhow::{Context, Result, ensure};
-use muster_lab::hosts::Hosts;
 use nix::{
     errno::Errno,
     libc,
@@ -18,18 +19,45 @@ use nix::{
     unistd::Pid,
 };
 
-use super::{BOUND, HOSTS, Process, ProcessKind, lock, output, process, shell, until};
+pub use self::process::{Process, ProcessKind, mebibytes};
+use crate::{
+    BOOT_SCRIPT,
+    command::{output, shell},
+    docker,
+    hosts::Hosts,
+    wait::{BOUND, retry},
+};
+
+/// The paths of an installed Docker Engine, in the order of [`docker::arguments`].
+const DOCKER_FILES: [&str; 4] = [
+    "/etc/docker/daemon.json",
+    "/var/lib/docker",
+    "/run/docker",
+    "/run/docker.pid",
+];
+const DOCKER_SOCKET: &str = "/run/docker.sock";
 
 /// What a machine starts at boot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Software {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Software {
     Embedded,
     Docker,
     Swarm,
 }
 
+impl Software {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Embedded => "embedded",
+            Self::Docker => "docker",
+            Self::Swarm => "swarm",
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Disk {
+pub enum Disk {
     /// ext4 on a loop device. It can fail, and a power loss discards what was not synced.
     Image,
     /// A directory, which is as fast as the real disk.
@@ -37,20 +65,36 @@ pub(crate) enum Disk {
 }
 
 #[derive(Debug)]
-pub(crate) struct Machine {
+pub struct Machine {
     pub index: usize,
     pub name: String,
     hosts: Arc<Hosts>,
     dir: PathBuf,
     logs: PathBuf,
     disk: Disk,
+    /// The address of `registry.test` and of the DNS server.
+    registry: Ipv4Addr,
     software: Mutex<Software>,
     /// While the machine is on: its first process, and the parent of that.
     init: Mutex<Option<(Pid, Child)>>,
 }
 
 impl Machine {
-    pub(super) fn new(hosts: &Arc<Hosts>, index: usize, logs: &Path, disk: Disk) -> Result<Self> {
+    /// Creates a machine on a host. It is powered off, and writes its logs to `logs`.
+    pub fn new(
+        hosts: &Arc<Hosts>,
+        index: usize,
+        logs: &Path,
+        disk: Disk,
+        registry: Ipv4Addr,
+    ) -> Result<Self> {
+        let clock = hosts.dir().join("clock.so");
+        if disk == Disk::Image && !clock.exists() {
+            shell(
+                r#"printf %s "$1" | cc -O2 -shared -fPIC -x c - -o "$2""#,
+                &[include_str!("machine/clock.c"), &clock.to_string_lossy()],
+            )?;
+        }
         let name = format!("host{}", index + 1);
         let machine = Self {
             index,
@@ -59,6 +103,7 @@ impl Machine {
             hosts: hosts.clone(),
             logs: logs.to_owned(),
             disk,
+            registry,
             software: Mutex::new(Software::Embedded),
             init: Mutex::new(None),
         };
@@ -67,23 +112,23 @@ impl Machine {
         Ok(machine)
     }
 
-    pub(crate) fn address(&self) -> Ipv4Addr {
+    pub fn address(&self) -> Ipv4Addr {
         self.hosts.address(self.index)
     }
 
-    pub(crate) fn software(&self) -> Software {
+    pub fn software(&self) -> Software {
         *lock(&self.software)
     }
 
     /// Sets the software of the next boot, and the binary of the next daemon.
-    pub(crate) fn install(&self, software: Software, muster: &Path) -> Result<()> {
+    pub fn install(&self, software: Software, muster: &Path) -> Result<()> {
         *lock(&self.software) = software;
         symlink(muster, self.dir.join("new"))?;
         Ok(fs::rename(self.dir.join("new"), self.dir.join("muster"))?)
     }
 
     /// Gives a machine that is off an empty disk.
-    pub(crate) fn wipe(&self) -> Result<()> {
+    pub fn wipe(&self) -> Result<()> {
         let script = match self.disk {
             Disk::Image => {
                 r#"rm -f "$1"; truncate -s 4G "$1"; mkfs.ext4 -q -m 0 -E lazy_journal_init "$1""#
@@ -94,35 +139,41 @@ impl Machine {
     }
 
     /// Boots, and waits until the services respond.
-    pub(crate) fn power_on(&self) -> Result<()> {
+    pub fn power_on(&self) -> Result<()> {
         self.hosts.renew(self.index);
         let log = self.logs.join(format!("{}-init.log", self.name));
-        let software = match self.software() {
-            Software::Embedded => "embedded",
-            Software::Docker => "docker",
-            Software::Swarm => "swarm",
-        };
+        let mut dockerd = docker::arguments(
+            DOCKER_FILES.map(Into::into),
+            DOCKER_SOCKET.as_ref(),
+            "/docker",
+        );
+        if !docker::has_containerd_store() {
+            // The engine would silently use a slow driver on a disk that does not support this one.
+            dockerd.push("--storage-driver=overlay2".into());
+        }
         let mut command = self.hosts.command(self.index, "bash");
         self.environment(&mut command);
         let mut parent = command
             .args([
                 "-ec",
-                muster_lab::BOOT_SCRIPT,
+                BOOT_SCRIPT,
                 "boot",
                 "bash",
                 "-ec",
-                include_str!("init.sh"),
+                include_str!("machine/init.sh"),
+                "init",
             ])
+            .args(dockerd)
             .env("CGROUP", self.hosts.namespace(self.index))
             .env("NAME", &self.name)
             .env("LOGS", &self.logs)
-            .env("REGISTRY", self.hosts.address(HOSTS).to_string())
-            .env("SOFTWARE", software)
+            .env("REGISTRY", self.registry.to_string())
+            .env("SOFTWARE", self.software().name())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(File::options().create(true).append(true).open(&log)?)
             .spawn()?;
-        let init = until(50, || -> Result<_> {
+        let init = retry(50, || -> Result<_> {
             if parent.try_wait()?.is_some() {
                 return Ok(None);
             }
@@ -136,16 +187,16 @@ impl Machine {
         self.wait_ready()
     }
 
-    pub(crate) fn wait_ready(&self) -> Result<()> {
+    pub fn wait_ready(&self) -> Result<()> {
         let check = match self.software() {
             Software::Embedded => "muster info",
             Software::Docker => "test -e /run/docker.sock; docker version; muster info",
             Software::Swarm => "docker version",
         };
-        until(200, || self.sh(check)).map(drop)
+        retry(200, || self.sh(check)).map(drop)
     }
 
-    pub(crate) fn power_off(&self) -> Result<()> {
+    pub fn power_off(&self) -> Result<()> {
         self.hosts.cut(self.index);
         if self.disk == Disk::Image {
             self.fail_disk()?;
@@ -153,7 +204,7 @@ impl Machine {
         self.halt()?;
         // The next boot must not share the file system that the kernel is still unmounting.
         let script = r#"test -z "$(losetup -j "$1")""#;
-        until(50, || {
+        retry(50, || {
             shell(script, &[&self.dir.join("disk").to_string_lossy()])
         })
         .map(drop)
@@ -172,7 +223,7 @@ impl Machine {
     }
 
     /// Does what `systemctl poweroff` does with Muster's units.
-    pub(crate) fn shut_down(&self) -> Result<()> {
+    pub fn shut_down(&self) -> Result<()> {
         self.sh("muster prepare-shutdown")?;
         self.stop(ProcessKind::Daemon)?;
         self.stop(ProcessKind::DockerEngine)?;
@@ -181,7 +232,7 @@ impl Machine {
     }
 
     /// Stops the daemon or Docker Engine until [`Machine::start`].
-    pub(crate) fn stop(&self, service: ProcessKind) -> Result<()> {
+    pub fn stop(&self, service: ProcessKind) -> Result<()> {
         let name = if service == ProcessKind::Daemon {
             "muster"
         } else {
@@ -189,7 +240,7 @@ impl Machine {
         };
         fs::write(self.path(&format!("/run/hold-{name}")), "")?;
         self.signal("TERM", &self.find(service))?;
-        until(50, || {
+        retry(50, || {
             ensure!(
                 self.find(service).is_empty(),
                 "{name} does not stop on {}",
@@ -199,14 +250,14 @@ impl Machine {
         })
     }
 
-    pub(crate) fn start(&self) -> Result<()> {
+    pub fn start(&self) -> Result<()> {
         self.sh("rm -f /run/hold-*")?;
         self.wait_ready()
     }
 
     /// Discards all writes that have not reached the disk, and fails further ones until the next boot.
     #[expect(unsafe_code, reason = "no library wraps this ioctl")]
-    pub(crate) fn fail_disk(&self) -> Result<()> {
+    pub fn fail_disk(&self) -> Result<()> {
         const EXT4_IOC_SHUTDOWN: u32 = 0x8004_587d;
         const NO_LOG_FLUSH: u32 = 2;
         let root = File::open(self.path("/var/lib"))?;
@@ -237,15 +288,15 @@ impl Machine {
     }
 
     /// Returns the path at which this process finds a file of the machine.
-    pub(crate) fn path(&self, absolute: &str) -> PathBuf {
+    pub fn path(&self, absolute: &str) -> PathBuf {
         format!("/proc/{}/root{absolute}", self.init()).into()
     }
 
     /// Returns the socket with the cluster's Docker API.
-    pub(crate) fn api_socket(&self) -> PathBuf {
+    pub fn api_socket(&self) -> PathBuf {
         self.path(match self.software() {
             Software::Embedded | Software::Docker => "/run/muster/docker.sock",
-            Software::Swarm => "/run/docker.sock",
+            Software::Swarm => DOCKER_SOCKET,
         })
     }
 
@@ -258,7 +309,7 @@ impl Machine {
     }
 
     /// Runs a script on the machine, and returns its output.
-    pub(crate) fn sh(&self, script: &str) -> Result<String> {
+    pub fn sh(&self, script: &str) -> Result<String> {
         let init = self.init();
         ensure!(init != 0, "{} is off", self.name);
         let mut command = Command::new("nsenter");
@@ -287,18 +338,18 @@ impl Machine {
         })
     }
 
-    pub(crate) fn processes(&self) -> Vec<Process> {
+    pub fn processes(&self) -> Vec<Process> {
         process::list(&self.path("/proc"))
     }
 
-    pub(crate) fn find(&self, kind: ProcessKind) -> Vec<Process> {
+    pub fn find(&self, kind: ProcessKind) -> Vec<Process> {
         let mut processes = self.processes();
         processes.retain(|process| process.kind == kind);
         processes
     }
 
     /// Returns whether a process has received the signal.
-    pub(crate) fn signal(&self, signal: &str, processes: &[Process]) -> Result<bool> {
+    pub fn signal(&self, signal: &str, processes: &[Process]) -> Result<bool> {
         let ids: Vec<_> = processes
             .iter()
             .map(|process| process.pid.to_string())
@@ -309,6 +360,10 @@ impl Machine {
         ))?;
         Ok(!sent.is_empty())
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Drop for Machine {
