@@ -2,16 +2,15 @@
 //! container takes part, so every path has the same endpoints.
 
 use std::{
-    fs::File,
     io::{self, Read, Write},
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     os::fd::OwnedFd,
-    path::{Path, PathBuf},
+    path::Path,
     thread,
     time::{Duration, Instant},
 };
 
-use nix::sched::{CloneFlags, setns};
+use muster_lab::namespace::NetworkNamespace;
 
 pub const PORT: u16 = 9000;
 const CONNECTIONS: usize = 1_000;
@@ -21,9 +20,9 @@ const BLOCK: usize = 256 * 1024;
 const COUNT: u8 = b'c';
 const ECHO: u8 = b'e';
 
-/// A network namespace, by its file.
+/// One end of the traffic.
 #[derive(Clone, Debug)]
-pub struct Namespace(PathBuf);
+pub struct Namespace(NetworkNamespace);
 
 /// Medians of one turn.
 #[derive(Debug)]
@@ -49,24 +48,18 @@ impl Drop for Server {
 impl Namespace {
     #[must_use]
     pub fn of_host(name: &str) -> Self {
-        Self(Path::new("/run/netns").join(name))
+        Self(NetworkNamespace::named(name))
     }
 
     /// Takes the process's directory in `/proc`.
     #[must_use]
     pub fn of_process(dir: &Path) -> Self {
-        Self(dir.join("ns/net"))
+        Self(NetworkNamespace::of_process(dir))
     }
 
     /// Runs something in a thread inside the namespace.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-        thread::scope(|scope| {
-            let inside = scope.spawn(|| {
-                setns(File::open(&self.0)?, CloneFlags::CLONE_NEWNET)?;
-                work()
-            });
-            inside.join().expect("the work does not panic")
-        })
+        self.0.within(work)
     }
 
     pub fn serve(&self) -> io::Result<Server> {

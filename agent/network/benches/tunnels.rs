@@ -10,18 +10,18 @@ mod lab;
 use std::{
     io::{Read, Write},
     net::{TcpListener, TcpStream},
-    process::{Command, Stdio},
-    sync::mpsc,
+    process::Stdio,
     thread,
     time::Instant,
 };
 
+use muster_lab::command::run;
 use nix::sys::{
     resource::{UsageWho, getrusage},
     time::{TimeVal, TimeValLike},
 };
 
-use self::lab::{ENCRYPTED, Lab, address, enter, namespace_path, run};
+use self::lab::{ENCRYPTED, Lab, address};
 
 /// Second byte of the addresses in the network without encryption.
 const PLAIN: u8 = 101;
@@ -70,16 +70,11 @@ fn make_vxlan(lab: &Lab, host: usize) {
     lab.plug(host, DEVICE, BRIDGE, PLAIN);
 }
 
-fn inside(lab: &Lab, host: usize, network: u8, program: &str) -> Command {
-    let namespace = namespace_path(&lab.container(host, network));
-    let mut command = Command::new("nsenter");
-    command.arg(format!("--net={namespace}")).arg(program);
-    command
-}
-
 /// Returns the received Gbit/s from the first host's container to the second one's.
 fn measure(lab: &Lab, network: u8, seconds: u32, streams: u32) -> f64 {
-    let mut server = inside(lab, 1, network, "iperf3")
+    let mut server = lab
+        .container(1, network)
+        .command("iperf3")
         .args(["-s", "-1"])
         .stdout(Stdio::null())
         .spawn()
@@ -88,7 +83,7 @@ fn measure(lab: &Lab, network: u8, seconds: u32, streams: u32) -> f64 {
     let line = format!("-J -c {target} -t {seconds} -P {streams}");
     let bits = loop {
         // The server needs a moment until it listens. Until then the client reports only an error.
-        let mut client = inside(lab, 0, network, "iperf3");
+        let mut client = lab.container(0, network).command("iperf3");
         let output = client.args(line.split(' ')).output().expect("iperf3 runs");
         let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
         if let Some(bits) = report["end"]["sum_received"]["bits_per_second"].as_f64() {
@@ -109,13 +104,12 @@ fn cpu_seconds() -> f64 {
 
 /// Returns the median time in microseconds for one byte there and back over TCP.
 fn round_trip(lab: &Lab, network: u8) -> u128 {
-    let path = |host| namespace_path(&lab.container(host, network));
-    let (here, there, target) = (path(0), path(1), address(network, 1, 1));
-    let (listening, is_listening) = mpsc::channel();
+    let target = address(network, 1, 1);
+    let listener = lab
+        .container(1, network)
+        .within(|| TcpListener::bind(("0.0.0.0", ECHO_PORT)))
+        .expect("the port is free");
     let server = thread::spawn(move || {
-        enter(&there);
-        let listener = TcpListener::bind(("0.0.0.0", ECHO_PORT)).expect("the port is free");
-        listening.send(()).expect("the client waits");
         let (mut client, _) = listener.accept().expect("a connection");
         client.set_nodelay(true).expect("a socket option");
         let mut byte = [0];
@@ -123,9 +117,7 @@ fn round_trip(lab: &Lab, network: u8) -> u128 {
             client.write_all(&byte).expect("the client waits");
         }
     });
-    is_listening.recv().expect("the server listens");
-    let client = thread::spawn(move || {
-        enter(&here);
+    let client = lab.container(0, network).spawn(move || {
         let mut server = TcpStream::connect((target, ECHO_PORT)).expect("a connection");
         server.set_nodelay(true).expect("a socket option");
         let once = |_| {

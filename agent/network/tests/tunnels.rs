@@ -11,10 +11,10 @@ use std::{
     time::Duration,
 };
 
-use muster_lab::{hosts, require};
+use muster_lab::{command::run, hosts, require};
 use muster_network::View;
 
-use self::lab::{ENCRYPTED, Lab, address, enter, namespace_path, node};
+use self::lab::{ENCRYPTED, Lab, address, node};
 
 const PORT: u16 = 8080;
 /// Larger than all buffers on the way, in bytes.
@@ -25,22 +25,18 @@ const TRANSFER_BYTES: usize = 24 << 20;
 fn transfer(lab: &Lab, from: usize) {
     let data: Arc<[u8]> = (0..TRANSFER_BYTES).map(|i| ((i * i) >> 7) as u8).collect();
     let to = 1 - from;
-    let path = |host| namespace_path(&lab.container(host, ENCRYPTED));
-    let (source, sent) = (path(from), Arc::clone(&data));
-    let target = path(to);
-    let (listening, is_listening) = std::sync::mpsc::channel();
+    let sent = Arc::clone(&data);
+    let listener = lab
+        .container(to, ENCRYPTED)
+        .within(|| TcpListener::bind(("0.0.0.0", PORT)))
+        .expect("the port is free");
     let receiver = thread::spawn(move || {
-        enter(&target);
-        let listener = TcpListener::bind(("0.0.0.0", PORT)).expect("the port is free");
-        listening.send(()).expect("the test waits");
         let (mut client, _) = listener.accept().expect("a connection");
         let mut received = Vec::new();
         client.read_to_end(&mut received).expect("the whole stream");
         received
     });
-    is_listening.recv().expect("the receiver listens");
-    let sender = thread::spawn(move || {
-        enter(&source);
+    let sender = lab.container(from, ENCRYPTED).spawn(move || {
         let mut server = TcpStream::connect((address(ENCRYPTED, to, 1), PORT)).expect("a link");
         server.write_all(&sent).expect("the link carries it");
     });
@@ -89,7 +85,7 @@ async fn containers_reach_each_other_also_after_the_link_was_cut() {
     let device = muster_network::tap(lab.view(0).networks[0].id, node(0));
     let mut devices = lab.tunnels[0].devices();
     let changes = *devices.borrow_and_update();
-    lab::run(&format!(
+    run(&format!(
         "ip -n {} link del {device}",
         lab.hosts.namespace(0)
     ));

@@ -13,6 +13,19 @@ pub fn shell(script: &str, args: &[&str]) -> Result<String> {
     )
 }
 
+/// Runs the words of a line, and returns the whole output. Panics if the command fails.
+#[track_caller]
+pub fn run(line: &str) -> String {
+    let mut words = line.split_whitespace();
+    let output = Command::new(words.next().expect("a command"))
+        .args(words)
+        .output()
+        .expect("the command is installed");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{line}: {error}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
 /// Returns the output of a command, without the white space around it.
 pub fn output(command: &mut Command) -> Result<String> {
     let output = command

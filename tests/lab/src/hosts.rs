@@ -10,7 +10,7 @@ use std::{
     io::{ErrorKind, Write},
     net::Ipv4Addr,
     path::{Path, PathBuf},
-    process::{Command, Output, Stdio},
+    process::{Command, Stdio},
     thread,
     time::Duration,
 };
@@ -20,7 +20,11 @@ use muster_processes::{DaemonAddress, PORT};
 use nix::sched::{CloneFlags, unshare};
 
 use self::guardian::Guardian;
-use crate::{command::shell, require};
+use crate::{
+    command::{run, shell},
+    namespace::{BridgePort, NetworkNamespace},
+    require,
+};
 
 /// Last byte of the first host's address. The bridge has 1.
 const FIRST: u8 = 11;
@@ -86,23 +90,16 @@ impl Hosts {
     fn make_bridge(&self) {
         let bridge = bridge(&self.run);
         let [a, b] = self.network;
-        done(&["ip", "link", "add", &bridge, "type", "bridge"]);
-        done(&[
-            "ip",
-            "addr",
-            "add",
-            &format!("10.{a}.{b}.1/24"),
-            "dev",
-            &bridge,
-        ]);
+        run(&format!("ip link add {bridge} type bridge"));
+        run(&format!("ip addr add 10.{a}.{b}.1/24 dev {bridge}"));
         // Without an address of its own, a bridge changes its address when ports come and go.
-        done(&["ip", "link", "set", &bridge, "address", "02:00:00:00:01:00"]);
-        done(&["ip", "link", "set", &bridge, "up"]);
+        run(&format!("ip link set {bridge} address 02:00:00:00:01:00"));
+        run(&format!("ip link set {bridge} up"));
         // Docker configures the kernel to drop forwarded packets that are not Docker's own, on
         // bridges too.
-        done(&[
-            "iptables", "-w", "-I", "FORWARD", "-i", &bridge, "-o", &bridge, "-j", "ACCEPT",
-        ]);
+        run(&format!(
+            "iptables -w -I FORWARD -i {bridge} -o {bridge} -j ACCEPT"
+        ));
     }
 
     fn make_host(&self, number: usize) -> Host {
@@ -110,50 +107,25 @@ impl Hosts {
             format!("{}-{number}", self.run),
             format!("v{}-{number}", &self.run[7..]),
         );
-        let inside = |args: &[&str]| done(&[&["ip", "-n", &namespace], args].concat());
         let [a, b] = self.network;
-        done(&["ip", "netns", "add", &namespace]);
-        done(&[
-            "ip",
-            "link",
-            "add",
-            &cable,
-            "type",
-            "veth",
-            "peer",
-            "name",
-            "eth0",
-            "address",
-            &format!("02:00:00:00:00:{number:02x}"),
-            "netns",
-            &namespace,
-        ]);
-        done(&[
-            "ip",
-            "link",
-            "set",
-            &cable,
-            "master",
-            &bridge(&self.run),
-            "up",
-        ]);
-        inside(&["link", "set", "lo", "up"]);
-        inside(&[
-            "addr",
-            "add",
-            &format!("{}/24", self.address(number)),
-            "dev",
-            "eth0",
-        ]);
-        inside(&["link", "set", "eth0", "up"]);
-        inside(&["route", "add", "default", "via", &format!("10.{a}.{b}.1")]);
+        let port = BridgePort {
+            outside: None,
+            bridge: &bridge(&self.run),
+            cable: &cable,
+            ethernet_address: [2, 0, 0, 0, 0, u8::try_from(number).expect("few hosts")],
+            address: self.address(number),
+            prefix: 24,
+            gateway: Ipv4Addr::new(10, a, b, 1),
+            mtu: 1500,
+        };
+        port.create_namespace(&namespace);
         Host { namespace, cable }
     }
 
     /// Replaces the namespace of a host without processes, so it loses its interfaces and rules as in a reboot.
     pub fn renew(&self, host: usize) {
-        done(&["ip", "link", "del", self.cable(host)]);
-        done(&["ip", "netns", "del", self.namespace(host)]);
+        run(&format!("ip link del {}", self.cable(host)));
+        run(&format!("ip netns del {}", self.namespace(host)));
         self.make_host(host);
     }
 
@@ -177,7 +149,9 @@ impl Hosts {
     #[must_use]
     pub fn place(&self, host: usize) -> DaemonAddress {
         DaemonAddress {
-            prefix: self.prefix(host).into(),
+            prefix: NetworkNamespace::named(self.namespace(host))
+                .prefix()
+                .into(),
             listen: (Ipv4Addr::UNSPECIFIED, PORT).into(),
             address: (self.address(host), PORT).into(),
         }
@@ -198,16 +172,7 @@ impl Hosts {
     /// Builds a command that runs on the host. The caller starts it.
     #[must_use]
     pub fn command(&self, host: usize, executable: &str) -> Command {
-        let [enter, namespace] = self.prefix(host);
-        let mut command = Command::new(enter);
-        command.arg(namespace).arg(executable);
-        command
-    }
-
-    /// Returns the beginning of a command line that runs on the host.
-    fn prefix(&self, host: usize) -> [String; 2] {
-        let namespace = format!("--net=/run/netns/{}", self.namespace(host));
-        ["nsenter".to_owned(), namespace]
+        NetworkNamespace::named(self.namespace(host)).command(executable)
     }
 
     /// Removes the default routes, so no program on the hosts reaches a public server. `muster init` then needs an address.
@@ -223,11 +188,11 @@ impl Hosts {
 
     /// Disconnects the host from the network.
     pub fn cut(&self, host: usize) {
-        done(&["ip", "link", "set", &self.hosts[host].cable, "down"]);
+        run(&format!("ip link set {} down", self.cable(host)));
     }
 
     pub fn heal(&self, host: usize) {
-        done(&["ip", "link", "set", &self.hosts[host].cable, "up"]);
+        run(&format!("ip link set {} up", self.cable(host)));
     }
 
     /// Disconnects the host for the given time. The sleep is the fault itself and does not wait for
@@ -313,20 +278,6 @@ fn claim(parent: &Path, first: u16) -> (u16, PathBuf) {
 /// Returns the name of the bridge. The name of an interface has at most 15 characters.
 fn bridge(run: &str) -> String {
     format!("b{}", run.trim_start_matches("muster-"))
-}
-
-/// Runs a command that must succeed.
-fn done(words: &[&str]) {
-    let output: Output = Command::new(words[0])
-        .args(&words[1..])
-        .output()
-        .expect("the command is installed");
-    assert!(
-        output.status.success(),
-        "{}: {}",
-        words.join(" "),
-        String::from_utf8_lossy(&output.stderr)
-    );
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ pub mod hosts;
 #[cfg(feature = "http")]
 pub mod http;
 pub mod machine;
+pub mod namespace;
 mod ports;
 pub mod require;
 pub mod sandbox;

@@ -1,10 +1,14 @@
 //! Two test hosts with one container each, joined by an encrypted network. The integration test and
 //! the benchmark of the tunnels use it.
 
-use std::{io, net::Ipv4Addr, process::Command, sync::Arc, thread, time::Duration};
+use std::{io, net::Ipv4Addr, sync::Arc, thread, time::Duration};
 
 use futures_util::future::BoxFuture;
-use muster_lab::hosts::Hosts;
+use muster_lab::{
+    command::run,
+    hosts::Hosts,
+    namespace::{BridgePort, NetworkNamespace, format_ethernet_address},
+};
 use muster_network::{LinkConnector, TlsLink, Tunnels, View, bridge, tap};
 use muster_types::{
     id::{NetworkId, NodeId, ServiceId, TaskId},
@@ -12,7 +16,6 @@ use muster_types::{
         MTU, NetworkPeer, NetworkService, NetworkTask, NodeNetwork, Subnet, ethernet_address,
     },
 };
-use nix::sched::{CloneFlags, setns};
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -65,9 +68,9 @@ impl Lab {
                     () = tls.accept(&tunnels, node(1 - host)) => {}
                 }
             };
-            let path = namespace_path(lab.hosts.namespace(host));
+            let namespace = NetworkNamespace::named(lab.hosts.namespace(host));
             lab.threads
-                .push(thread::spawn(move || run_inside(&path, workers, run)));
+                .push(namespace.spawn(move || block_on(workers, run)));
         }
         for host in 0..2 {
             let mut devices = lab.tunnels[host].devices();
@@ -120,28 +123,25 @@ impl Lab {
 
     /// Makes a bridge on the host, and a namespace with one address that stands for a container.
     pub(crate) fn make_container(&self, host: usize, bridge: &str, network: u8) {
-        let (on, inside) = (self.hosts.namespace(host), self.container(host, network));
-        let cable = format!("v{network}");
-        let ip = |line: &str| run(&format!("ip {line}"));
-        let gateway = address(network, host, 0);
-        ip(&format!(
-            "-n {on} link add {bridge} address {} type bridge",
+        let on = self.hosts.namespace(host);
+        let (gateway, own) = (address(network, host, 0), address(network, host, 1));
+        run(&format!(
+            "ip -n {on} link add {bridge} address {} type bridge",
             mac(gateway)
         ));
-        ip(&format!("-n {on} addr add {gateway}/16 dev {bridge}"));
-        ip(&format!("-n {on} link set {bridge} up"));
-        ip(&format!("netns add {inside}"));
-        ip(&format!(
-            "link add {cable} netns {on} type veth peer name eth0 netns {inside}"
-        ));
-        ip(&format!("-n {on} link set {cable} master {bridge} up"));
-        let own = address(network, host, 1);
-        ip(&format!("-n {inside} link set lo up"));
-        ip(&format!(
-            "-n {inside} link set eth0 address {} mtu {MTU} up",
-            mac(own)
-        ));
-        ip(&format!("-n {inside} addr add {own}/16 dev eth0"));
+        run(&format!("ip -n {on} addr add {gateway}/16 dev {bridge}"));
+        run(&format!("ip -n {on} link set {bridge} up"));
+        let port = BridgePort {
+            outside: Some(on),
+            bridge,
+            cable: &format!("v{network}"),
+            ethernet_address: ethernet_address(own),
+            address: own,
+            prefix: 16,
+            gateway,
+            mtu: MTU.into(),
+        };
+        port.create_namespace(&format!("{on}-{network}"));
     }
 
     /// Puts the device that leads to the other host into the bridge.
@@ -167,18 +167,13 @@ impl Lab {
     }
 
     /// Returns the namespace of a container. It is removed with the host.
-    pub(crate) fn container(&self, host: usize, network: u8) -> String {
-        format!("{}-{network}", self.hosts.namespace(host))
+    pub(crate) fn container(&self, host: usize, network: u8) -> NetworkNamespace {
+        NetworkNamespace::named(&format!("{}-{network}", self.hosts.namespace(host)))
     }
 
     /// Returns the names of the interfaces of a host.
     pub(crate) fn interfaces(&self, host: usize) -> String {
-        let output = self
-            .hosts
-            .command(host, "ip")
-            .args(["-br", "link"])
-            .output();
-        String::from_utf8_lossy(&output.expect("ip runs").stdout).into_owned()
+        run(&format!("ip -n {} -br link", self.hosts.namespace(host)))
     }
 
     pub(crate) fn stop(self) -> Hosts {
@@ -190,33 +185,11 @@ impl Lab {
     }
 }
 
-pub(crate) fn mac(address: Ipv4Addr) -> String {
-    ethernet_address(address)
-        .map(|byte| format!("{byte:02x}"))
-        .join(":")
+fn mac(address: Ipv4Addr) -> String {
+    format_ethernet_address(ethernet_address(address))
 }
 
-pub(crate) fn run(line: &str) {
-    let mut words = line.split_whitespace();
-    let output = Command::new(words.next().expect("a command"))
-        .args(words)
-        .output()
-        .expect("the command is installed");
-    assert!(output.status.success(), "{line}: {output:?}");
-}
-
-pub(crate) fn namespace_path(namespace: &str) -> String {
-    format!("/run/netns/{namespace}")
-}
-
-/// Moves this thread to the network namespace. Threads that it starts are there too.
-pub(crate) fn enter(path: &str) {
-    let namespace = std::fs::File::open(path).expect("the namespace is there");
-    setns(namespace, CloneFlags::CLONE_NEWNET).expect("this is root");
-}
-
-fn run_inside(path: &str, workers: usize, work: impl Future<Output = ()> + Send + 'static) {
-    enter(path);
+fn block_on(workers: usize, work: impl Future<Output = ()> + Send + 'static) {
     let mut builder = match workers {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),

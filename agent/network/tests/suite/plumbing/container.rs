@@ -4,20 +4,19 @@
 use std::{
     io::{self, BufRead, BufReader, Write},
     net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket},
-    process::Command,
-    sync::mpsc,
     thread,
     time::Duration,
 };
 
-use muster_lab::hosts::Hosts;
+use muster_lab::{
+    command,
+    hosts::Hosts,
+    namespace::{BridgePort, NetworkNamespace},
+};
 use muster_types::network::ethernet_address;
 use socket2::SockRef;
 
-use super::{
-    cluster::{MTU, bridge_of, gateway},
-    node::inside,
-};
+use super::cluster::{MTU, bridge_of, gateway};
 
 const PORT: u16 = 80;
 /// Maximum time for a response that must come.
@@ -72,31 +71,20 @@ impl Container {
 
     /// Starts a container whose name has this text in it.
     pub(crate) fn attach(host: &str, text: &str, port: Port<'_>) -> Self {
-        let Port {
-            bridge,
-            address,
-            prefix,
-            gateway,
-            mtu,
-        } = port;
+        let address = port.address;
         let [_, _, c, d] = address.octets();
         let namespace = format!("{host}-{text}-{c}-{d}");
-        let cable = format!("v{text}-{c}-{d}");
-        let [e0, e1, e2, e3, e4, e5] = ethernet_address(address);
-        let mac = format!("{e0:02x}:{e1:02x}:{e2:02x}:{e3:02x}:{e4:02x}:{e5:02x}");
-        run(&format!("netns add {namespace}"));
-        run(&format!(
-            "-n {host} link add {cable} type veth peer name eth0 netns {namespace}"
-        ));
-        run(&format!("-n {host} link set {cable} master {bridge} up"));
-        run(&format!("-n {namespace} link set lo up"));
-        run(&format!(
-            "-n {namespace} link set eth0 address {mac} mtu {mtu} up"
-        ));
-        run(&format!(
-            "-n {namespace} addr add {address}/{prefix} dev eth0"
-        ));
-        run(&format!("-n {namespace} route add default via {gateway}"));
+        let port = BridgePort {
+            outside: Some(host),
+            bridge: port.bridge,
+            cable: &format!("v{text}-{c}-{d}"),
+            ethernet_address: ethernet_address(address),
+            address,
+            prefix: port.prefix,
+            gateway: port.gateway,
+            mtu: port.mtu,
+        };
+        port.create_namespace(&namespace);
         serve(&namespace, address);
         Self { namespace, address }
     }
@@ -125,7 +113,7 @@ impl Container {
             stream.set_read_timeout(Some(TIMEOUT))?;
             Ok(Connection(BufReader::new(stream)))
         };
-        inside(&self.namespace, connect).join().expect("no panic")
+        NetworkNamespace::named(&self.namespace).within(connect)
     }
 
     pub(crate) fn request(&self, to: Ipv4Addr) -> io::Result<EchoResponse> {
@@ -167,7 +155,7 @@ impl Container {
             socket.set_read_timeout(Some(TIMEOUT))?;
             io::Result::Ok(socket)
         };
-        let socket = inside(&self.namespace, open).join().expect("no panic");
+        let socket = NetworkNamespace::named(&self.namespace).within(open);
         socket.expect("a socket")
     }
 }
@@ -209,19 +197,19 @@ fn parse_response(text: &str) -> EchoResponse {
 
 /// Starts a server in the namespace.
 pub(crate) fn serve(namespace: &str, name: Ipv4Addr) {
-    let (ready, is_ready) = mpsc::channel();
     let greet = move |client: SocketAddr| format!("{name} {}\n", client.ip());
-    inside(namespace, move || {
-        let any = (Ipv4Addr::UNSPECIFIED, PORT);
-        let tcp = TcpListener::bind(any).expect("the port is free");
-        let udp = UdpSocket::bind(any).expect("the port is free");
-        ready.send(()).expect("the test waits");
-        thread::spawn(move || {
-            let mut buffer = [0; 1];
-            while let Ok((_, client)) = udp.recv_from(&mut buffer) {
-                let _gone = udp.send_to(greet(client).as_bytes(), client);
-            }
-        });
+    let any = (Ipv4Addr::UNSPECIFIED, PORT);
+    let bind = || Ok((TcpListener::bind(any)?, UdpSocket::bind(any)?));
+    let (tcp, udp) = NetworkNamespace::named(namespace)
+        .within(bind)
+        .expect("the port is free");
+    thread::spawn(move || {
+        let mut buffer = [0; 1];
+        while let Ok((_, client)) = udp.recv_from(&mut buffer) {
+            let _gone = udp.send_to(greet(client).as_bytes(), client);
+        }
+    });
+    thread::spawn(move || {
         for stream in tcp.incoming().flatten() {
             thread::spawn(move || {
                 let client = stream.peer_addr().expect("a client");
@@ -232,16 +220,9 @@ pub(crate) fn serve(namespace: &str, name: Ipv4Addr) {
             });
         }
     });
-    is_ready.recv().expect("the server starts");
 }
 
 /// Runs `ip`, which must succeed. Returns its output.
 pub(crate) fn run(arguments: &str) -> String {
-    let output = Command::new("ip")
-        .args(arguments.split(' '))
-        .output()
-        .expect("ip runs");
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "ip {arguments}: {error}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    command::run(&format!("ip {arguments}"))
 }

@@ -1,14 +1,13 @@
 //! One node's plumbing on a test host. A thread in the host's network namespace runs it.
 
-use std::{fs::File, net::Ipv4Addr, path::Path, sync::mpsc, thread, time::Duration};
+use std::{net::Ipv4Addr, sync::mpsc, time::Duration};
 
 use futures_util::{FutureExt, future::LocalBoxFuture};
-use muster_lab::hosts::Hosts;
+use muster_lab::{hosts::Hosts, namespace::NetworkNamespace};
 use muster_network::{
     Drain, Flows, View, conntrack,
     plumbing::{ApplyOutcome, Plumbing},
 };
-use nix::sched::{CloneFlags, setns};
 use tokio::{
     sync::mpsc::{UnboundedSender, unbounded_channel},
     time::{interval, timeout},
@@ -24,25 +23,13 @@ pub(crate) struct Node {
     jobs: UnboundedSender<Job>,
 }
 
-/// Runs the function on a thread in the network namespace.
-pub(crate) fn inside<T: Send + 'static>(
-    namespace: &str,
-    run: impl FnOnce() -> T + Send + 'static,
-) -> thread::JoinHandle<T> {
-    let path = Path::new("/run/netns").join(namespace);
-    thread::spawn(move || {
-        let namespace = File::open(path).expect("the namespace");
-        setns(namespace, CloneFlags::CLONE_NEWNET).expect("root may enter it");
-        run()
-    })
-}
-
 /// Runs an asynchronous function in the network namespace, and waits for its result.
 pub(crate) fn block_inside<T: Send + 'static, F: Future<Output = T>>(
     namespace: &str,
     run: impl FnOnce() -> F + Send + 'static,
 ) -> T {
-    inside(namespace, || runtime().block_on(run()))
+    NetworkNamespace::named(namespace)
+        .spawn(|| runtime().block_on(run()))
         .join()
         .expect("it does not panic")
 }
@@ -57,7 +44,7 @@ fn runtime() -> tokio::runtime::Runtime {
 impl Node {
     pub(crate) fn start(hosts: &Hosts, host: usize, node: usize) -> Self {
         let (jobs, mut queue) = unbounded_channel::<Job>();
-        inside(hosts.namespace(host), move || {
+        NetworkNamespace::named(hosts.namespace(host)).spawn(move || {
             runtime().block_on(async move {
                 let mut plumbing = Plumbing::open(node_id(node)).await.expect("it opens");
                 while let Some(job) = queue.recv().await {

@@ -3,10 +3,9 @@
 use std::{
     io::ErrorKind,
     net::{IpAddr, Ipv4Addr},
-    process::Command,
 };
 
-use muster_lab::{hosts::Hosts, require};
+use muster_lab::{hosts::Hosts, namespace::NetworkNamespace, require};
 use muster_network::plumbing::PublishedPort;
 use muster_types::endpoint::Protocol;
 
@@ -144,10 +143,9 @@ fn only_the_host_itself_reaches_its_loopback_address() {
     serve(&host.namespace, host.address);
     for (client, via) in [(&second, lab.bridge.address), (&outside, host.address)] {
         let namespace = &client.namespace;
-        let enter = format!("--net=/run/netns/{namespace}");
         let set = "net.ipv4.conf.all.route_localnet=1";
-        let mut sysctl = Command::new("nsenter");
-        let status = sysctl.args([&enter, "sysctl", "-qw", set]).status();
+        let mut sysctl = NetworkNamespace::named(namespace).command("sysctl");
+        let status = sysctl.args(["-qw", set]).status();
         assert!(status.expect("it runs").success());
         run(&format!("-n {namespace} addr del 127.0.0.1/8 dev lo"));
         run(&format!("-n {namespace} route add {loopback} via {via}"));
