@@ -291,7 +291,7 @@ impl Manager {
         self.word.send_modify(|word| word.grace_ms = millis);
     }
 
-    pub(crate) async fn until_more_heartbeats(&self, count: u32) {
+    pub(crate) async fn until_more_heartbeats(&self, count: u64) {
         let before = self.received.lock().unwrap().heartbeats;
         self.until("heartbeats", |received| {
             (received.heartbeats >= before + count).then_some(())
