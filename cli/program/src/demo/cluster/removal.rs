@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    io::ErrorKind,
     time::{Duration, Instant},
 };
 
@@ -12,10 +13,10 @@ use bollard::{
     query_parameters::{PruneNetworksOptions, RemoveContainerOptions, RemoveImageOptions},
 };
 
-use super::{Cluster, ContainerFilter, SERVICE, containers};
+use super::{Cluster, ContainerFilter, containers};
 use crate::demo::engine::Engine;
 
-/// Maximum time for the cluster to remove the service's containers. Each may use its stop grace
+/// Maximum time for the cluster to remove the services' containers. Each may use its stop grace
 /// period.
 const EMPTY_MAX: Duration = Duration::from_secs(20);
 /// Maximum time for the engine to remove the containers that the cluster left.
@@ -75,8 +76,25 @@ impl Cluster {
             outcome = outcome.and(self.sweep(&docker).await);
             outcome = outcome.and(self.remove_images(&docker).await);
         }
-        let closed = self.dir.close();
-        outcome.and(closed.context("cannot remove the temporary directory"))
+        outcome.and(self.remove_directory().await)
+    }
+
+    /// The network process of a killed daemon may still write a file there. It exits once its directory is gone.
+    async fn remove_directory(self) -> anyhow::Result<()> {
+        let (dir, began) = (self.dir.keep(), Instant::now());
+        loop {
+            match std::fs::remove_dir_all(&dir) {
+                Err(error)
+                    if error.kind() == ErrorKind::DirectoryNotEmpty
+                        && began.elapsed() < SWEEP_MAX =>
+                {
+                    tokio::time::sleep(POLL).await;
+                }
+                removed => {
+                    return removed.with_context(|| format!("cannot remove {}", dir.display()));
+                }
+            }
+        }
     }
 
     /// Lets each node remove its own containers. Only its daemon can do that.
@@ -123,15 +141,16 @@ impl Cluster {
         outcome
     }
 
-    /// Removes the service with `muster service rm` so that no daemon restarts the removed
+    /// Removes the services with `muster service rm` so that no daemon restarts the removed
     /// containers.
     async fn empty(&self, docker: &Docker) -> anyhow::Result<()> {
         let Some(id) = &self.id else {
             return Ok(());
         };
-        self.running_node()?
-            .muster(&["service", "rm", SERVICE])
-            .await?;
+        let node = self.running_node()?;
+        for service in node.muster(&["service", "ls", "--quiet"]).await?.lines() {
+            node.muster(&["service", "rm", service]).await?;
+        }
         // A node that is down confirms no removal.
         let all_run = self.nodes.iter().all(|node| node.daemon.pid().is_some());
         while all_run
