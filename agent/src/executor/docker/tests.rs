@@ -386,7 +386,7 @@ async fn a_second_try_adopts_what_the_first_made() {
     let container = bench.prepared(&task).await;
     assert_eq!(bench.prepared(&task).await, container);
     let stranger = Identity {
-        cluster_id: ClusterId::from_bits(1),
+        cluster_id: ClusterId::from_bits(bench.identity.cluster_id.bits() + 1),
         ..bench.identity
     };
     let rejection = connect(Docker::SOCKET, stranger)
@@ -582,9 +582,15 @@ fn empty_registry() -> u16 {
 #[muster_lab::test(full(docker))]
 async fn an_image_no_registry_has_is_rejected_and_a_registry_that_is_away_is_not_final() {
     let bench = DockerHarness::new(&[]).await;
+    // Without a registry, the containerd store does not show whether it has pulled the image. Its id is a digest too.
+    let local = if muster_lab::docker::has_containerd_store() {
+        ImagePin::Digest
+    } else {
+        ImagePin::LocalId
+    };
     assert_eq!(
         bench.docker.resolve(&bench.tag, None).await.expect("local"),
-        ImagePin::LocalId(bench.image_id.clone()).into()
+        local(bench.image_id.clone()).into()
     );
     let pinned = format!("web@sha256:{}", "a".repeat(64));
     let digest = ImagePin::Digest(format!("sha256:{}", "a".repeat(64)));
@@ -626,7 +632,7 @@ async fn an_image_no_registry_has_is_rejected_and_a_registry_that_is_away_is_not
         .await
         .expect_err("unknown");
     assert!(
-        matches!(&rejection, ExecutorError::Rejected(text) if text.contains("manifest")),
+        matches!(&rejection, ExecutorError::Rejected(text) if text.contains("push the image")),
         "{rejection:?}"
     );
 
