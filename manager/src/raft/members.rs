@@ -71,6 +71,8 @@ pub struct Group {
     pub silence: BTreeMap<u64, Duration>,
     /// Index of the last entry in this manager's own log.
     pub last: u64,
+    /// Index of the last entry that this manager has purged. A member that lacks it gets a snapshot.
+    pub purged: Option<u64>,
 }
 
 impl Group {
@@ -203,6 +205,7 @@ impl Members {
                 })
                 .unwrap_or_default(),
             last: now.last_log_index.unwrap_or(0),
+            purged: now.purged.map(|last| last.index),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
+    env, io,
     net::IpAddr,
     sync::{Arc, Mutex},
     time::Duration,
@@ -377,7 +377,9 @@ impl TestManager {
             advertise_addr: self.address.clone(),
             cluster_key: ClusterKey::generate().unwrap(),
             preflight: Arc::new(NoHost),
-            election_timeout: ElectionTimeout::DEFAULT,
+            // The sandbox sets it, unless the test needs the timers of production.
+            election_timeout: env::var("MUSTER_ELECTION_TIMEOUT")
+                .map_or(ElectionTimeout::DEFAULT, |text| text.parse().unwrap()),
         };
         let calls = FilteredTransport {
             short: Grpc::new(self.connect()),
@@ -480,6 +482,21 @@ impl TestManager {
         soon("a proposal", self.handle().replica().propose(command))
             .await
             .unwrap()
+    }
+
+    /// Creates services from number `first` on, until this leader has purged the creation of that one.
+    /// Returns the last number. Snapshot files do not show a purge: Raft postpones it while an attempt to
+    /// send the entries is under way, also to a manager that is down.
+    pub(crate) async fn create_until_purged(&self, first: u64, bytes: usize) -> u64 {
+        self.propose(service_of(first, bytes)).await;
+        let members = self.handle().members();
+        let (created, mut number) = (members.now().last, first);
+        while members.now().purged < Some(created) {
+            number += 1;
+            assert!(number < first + 10_000, "the log is never purged");
+            self.propose(service_of(number, bytes)).await;
+        }
+        number
     }
 
     pub(crate) async fn until(&self, what: &str, holds: impl Fn(&State) -> bool) {
@@ -631,6 +648,19 @@ impl Bench {
             }
         })
         .await;
+    }
+
+    /// Makes the leader hand over, and returns its id. A leader gives up a hand-over that takes too long.
+    pub(crate) async fn hand_over(&self) -> u64 {
+        soon("a hand-over", async {
+            loop {
+                let leader = self.leader().await;
+                if leader.handle().hand_over().await.is_ok() {
+                    return leader.id;
+                }
+            }
+        })
+        .await
     }
 
     /// Waits for a leader that a majority confirms.

@@ -190,9 +190,7 @@ async fn leadership_goes_round_and_commands_wait_for_it() {
             .await
             .unwrap();
         let began = Instant::now();
-        soon("a hand-over", leader.handle().hand_over())
-            .await
-            .unwrap();
+        bench.hand_over().await;
         soon("a create", control.create_service(create(round * 2 + 1)))
             .await
             .unwrap();

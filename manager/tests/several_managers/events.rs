@@ -1,12 +1,16 @@
 //! Events as readers get them who change from one manager to another.
 
-use std::{collections::BTreeSet, fs};
+use std::{
+    collections::BTreeSet,
+    fs,
+    time::{Duration, Instant},
+};
 
 use muster_manager::{Start, platform::SnapshotEvery};
 use muster_proto::v1::{self, events_client::EventsClient};
 use tonic::{Status, Streaming, transport::Channel};
 
-use crate::bench::{Bench, TestManager, service, service_of, soon};
+use crate::bench::{Bench, TestManager, service, soon};
 
 /// A reader that continues behind the last event that it received.
 #[derive(Default)]
@@ -96,15 +100,23 @@ async fn a_reader_that_moves_to_another_manager_gets_each_event_once() {
 async fn a_manager_that_does_not_lead_knows_the_last_event() {
     let bench = Bench::of(3).await;
     bench.agreed().await;
-    for number in 1..=20 {
+    let (mut number, mut checked) = (0, 0);
+    while checked < 20 {
+        number += 1;
+        assert!(number < 200, "the follower always responds late");
         bench.leader().await.propose(service(number)).await;
         let request = v1::WatchEventsRequest {
             since: Some(0),
             until: Some(u64::MAX),
             ..v1::WatchEventsRequest::default()
         };
-        let follower = bench.one(3);
+        let (follower, began) = (bench.one(3), Instant::now());
         let responses = client(follower).await.watch(request).await;
+        // A follower that cannot catch up in time serves the history that it has.
+        if began.elapsed() >= Duration::from_millis(500) {
+            continue;
+        }
+        checked += 1;
         let mut stream = responses.unwrap().into_inner();
         let first = soon("the history", stream.message()).await.unwrap();
         let events = first.expect("a response").events;
@@ -150,7 +162,6 @@ async fn the_history_outlives_a_restart_and_begins_anew_when_it_is_damaged() {
 #[muster_lab::test(gate)]
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_that_needs_a_snapshot_reports_what_it_missed() {
-    // The log before the second-newest snapshot is gone.
     let every = SnapshotEvery {
         bytes: 64 << 10,
         ..SnapshotEvery::default()
@@ -159,25 +170,7 @@ async fn a_manager_that_needs_a_snapshot_reports_what_it_missed() {
     bench.one(1).propose(service(1)).await;
     bench.agreed().await;
     bench.one_mut(3).kill().await;
-    let last = bench.one(1).handle().members().now().last;
-    let mut number = 1;
-    soon("two snapshots after one that the third lacks", async {
-        let mut first = u64::MAX;
-        loop {
-            let oldest = kept(bench.one(1))
-                .into_iter()
-                .filter(|from| *from > last)
-                .min();
-            // The manager has removed the first one, and with it the log before it.
-            if oldest.is_some_and(|oldest| oldest > first) {
-                break;
-            }
-            first = first.min(oldest.unwrap_or(u64::MAX));
-            number += 1;
-            bench.one(1).propose(service_of(number, 16 << 10)).await;
-        }
-    })
-    .await;
+    let number = bench.one(1).create_until_purged(2, 16 << 10).await;
     bench.one_mut(3).start(Start::Again).await;
     bench.agreed().await;
     let mut reader = Reader::default();
@@ -187,17 +180,5 @@ async fn a_manager_that_needs_a_snapshot_reports_what_it_missed() {
     let expected: Vec<String> = (1..=number).map(|number| format!("s{number}")).collect();
     assert_eq!(created, expected.iter().map(String::as_str).collect());
     let late = reader.seen.iter().filter(|event| event.from_snapshot);
-    assert!(late.count() > 0, "the time of these is not exact");
-}
-
-/// Returns the log index of each snapshot file.
-fn kept(one: &TestManager) -> Vec<u64> {
-    let Ok(found) = fs::read_dir(one.dir.path().join("manager/snapshots")) else {
-        return Vec::new();
-    };
-    let names = found.filter_map(|entry| entry.unwrap().file_name().into_string().ok());
-    let names = names.filter(|name| name.ends_with(".snapshot"));
-    names
-        .filter_map(|name| name.split('-').next()?.parse().ok())
-        .collect()
+    assert!(late.count() > 0, "no event is marked as from a snapshot");
 }

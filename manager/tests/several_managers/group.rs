@@ -94,11 +94,9 @@ async fn leadership_is_handed_over_and_nothing_acknowledged_is_lost() {
                     .any(|s| s.spec.name == format!("s{}", round * 1_000 + 3))
             })
             .await;
-        soon("a hand-over", before.handle().hand_over())
-            .await
-            .unwrap();
+        let former = bench.hand_over().await;
         let after = bench.leader().await;
-        assert_ne!(after.id, before.id);
+        assert_ne!(after.id, former);
         for number in soon("writes", written).await.unwrap() {
             assert!(after.has(number), "{number} was acknowledged");
         }

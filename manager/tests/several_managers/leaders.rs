@@ -11,7 +11,7 @@ use muster_proto::v1::{
 use muster_types::assignment::SESSION_PROTOCOL;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 
 use crate::bench::{Bench, CALLER, CLUSTER, TestManager, node, service, service_of, soon};
 
@@ -23,7 +23,20 @@ struct Session {
 }
 
 impl Session {
+    /// Like an agent, tries again if the majority does not confirm the leader in time.
     async fn open(leader: &TestManager) -> Self {
+        soon("a session", async {
+            loop {
+                match Self::try_open(leader).await {
+                    Err(status) if status.code() == Code::Unavailable => {}
+                    opened => return opened.unwrap(),
+                }
+            }
+        })
+        .await
+    }
+
+    async fn try_open(leader: &TestManager) -> Result<Self, Status> {
         let (say, said) = mpsc::channel(16);
         let me = node(leader.id).to_string();
         let hello = Hello {
@@ -39,15 +52,12 @@ impl Session {
         .unwrap();
         let mut request = Request::new(ReceiverStream::new(said));
         request.metadata_mut().insert(CALLER, me.parse().unwrap());
-        let receive = soon("a session", leader.dispatcher().await.session(request))
-            .await
-            .unwrap()
-            .into_inner();
-        Self {
+        let receive = leader.dispatcher().await.session(request).await?;
+        Ok(Self {
             say,
-            receive,
+            receive: receive.into_inner(),
             acked: 0,
-        }
+        })
     }
 
     async fn beat(&self, sequence: u64) {
@@ -250,7 +260,7 @@ async fn a_leader_whose_followers_have_no_room_leads_on_and_says_why_nothing_cha
 
 /// Each entry takes longer than openraft waits for a response. The large ones take several times the
 /// silence after which a leader is missed.
-#[muster_lab::test(gate)]
+#[muster_lab::test(gate, failover)]
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_get_through_slow_connections_and_cost_no_election() {
     const BYTES_PER_S: usize = 200 << 10;
@@ -270,8 +280,8 @@ async fn entries_get_through_slow_connections_and_cost_no_election() {
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_cut_off_serves_no_read() {
     let bench = Bench::of(3).await;
-    let replica = bench.one(1).handle().replica().clone();
-    soon("a read", replica.barrier()).await.unwrap();
-    bench.wires.isolate(1, [2, 3]);
+    let leader = bench.leader().await;
+    let replica = leader.handle().replica();
+    bench.wires.isolate(leader.id, 1..=3);
     assert!(soon("a response", replica.barrier()).await.is_err());
 }

@@ -6,7 +6,10 @@ use std::time::Duration;
 use muster_core::command::{Command, CommandOutcome, LOG_FORMAT};
 use muster_manager::{Start, membership::JOIN_PROTOCOL};
 use muster_proto::v1::{self, control_client::ControlClient};
-use muster_types::{node::Role, version::Version};
+use muster_types::{
+    node::{NodeState, Role},
+    version::Version,
+};
 use tonic::{Code, Request, Status, transport::Channel};
 
 use crate::bench::{Bench, CALLER, STRANGER, node, soon};
@@ -250,6 +253,13 @@ async fn a_demoted_manager_is_shown_as_one_until_the_group_has_removed_it() {
 async fn a_demoted_manager_is_removed_once_the_group_has_let_it_go() {
     let bench = Bench::of(3).await;
     let mut control = bench.one(1).control().await;
+    // Otherwise the removal would wait for the lease, and the group would be done by then.
+    soon("the expiry of its lease", async {
+        while bench.one(1).handle().leases().state(node(3)) != NodeState::Down {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
     let demoted = demote(&mut control, 3).await.unwrap();
     assert!(
         demoted.warnings[0].contains("with 2 managers"),
@@ -274,10 +284,9 @@ async fn a_node_that_is_up_is_not_removed_because_the_leader_is_new() {
     let bench = Bench::of(3).await;
     demote(&mut bench.one(1).control().await, 3).await.unwrap();
     bench.one(1).voters([1, 2]).await;
-    soon("the hand-over", bench.one(1).handle().hand_over())
-        .await
-        .unwrap();
-    bench.until_another_leads(1).await;
+    while bench.leader().await.id != 2 {
+        bench.hand_over().await;
+    }
     let mut control = bench.one(2).control().await;
     let heartbeats = async {
         loop {

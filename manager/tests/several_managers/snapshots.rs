@@ -5,7 +5,7 @@ use std::{env, fs, path::PathBuf};
 
 use muster_manager::{Start, platform::SnapshotEvery};
 
-use crate::bench::{Bench, TestManager, service_of, soon};
+use crate::bench::{Bench, TestManager, service_of};
 
 const PIECE_BYTES: usize = 256 << 10;
 /// Pieces in a mebibyte.
@@ -31,7 +31,7 @@ fn snapshots(one: &TestManager) -> Vec<String> {
     names
 }
 
-#[muster_lab::test(gate)]
+#[muster_lab::test(gate, failover)]
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_manager_gets_a_large_state_without_an_election() {
     let mut bench = Bench::of(1).await;
@@ -48,13 +48,11 @@ async fn a_new_manager_gets_a_large_state_without_an_election() {
     bench.agreed().await;
 }
 
-/// The connection is so slow that the whole snapshot takes several times as long as a leader is
-/// waited for.
+/// The connection is so slow that the whole snapshot takes longer than a leader is waited for.
 #[muster_lab::test(gate)]
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_its_leader_needs_for_a_majority_is_brought_up_without_an_election() {
     let mebibytes = mebibytes(2);
-    // Three snapshots are taken so that the log before the second one is gone.
     let every = SnapshotEvery {
         bytes: (mebibytes << 20) / 4,
         ..SnapshotEvery::default()
@@ -62,21 +60,12 @@ async fn a_voter_that_its_leader_needs_for_a_majority_is_brought_up_without_an_e
     let mut bench = Bench::that_saves(every, 3).await;
     bench.one_mut(3).kill().await;
     let last = bench.one(1).handle().members().now().last;
-    for number in 1..=mebibytes * PIECES {
-        bench.one(1).propose(service_of(number, PIECE_BYTES)).await;
+    let mut all = bench.one(1).create_until_purged(1, PIECE_BYTES).await;
+    while all < mebibytes * PIECES {
+        all += 1;
+        bench.one(1).propose(service_of(all, PIECE_BYTES)).await;
     }
     let is_gone = |name: &String| name.split('-').next().unwrap().parse::<u64>().unwrap() > last;
-    soon("two snapshots that the third lacks", async {
-        while snapshots(bench.one(1))
-            .iter()
-            .filter(|name| is_gone(name))
-            .count()
-            < 2
-        {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
     let began = bench.leader().await.handle().replica().leading();
     assert!(bench.one(1).is_leader());
     bench.one_mut(2).kill().await;
@@ -86,7 +75,7 @@ async fn a_voter_that_its_leader_needs_for_a_majority_is_brought_up_without_an_e
         .wires
         .slow_snapshots(usize::try_from(mebibytes << 20).unwrap() / 4);
     bench.one_mut(3).start(Start::Again).await;
-    let all = usize::try_from(mebibytes * PIECES).unwrap();
+    let all = usize::try_from(all).unwrap();
     bench
         .one(3)
         .until("what it missed", |state| state.services().count() == all)
