@@ -28,7 +28,8 @@ use crate::{
     },
 };
 
-/// A member that has responded within this time is reachable. Equals several heartbeats.
+/// A member that has responded within this time is reachable. Equals several heartbeats. Starved managers add
+/// [`Group::grace`].
 pub const REACHABLE: Duration = Duration::from_millis(1_500);
 
 /// A manager that has not responded within this time is away. A connection attempt takes at most
@@ -69,6 +70,8 @@ pub struct Group {
     pub matched: BTreeMap<u64, u64>,
     /// Time since the last response of each member. Meaningful only on the leader.
     pub silence: BTreeMap<u64, Duration>,
+    /// Time beyond [`REACHABLE`] for which a silent member is reachable. Zero unless managers are starved.
+    pub grace: Duration,
     /// Index of the last entry in this manager's own log.
     pub last: u64,
     /// Index of the last entry that this manager has purged. A member that lacks it gets a snapshot.
@@ -82,7 +85,7 @@ impl Group {
             || self
                 .silence
                 .get(&raft_id)
-                .is_some_and(|silence| *silence < REACHABLE)
+                .is_some_and(|silence| *silence < REACHABLE + self.grace)
     }
 
     /// Returns whether a member is reachable and lacks at most `lag_max` entries.
@@ -165,7 +168,7 @@ impl Members {
                 .voters
                 .iter()
                 .any(|id| group.is_reachable(*id, self.me()) && *id != self.me() && missed(id));
-            if !due || waited >= REACHABLE {
+            if !due || waited >= REACHABLE + group.grace {
                 group.silence.retain(|_, silence| *silence <= waited);
                 return group;
             }
@@ -197,6 +200,7 @@ impl Members {
             uncommitted: !committed,
             joint: sets.last().filter(|_| sets.len() > 1).cloned(),
             silence: self.network.contact.responses(),
+            grace: self.network.contact.slowdown().stretch(REACHABLE) - REACHABLE,
             matched: replication
                 .map(|all| {
                     all.iter()

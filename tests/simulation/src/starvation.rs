@@ -45,9 +45,15 @@ pub async fn run(seed: u64, starvation: Starvation) -> Result<String, String> {
     let mut cluster = Cluster::form(world, 3).await?;
     let chance = SeededRng::new(seed, "starvation");
     starve(&mut cluster, starvation, &chance, ADAPTATION).await;
-    let terms = starve(&mut cluster, starvation, &chance, OBSERVATION).await;
+    let Observed { terms, unreachable } =
+        starve(&mut cluster, starvation, &chance, OBSERVATION).await;
     if terms.len() != 1 || terms.contains(&None) {
         return Err(format!("the starved managers had these leaders: {terms:?}"));
+    }
+    if !unreachable.is_empty() {
+        return Err(format!(
+            "these starved managers were unreachable: {unreachable:?}"
+        ));
     }
 
     cluster.clear_faults();
@@ -82,14 +88,21 @@ pub async fn run(seed: u64, starvation: Starvation) -> Result<String, String> {
     }
 }
 
-/// Returns the terms of the leaders during that time. `None` stands for a moment without one.
+#[derive(Default)]
+struct Observed {
+    /// The terms of the leaders. `None` stands for a moment without one.
+    terms: BTreeSet<Option<u64>>,
+    /// The Raft ids of the managers that a leader has considered unreachable.
+    unreachable: BTreeSet<u64>,
+}
+
 async fn starve(
     cluster: &mut Cluster,
     starvation: Starvation,
     chance: &SeededRng,
     duration: Duration,
-) -> BTreeSet<Option<u64>> {
-    let (end, mut terms) = (Instant::now() + duration, BTreeSet::new());
+) -> Observed {
+    let (end, mut seen) = (Instant::now() + duration, Observed::default());
     let mut hosts = vec![(Instant::now(), false); cluster.hosts.len()];
     while Instant::now() < end {
         match starvation {
@@ -112,8 +125,15 @@ async fn starve(
                 }
             }
         }
-        terms.insert(cluster.believing().iter().map(|(term, _)| term.0).max());
+        seen.terms
+            .insert(cluster.believing().iter().map(|(term, _)| term.0).max());
+        if let Some(leader) = cluster.leader() {
+            let (group, own) = (leader.members().now(), leader.members().me());
+            let voters = group.voters.iter();
+            seen.unreachable
+                .extend(voters.filter(|id| !group.is_reachable(**id, own)));
+        }
         sleep(POLL_INTERVAL).await;
     }
-    terms
+    seen
 }

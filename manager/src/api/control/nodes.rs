@@ -216,7 +216,7 @@ impl Control {
             }
         };
         // The state is read again after a timeout too.
-        let _ = timeout(STATE_MAX, known).await;
+        let _ = timeout(STATE_MAX + self.handle.leases.grace(), known).await;
         self.handle.leases.state(id)
     }
 
