@@ -302,7 +302,9 @@ impl Recorder {
     pub(super) fn violation(&self, invariant: Invariant, message: &str) {
         let mut record = self.record();
         let known: Vec<_> = record.violations_of(invariant).collect();
-        if known.len() < VIOLATIONS_MAX && known.iter().all(|known| *known != message) {
+        let is_new = known.len() < VIOLATIONS_MAX && known.iter().all(|known| *known != message);
+        // The output of a preset has a line for each violation.
+        if is_new || self.files.is_some() {
             self.print(&format!("violation of {invariant}: {message}"));
             record.violations.push((invariant, message.to_owned()));
         }

@@ -2,8 +2,10 @@
 //! which need no root, or hosts of their own for faults of the network.
 
 use std::{
+    cell::Cell,
     fmt,
     path::Path,
+    slice,
     sync::{Arc, Mutex, atomic::AtomicU32},
 };
 
@@ -52,6 +54,16 @@ struct UnsettledServices(Vec<String>);
 impl fmt::Display for UnsettledServices {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.0.join(", "))
+    }
+}
+
+/// The error message of a command that may succeed later.
+#[derive(Debug)]
+struct NoResponse(String);
+
+impl fmt::Display for NoResponse {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.0)
     }
 }
 
@@ -106,21 +118,22 @@ impl SimulatedCluster {
     pub(super) fn form(&self) -> Result<()> {
         let first = &self.managers[0];
         first.start()?;
-        self.repeat(first, &["init"])?;
+        self.repeat(slice::from_ref(first), &["init"])?;
         let address = lock(&first.daemon).address().to_string();
         for other in &self.managers[1..] {
             let token = first.muster.query(&["join-token", "--quiet", "manager"])?;
             other.start()?;
-            self.repeat(other, &["join", "--token", token.trim(), &address])?;
+            self.repeat(
+                slice::from_ref(other),
+                &["join", "--token", token.trim(), &address],
+            )?;
         }
         self.wait_ready()
     }
 
     /// Waits until every manager responds to a query that needs a leader.
     pub(super) fn wait_ready(&self) -> Result<()> {
-        self.managers
-            .iter()
-            .try_for_each(|manager| self.repeat(manager, &["service", "ls"]))
+        self.repeat(&self.managers, &["service", "ls"])
     }
 
     /// Waits until every service runs its task. Each one that does not is a violation.
@@ -142,16 +155,26 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    /// Repeats a command until it succeeds.
-    fn repeat(&self, manager: &Manager, command: &[&str]) -> Result<()> {
-        self.wait(|| {
-            Ok(match manager.muster.run(command)? {
-                CommandOutcome::Done(_) => Ok(()),
-                CommandOutcome::Rejected(_, why) | CommandOutcome::Unknown(why) => Err(anyhow!(
-                    "the daemon does not respond after {BOUND:?}: {why}; {}",
-                    log_tail(&lock(&manager.daemon))
-                )),
-            })
+    /// Repeats a command until it has succeeded on each of the managers. They share one time limit.
+    fn repeat(&self, managers: &[Manager], command: &[&str]) -> Result<()> {
+        let done = Cell::new(0);
+        let repeated = self.wait(|| {
+            for manager in &managers[done.get()..] {
+                match manager.muster.run(command)? {
+                    CommandOutcome::Done(_) => done.set(done.get() + 1),
+                    CommandOutcome::Rejected(_, why) | CommandOutcome::Unknown(why) => {
+                        return Ok(Err(Error::msg(NoResponse(why))));
+                    }
+                }
+            }
+            Ok(Ok(()))
+        });
+        repeated.map_err(|error| match error.downcast() {
+            Ok(NoResponse(why)) => anyhow!(
+                "the daemon does not respond after {BOUND:?}: {why}; {}",
+                log_tail(&lock(&managers[done.get()].daemon))
+            ),
+            Err(other) => other,
         })
     }
 

@@ -4,9 +4,10 @@
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Condvar, Mutex, PoisonError},
+    time::Duration,
 };
 
-use anyhow::{Error, Result};
+use anyhow::{Error, Result, ensure};
 
 use super::{cluster::SimulatedCluster, workload::Client};
 use crate::{lab::lock, run::driver};
@@ -15,7 +16,10 @@ use crate::{lab::lock, run::driver};
 /// machine's cores.
 const WRITE_INTERVAL_MS: u64 = 5;
 
-/// Each wait is limited by the timeout of the clients' commands.
+/// Limit of a wait for the clients. A command that times out counts as a response, so without it a daemon that
+/// hangs would hold up a round for hours.
+const RESPONSES_MAX: Duration = Duration::from_secs(300);
+
 #[derive(Debug, Default)]
 pub(super) struct Writers {
     state: Mutex<WritersState>,
@@ -63,10 +67,17 @@ impl Writers {
     }
 
     fn wait(&self, is_reached: impl Fn(&WritersState) -> bool) -> Result<()> {
-        let waited = self.changed.wait_while(lock(&self.state), |state| {
-            state.failure.is_none() && !is_reached(state)
-        });
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+        let waited = self
+            .changed
+            .wait_timeout_while(lock(&self.state), RESPONSES_MAX, |state| {
+                state.failure.is_none() && !is_reached(state)
+            });
+        let (mut state, waited) = waited.unwrap_or_else(PoisonError::into_inner);
+        ensure!(
+            !waited.timed_out(),
+            "{} writes got no response within {RESPONSES_MAX:?}",
+            state.in_flight
+        );
         state.failure.take().map_or(Ok(()), Err)
     }
 
