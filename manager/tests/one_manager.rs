@@ -294,7 +294,15 @@ async fn a_large_service_is_planned_beside_other_work() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_waits_for_a_node_and_gets_it_with_its_first_heartbeat() {
     let dir = TempDir::new().unwrap();
-    let manager = RunningManager::open(dir.path(), new_cluster()).await;
+    // The node's state is unknown for as long as a lease.
+    let start = Start::Cluster(Bootstrap {
+        spec: ClusterSpec {
+            lease: Duration::from_secs(60),
+            ..ClusterSpec::default()
+        },
+        trust: muster_fixtures::initial_trust(),
+    });
+    let manager = RunningManager::open(dir.path(), start).await;
     manager.propose(describe(NODE, "127.0.0.1:7377")).await;
     manager.propose(service(SERVICE, "web", 1)).await;
     manager

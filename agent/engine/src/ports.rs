@@ -86,6 +86,9 @@ mod tests {
         // The side that closes first keeps the connection for a minute.
         drop(listener.accept().unwrap());
         drop(client);
+        // Unlike a drop, this also closes the copy in a process that another test is starting.
+        let fd = std::os::fd::AsRawFd::as_raw_fd(&listener);
+        nix::sys::socket::shutdown(fd, nix::sys::socket::Shutdown::Both).unwrap();
         drop(listener);
         let port = PortReservation {
             host_ip: Some(address.ip()),

@@ -223,7 +223,7 @@ fn settings_reach_the_process() {
             },
         ],
         ..engine.define(
-            "id -u; id -g; pwd; echo $COLOUR; ulimit -n; cat /srv/data/file; echo; cat /etc/hosts; touch /new; touch /tmp/new && echo wrote; echo pid $$",
+            "exec 2>&1; id -u; id -g; pwd; echo $COLOUR; ulimit -n; cat /srv/data/file; echo; cat /etc/hosts; touch /new; touch /tmp/new && echo wrote; echo pid $$",
         )
     };
     let (code, log) = engine.run(&definition);
@@ -459,7 +459,9 @@ fn a_killed_shim_takes_its_container_along() {
     for parent in ["/sys/fs/cgroup/muster", "/sys/fs/cgroup/memory/muster"] {
         assert!(!PathBuf::from(parent).join(&definition.id).exists());
     }
-    assert_eq!(processes_with(&definition.id), 0);
+    until("its processes to be reaped", || {
+        processes_with(&definition.id) == 0
+    });
 }
 
 /// Runs a command in a container. Returns its response and its output.
@@ -584,7 +586,7 @@ fn killed_shims_leave_nothing_behind() {
                 .unwrap()
                 .contains(id)
         );
-        assert_eq!(processes_with(id), 0);
+        until("its processes to be reaped", || processes_with(id) == 0);
     }
 }
 

@@ -101,6 +101,9 @@ mod tests {
         taken.read_exact(&mut greeting).await.unwrap();
         assert_eq!(&greeting, b"hello");
         drop(passed);
-        assert!(pass(&path, &taken).is_err(), "nobody listens any more");
+        // A process that another test is starting has a copy of the socket.
+        muster_lab::wait::until("the socket to close", || {
+            pass(&path, &taken).err().ok_or("it is open")
+        });
     }
 }

@@ -38,6 +38,32 @@ fn sim() -> Arc<Sim> {
     Arc::new(Sim::new(IDENTITY))
 }
 
+/// Outlasts every test.
+const LONG_LEASE_MS: u64 = 600_000;
+
+async fn patient_manager() -> Manager {
+    let manager = Manager::start().await;
+    manager.grant_lease(LONG_LEASE_MS);
+    manager
+}
+
+/// Gives the agent a lease of one second, and returns once the agent has recorded it.
+async fn shorten_lease(manager: &Manager, dir: &Path) {
+    let recorded = || -> u64 {
+        let stamp = fs::read_to_string(dir.join("lease")).unwrap();
+        stamp.split(' ').nth(2).expect("an expiry").parse().unwrap()
+    };
+    let long = recorded();
+    manager.grant_lease(1_000);
+    manager.close_sessions();
+    let wait = async {
+        while recorded() >= long {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(TIMEOUT, wait).await.expect("a shorter lease");
+}
+
 /// Returns task 1, which stops in isolation, and task 2, which keeps running.
 fn stopping_and_kept() -> [Assignment; 2] {
     let mut stopping = assignment(1, &[]);
@@ -79,11 +105,13 @@ async fn both_run(sim: &Sim, manager: &Manager) {
 
 #[tokio::test]
 async fn a_node_that_is_cut_off_stops_what_must_not_run_there_and_says_so_later() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), patient_manager().await);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     both_run(&sim, &manager).await;
+    shorten_lease(&manager, dir.path()).await;
     manager.follow(&manager);
     until_running(&sim, &[task(2)]).await;
+    manager.grant_lease(LONG_LEASE_MS);
     manager.lead();
     let status = manager.until_state(task(1), Shutdown).await;
     assert_eq!(
@@ -103,8 +131,7 @@ async fn a_node_that_is_cut_off_stops_what_must_not_run_there_and_says_so_later(
 
 #[tokio::test]
 async fn a_restart_within_the_lease_changes_nothing_and_one_after_it_stops_first() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
-    manager.grant_long_leases();
+    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), patient_manager().await);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     both_run(&sim, &manager).await;
     agent.kill().await;
@@ -117,9 +144,13 @@ async fn a_restart_within_the_lease_changes_nothing_and_one_after_it_stops_first
     assert_eq!(sim.starts().len(), 2);
     agent.kill().await;
 
-    // The record of the lease is lost, and with it the right to run.
-    fs::remove_file(dir.path().join("lease")).unwrap();
-    let agent = Node::start_with(config(dir.path(), &sim, Vec::new())).await;
+    // The record of the lease is lost, and with it the right to run. The directory moves, because a write that
+    // the killed agent has queued would create the record again.
+    let moved = tempfile::tempdir().unwrap();
+    let data = moved.path().join("data");
+    fs::rename(dir.path(), &data).unwrap();
+    fs::remove_file(data.join("lease")).unwrap();
+    let agent = Node::start_with(config(&data, &sim, Vec::new())).await;
     until_running(&sim, &[task(2)]).await;
     agent.stop().await;
 }
@@ -152,7 +183,7 @@ impl Drop for FullDisk {
 /// The managers replace such a task when the lease is over, whatever the task is waiting for.
 #[tokio::test]
 async fn task_waiting_for_the_disk_at_lease_expiry_is_not_started() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), patient_manager().await);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     both_run(&sim, &manager).await;
     let disk = FullDisk::of(dir.path());
@@ -163,6 +194,7 @@ async fn task_waiting_for_the_disk_at_lease_expiry_is_not_started() {
     manager
         .until_described(|description| description.problems.iter().any(is_hindered))
         .await;
+    shorten_lease(&manager, dir.path()).await;
     manager.follow(&manager);
     until_running(&sim, &[task(2)]).await;
     drop(disk);
@@ -174,6 +206,7 @@ async fn task_waiting_for_the_disk_at_lease_expiry_is_not_started() {
     })
     .await
     .expect("it is written eventually");
+    manager.grant_lease(LONG_LEASE_MS);
     manager.lead();
     manager.until_state(task(3), Shutdown).await;
     assert_eq!(sim.starts(), [task(1), task(2)]);
@@ -184,7 +217,7 @@ async fn task_waiting_for_the_disk_at_lease_expiry_is_not_started() {
 /// one.
 #[tokio::test]
 async fn task_assigned_before_the_engine_responds_runs_once_it_does() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), patient_manager().await);
     sim.set_engine(EngineState::Away);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(stopping_and_kept()[0].clone());
@@ -200,7 +233,7 @@ async fn task_assigned_before_the_engine_responds_runs_once_it_does() {
 
 #[tokio::test]
 async fn a_guard_stops_what_a_dead_agent_cannot() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), patient_manager().await);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     both_run(&sim, &manager).await;
     let executor: Arc<dyn Executor> = sim.clone();
@@ -209,9 +242,7 @@ async fn a_guard_stops_what_a_dead_agent_cannot() {
     let guard =
         tokio::spawn(async move { guard::run(&path, executor, Arc::new(SystemClock)).await });
     // The guard has nothing to do while the agent is awake and in a session.
-    let sessions = manager.sessions();
-    manager.close_sessions();
-    manager.until_sessions(sessions + 1).await;
+    shorten_lease(&manager, dir.path()).await;
     agent.kill().await;
     until_running(&sim, &[task(2)]).await;
     timeout(TIMEOUT, guard)

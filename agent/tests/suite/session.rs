@@ -129,13 +129,14 @@ async fn a_session_outlasts_the_silence_of_a_manager_that_has_named_a_grace() {
 #[tokio::test]
 async fn lost_session_changes_nothing_and_missed_reports_are_sent() {
     let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    manager.grant_lease(10_000);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(assignment(1, &[]));
     manager.assign(assignment(2, &["MUSTER_SIM_PREPARE_MS=1"]));
     manager.until_state(task(1), Running).await;
     manager.until_state(task(2), Running).await;
 
-    // The manager is silent for longer than the lease, so the agent gives up the session and opens
+    // The manager is silent for half of the lease, so the agent gives up the session and opens
     // another.
     manager.fall_silent(true);
     manager.want(task(2), DesiredState::Shutdown);
@@ -514,6 +515,7 @@ async fn a_roster_that_falls_behind_costs_neither_the_session_nor_a_task() {
     const WRITES: std::ops::Range<u128> = 2..400;
     const LATER: std::ops::Range<u128> = 1_000..1_080;
     let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    manager.grant_lease(10_000);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.until_sessions(1).await;
     let file = dir.path().join("tasks").join(format!("{}.tmp", task(1)));
@@ -538,14 +540,7 @@ async fn a_roster_that_falls_behind_costs_neither_the_session_nor_a_task() {
         assert_eq!(manager.sessions(), 1);
     }
     // Longer than the agent waits for a manager that does not respond.
-    let beats = manager
-        .until("a count", |received| Some(received.heartbeats))
-        .await;
-    manager
-        .until("heartbeats", |received| {
-            (received.heartbeats > beats + 10).then_some(())
-        })
-        .await;
+    manager.until_more_heartbeats(60).await;
     assert_eq!(manager.sessions(), 1);
     assert_eq!(sim.starts(), []);
 

@@ -49,6 +49,7 @@ impl Daemon {
             data_dir: dir.path().join("data"),
             listen_addr: place,
             docker_api_socket: Some(dir.path().join("docker.sock")),
+            election_timeout: "2s".parse().unwrap(),
             ..Settings::for_tests(dir.path(), &place.to_string())
         };
         let mut daemon = Self {

@@ -194,13 +194,21 @@ impl Drop for Listener {
 
 #[cfg(test)]
 mod tests {
+    use socket2::{Domain, SockAddr, Type};
+
     use super::*;
+
+    /// The socket never listens. A process that another test is starting could keep a listener open.
+    fn leave_old_socket(path: &Path) {
+        let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None).unwrap();
+        socket.bind(&SockAddr::unix(path).unwrap()).unwrap();
+    }
 
     #[test]
     fn an_old_socket_is_replaced_and_a_live_one_is_not() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("sub/muster.sock");
-        drop(std::os::unix::net::UnixListener::bind(dir.path().join("old")).unwrap());
+        leave_old_socket(&dir.path().join("old"));
         fs::create_dir(dir.path().join("sub")).unwrap();
         fs::rename(dir.path().join("old"), &path).unwrap();
         let first = bind(&path, None).unwrap();
@@ -245,7 +253,7 @@ mod tests {
     fn only_one_of_many_simultaneous_daemons_gets_an_old_socket() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("muster.sock");
-        drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
+        leave_old_socket(&path);
         let bound: Vec<_> = std::thread::scope(|scope| {
             let threads: Vec<_> = (0..8)
                 .map(|_| scope.spawn(|| bind(&path, None).ok()))

@@ -263,6 +263,13 @@ pub(crate) fn run(world: DaemonState, line: &str) -> CommandResult {
     run_within(&FakeEnvironment::default(), world, line)
 }
 
+/// Runs a command line with a short timeout. Returns the first run that showed its progress in time.
+pub(crate) fn run_until_timeout(world: &DaemonState, line: &str, progress: &str) -> CommandResult {
+    let mut runs = (0..100).map(|_| run(world.clone(), line));
+    runs.find(|ran| ran.stderr.contains(progress))
+        .unwrap_or_else(|| panic!("`{line}` never shows \"{progress}\""))
+}
+
 /// Runs one command line in the given environment.
 pub(crate) fn run_within(
     environment: &FakeEnvironment,

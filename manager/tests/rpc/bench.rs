@@ -53,6 +53,8 @@ use tonic::{
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::from_bits(1);
 pub(crate) const NODE: NodeId = NodeId::from_bits(2);
+/// Outlasts a test, because the agents of these tests send no heartbeats by themselves.
+pub(crate) const LEASE: Duration = Duration::from_secs(60);
 /// Initial digests of `app:1` and `app:2`.
 pub(crate) const ONE: &str =
     "sha256:1111111111111111111111111111111111111111111111111111111111111111";
@@ -188,6 +190,7 @@ impl Bench {
         );
         let spec = ClusterSpec {
             no_new_privileges: true,
+            lease: LEASE,
             ..ClusterSpec::default()
         };
         let now = WallClock.now();

@@ -13,7 +13,7 @@ use tonic::{Code, Request, Status};
 
 use crate::{
     agent::{Agent, description, hello},
-    bench::{Bench, NODE, publish, replicated, soon},
+    bench::{Bench, LEASE, NODE, publish, replicated, soon},
     membership::{JoiningHost, read, rejection, renew, requested_by},
 };
 
@@ -83,6 +83,7 @@ async fn set_pool(bench: &mut Bench, range: &str) -> Result<(), Status> {
     let range = range.parse().expect("a subnet");
     let spec = ClusterSpec {
         address_pool: AddressPool { range, prefix: 24 },
+        lease: LEASE,
         ..ClusterSpec::default()
     };
     let request = v1::UpdateClusterRequest {

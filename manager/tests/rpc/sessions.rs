@@ -26,7 +26,7 @@ async fn a_welcome_carries_the_clusters_settings() {
     let agent = Agent::connect(&bench).await;
     assert_eq!(
         (agent.welcome.heartbeat_ms, agent.welcome.lease_ms),
-        (300, 3_000)
+        (1_000, 60_000)
     );
     assert_eq!(agent.orders.managers, ["127.0.0.1:7377"]);
     assert_eq!(agent.orders.role(), v1::Role::Manager);

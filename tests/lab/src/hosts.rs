@@ -306,11 +306,17 @@ mod tests {
             })
         };
         wait();
-        thread::scope(|scope| {
-            let cut = scope.spawn(|| hosts.drop_frames_for(1, Duration::from_secs(2)));
-            while responds() {
-                assert!(!cut.is_finished(), "the host has responded all the time");
-            }
+        // A stalled thread can miss the whole fault.
+        crate::wait::until("a connection that is dropped", || {
+            thread::scope(|scope| {
+                let cut = scope.spawn(|| hosts.drop_frames_for(1, Duration::from_secs(2)));
+                while responds() {
+                    if cut.is_finished() {
+                        return Err("the host has responded all the time");
+                    }
+                }
+                Ok(())
+            })
         });
         wait();
     }

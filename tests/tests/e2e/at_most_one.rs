@@ -258,7 +258,7 @@ fn never_two_at_once() {
 
 /// Checks services that keep running in isolation. Surplus tasks and tasks of removed services stop
 /// when their node is back.
-#[muster_lab::test(gate(embedded), full(docker), failover)]
+#[muster_lab::test(gate(embedded), full(docker), lease = 10)]
 fn a_returning_node_stops_its_surplus_tasks() {
     require!(hosts::present());
     let images = Images::make(&["1.0.0"]);

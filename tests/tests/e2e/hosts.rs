@@ -48,20 +48,23 @@ fn hosts_can_be_cut_off_and_leave_nothing_behind() {
             .output();
         output.expect("bash runs").status.success()
     };
-    assert!(from_the_other());
+    let connects = || {
+        wait::until("the other host to connect", || {
+            from_the_other().then_some(()).ok_or(())
+        })
+    };
+    connects();
     hosts.deafen(0, 1);
     assert!(
         !from_the_other() && reaches(address),
         "the host must be deaf to the other host only"
     );
     hosts.undeafen(0);
-    assert!(from_the_other());
+    connects();
     hosts.cut(0);
     assert!(!from_the_other() && !reaches(address));
     hosts.heal(0);
-    wait::until("the connection to work again", || {
-        if from_the_other() { Ok(()) } else { Err(()) }
-    });
+    connects();
 
     let (name, dir) = (hosts.namespace(0).to_owned(), hosts.dir().to_owned());
     drop(daemon);

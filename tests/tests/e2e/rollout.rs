@@ -183,6 +183,8 @@ fn an_update_that_never_becomes_healthy_pauses_as_configured_and_keeps_the_evide
         "--health-cmd",
         r#"["/demo-app", "check"]"#,
     ];
+    // The probes that count have to find the application listening.
+    update.extend(["--health-start-period", "3s"]);
     update.extend(["--health-interval", "100ms", "--health-retries", "2", "web"]);
     let said = daemon.rejected(&update);
     assert!(said.contains("paused"), "{said}");

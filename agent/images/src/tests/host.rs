@@ -64,6 +64,13 @@ async fn a_killed_daemon_leaves_nothing_but_whole_layers() {
         until(|| !registry.requests(path).is_empty() && layers() == kept).await;
         daemon.kill().expect("killed");
         daemon.wait().expect("exited");
+        // A child of the daemon shares its locks until it has started its own program.
+        let is_free = |entry: fs::DirEntry| {
+            fs::File::open(entry.path())
+                .is_ok_and(|dir| dir.try_lock().is_ok() && dir.unlock().is_ok())
+        };
+        let scratch = || fs::read_dir(store.join("tmp")).expect("a directory");
+        until(|| scratch().flatten().all(is_free)).await;
         registry.fail(path, &[]);
         let before = registry.requests(&one).len();
         let store = open(home.path());

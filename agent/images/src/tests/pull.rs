@@ -91,8 +91,9 @@ async fn a_broken_connection_continues_at_its_offset() {
 async fn a_connection_that_hangs_is_replaced() {
     require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
-    let (store, registry) = (impatient(home.path()), Registry::start());
-    let image = large(300_000);
+    // The timeout also applies to the requests that have to succeed.
+    let store = super::open_with(home.path(), std::time::Duration::from_secs(3));
+    let (registry, image) = (Registry::start(), large(300_000));
     let name = registry.push("1", &image);
     let faults = [Fault::Hang(100_000), Fault::Break(usize::MAX)];
     registry.fail(&blob_path(&image.layers[0]), &faults);

@@ -158,10 +158,16 @@ async fn datagrams_wait_a_moment_for_the_next_task() {
     client.socket.send(b"once").await.expect("it is sent");
     edge.publish(&[12]);
     let mut reply = [0; 10];
-    let length = timeout(DEADLINE, client.socket.recv(&mut reply))
-        .await
-        .expect("in time")
-        .expect("a response");
+    // The client may have repeated its first request.
+    let received = async {
+        loop {
+            let length = client.socket.recv(&mut reply).await.expect("a response");
+            if reply[..length].ends_with(b"once") {
+                break length;
+            }
+        }
+    };
+    let length = timeout(DEADLINE, received).await.expect("in time");
     assert_eq!(&reply[..length], b"\x0conce");
     assert_eq!(task(12), task(reply[0]));
     edge.stop().await;

@@ -203,6 +203,10 @@ async fn refusing_or_silent_node_costs_no_request_and_is_avoided() {
             let response = client.get("/").await.expect("another node responds");
             assert!(["11", "31"].contains(&response.as_str()), "{response}");
             open.push(client);
+            if open.len() >= 32 {
+                // The node is avoided for a second, and a proxy accepts as few as 128 connections.
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
         }
         assert!(
             (nodes.dialled(THERE) - before) * 2 < open.len(),

@@ -58,8 +58,7 @@ struct ManagerScript {
     removed: Vec<String>,
     ingress: Vec<IngressService>,
     incarnation: u64,
-    /// Grants a lease that is longer than any test.
-    long_lease: bool,
+    lease_ms: Option<u64>,
     grace_ms: u64,
     /// Address of the manager that leads instead of this one.
     leader: Option<String>,
@@ -220,9 +219,9 @@ impl Manager {
             .send_modify(|word| word.removed.push(node.to_string()));
     }
 
-    /// Grants a lease that no test outlasts in the next welcome. The default is one second.
-    pub(crate) fn grant_long_leases(&self) {
-        self.word.send_modify(|word| word.long_lease = true);
+    /// Sets the lease of the next welcome. The default is one second.
+    pub(crate) fn grant_lease(&self, millis: u64) {
+        self.word.send_modify(|word| word.lease_ms = Some(millis));
     }
 
     pub(crate) fn belong_to(&self, incarnation: u64) {
@@ -416,7 +415,7 @@ async fn serve(
     let mut ack = Some(Message::Welcome(Welcome {
         has_routes: false,
         heartbeat_ms: 100,
-        lease_ms: if said.long_lease { 600_000 } else { 1_000 },
+        lease_ms: said.lease_ms.unwrap_or(1_000),
         orders: Some(ordered.clone()),
         incarnation: said.incarnation,
         handles_shutdown: false,

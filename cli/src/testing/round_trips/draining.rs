@@ -5,7 +5,7 @@ use muster_proto::v1::{self, ProgressState};
 
 use super::{
     super::{
-        fake::{DaemonState, run},
+        fake::{DaemonState, run, run_until_timeout},
         objects::{id, node},
     },
     shown,
@@ -92,9 +92,10 @@ fn the_drain_continues_after_the_wait_times_out() {
         ("web.1", ProgressState::Waiting, TURN),
         ("web.2", ProgressState::Underway, "stopping"),
     ];
-    let ran = run(
-        world(vec![response(ProgressState::Underway, &tasks)]),
+    let ran = run_until_timeout(
+        &world(vec![response(ProgressState::Underway, &tasks)]),
         "node update --availability drain --wait --timeout 300ms host1",
+        "tasks left",
     );
     expect![[r#"
         host1

@@ -5,7 +5,7 @@ use muster_proto::v1::{self, ProgressState, TaskState, rebalance_response as wir
 
 use super::{
     super::{
-        fake::{DaemonState, run},
+        fake::{DaemonState, run, run_until_timeout},
         objects::{id, node, service, task},
     },
     shown,
@@ -159,12 +159,13 @@ fn moves_are_followed_to_completion() {
         exit code 1
     "#]]
     .assert_eq(&shown(&ran));
-    let ran = run(
-        world(
+    let ran = run_until_timeout(
+        &world(
             plan(vec![one_move(&web, &one)]),
             vec![response(&[(underway, "its replacement is starting")])],
         ),
         "rebalance --timeout 300ms",
+        "task moved",
     );
     expect![[r#"
         SERVICE   SLOT      FROM      TO        TASK

@@ -97,22 +97,16 @@ async fn listen() -> (TcpListener, String) {
     (listener, address)
 }
 
-/// Connects without encryption, after this delay.
+/// Connects without encryption.
 #[derive(Debug)]
-struct DelayedConnector(Duration);
+struct PlainConnector;
 
-impl Connect for DelayedConnector {
+impl Connect for PlainConnector {
     fn connect(&self, peer: &Peer) -> BoxFuture<'static, io::Result<Stream>> {
-        let (after, address) = (self.0, peer.address.clone());
-        async move {
-            sleep(after).await;
-            Ok(Box::new(TcpStream::connect(address).await?) as Stream)
-        }
-        .boxed()
+        let address = peer.address.clone();
+        async move { Ok(Box::new(TcpStream::connect(address).await?) as Stream) }.boxed()
     }
 }
-
-const AT_ONCE: DelayedConnector = DelayedConnector(Duration::ZERO);
 
 /// Presents a manager's certificate and expects that of a node.
 #[derive(Debug)]
@@ -186,7 +180,7 @@ async fn an_address_that_refuses_connections_has_no_manager() {
     let (listener, closed) = listen().await;
     drop(listener);
     assert_eq!(
-        found_at(&closed, AT_ONCE, HostNetwork).await,
+        found_at(&closed, PlainConnector, HostNetwork).await,
         ProbeReport::default()
     );
 }
@@ -205,19 +199,42 @@ impl Network for SilentHost {
 async fn a_silent_host_has_no_manager() {
     let begun = Instant::now();
     assert_eq!(
-        found_at("10.0.0.1:7377", AT_ONCE, SilentHost).await,
+        found_at("10.0.0.1:7377", PlainConnector, SilentHost).await,
         ProbeReport::default()
     );
     assert!(begun.elapsed() <= RESPONSE_TIMEOUT + RETRY_DELAY);
 }
 
-#[tokio::test]
+/// Accepts connections at once, and takes a second for a handshake. It has no socket, so the clock can be paused.
+#[derive(Debug)]
+struct SlowManager;
+
+impl Network for SlowManager {
+    fn connect(&self, _address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+        async { Ok(Box::new(tokio::io::duplex(1).0) as Stream) }.boxed()
+    }
+}
+
+impl Connect for SlowManager {
+    fn connect(&self, _peer: &Peer) -> BoxFuture<'static, io::Result<Stream>> {
+        async {
+            sleep(Duration::from_secs(1)).await;
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let incoming = stream::iter([Ok::<_, io::Error>(far)]).chain(stream::pending());
+            let server = Server::builder().add_service(RaftServer::new(StubRaft(Some(Ok(())))));
+            tokio::spawn(server.serve_with_incoming(incoming));
+            Ok(Box::new(near) as Stream)
+        }
+        .boxed()
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slow_manager_is_found() {
-    let address = serve(Some(Ok(()))).await;
-    let slow = DelayedConnector(Duration::from_secs(1));
+    let address = "10.0.0.1:7377";
     assert_eq!(
-        found_at(&address, slow, HostNetwork).await,
-        running(&address)
+        found_at(address, SlowManager, SlowManager).await,
+        running(address)
     );
 }
 
@@ -230,7 +247,7 @@ async fn a_node_that_does_not_know_the_call_is_no_manager() {
     for response in [Status::unimplemented("what"), no_manager] {
         let address = serve(Some(Err(response))).await;
         assert_eq!(
-            found_at(&address, AT_ONCE, HostNetwork).await,
+            found_at(&address, PlainConnector, HostNetwork).await,
             ProbeReport::default()
         );
     }
@@ -240,13 +257,13 @@ async fn a_node_that_does_not_know_the_call_is_no_manager() {
 async fn a_host_that_accepts_connections_without_a_clear_response_is_reported() {
     let address = serve(None).await;
     assert_eq!(
-        found_at(&address, AT_ONCE, HostNetwork).await,
+        found_at(&address, PlainConnector, HostNetwork).await,
         unclear(&address, ProbeError::Silent)
     );
     let address = serve(Some(Err(Status::unavailable("it stops")))).await;
     let said = ProbeError::Said("it stops".to_owned());
     assert_eq!(
-        found_at(&address, AT_ONCE, HostNetwork).await,
+        found_at(&address, PlainConnector, HostNetwork).await,
         unclear(&address, said)
     );
     let (_never_accepts, address) = listen().await;
