@@ -170,6 +170,15 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_started_task_is_drained_before_it_stops() {
+        for phase in [Phase::Starting, Phase::Running] {
+            for wanted in WANTED.into_iter().filter(|wanted| wanted.is_stop()) {
+                assert_eq!(next(wanted, phase), TaskStep::Drain, "{phase:?} {wanted:?}");
+            }
+        }
+    }
+
     /// Returns the phase after a step in which nothing goes wrong.
     fn well(step: TaskStep, phase: Phase) -> Phase {
         match step {
