@@ -100,6 +100,8 @@ pub(crate) struct Actor {
     pub(super) unhealthy: Option<String>,
     /// Held from the preparation on, until the end of a start that follows at once.
     pub(super) permit: Option<OwnedSemaphorePermit>,
+    /// Number of containers that were removed before they ran.
+    pub(super) containers_lost: u32,
     /// Held until the exit of a task that must not run in isolation.
     pub(super) guarded: Option<GuardRegistration>,
     pub(super) ordered_after: Option<u64>,
@@ -198,6 +200,7 @@ impl Actor {
             leaving_since: now,
             unhealthy: None,
             permit: None,
+            containers_lost: 0,
             guarded,
             ordered_after,
             outages_before,

@@ -56,9 +56,9 @@ pub(super) fn of_error(doing: TaskOperation, error: &ExecutorError, tries: u32) 
         (TaskOperation::Starting, ExecutorError::Failed(why)) => {
             AfterError::Finish(TaskOutcome::failed(why.clone()))
         }
-        (TaskOperation::Preparing, ExecutorError::Gone) => {
-            AfterError::Retry("the container was removed while it was being created".to_owned())
-        }
+        (TaskOperation::Preparing, ExecutorError::Gone) => AfterError::Retry(
+            "its container was removed before it was started; creating it again".to_owned(),
+        ),
         (
             TaskOperation::Starting
             | TaskOperation::Watching

@@ -272,7 +272,7 @@ impl Actor {
                         Some(AfterError::Gone) if may_have_run => {
                             return self.without_container(TaskOutcome::by_engine()).await;
                         }
-                        Some(AfterError::Gone) => return self.make_again(),
+                        Some(AfterError::Gone) => return self.make_again().await,
                     }
                 }
             }
@@ -280,12 +280,13 @@ impl Actor {
     }
 
     /// Prepares the task again after its container was removed before it ran, for example by a
-    /// clean-up of stopped containers. This costs the task nothing but time.
-    fn make_again(&mut self) {
+    /// clean-up of stopped containers. This costs the task nothing but a delay, which grows each time.
+    async fn make_again(&mut self) {
         self.holds(LeftoverState::Nothing);
-        self.reporter.hindered(
-            "its container was removed before it was started; creating it again".to_owned(),
-        );
+        self.permit = None;
+        self.containers_lost += 1;
+        let (error, tries) = (ExecutorError::Gone, self.containers_lost);
+        self.judged(TaskOperation::Preparing, &error, tries).await;
         self.phase = Phase::Accepted;
     }
 

@@ -564,11 +564,14 @@ async fn a_container_that_is_removed_before_it_ran_is_made_again() {
     for found in bench.sim.list().await.unwrap() {
         bench.sim.remove(&found.container).await.unwrap();
     }
+    let removed_at = tokio::time::Instant::now();
     bench.want(DesiredState::Running);
     let running = bench
         .until(|status| status.state.is_final() || status.state == Running)
         .await;
     assert_eq!((running.state, running.error), (Running, None));
+    // The clock is simulated. Without a delay, a cause that persists would keep the engine busy.
+    assert!(removed_at.elapsed() >= super::after_error::delay(1));
     assert_eq!(bench.sim.starts().len(), 1);
     bench.finished().await;
 }
