@@ -2,7 +2,7 @@
 //!
 //! The agent calls this module, which connects only to the engine's socket. It sees only containers
 //! with the labels of this cluster and this node, so several daemons can share an engine. Between
-//! calls it keeps only the last description. The next call therefore reaches an engine that has
+//! calls it keeps only the last description and the ids of its containers. The next call therefore reaches an engine that has
 //! restarted or has just come up.
 
 mod attach;
@@ -22,6 +22,7 @@ mod networks;
 mod origin;
 mod output;
 mod own_rules;
+mod ownership;
 mod read_back;
 mod reference;
 mod removal;
@@ -74,6 +75,7 @@ use crate::executor::{
     labels, resolv_conf,
 };
 use own_rules::OwnRules;
+use ownership::OwnContainers;
 use run::EngineRun;
 
 /// Maximum time for one response. An engine that is busy with many containers is slow to create and
@@ -98,7 +100,7 @@ pub struct Options {
     /// The engine's socket, usually [`Docker::SOCKET`].
     pub socket: PathBuf,
     pub identity: Identity,
-    /// Directory for files that the engine mounts into containers.
+    /// Directory for the record of containers, and for files that the engine mounts into them.
     pub dir: PathBuf,
     /// Directory in memory with the secrets and configs of tasks.
     pub files: PathBuf,
@@ -109,6 +111,7 @@ pub struct Docker {
     options: Options,
     described: Mutex<EngineDescription>,
     own_rules: OwnRules,
+    own_containers: OwnContainers,
     /// Each creation holds a read lock until the engine has responded. The write lock therefore
     /// waits for all creations that have begun. Their containers then either exist or never will.
     creating: Arc<RwLock<()>>,
@@ -141,6 +144,7 @@ impl Docker {
             problems: Vec::new(),
         };
         Self {
+            own_containers: OwnContainers::new(&options.dir),
             options,
             described: Mutex::new(described),
             own_rules: OwnRules::default(),
@@ -262,7 +266,8 @@ impl Executor for Docker {
             ..assignment.limits
         };
         let run = EngineRun::present(&client).await?;
-        volumes::check(&client, &assignment.template.spec.container).await?;
+        read_back::security_modules(&client, &spec.options.privileges).await?;
+        volumes::check(&client, spec).await?;
         networks::ensure(self, &client, &assignment.networks).await?;
         let resolv_conf = resolv_conf::write(&self.options.dir, assignment);
         let resolv_conf = resolv_conf.map_err(|error| {
@@ -274,6 +279,7 @@ impl Executor for Docker {
             api: client.client_version(),
             resolv_conf,
             files: &self.options.files,
+            image_labels: config.labels.unwrap_or_default(),
         };
         let body = create::body(&setting, assignment, &limits, &local.name);
         let requested = body.host_config.clone().unwrap_or_default();
@@ -295,12 +301,13 @@ impl Executor for Docker {
             Err(error) if failure::is_conflict(&error) => self.adopt(assignment, &name).await?,
             Err(error) => return Err(failure::of_create(error)),
         };
+        self.own_containers.insert(&container.0);
         let found = inspected(&client, &container.0).await?;
         if let Err(dropped) =
             read_back::restrictions(&requested, &found.host_config.clone().unwrap_or_default())
         {
             // A container that exists could be started after a restart of the agent.
-            removal::remove(&client, &container).await?;
+            self.remove(&container).await?;
             return Err(dropped);
         }
         networks::connect_others(&client, assignment, &container.0, found).await?;
@@ -314,7 +321,7 @@ impl Executor for Docker {
     async fn start(&self, container: &ContainerId) -> Result<Option<IpAddr>> {
         if self.is_of_earlier_run(container).await? {
             // Its exit would look as if the engine had stopped it. The task creates another one.
-            removal::remove(&self.client().await?, container).await?;
+            self.remove(container).await?;
             return Err(ExecutorError::Gone);
         }
         let options = None::<StartContainerOptions>;
@@ -333,7 +340,7 @@ impl Executor for Docker {
         match self.inspected(&container.0).await {
             Ok(found) => {
                 if let Err(unreachable) = read_back::addresses(&found).await {
-                    removal::remove(&self.client().await?, container).await?;
+                    self.remove(container).await?;
                     return Err(unreachable);
                 }
                 let networks = found.network_settings.and_then(|all| all.networks);
@@ -426,7 +433,9 @@ impl Executor for Docker {
     }
 
     async fn remove(&self, container: &ContainerId) -> Result<()> {
-        removal::remove(&self.client().await?, container).await
+        removal::remove(&self.client().await?, container).await?;
+        self.own_containers.remove(&container.0);
+        Ok(())
     }
 
     async fn keep_networks(
@@ -465,6 +474,8 @@ impl Executor for Docker {
             ..ListContainersOptions::default()
         };
         drop(self.creating.write().await);
+        // Read before the listing, which lacks containers that are created after it.
+        let mut recorded = self.own_containers.all();
         let client = self.client().await?;
         let run = EngineRun::present(&client).await?;
         let summaries = client
@@ -473,7 +484,17 @@ impl Executor for Docker {
             .map_err(failure::of_engine)?;
         let mut containers = Vec::with_capacity(summaries.len());
         for summary in summaries {
+            let id = summary.id.as_deref().unwrap_or_default();
+            if !recorded.remove(id) {
+                if !ownership::is_listed_as_task(&summary) {
+                    continue;
+                }
+                self.own_containers.insert(id);
+            }
             containers.extend(self.found(&client, &run, summary).await?);
+        }
+        for gone in recorded {
+            self.own_containers.remove(&gone);
         }
         Ok(containers)
     }

@@ -6,9 +6,11 @@ use muster_types::{assignment::Assignment, id::TaskId, version::Fence};
 
 use super::{Identity, isolation_grace};
 
+/// Users cannot set labels with this prefix, but an image may have them.
+pub(super) const PREFIX: &str = "muster.";
 pub(super) const CLUSTER: &str = "muster.cluster";
 pub(super) const NODE: &str = "muster.node";
-const TASK: &str = "muster.task";
+pub(super) const TASK: &str = "muster.task";
 const FENCE: &str = "muster.fence";
 const SERVICE: &str = "muster.service";
 pub(super) const SERVICE_NAME: &str = "muster.service-name";

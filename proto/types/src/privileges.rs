@@ -126,6 +126,12 @@ impl Privileges {
         }
     }
 
+    /// Returns the security options that need AppArmor or SELinux. The others turn a protection off.
+    pub fn confinements(&self) -> impl Iterator<Item = &String> {
+        let all = self.security_options.iter();
+        all.filter(|option| !option.ends_with("=unconfined") && *option != "label=disable")
+    }
+
     /// Returns whether `seccomp` or `systempaths` is off.
     #[must_use]
     pub fn is_unconfined(&self, by: &str) -> bool {

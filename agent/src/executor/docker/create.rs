@@ -37,8 +37,14 @@ fn labels(setting: &HostEnvironment<'_>, assignment: &Assignment) -> HashMap<Str
     let host_network = assignment.template.spec.container.options.host_network;
     let is_in_default_network = assignment.networks.is_empty() && !host_network;
     let run = setting.run.label().filter(|_| !is_in_default_network);
-    labels::of_task(setting.identity, assignment)
-        .into_iter()
+    // An image that was committed from a task's container has its labels. They can be emptied, but not removed.
+    let inherited = setting
+        .image_labels
+        .keys()
+        .filter(|key| key.starts_with(labels::PREFIX));
+    inherited
+        .map(|key| (key.clone(), String::new()))
+        .chain(labels::of_task(setting.identity, assignment))
         .chain(run)
         .collect()
 }
@@ -52,6 +58,7 @@ pub(super) struct HostEnvironment<'a> {
     pub(super) resolv_conf: Option<PathBuf>,
     /// Directory with the secrets and configs of tasks.
     pub(super) files: &'a Path,
+    pub(super) image_labels: HashMap<String, String>,
 }
 
 /// Returns the create request. `limits` are the assignment's limits, reduced to what this engine
@@ -438,6 +445,7 @@ mod tests {
             api: *bollard::API_DEFAULT_VERSION,
             resolv_conf: None,
             files: Path::new("/files"),
+            image_labels: HashMap::new(),
         };
         let mut assignment = Assignment::clone(&fixture::assignment(1));
         let created = |assignment: &Assignment| {

@@ -85,13 +85,22 @@ fn description(engine: SystemInfo) -> EngineDescription {
     let positive = |value: Option<i64>| value.and_then(|v| u64::try_from(v).ok()).unwrap_or(0);
     let version = engine.server_version.unwrap_or_default();
     let mut problems = problems(&version, &engine.security_options.unwrap_or_default());
-    for (is_supported, controller) in [(engine.memory_limit, "memory"), (engine.pids_limit, "pids")]
-    {
+    for (is_supported, controller, repair) in [
+        (
+            engine.memory_limit,
+            "memory",
+            "add `cgroup_enable=memory` to the kernel's command line",
+        ),
+        (
+            engine.pids_limit,
+            "pids",
+            "use a kernel with CONFIG_CGROUP_PIDS, and mount or delegate the controller",
+        ),
+    ] {
         // The engine accepts such a limit, and discards it.
         if is_supported == Some(false) {
             problems.push(format!(
-                "Docker Engine lacks the cgroup controller \"{controller}\", so containers run without that limit; \
-                 enable it in the kernel, on a Raspberry Pi with `cgroup_enable=memory` on its command line"
+                "Docker Engine lacks the cgroup controller \"{controller}\", so containers run without that limit; {repair}"
             ));
         }
     }

@@ -20,6 +20,7 @@ use muster_types::{
 use super::{
     Docker, failure,
     networks::{self, network_of, requested_address},
+    ownership,
     run::DEFAULT_NETWORK,
 };
 use crate::executor::{Identity, Result, UnmanagedContainer, labels};
@@ -29,7 +30,17 @@ const OPTION_NODE: &str = "muster.node";
 
 impl Docker {
     pub(super) async fn inspect_unmanaged(&self, container: &str) -> Result<UnmanagedContainer> {
-        Ok(foreign(self.inspected(container).await?))
+        let found = self.inspected(container).await?;
+        let labels = found
+            .config
+            .as_ref()
+            .and_then(|config| config.labels.as_ref());
+        let is_task = ownership::has_name_of_task(labels, found.name.as_slice())
+            || found
+                .id
+                .as_ref()
+                .is_some_and(|id| self.own_containers.contains(id));
+        Ok(foreign(found, is_task))
     }
 
     pub(super) async fn join(&self, container: &str, network: &AssignedNetwork) -> Result<()> {
@@ -78,7 +89,7 @@ pub(super) async fn give_up(
     network: &str,
 ) -> Result<()> {
     let found = super::inspected(client, container).await?;
-    let process = foreign(found.clone()).process;
+    let process = process(&found);
     let mut connections = connections(found);
     let options = connections
         .remove(network)
@@ -116,14 +127,19 @@ fn connections(found: ContainerInspectResponse) -> HashMap<String, EndpointSetti
     networks.unwrap_or_default()
 }
 
-fn foreign(found: ContainerInspectResponse) -> UnmanagedContainer {
-    let state = found.state.clone().unwrap_or_default();
-    let process = state
+fn process(found: &ContainerInspectResponse) -> Option<i32> {
+    let state = found.state.as_ref()?;
+    let pid = state
         .pid
-        .filter(|pid| state.running == Some(true) && *pid > 0);
+        .filter(|pid| state.running == Some(true) && *pid > 0)?;
+    i32::try_from(pid).ok()
+}
+
+fn foreign(found: ContainerInspectResponse, is_task: bool) -> UnmanagedContainer {
+    let process = process(&found);
     let name = found.name.clone().unwrap_or_default();
     let name = name.trim_start_matches('/').to_owned();
-    let rejection = rejection(&found, &name, process.is_some());
+    let rejection = rejection(&found, &name, is_task);
     let servers = found.host_config.as_ref().and_then(|host| host.dns.clone());
     let container = ForeignContainer {
         id: found.id.clone().unwrap_or_default(),
@@ -138,7 +154,7 @@ fn foreign(found: ContainerInspectResponse) -> UnmanagedContainer {
     let connections = connections(found);
     UnmanagedContainer {
         container,
-        process: process.and_then(|pid| i32::try_from(pid).ok()),
+        process,
         addresses: connections
             .iter()
             .filter_map(|(name, connection)| {
@@ -152,12 +168,12 @@ fn foreign(found: ContainerInspectResponse) -> UnmanagedContainer {
 }
 
 /// Returns why the container cannot join a network, with the next step.
-fn rejection(found: &ContainerInspectResponse, name: &str, is_running: bool) -> Option<String> {
+fn rejection(found: &ContainerInspectResponse, name: &str, is_task: bool) -> Option<String> {
     let labels = found
         .config
         .as_ref()
         .and_then(|config| config.labels.as_ref());
-    if labels.is_some_and(|labels| labels.contains_key(labels::CLUSTER)) {
+    if is_task {
         let service = labels.and_then(|labels| labels.get(labels::SERVICE_NAME));
         let service = service.map_or("SERVICE", String::as_str);
         return Some(format!(
@@ -177,7 +193,7 @@ fn rejection(found: &ContainerInspectResponse, name: &str, is_running: bool) -> 
         shared if shared.starts_with("container:") => Some(format!(
             "container {name} shares the network of another container; connect that one instead"
         )),
-        _ if !is_running => Some(format!(
+        _ if process(found).is_none() => Some(format!(
             "container {name} does not run; start it with `docker start {name}` first"
         )),
         _ => None,
@@ -191,12 +207,8 @@ mod tests {
     use super::*;
 
     fn found(mode: &str, pid: i64, label: Option<&str>) -> ContainerInspectResponse {
-        let labels = label.map(|service| {
-            HashMap::from([
-                (labels::CLUSTER.to_owned(), "1".to_owned()),
-                (labels::SERVICE_NAME.to_owned(), service.to_owned()),
-            ])
-        });
+        let labels = label
+            .map(|service| HashMap::from([(labels::SERVICE_NAME.to_owned(), service.to_owned())]));
         ContainerInspectResponse {
             id: Some("c0ffee".to_owned()),
             name: Some("/shell".to_owned()),
@@ -220,7 +232,9 @@ mod tests {
 
     #[test]
     fn rejections_name_the_next_step() {
-        let rejection = |mode, pid, label| foreign(found(mode, pid, label)).rejection;
+        let rejection = |mode, pid, label: Option<_>| {
+            foreign(found(mode, pid, label), label.is_some()).rejection
+        };
         assert_eq!(rejection("default", 7, None), None);
         assert_eq!(rejection("my-bridge", 7, None), None);
         for (said, step) in [
@@ -242,7 +256,7 @@ mod tests {
 
     #[test]
     fn containers_keep_their_own_name_servers() {
-        let found = foreign(found("default", 7, None));
+        let found = foreign(found("default", 7, None), false);
         let ForeignContainer {
             name, name_servers, ..
         } = found.container;

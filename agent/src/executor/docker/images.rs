@@ -25,7 +25,6 @@ use super::{Docker, RegistryAccess, auth, containerd, failure, image, reference:
 use crate::executor::{
     ExecutorError, Result,
     images::{ImagePlatform, ImageStore, ImageSummary, Progress, PruneResult, RemoteImage},
-    labels,
 };
 
 /// Maximum time for work on whole images. The engine responds to some requests only on completion.
@@ -223,11 +222,8 @@ async fn containers(client: &Client) -> Result<BTreeSet<String>> {
     let listed = client.list_containers(Some(options)).await;
     let listed = listed.map_err(failure::of_engine)?;
     let is_over = |one: &ContainerSummary| {
-        let is_task = one
-            .labels
-            .as_ref()
-            .is_some_and(|all| all.contains_key(labels::CLUSTER));
-        is_task && one.state == Some(ContainerSummaryStateEnum::EXITED)
+        super::ownership::is_listed_as_task(one)
+            && one.state == Some(ContainerSummaryStateEnum::EXITED)
     };
     let used = listed.into_iter().filter(|one| !is_over(one));
     Ok(used.filter_map(|one| one.image_id).collect())

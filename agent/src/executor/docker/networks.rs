@@ -252,8 +252,7 @@ pub(super) async fn keep(
         };
         // The engine connects stopped containers again when they start.
         for container in containers(client, &name, &[]).await? {
-            let labels = container.labels.unwrap_or_default();
-            let is_task = labels.contains_key(labels::CLUSTER);
+            let is_task = super::ownership::is_listed_as_task(&container);
             let place = (id, container.id.unwrap_or_default());
             if !is_task && !connected.contains(&place) {
                 foreign::give_up(client, identity, &place.1, &name).await?;

@@ -3,12 +3,19 @@
 
 use std::{collections::HashMap, net::Ipv4Addr};
 
-use bollard::models::{
-    ContainerInspectResponse, EndpointSettings, HostConfig, Ipam, NetworkCreateRequest,
-    NetworkInspect,
+use bollard::{
+    Docker as Client,
+    models::{
+        ContainerInspectResponse, EndpointSettings, HostConfig, Ipam, NetworkCreateRequest,
+        NetworkInspect,
+    },
 };
+use muster_types::privileges::Privileges;
 
-use super::networks::{mac_address, network_of, requested_address};
+use super::{
+    failure,
+    networks::{mac_address, network_of, requested_address},
+};
 use crate::executor::{ExecutorError, Result};
 
 /// Checks the restrictions of a container that was just created. The engine discards limits only if the kernel lacks
@@ -32,6 +39,31 @@ pub(super) fn restrictions(requested: &HostConfig, found: &HostConfig) -> Result
             ),
         ],
     )
+}
+
+/// Checks that the engine has the security module of each profile or label. Without the module it keeps the option
+/// and does not apply it.
+pub(super) async fn security_modules(client: &Client, privileges: &Privileges) -> Result<()> {
+    if privileges.confinements().next().is_none() {
+        return Ok(());
+    }
+    let engine = client.info().await.map_err(failure::of_engine)?;
+    for option in privileges.confinements() {
+        let (key, module) = if option.starts_with("apparmor=") {
+            ("apparmor", "AppArmor")
+        } else {
+            ("label", "SELinux")
+        };
+        let name = format!("name={}", module.to_lowercase());
+        let mut enabled = engine.security_options.iter().flatten();
+        if !enabled.any(|one| one.split(',').any(|part| part == name)) {
+            return Err(ExecutorError::Rejected(format!(
+                "Docker Engine on this node runs without {module}, so it cannot apply {option}; enable {module}, or \
+                 remove the option with `muster service update --security-opt {key}=default`"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Checks the settings by which the engine's network uses the bridge of the network process.

@@ -1,5 +1,6 @@
 //! Tests of the executor with a real Docker Engine, and with sockets on which no engine responds.
 
+mod commits;
 mod credentials;
 mod fake;
 mod harness;

@@ -20,15 +20,12 @@ pub(super) fn host_access(all: &Privileges) -> Result<HostAccess> {
     let Privileges {
         devices,
         is_privileged,
-        security_options,
         host_pid,
         host_ipc,
+        security_options: _,
         resources: _,
     } = all;
-    if let Some(option) = security_options
-        .iter()
-        .find(|option| !option.ends_with("=unconfined") && *option != "label=disable")
-    {
+    if let Some(option) = all.confinements().next() {
         return Err(ExecutorError::Rejected(format!(
             "the embedded engine cannot apply {option}; run the service on nodes with Docker Engine"
         )));

@@ -212,16 +212,22 @@ enum ContainerFilter {
     All,
 }
 
+/// Matches `SERVICE.SLOT.TASK`. A user's copy of a container has its labels, but not its name.
+const TASK_NAME: &str = "[.].+[.]";
+
 /// Returns the ids of a cluster's containers in Docker Engine.
 async fn containers(
     docker: &Docker,
     cluster: &str,
     which: ContainerFilter,
 ) -> anyhow::Result<BTreeSet<String>> {
-    let filters = HashMap::from([(
-        "label".to_owned(),
-        vec![format!("muster.cluster={cluster}")],
-    )]);
+    let filters = HashMap::from([
+        (
+            "label".to_owned(),
+            vec![format!("muster.cluster={cluster}")],
+        ),
+        ("name".to_owned(), vec![TASK_NAME.to_owned()]),
+    ]);
     let options = ListContainersOptionsBuilder::new()
         .all(which == ContainerFilter::All)
         .filters(&filters)

@@ -54,8 +54,14 @@ impl FakeEngine {
             cluster_id: ClusterId::from_bits(1),
             node_id: NodeId::from_bits(1),
         };
+        let docker = Docker::connect(Options {
+            socket,
+            identity,
+            dir: dir.path().to_owned(),
+            files: dir.path().to_owned(),
+        });
         Self {
-            docker: connect(&socket, identity),
+            docker,
             requests,
             serving,
             _dir: dir,

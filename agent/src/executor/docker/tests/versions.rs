@@ -112,14 +112,51 @@ async fn an_image_is_found_after_its_tag_has_moved() {
 
 #[tokio::test]
 async fn an_engine_that_discards_limits_is_a_problem_of_the_node() {
-    let fake = FakeEngine::start("1.53", |request| {
-        (request == "GET /info").then(|| json!({"MemoryLimit": false, "PidsLimit": true}))
-    });
-    let problems = fake.docker.describe().await.problems;
-    assert!(
-        problems.len() == 1 && problems[0].contains("cgroup_enable=memory"),
-        "{problems:?}"
-    );
+    for (limit, repair) in [
+        ("MemoryLimit", "cgroup_enable=memory"),
+        ("PidsLimit", "CONFIG_CGROUP_PIDS"),
+    ] {
+        let fake = FakeEngine::start("1.53", move |request| {
+            (request == "GET /info").then(|| json!({limit: false}))
+        });
+        let problems = fake.docker.describe().await.problems;
+        assert!(
+            problems.len() == 1 && problems[0].contains(repair),
+            "{problems:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_profile_needs_its_security_module() {
+    for (option, enabled, missing) in [
+        (
+            "apparmor=strict",
+            "name=seccomp,profile=builtin",
+            Some("AppArmor"),
+        ),
+        ("apparmor=strict", "name=apparmor", None),
+        ("apparmor=unconfined", "", None),
+        ("label=level:s0", "name=apparmor", Some("SELinux")),
+        ("label=level:s0", "name=selinux", None),
+        ("label=disable", "", None),
+    ] {
+        let fake = FakeEngine::start("1.53", move |request| match request {
+            "GET /info" => Some(json!({"SecurityOptions": [enabled]})),
+            request if request.starts_with("GET /images/") => Some(json!({"Id": HERE})),
+            "POST /containers/create" => Some(json!({"Id": "c1", "Warnings": []})),
+            "GET /containers/c1/json" => Some(json!({"HostConfig": {"SecurityOpt": [option]}})),
+            _ => None,
+        });
+        let mut task = (*fixture::assignment(1)).clone();
+        let container = &mut Arc::make_mut(&mut task.template).spec.container;
+        container.options.privileges.security_options = [option.to_owned()].into();
+        match (fake.docker.prepare(&task, &|_| {}).await, missing) {
+            (Ok(_), None) => {}
+            (Err(ExecutorError::Rejected(why)), Some(module)) if why.contains(module) => {}
+            (other, _) => panic!("{option} with {enabled}: {other:?}"),
+        }
+    }
 }
 
 #[tokio::test]

@@ -29,6 +29,13 @@ struct Process {
 #[serde(rename_all = "PascalCase")]
 struct Container {
     config: Config,
+    image: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Image {
+    config: Config,
 }
 
 #[derive(Deserialize)]
@@ -49,8 +56,18 @@ pub(super) async fn of(socket: &Path, call: &Call) -> Option<(TaskId, String)> {
     let command: Command = docker::get(socket, &object("exec", id)?).await.ok()?;
     let path = object("containers", &command.container)?;
     let container: Container = docker::get(socket, &path).await.ok()?;
-    let task = container.config.labels?.get(TASK)?.parse().ok()?;
-    Some((task, command.process_config.entrypoint))
+    let task = container.config.labels?.remove(TASK)?;
+    // An image that was committed from a task's container passes the label on.
+    let path = object("images", container.image.trim_start_matches("sha256:"))?;
+    let image: Option<Image> = docker::get(socket, &path).await.ok();
+    if image
+        .and_then(|image| image.config.labels?.remove(TASK))
+        .as_ref()
+        == Some(&task)
+    {
+        return None;
+    }
+    Some((task.parse().ok()?, command.process_config.entrypoint))
 }
 
 /// Returns the path of an object. `None` if Docker Engine has no such ids.
