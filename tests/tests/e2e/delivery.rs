@@ -222,7 +222,7 @@ fn privileges_need_the_consent_of_the_cluster_and_each_card_goes_to_one_task() {
         for kind in pid ipc; do [ $(admin exec old_app readlink /proc/self/ns/$kind) = $(readlink /proc/self/ns/$kind) ]; done
         [ "$(admin exec old_app grep Seccomp /proc/self/status)" = "$(grep Seccomp /proc/self/status)" ]
         admin service create -d --name absent --device /dev/absent box:1
-        admin service create -d --name root --privileged box:1"#);
+        admin service create -d --name root --privileged --cap-drop NET_RAW box:1 2>&1 | grep 'keeps the capabilities'"#);
     laptop.until("admin service ps --no-trunc absent | grep '3 .*lack /dev/absent'");
     laptop.until(if engine::real() == Engine::Embedded { "admin exec root sh -c 'true >/dev/loop-control && mount -t tmpfs x /tmp'" } else {
 // Docker Engine 20.10 starts no such container on a machine whose root lacks a capability.

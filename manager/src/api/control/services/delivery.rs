@@ -122,5 +122,10 @@ pub(super) fn admit(
             "service {name} gets this of its hosts: {privileges}"
         ));
     }
+    if privileges.is_privileged && !spec.task.container.cap_drop.is_empty() {
+        warnings.push(format!(
+            "service {name} is privileged, so it keeps the capabilities that it drops; remove one of the two settings"
+        ));
+    }
     Ok(warnings)
 }
