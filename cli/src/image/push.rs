@@ -41,7 +41,12 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let (name, mut image) = (args.image, LocalImage::default());
-    parse::image(&name).map_err(|error| Error::Usage(error.to_string()))?;
+    let reference = parse::image(&name).map_err(|error| Error::Usage(error.to_string()))?;
+    if reference.digest.is_some() || reference.name == "sha256" {
+        return Err(Error::Usage(format!(
+            "{name} is a digest or an id, and a push needs a name; push the image as NAME:TAG"
+        )));
+    }
     let daemon = context.connect().await?;
     for path in &args.archive {
         let (file, name, mut taken) = (
@@ -61,6 +66,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     for builder in ImageBuilder::installed(context.environment) {
         if image.variants.is_empty() && builder.id(&name).await.is_some() {
+            // A builder also finds an image by the beginning of its id, but not with a tag after it.
+            if reference.tag.is_none() && builder.id(&format!("{name}:latest")).await.is_none() {
+                return Err(Error::Usage(format!(
+                    "{name} is the id of an image; name it with `{} tag {name} NAME:TAG`, and push that name",
+                    builder.name
+                )));
+            }
             context
                 .out
                 .note(format_args!("exporting {name} from {}", builder.name));

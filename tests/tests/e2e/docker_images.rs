@@ -65,6 +65,16 @@ fn an_image_that_docker_has_built_is_shared_and_one_of_a_registry_is_not() {
     );
     assert_eq!(run("admin exec web cat /version"), "3");
 
+    let id = run("docker image ls -q app:1");
+    for (name, step) in [
+        (id.clone(), "`docker tag"),
+        (format!("sha256:{id}"), "as NAME:TAG"),
+        (format!("app@sha256:{}", "0".repeat(64)), "as NAME:TAG"),
+    ] {
+        let said = run(&format!("! admin image push {name}"));
+        assert!(said.contains(step), "{said}");
+    }
+
     // A later push from elsewhere stays.
     build(4, "other:1");
     run("docker save -o other.tar other:1; admin image push --archive other.tar app:1");
