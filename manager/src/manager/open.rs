@@ -322,7 +322,7 @@ pub(super) async fn start(
     let leases = Leases::new(platform.clock.clone(), platform.slowdown.clone());
     let (reports, batching) = reports::new(replica.clone());
     let in_flight = Arc::new(Semaphore::new(proposer::IN_FLIGHT_MAX));
-    let members = Members::new(raft.clone(), network);
+    let members = Members::new(raft.clone(), network, config.election_timeout);
     let succession = Succession {
         members: members.clone(),
         proposals: in_flight.clone(),

@@ -12,7 +12,7 @@ use std::{
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use muster_proto::v1;
-use muster_types::id::NodeId;
+use muster_types::{election_timeout::ElectionTimeout, id::NodeId};
 use openraft::{
     ChangeMembers, ServerState,
     error::{ClientWriteError, RaftError},
@@ -28,8 +28,8 @@ use crate::{
     },
 };
 
-/// A member that has responded within this time is reachable. Equals several heartbeats. Starved managers add
-/// [`Group::grace`].
+/// A member that has responded within this time is reachable. Equals several heartbeats. A longer election
+/// timeout adds [`Group::grace`].
 pub const REACHABLE: Duration = Duration::from_millis(1_500);
 
 /// A manager that has not responded within this time is away. A connection attempt takes at most
@@ -43,6 +43,8 @@ const RESPONSE_POLL: Duration = Duration::from_millis(20);
 pub struct Members {
     raft: Raft,
     network: Network,
+    /// [`REACHABLE`], scaled like the configured election timeout.
+    reachable: Duration,
 }
 
 impl fmt::Debug for Members {
@@ -70,7 +72,8 @@ pub struct Group {
     pub matched: BTreeMap<u64, u64>,
     /// Time since the last response of each member. Meaningful only on the leader.
     pub silence: BTreeMap<u64, Duration>,
-    /// Time beyond [`REACHABLE`] for which a silent member is reachable. Zero unless managers are starved.
+    /// Time beyond [`REACHABLE`] for which a silent member is reachable. Zero with the default election timeout,
+    /// unless managers are starved.
     pub grace: Duration,
     /// Index of the last entry in this manager's own log.
     pub last: u64,
@@ -114,8 +117,15 @@ pub enum MembersError {
 }
 
 impl Members {
-    pub(crate) fn new(raft: Raft, network: Network) -> Self {
-        Self { raft, network }
+    pub(crate) fn new(raft: Raft, network: Network, election: ElectionTimeout) -> Self {
+        let factor = election
+            .duration()
+            .div_duration_f64(ElectionTimeout::DEFAULT.duration());
+        Self {
+            raft,
+            network,
+            reachable: REACHABLE.mul_f64(factor),
+        }
     }
 
     /// Returns this manager's own Raft id.
@@ -200,7 +210,13 @@ impl Members {
             uncommitted: !committed,
             joint: sets.last().filter(|_| sets.len() > 1).cloned(),
             silence: self.network.contact.responses(),
-            grace: self.network.contact.slowdown().stretch(REACHABLE) - REACHABLE,
+            grace: self
+                .network
+                .contact
+                .slowdown()
+                .stretch(REACHABLE)
+                .max(self.reachable)
+                - REACHABLE,
             matched: replication
                 .map(|all| {
                     all.iter()

@@ -5,7 +5,7 @@
 //! Acknowledged entries are safe, because the winner needs the votes of a majority, as in any
 //! election. If no other manager takes over, this one continues to lead.
 
-use std::{sync::Arc, time::Duration};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use tokio::{
     sync::Semaphore,
@@ -50,11 +50,10 @@ fn successors(group: &Group, me: u64) -> Vec<u64> {
         .voters
         .iter()
         .filter(|id| **id != me && group.is_reachable(**id, me));
-    let mut ranked = others
-        .map(|id| (group.matched.get(id).copied().unwrap_or(0), *id))
-        .collect::<Vec<_>>();
-    ranked.sort_unstable_by(|a, b| b.0.cmp(&a.0).then(a.1.cmp(&b.1)));
-    ranked.into_iter().map(|(_, id)| id).collect()
+    let mut ranked: Vec<u64> = others.copied().collect();
+    // In an idle cluster, a manager that has just died has the same log as the others.
+    ranked.sort_by_key(|id| (Reverse(group.matched.get(id)), group.silence.get(id)));
+    ranked
 }
 
 impl Succession {
@@ -119,11 +118,11 @@ mod tests {
             matched: BTreeMap::from([(1, 90), (2, 80), (3, 90), (4, 90), (5, 99)]),
             silence: BTreeMap::from([
                 (2, Duration::ZERO),
-                (3, Duration::ZERO),
+                (3, Duration::from_secs(1)),
                 (4, Duration::ZERO),
             ]),
             ..Group::default()
         };
-        assert_eq!(successors(&group, 1), [3, 4, 2]);
+        assert_eq!(successors(&group, 1), [4, 3, 2]);
     }
 }
