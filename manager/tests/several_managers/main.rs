@@ -8,5 +8,6 @@ mod events;
 mod formats;
 mod group;
 mod leaders;
+mod network;
 mod roles;
 mod snapshots;
