@@ -5,7 +5,6 @@ use std::{
     io::{self, Read, Write},
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     os::fd::OwnedFd,
-    path::Path,
     thread,
     time::{Duration, Instant},
 };
@@ -19,10 +18,6 @@ const BLOCK: usize = 256 * 1024;
 /// First bytes of connections: the server counts what comes, or returns each byte.
 const COUNT: u8 = b'c';
 const ECHO: u8 = b'e';
-
-/// One end of the traffic.
-#[derive(Clone, Debug)]
-pub struct Namespace(NetworkNamespace);
 
 /// Medians of one turn.
 #[derive(Debug)]
@@ -45,43 +40,25 @@ impl Drop for Server {
     }
 }
 
-impl Namespace {
-    #[must_use]
-    pub fn of_host(name: &str) -> Self {
-        Self(NetworkNamespace::named(name))
-    }
+pub fn serve(namespace: &NetworkNamespace) -> io::Result<Server> {
+    let listener = namespace.within(|| TcpListener::bind(("0.0.0.0", PORT)))?;
+    let server = Server(OwnedFd::from(listener.try_clone()?).into());
+    thread::spawn(move || {
+        for stream in listener.incoming().map_while(Result::ok) {
+            thread::spawn(move || respond(stream));
+        }
+    });
+    Ok(server)
+}
 
-    /// Takes the process's directory in `/proc`.
-    #[must_use]
-    pub fn of_process(dir: &Path) -> Self {
-        Self(NetworkNamespace::of_process(dir))
-    }
-
-    /// Runs something in a thread inside the namespace.
-    pub fn within<T: Send>(&self, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-        self.0.within(work)
-    }
-
-    pub fn serve(&self) -> io::Result<Server> {
-        let listener = self.within(|| TcpListener::bind(("0.0.0.0", PORT)))?;
-        let server = Server(OwnedFd::from(listener.try_clone()?).into());
-        thread::spawn(move || {
-            for stream in listener.incoming().map_while(Result::ok) {
-                thread::spawn(move || respond(stream));
-            }
-        });
-        Ok(server)
-    }
-
-    pub fn measure(&self, to: SocketAddr, span: Duration) -> io::Result<TurnMedians> {
-        self.within(|| {
-            Ok(TurnMedians {
-                gbits: throughput(to, span)?,
-                round_trip: round_trip(to)?,
-                connection: connection(to)?,
-            })
+pub fn measure(from: &NetworkNamespace, to: SocketAddr, span: Duration) -> io::Result<TurnMedians> {
+    from.within(|| {
+        Ok(TurnMedians {
+            gbits: throughput(to, span)?,
+            round_trip: round_trip(to)?,
+            connection: connection(to)?,
         })
-    }
+    })
 }
 
 fn respond(mut stream: TcpStream) -> io::Result<()> {

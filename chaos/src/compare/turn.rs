@@ -9,13 +9,14 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use muster_lab::namespace::NetworkNamespace;
 use serde_json::{Value, json};
 
 use super::Figure;
 use crate::lab::{
     self, HOSTS, Http, Lab, MANAGERS, Process, ProcessKind, Registry, Software, until,
 };
-use crate::traffic::{self, Namespace};
+use crate::traffic;
 
 const SERVICES: u32 = 500;
 
@@ -267,12 +268,15 @@ impl Turn<'_> {
             api.api("services/create", Some(&spec))?;
             self.wait(&format!("{name}@1"), 2)?;
             let tasks = self.tasks();
-            let [client, server] = [0, 1].map(|task| Namespace::of_process(&tasks[task].dir));
+            let [client, server] =
+                [0, 1].map(|task| NetworkNamespace::of_process(&tasks[task].dir));
             let address = "ip -br -4 address show eth0 | grep -oP '[0-9.]+(?=/)'";
             let address = server.within(|| Ok(lab::shell(address, &[])))??;
             let to = std::net::SocketAddr::new(address.parse()?, traffic::PORT);
-            let server = server.serve()?;
-            let measured = until(100, || client.measure(to, Duration::from_secs(2)))?;
+            let server = traffic::serve(&server)?;
+            let measured = until(100, || {
+                traffic::measure(&client, to, Duration::from_secs(2))
+            })?;
             drop(server);
             self.note(stream, "s", 8.0 / measured.gbits);
             self.note(round_trip, "µs", measured.round_trip);

@@ -220,6 +220,8 @@ pub(super) struct Recorder {
     began: Instant,
     record: Mutex<Record>,
     files: Option<Mutex<RecordFiles>>,
+    /// Also keeps repeated violations, and those beyond [`VIOLATIONS_MAX`].
+    keeps_all_violations: bool,
 }
 
 #[derive(Debug)]
@@ -241,6 +243,7 @@ impl Recorder {
                 ..Record::default()
             }),
             files: None,
+            keeps_all_violations: false,
         }
     }
 
@@ -256,6 +259,8 @@ impl Recorder {
         };
         Ok(Self {
             files: Some(Mutex::new(files)),
+            // The output of a preset has a line for each violation.
+            keeps_all_violations: true,
             ..Self::new()
         })
     }
@@ -303,8 +308,7 @@ impl Recorder {
         let mut record = self.record();
         let known: Vec<_> = record.violations_of(invariant).collect();
         let is_new = known.len() < VIOLATIONS_MAX && known.iter().all(|known| *known != message);
-        // The output of a preset has a line for each violation.
-        if is_new || self.files.is_some() {
+        if is_new || self.keeps_all_violations {
             self.print(&format!("violation of {invariant}: {message}"));
             record.violations.push((invariant, message.to_owned()));
         }

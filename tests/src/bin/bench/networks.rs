@@ -9,10 +9,11 @@ use std::{
 };
 
 use anyhow::Context;
-use muster_chaos::traffic::{self, Namespace, TurnMedians};
+use muster_chaos::traffic::{self, TurnMedians};
 use muster_lab::{
     docker::DockerEngine,
     hosts::{self, Hosts},
+    namespace::NetworkNamespace,
     wait,
 };
 use muster_tests::{
@@ -49,14 +50,14 @@ pub(crate) struct NetworksOptions {
 /// A client, and the address at which it reaches the server.
 struct NetworkPath {
     name: &'static str,
-    client: Namespace,
+    client: NetworkNamespace,
     to: SocketAddr,
     /// Throughput in Gbit/s, and microseconds of a round trip and of a new connection.
     seen: [Vec<f64>; 3],
 }
 
 impl NetworkPath {
-    fn new(name: &'static str, client: Namespace, to: impl Into<SocketAddr>) -> Self {
+    fn new(name: &'static str, client: NetworkNamespace, to: impl Into<SocketAddr>) -> Self {
         Self {
             name,
             client,
@@ -66,7 +67,7 @@ impl NetworkPath {
     }
 
     fn turn(&mut self, span: Duration) -> anyhow::Result<()> {
-        let measured = self.client.measure(self.to, span).context(self.name)?;
+        let measured = traffic::measure(&self.client, self.to, span).context(self.name)?;
         let TurnMedians {
             gbits,
             round_trip,
@@ -143,8 +144,9 @@ pub(crate) fn run(binary: &str, size: NetworksOptions) -> anyhow::Result<()> {
     } = &testbed;
     let container = |host: usize| only_container(&engines[host]);
     let (client, server) = (container(0)?, container(1)?);
-    let [client_host, server_host] = [0, 1].map(|host| Namespace::of_host(hosts.namespace(host)));
-    let _servers = [server.serve()?, server_host.serve()?];
+    let [client_host, server_host] =
+        [0, 1].map(|host| NetworkNamespace::named(hosts.namespace(host)));
+    let _servers = [traffic::serve(&server)?, traffic::serve(&server_host)?];
     let manager = &cluster[0];
     let plain = Addresses::of(manager, PLAIN, "server")?;
     let encrypted = Addresses::of(manager, ENCRYPTED, "server")?;
@@ -189,7 +191,7 @@ pub(crate) fn run(binary: &str, size: NetworksOptions) -> anyhow::Result<()> {
     )
 }
 
-fn only_container(engine: &DockerEngine) -> anyhow::Result<Namespace> {
+fn only_container(engine: &DockerEngine) -> anyhow::Result<NetworkNamespace> {
     let shown = std::process::Command::new("sh")
         .args([
             "-c",
@@ -201,7 +203,7 @@ fn only_container(engine: &DockerEngine) -> anyhow::Result<Namespace> {
         )
         .output()?;
     anyhow::ensure!(shown.status.success(), "no container runs: {shown:?}");
-    Ok(Namespace::of_process(
+    Ok(NetworkNamespace::of_process(
         str::from_utf8(&shown.stdout)?.trim().as_ref(),
     ))
 }
@@ -281,7 +283,7 @@ fn interval_of_median(figures: &[f64]) -> Option<(f64, f64)> {
 fn add_services(
     manager: &Daemon,
     image: &str,
-    client: &Namespace,
+    client: &NetworkNamespace,
     services: u64,
 ) -> anyhow::Result<()> {
     let mut last = String::new();
