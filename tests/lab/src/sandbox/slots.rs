@@ -16,11 +16,10 @@ static RELEASED: Condvar = Condvar::new();
 #[derive(Debug)]
 pub(super) struct SlotGuard(usize);
 
-/// Waits for one slot, or for all. There is one for each core.
+/// Waits for one slot, or for all. There are three for two cores, because a test often waits for timers.
 pub(super) fn acquire(all: bool) -> SlotGuard {
-    let slots = thread::available_parallelism()
-        .map_or(1, usize::from)
-        .min(SLOTS_MAX);
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    let slots = (cores + cores / 2).min(SLOTS_MAX);
     let needed = if all { slots } else { 1 };
     let _next = NEXT.lock();
     let used = USED.lock().unwrap_or_else(PoisonError::into_inner);
