@@ -1,7 +1,7 @@
 #!/bin/sh
 # Builds the images of the shop from Debian packages. No registry is read.
 #
-#     images.sh OUT [NAME...]      writes OUT/NAME.tar, archives for `muster image load`
+#     images.sh OUT [NAME...]      writes OUT/NAME.tar, archives for `muster image push --archive`
 #
 # Needs root, mmdebstrap, buildah, and the Debian sources of this host. Variables:
 #     PREFIX    start of the images' names, as in compose.yml (default: shop)
