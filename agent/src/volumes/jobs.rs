@@ -6,6 +6,7 @@
 
 mod command;
 mod peer;
+mod pipefail;
 mod run;
 
 use std::{

@@ -53,7 +53,7 @@ pub(super) async fn feed(
         format!("the command could not run to its end ({error}); check it with `muster exec`")
     };
     let spec = CommandSpec {
-        argv: argv.to_vec(),
+        argv: super::pipefail::enable(argv)?,
         ..CommandSpec::default()
     };
     let AttachedCommand::Streams {

@@ -1,0 +1,132 @@
+//! Makes a shell's command fail if any part of its pipeline fails. `dump | gzip` would otherwise succeed with nothing
+//! but a header.
+
+/// Programs that pass the argument after `-c` to a shell.
+const SHELLS: [&str; 7] = ["sh", "ash", "dash", "bash", "zsh", "su", "runuser"];
+
+fn is_shell(word: &str) -> bool {
+    word.rsplit('/')
+        .next()
+        .is_some_and(|name| SHELLS.contains(&name))
+}
+
+/// Where a line has a single `|`.
+#[derive(Debug, Default, PartialEq)]
+struct Bars {
+    /// The shell that runs the line may take it for a pipe.
+    is_open: bool,
+    is_quoted: bool,
+}
+
+fn bars(line: &str) -> Bars {
+    let substitutes = line.contains("$(") || line.contains('`');
+    let (mut characters, mut quote, mut found) = (line.chars().peekable(), None, Bars::default());
+    while let Some(character) = characters.next() {
+        match (quote, character) {
+            (Some(open), _) if open == character => quote = None,
+            (None | Some('"'), '\\') => _ = characters.next(),
+            (None, '\'' | '"') => quote = Some(character),
+            (_, '|') if characters.next_if_eq(&'|').is_none() => {
+                found.is_open |= quote.is_none() || quote == Some('"') && substitutes;
+                found.is_quoted |= quote.is_some();
+            }
+            (_, _) => {}
+        }
+    }
+    // The quotes were not understood, for example because of a comment.
+    found.is_open |= quote.is_some() && found.is_quoted;
+    found
+}
+
+/// Returns the command with `pipefail` if it passes a line with a pipe to a shell. Debian 12's `sh` lacks that option, so
+/// bash takes its place there. Without bash, the command fails. A command that names the option stays as it is.
+pub(super) fn enable(argv: &[String]) -> Result<Vec<String>, String> {
+    let mut argv = argv.to_vec();
+    let is_line_flag =
+        |word: &String| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
+    let mut words = argv
+        .iter()
+        .enumerate()
+        .skip_while(|(_, word)| !is_shell(word));
+    let line = words
+        .find(|(_, word)| is_line_flag(word))
+        .map(|(index, _)| index + 1);
+    let is_decided = argv.iter().any(|word| word.contains("pipefail"));
+    let Some(line) = line
+        .and_then(|index| argv.get_mut(index))
+        .filter(|_| !is_decided)
+    else {
+        return Ok(argv);
+    };
+    let Bars { is_open, is_quoted } = bars(line);
+    if is_quoted && line.split_whitespace().any(is_shell) {
+        return Err("the command has a pipe in an inner shell, which would hide a failure before the pipe; remove the pipe, \
+            because backups are compressed anyway, or begin that shell's line with `set -o pipefail;`".to_owned());
+    }
+    if is_open {
+        let quoted = line.replace('\'', r"'\''");
+        *line = format!(
+            "if (set -o pipefail) 2>/dev/null; then set -o pipefail; \
+             elif command -v bash >/dev/null; then case $- in *e*) e=-e;; *) e=+e;; esac; \
+             exec bash $e -o pipefail -c '{quoted}' \"$0\" \"$@\"; \
+             else echo 'this shell lacks pipefail, and would hide a failure before a pipe; remove the pipe, because \
+             backups are compressed anyway' >&2; exit 2; fi; {line}"
+        );
+    }
+    Ok(argv)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn only_a_bar_that_the_shell_sees_is_a_pipe() {
+        for line in [
+            "a | b",
+            "a|b",
+            r#"echo "$(a | b)""#,
+            "a 'x' | b",
+            "# it's\na | b",
+            r#"a "\"" | b"#,
+        ] {
+            assert!(bars(line).is_open, "{line}");
+        }
+        for line in ["a || b", "a '|'", r#"psql -c "a|b""#, r"a \| b", "a"] {
+            assert!(!bars(line).is_open, "{line}");
+        }
+    }
+
+    /// Returns the output if the command succeeds.
+    fn run(argv: &[&str], path: &str) -> Option<String> {
+        let argv = enable(&Vec::from_iter(argv.iter().map(|word| (*word).to_owned()))).ok()?;
+        let output = Command::new(&argv[0])
+            .args(&argv[1..])
+            .env("PATH", path)
+            .output()
+            .unwrap();
+        output
+            .status
+            .success()
+            .then(|| String::from_utf8(output.stdout).unwrap())
+    }
+
+    #[test]
+    fn a_failure_before_a_pipe_fails_the_command() {
+        const PATH: &str = "/usr/bin:/bin";
+        let echo = ["/bin/sh", "-c", "echo \"$1\" 'a|b' | cat", "name", "it's"];
+        assert_eq!(run(&echo, PATH).unwrap(), "it's a|b\n");
+        assert!(run(&["/bin/sh", "-c", "false | true # no pipefail"], PATH).is_some());
+        assert_eq!(run(&["/bin/sh", "-c", "false | true"], "/nowhere"), None);
+        for argv in [
+            &["/bin/sh", "-c", "false | true"][..],
+            &["sh", "-e", "-c", "false | true; true"],
+            &["env", "sh", "-ec", "false | true; true"],
+            &["sh", "-c", "sh -c 'false | true'"],
+        ] {
+            assert_eq!(run(argv, PATH), None, "{argv:?}");
+        }
+    }
+}
