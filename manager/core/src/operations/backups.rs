@@ -6,7 +6,7 @@ use std::{
 };
 
 use muster_types::{
-    backup::{BackupPolicy, LABEL_PREFIX},
+    backup::{BackupMethod, BackupPolicy, LABEL_PREFIX},
     id::{NodeId, OperationId},
     mount::MountSource,
     node::NodeState,
@@ -16,7 +16,7 @@ use muster_types::{
     volume::Pinning,
 };
 
-use super::{Maintenance, OperationKind, OperationSpec, VolumeOperation, moves};
+use super::{Maintenance, OperationFailure, OperationKind, OperationSpec, VolumeOperation, moves};
 use crate::{
     command::OperationCommand,
     plan::IdSource,
@@ -33,6 +33,11 @@ pub const CHECK_PARTS: u32 = 28;
 const OVERDUE_AFTER: Duration = Duration::from_hours(1);
 /// The same for a backup that is in progress.
 const OVERDUE_IN_PROGRESS: Duration = Duration::from_hours(6);
+/// Bounds of the delay before a failed run is repeated. It doubles with each attempt.
+const RETRY_FIRST: Duration = Duration::from_mins(5);
+const RETRY_MAX: Duration = Duration::from_hours(1);
+/// Time after its due time in which a run that stops tasks is repeated. The schedule says when an outage is acceptable.
+const RETRY_WINDOW_OF_STOP: Duration = Duration::from_hours(1);
 /// A clock that was set back by less repeats no run. After a larger step, the schedule follows it.
 const CLOCK_STEP_MAX: Duration = Duration::from_hours(3);
 
@@ -190,6 +195,38 @@ pub(super) fn lacks_state(state: &State, store: &str) -> bool {
             .any(|volume| volume.created_at >= *attempted_at))
 }
 
+/// Returns whether a scheduled run has failed, and the time for its next attempt has come.
+fn is_retry_due(view: ClusterView<'_>, of: &BackupSubject, policy: &BackupPolicy) -> bool {
+    let operations = view.state.operations();
+    let Some(BackupRecord {
+        unmet: Some(unmet),
+        attempt: Some((attempted_at, _)),
+        failure: Some(failure),
+        ..
+    }) = operations.record(of)
+    else {
+        return false;
+    };
+    let attempts = || {
+        operations
+            .newest_first()
+            .filter(|one| subject(&one.spec).as_ref() == Some(of))
+    };
+    let is_cancelled = attempts()
+        .next()
+        .is_some_and(|one| one.failure == Some(OperationFailure::Cancelled));
+    let latest_due = attempts().find_map(|one| match &one.spec.kind {
+        OperationKind::Backup { run, .. } => Some(run.as_ref()?.due),
+        OperationKind::Move { .. } | OperationKind::Restore { .. } => None,
+    });
+    let due = latest_due.unwrap_or(*unmet);
+    // Damage does not pass, and each attempt would read the whole repository.
+    !matches!(failure, OperationFailure::Damaged(_))
+        && !is_cancelled
+        && (policy.method != BackupMethod::Stop || view.now < due + RETRY_WINDOW_OF_STOP)
+        && *attempted_at + attempted_at.since(due).clamp(RETRY_FIRST, RETRY_MAX) <= view.now
+}
+
 /// Returns the commands that follow the schedules. A node makes one scheduled backup at a time, and a run that
 /// cannot begin waits.
 pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationCommand> {
@@ -242,7 +279,7 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
                 false,
             ),
         };
-        if run.is_some() || is_needed {
+        if run.is_some() || is_needed || is_retry_due(view, &subject, policy) {
             let id = OperationId::from_bits(ids.task_id().bits());
             let spec = spec(view, id, &subject, policy.clone(), run, false);
             if node

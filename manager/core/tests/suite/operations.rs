@@ -157,6 +157,24 @@ impl Lab {
             .collect()
     }
 
+    fn add_store(&mut self) {
+        let store = BackupStore {
+            name: "nas".to_owned(),
+            url: "/mnt".to_owned(),
+            credentials: None,
+            password: SealedContent::new(Vec::new()),
+            schedule: Schedule::new("@yearly", "UTC").expect("valid"),
+            keep: Retention::default(),
+        };
+        self.world.commit(
+            OperationCommand::PutStore {
+                store,
+                is_update: false,
+            }
+            .into(),
+        );
+    }
+
     fn begin_move(&mut self) {
         let kind = OperationKind::Move {
             to: node_id(2),
@@ -303,21 +321,7 @@ fn each_due_time_starts_one_backup_and_a_missed_one_is_overdue_until_it_is_made(
             ("method", "stop"),
         ],
     );
-    let store = BackupStore {
-        name: "nas".to_owned(),
-        url: "/mnt".to_owned(),
-        credentials: None,
-        password: SealedContent::new(Vec::new()),
-        schedule: Schedule::new("@yearly", "UTC").expect("valid"),
-        keep: Retention::default(),
-    };
-    lab.world.commit(
-        OperationCommand::PutStore {
-            store,
-            is_update: false,
-        }
-        .into(),
-    );
+    lab.add_store();
     let runs = |lab: &Lab| -> Vec<OperationSpec> {
         lab.world
             .state
@@ -361,4 +365,59 @@ fn each_due_time_starts_one_backup_and_a_missed_one_is_overdue_until_it_is_made(
     lab.world.set_liveness(node_id(1), NodeState::Ready);
     lab.run(20);
     assert_eq!((runs(&lab).len(), is_overdue(&lab)), (4, false));
+}
+
+#[test]
+fn a_failed_run_is_repeated_with_growing_delays_and_an_outage_only_within_its_hour() {
+    for (method, expected) in [
+        ("snapshot", &[0, 5, 10, 20, 40, 80, 140][..]),
+        ("stop", &[0, 5, 10, 20, 40]),
+    ] {
+        let mut lab = Lab::new(
+            &[],
+            &[("store", "nas"), ("schedule", "@daily"), ("method", method)],
+        );
+        lab.add_store();
+        lab.fails_at = Some(OperationStep::Prepare);
+        lab.run(2);
+        let record = |lab: &Lab| {
+            let subject = BackupSubject::Volume("data".to_owned());
+            lab.world
+                .state
+                .operations()
+                .record(&subject)
+                .expect("a record")
+                .clone()
+        };
+        let due = record(&lab).cursor.expect("a schedule").next;
+        let attempts = |lab: &mut Lab, minutes: std::ops::Range<u64>| {
+            let mut begun = Vec::new();
+            for minute in minutes {
+                let now = due + Duration::from_mins(minute);
+                lab.world.run_until(now);
+                lab.run(2);
+                begun.extend(
+                    record(lab)
+                        .attempt
+                        .is_some_and(|(at, _)| at >= now)
+                        .then_some(minute),
+                );
+            }
+            begun
+        };
+        assert_eq!(attempts(&mut lab, 0..150), expected, "{method}");
+        lab.fails_at = None;
+        let repaired = attempts(&mut lab, 150..300);
+        assert_eq!(
+            repaired,
+            Vec::from_iter((method == "snapshot").then_some(200))
+        );
+        assert_eq!(record(&lab).failure.is_none(), method == "snapshot");
+        lab.fails_at = Some(OperationStep::Prepare);
+        assert_eq!(
+            attempts(&mut lab, 1_440..1_447),
+            [1_440, 1_445],
+            "the next night"
+        );
+    }
 }
