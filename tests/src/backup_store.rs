@@ -6,7 +6,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use muster_lab::{hosts::Hosts, wait};
+use muster_lab::{hosts::Hosts, namespace::NetworkNamespace, wait};
 use nix::unistd::Pid;
 
 use crate::daemon::Daemon;
@@ -103,24 +103,45 @@ impl S3Server {
             dir,
         };
         wait::until("the bucket", || {
-            let mut curl = hosts.command(host, "curl");
-            curl.args([
-                "-sSf",
-                "--noproxy",
-                "*",
-                "-XPUT",
-                "--aws-sigv4",
-                "aws:amz:us-east-1:s3",
-                "--user",
-                &format!("{USER}:{SECRET}"),
-            ]);
-            let created = curl
-                .arg(format!("http://{}/bucket", server.address))
-                .output()
-                .expect("curl runs");
+            let created = server.put("bucket").output().expect("curl runs");
             created.status.success().then_some(()).ok_or(created)
         });
         server
+    }
+
+    fn put(&self, path: &str) -> Command {
+        let mut curl = NetworkNamespace::named(&self.namespace).command("curl");
+        curl.args([
+            "-sSf",
+            "--noproxy",
+            "*",
+            "-XPUT",
+            "--aws-sigv4",
+            "aws:amz:us-east-1:s3",
+        ]);
+        curl.args([
+            "--user",
+            &format!("{USER}:{SECRET}"),
+            &format!("http://{}/{path}", self.address),
+        ]);
+        curl
+    }
+
+    /// Creates a bucket whose objects nobody can destroy for a day.
+    pub fn create_locked_bucket(&self, name: &str) {
+        const RULE: &str = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
+            <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+        output(
+            self.put(name)
+                .args(["-H", "x-amz-bucket-object-lock-enabled: true"]),
+        );
+        let mut rule = self.put(&format!("{name}?object-lock="));
+        output(rule.args([
+            "-H",
+            "x-amz-content-sha256: UNSIGNED-PAYLOAD",
+            "--data-binary",
+            RULE,
+        ]));
     }
 
     #[must_use]

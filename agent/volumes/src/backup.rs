@@ -27,7 +27,11 @@ use crate::{
     repository::{self, DATA, DUMP, IndexedRepository, maintenance, node},
     source::{self, BLOCK_BYTES, Entry, Source, present},
     staging::Staging,
-    store::{first_error, note_error},
+    store::{
+        first_error,
+        lock::{Lock, LockMode},
+        note_error,
+    },
 };
 
 /// The same for all nodes, so restic shows one history across moves.
@@ -88,8 +92,11 @@ pub(crate) fn failed(error: io::Error) -> Box<rustic_core::RusticError> {
 pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
     repository::with_store(job, control, |store| {
         let mut repository = repository::open(job, store)?;
+        let _lock = Lock::acquire(store, &repository.key(), LockMode::Shared)
+            .and_then(|lock| lock.map_err(|conflict| conflict.into_error(store)))
+            .map_err(note_error)?;
         maintenance::check_packs(&repository, store)?;
-        let earlier = repository::snapshots(&repository)?;
+        let earlier = repository::snapshots(&repository)?.intact;
         // The job may have run before a restart.
         let snapshot = match earlier
             .iter()
@@ -109,12 +116,16 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
             maintenance::check(&repository, store, part)?;
         }
         control.report(|status| status.backups = vec![repository::describe(&snapshot)]);
-        if let Err(error) = maintenance::retain(&repository, job, earlier, &snapshot) {
+        let mut removed = maintenance::retain(&repository, job, earlier, &snapshot);
+        if job.maintenance.is_some() {
+            removed = removed.and_then(|()| maintenance::prune(&repository, store));
+        }
+        if let Err(error) = removed {
             let (JobError::WrongPassword(why) | JobError::Damaged(why) | JobError::Other(why)) =
                 store.explain(&error);
             control.report(|status| {
                 status.error =
-                    format!("the backup is complete, but older ones were not removed: {why}")
+                    format!("the backup is complete, but old data was not removed: {why}")
             });
         }
         Ok(())

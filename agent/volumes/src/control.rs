@@ -17,7 +17,7 @@ use muster_proto::{
 use muster_types::lock::MutexExt;
 use prost::Message;
 
-use crate::{JobError, Result, freezer};
+use crate::{JobError, Result, freezer, store};
 
 /// Minimum interval between two statuses that differ only in their progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -71,7 +71,7 @@ impl Control {
             let crashed = JobError::Other(format!(
                 "the volume process {panic}; try again, and report this if it repeats"
             ));
-            observer.finish(Err(crate::store::first_error().unwrap_or(crashed)))
+            observer.finish(Err(store::first_error().unwrap_or(crashed)))
         }));
         Ok((control, job))
     }
@@ -94,6 +94,9 @@ impl Control {
             Err(JobError::Other(error)) => status.error = error,
         }
         reporter.send();
+        // Only a job that is cancelled or has crashed still has locks. The error ends its writes and repetitions.
+        drop(store::note_error(JobError::Other(String::new())));
+        store::lock::release_all();
         process::exit(0)
     }
 

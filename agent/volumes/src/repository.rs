@@ -1,22 +1,27 @@
 //! Opens, creates and lists repositories.
 
+pub(crate) mod fetch;
 pub(crate) mod maintenance;
 pub(crate) mod node;
+mod retention;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use muster_proto::v1;
 use muster_types::parse::QuotedInput;
 use rustic_core::{
     ConfigOptions, Credentials, FileType, IndexedFullStatus, KeyOptions, OpenStatus, ReadBackend,
     Repository, RepositoryBackends, RepositoryOptions, RusticResult, WriteBackend,
-    repofile::SnapshotFile,
+    repofile::{SnapshotFile, SnapshotId},
 };
 
 use crate::{
     JobError, Result,
     control::Control,
-    store::{Store, note_error},
+    store::{Store, first_error, note_error},
 };
 
 /// Names of a snapshot's only entry: the volume's directory, or the file with a job's input.
@@ -34,7 +39,7 @@ pub(crate) fn with_store(
     control: &Control,
     work: impl FnOnce(&Arc<Store>) -> RusticResult<()>,
 ) -> Result<()> {
-    let store = Arc::new(Store::open(&job.repository.clone().unwrap_or_default())?);
+    let store = Arc::new(Store::open(job)?);
     if let Err(error) = work(&store).map_err(|error| store.explain(&error)) {
         drop(note_error(error.clone()));
         store.remove_unindexed();
@@ -128,7 +133,9 @@ pub(crate) fn list(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         let repository = open(job, store)?;
         report_key(&repository, control);
         let listed = if job.backup_id.is_empty() {
-            snapshots(&repository)?
+            let Snapshots { intact, unreadable } = snapshots(&repository)?;
+            control.report(|status| status.error = unreadable.unwrap_or_default());
+            intact
         } else {
             vec![find(&repository, &job.backup_id)?]
         };
@@ -137,17 +144,39 @@ pub(crate) fn list(job: &v1::VolumeJob, control: &Control) -> Result<()> {
     })
 }
 
-/// Returns all snapshots from the oldest on. Unlike the library's list, it fails if one is unreadable.
-pub(crate) fn snapshots(repository: &Repository<OpenStatus>) -> RusticResult<Vec<SnapshotFile>> {
-    let files = repository
-        .stream_files::<SnapshotFile>()?
-        .collect::<Vec<_>>()
-        .into_iter();
-    let mut snapshots = files
-        .map(|file| file.map(|(id, snapshot)| SnapshotFile { id, ..snapshot }))
-        .collect::<RusticResult<Vec<_>>>()?;
-    snapshots.sort_by_key(position);
-    Ok(snapshots)
+pub(crate) struct Snapshots {
+    /// From the oldest on.
+    pub(crate) intact: Vec<SnapshotFile>,
+    /// Names the files that do not decrypt, if there are any. Their times are unknown.
+    pub(crate) unreadable: Option<String>,
+}
+
+pub(crate) fn snapshots(repository: &Repository<OpenStatus>) -> RusticResult<Snapshots> {
+    let mut ids: BTreeSet<SnapshotId> = repository.list()?.collect();
+    let files = repository.stream_files_list::<SnapshotFile>(ids.iter().copied().collect())?;
+    let mut intact = Vec::from_iter(
+        files
+            .flatten()
+            .map(|(id, snapshot)| SnapshotFile { id, ..snapshot }),
+    );
+    // A request that failed says nothing about its file.
+    if let Some(error) = first_error() {
+        return Err(note_error(error));
+    }
+    intact.sort_by_key(position);
+    intact.iter().for_each(|one| _ = ids.remove(&one.id));
+    let unreadable = ids.first().map(|first| {
+        let others = match ids.len() - 1 {
+            0 => String::new(),
+            count => format!(", and so are {count} more"),
+        };
+        format!(
+            "the backup {}/snapshots/{} is damaged{others}",
+            repository.name,
+            first.to_hex().as_str()
+        )
+    });
+    Ok(Snapshots { intact, unreadable })
 }
 
 /// A snapshot's time in nanoseconds, unless [`place_after`] had to move it.
@@ -176,14 +205,14 @@ pub(crate) fn find(
 ) -> RusticResult<SnapshotFile> {
     let failed = |error: String| note_error(JobError::Other(error));
     if prefix.is_empty() {
-        return snapshots(repository)?.pop().ok_or_else(|| {
+        return snapshots(repository)?.intact.pop().ok_or_else(|| {
             failed(format!(
                 "{} has no backup yet; check the URL",
                 repository.name
             ))
         });
     }
-    let ids = repository.list::<rustic_core::repofile::SnapshotId>()?;
+    let ids = repository.list::<SnapshotId>()?;
     let ids: Vec<_> = ids
         .filter(|id| id.to_hex().as_str().starts_with(prefix))
         .collect();
@@ -202,9 +231,12 @@ pub(crate) fn find(
     }
 }
 
-/// The latest state in a store that several clusters have used may be that of the wrong one.
-pub(crate) fn check_one_owner(repository: &Repository<OpenStatus>) -> RusticResult<()> {
-    let snapshots = snapshots(repository)?;
+/// Fails if the latest state is in doubt: it may be damaged, or be that of another cluster.
+pub(crate) fn check_latest(repository: &Repository<OpenStatus>) -> RusticResult<()> {
+    let Snapshots {
+        intact: snapshots,
+        unreadable,
+    } = snapshots(repository)?;
     let latest: BTreeMap<_, _> = snapshots
         .iter()
         .map(|one| (tag(one, "owner").unwrap_or_default(), one))
@@ -219,13 +251,22 @@ pub(crate) fn check_one_owner(repository: &Repository<OpenStatus>) -> RusticResu
             )
         })
         .collect();
-    if choices.len() > 1 {
-        return Err(note_error(JobError::Other(format!(
-            "the store has the states of several clusters; choose one with --from: {}",
-            choices.join(", ")
-        ))));
-    }
-    Ok(())
+    let doubt = match unreadable {
+        _ if choices.len() > 1 => {
+            "the store has the states of several clusters; choose one".to_owned()
+        }
+        Some(files) if choices.is_empty() => {
+            return Err(note_error(JobError::Damaged(format!(
+                "{files}, and there is no other; use another store"
+            ))));
+        }
+        Some(files) => format!("{files}, which may be the latest; choose the latest intact one"),
+        None => return Ok(()),
+    };
+    Err(note_error(JobError::Other(format!(
+        "{doubt} with --from: {}",
+        choices.join(", ")
+    ))))
 }
 
 /// Returns the value of the tag `NAME=VALUE`.

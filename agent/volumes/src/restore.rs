@@ -2,19 +2,14 @@
 //! write fails.
 
 use std::{
-    collections::{HashMap, hash_map},
+    collections::{HashMap, HashSet, hash_map},
     fs::File,
     io,
     path::{Path, PathBuf},
 };
 
-use bytes::Bytes;
 use muster_proto::v1;
-use rayon::prelude::*;
-use rustic_core::{
-    DataId, RusticResult,
-    repofile::{BlobType, Node},
-};
+use rustic_core::{DataId, RusticResult, repofile::Node};
 use rustix::fs::FileType;
 
 use crate::{
@@ -23,14 +18,16 @@ use crate::{
     control::Control,
     destination::Destination,
     files::{self, FileMetadata},
-    repository::{self, DATA, DUMP, IndexedRepository, node},
+    repository::{self, DATA, DUMP, IndexedRepository, fetch, node},
     source::EntryChange,
+    store::Store,
 };
 
 /// Number of requests to the store at a time.
 const REQUESTS_MAX: usize = 8;
-/// Number of steps whose blobs are fetched together. A blob has at most 8 MiB.
-const BATCH_MAX: usize = 64;
+/// Limits of the steps whose blobs are fetched together, and held in memory.
+const BATCH_STEPS_MAX: usize = 100_000;
+const BATCH_BYTES_MAX: u64 = 128 << 20;
 
 enum RestoreStep {
     Create(PathBuf, FileMetadata),
@@ -41,9 +38,15 @@ enum RestoreStep {
 
 struct Restorer<'a> {
     repository: &'a IndexedRepository,
+    store: &'a Store,
     control: &'a Control,
     destination: Destination,
     steps: Vec<RestoreStep>,
+    /// The blobs of `steps`, and their size.
+    blobs: HashSet<DataId>,
+    bytes: u64,
+    /// Zero is no limit.
+    bytes_per_second: u64,
     /// Length of the open file so far.
     offset: u64,
     /// The first path of each file with several names. The content is part of the key, because an inode may have
@@ -78,9 +81,13 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         );
         let mut restorer = Restorer {
             repository,
+            store,
             control,
             destination,
             steps: Vec::new(),
+            blobs: HashSet::new(),
+            bytes: 0,
+            bytes_per_second: job.bytes_per_second,
             offset: 0,
             first_names: HashMap::new(),
         };
@@ -94,7 +101,7 @@ pub(crate) fn dump(job: &v1::VolumeJob, control: &Control, mut output: File) -> 
     repository::with_store(job, control, |store| {
         let repository = repository::open(job, store)?;
         if job.backup_id.is_empty() {
-            repository::check_one_owner(&repository)?;
+            repository::check_latest(&repository)?;
         }
         let snapshot = repository::find(&repository, &job.backup_id)?;
         control.report(|status| status.backups = vec![repository::describe(&snapshot)]);
@@ -145,8 +152,18 @@ impl Restorer<'_> {
     }
 
     fn push(&mut self, step: RestoreStep) -> RusticResult<()> {
+        if let RestoreStep::Append(blob) = &step
+            && self.blobs.insert(*blob)
+        {
+            self.bytes += u64::from(self.repository.get_index_entry(blob)?.data_length());
+        }
         self.steps.push(step);
-        if self.steps.len() < BATCH_MAX {
+        // A batch arrives at full speed, so with a limit of the rate it has the bytes of one second.
+        let bytes_max = match self.bytes_per_second {
+            0 => BATCH_BYTES_MAX,
+            rate => rate.min(BATCH_BYTES_MAX),
+        };
+        if self.steps.len() < BATCH_STEPS_MAX && self.bytes < bytes_max {
             Ok(())
         } else {
             self.flush()
@@ -154,28 +171,23 @@ impl Restorer<'_> {
     }
 
     fn flush(&mut self) -> RusticResult<()> {
-        let (steps, repository, control) = (
-            std::mem::take(&mut self.steps),
-            self.repository,
-            self.control,
-        );
-        let fetch = |step: &RestoreStep| match step {
-            RestoreStep::Append(blob) => repository
-                .get_blob_cached(&(**blob).into(), BlobType::Data)
-                .inspect(|bytes| control.count(bytes.len())),
-            RestoreStep::Create(..) | RestoreStep::Link(..) | RestoreStep::Finish(..) => {
-                Ok(Bytes::new())
-            }
+        // The limit of the rate does not count the bytes of gaps.
+        let gap_max = if self.bytes_per_second == 0 {
+            fetch::GAP_MAX
+        } else {
+            0
         };
-        let blobs = steps
-            .par_iter()
-            .map(fetch)
-            .collect::<RusticResult<Vec<_>>>()?;
-        steps
-            .iter()
-            .zip(blobs)
-            .try_for_each(|(step, blob)| self.carry_out(step, &blob))
-            .map_err(failed)
+        let blobs = fetch::blobs(self.repository, self.store, self.blobs.drain(), gap_max)?;
+        self.bytes = 0;
+        for step in std::mem::take(&mut self.steps) {
+            let blob = match &step {
+                RestoreStep::Append(blob) => &blobs[blob][..],
+                RestoreStep::Create(..) | RestoreStep::Link(..) | RestoreStep::Finish(..) => &[],
+            };
+            self.carry_out(&step, blob).map_err(failed)?;
+            self.control.count(blob.len());
+        }
+        Ok(())
     }
 
     fn carry_out(&mut self, step: &RestoreStep, blob: &[u8]) -> io::Result<()> {

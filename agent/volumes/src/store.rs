@@ -4,12 +4,13 @@
 //! first error or warning of the process is kept, and no snapshot is written after it.
 
 mod directory;
+pub(crate) mod lock;
 mod s3;
 
-use std::{collections::HashMap, ops::Range, sync::Mutex};
+use std::{collections::HashMap, ops::Range, sync::Mutex, time::Duration};
 
 use bytes::Bytes;
-use muster_proto::v1;
+use muster_proto::v1::{self, volume_job::Action};
 use muster_types::{
     backup::{STATE_REPOSITORY, StoreLocation},
     lock::MutexExt,
@@ -22,6 +23,13 @@ use crate::{JobError, Result};
 
 /// Memory for packs of trees. It holds the trees of about 500,000 files.
 const TREE_CACHE_BYTES: usize = 32 << 20;
+
+/// Time for which a job repeats a request to a busy server. An operation has 30 minutes for its first step. The other
+/// jobs serve a call, which has 90 s.
+const PATIENCE_OF_OPERATION: Duration = Duration::from_mins(15);
+const PATIENCE_OF_CALL: Duration = Duration::from_secs(40);
+/// For `backup-store add`, where a mistake is more likely than an outage.
+const PATIENCE_OF_SETUP: Duration = Duration::from_secs(4);
 
 static FIRST_ERROR: Mutex<Option<JobError>> = Mutex::new(None);
 static FIRST_WARNING: Mutex<Option<String>> = Mutex::new(None);
@@ -75,10 +83,13 @@ pub(crate) struct Store {
     unindexed: Mutex<Vec<Id>>,
     /// A backup reads the tree of each directory three times, and a request for each would take most of its time.
     tree_packs: Mutex<HashMap<Id, Bytes>>,
+    /// What [`Store::with_part`] has read, by pack and offset.
+    parts: Mutex<HashMap<(Id, u32), Bytes>>,
 }
 
 impl Store {
-    pub(crate) fn open(repository: &v1::BackupRepository) -> Result<Self> {
+    pub(crate) fn open(job: &v1::VolumeJob) -> Result<Self> {
+        let repository = job.repository.clone().unwrap_or_default();
         if log::set_logger(&WarningCollector).is_ok() {
             log::set_max_level(log::LevelFilter::Warn);
         }
@@ -91,7 +102,18 @@ impl Store {
                 prefix,
             } => {
                 let credentials = repository.secrets.clone().unwrap_or_default().credentials;
-                Box::new(s3::Bucket::new(endpoint, bucket, prefix, &credentials)?)
+                let patience = match job.action() {
+                    _ if !job.id.is_empty() => PATIENCE_OF_OPERATION,
+                    Action::Prepare => PATIENCE_OF_SETUP,
+                    _ => PATIENCE_OF_CALL,
+                };
+                Box::new(s3::Bucket::new(
+                    endpoint,
+                    bucket,
+                    prefix,
+                    &credentials,
+                    patience,
+                )?)
             }
         };
         let store = Self {
@@ -100,6 +122,7 @@ impl Store {
             location,
             unindexed: Mutex::default(),
             tree_packs: Mutex::default(),
+            parts: Mutex::default(),
         };
         if store.path != STATE_REPOSITORY {
             store.check_present()?;
@@ -186,6 +209,34 @@ impl Store {
         }
     }
 
+    /// Reads a part of a pack with one request, and serves the library from it during `work`.
+    pub(crate) fn with_part<T>(
+        &self,
+        pack: &Id,
+        range: Range<u32>,
+        work: impl FnOnce() -> RusticResult<T>,
+    ) -> RusticResult<T> {
+        let part = self.read(
+            FileType::Pack,
+            pack,
+            Some(range.start.into()..range.end.into()),
+        )?;
+        self.parts.locked().insert((*pack, range.start), part);
+        let result = work();
+        self.parts.locked().remove(&(*pack, range.start));
+        result
+    }
+
+    fn in_part(&self, pack: &Id, offset: u32, length: u32) -> Option<Bytes> {
+        let parts = self.parts.locked();
+        let mut of_pack = parts.iter().filter(|((id, _), _)| id == pack);
+        of_pack.find_map(|((_, start), part)| {
+            let start = offset.checked_sub(*start)? as usize;
+            let range = start..start + length as usize;
+            (range.end <= part.len()).then(|| part.slice(range))
+        })
+    }
+
     /// Returns `None` if the cache is full without this pack.
     fn tree_pack(&self, id: &Id) -> RusticResult<Option<Bytes>> {
         let mut packs = self.tree_packs.locked();
@@ -246,6 +297,9 @@ impl ReadBackend for Store {
         offset: u32,
         length: u32,
     ) -> RusticResult<Bytes> {
+        if let Some(bytes) = self.in_part(id, offset, length) {
+            return Ok(bytes);
+        }
         let range = offset as usize..offset as usize + length as usize;
         if is_tree
             && kind == FileType::Pack
@@ -289,6 +343,9 @@ impl WriteBackend for Store {
                 "somebody else has just created the repository; try again".to_owned(),
             )));
         }
+        if matches!(kind, FileType::Index | FileType::Snapshot) {
+            lock::check_all(self).map_err(note_error)?;
+        }
         if kind == FileType::Index {
             self.unindexed.locked().clear();
         }
@@ -304,7 +361,11 @@ impl WriteBackend for Store {
     fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {
         match first_error() {
             Some(error) => Err(error),
-            None => self.objects.remove(&self.path_of(kind, id)),
+            // A prune removes thousands of packs, after the indexes that name them.
+            None if kind == FileType::Pack => self.objects.remove(&self.path_of(kind, id)),
+            None => {
+                lock::check_all(self).and_then(|()| self.objects.remove(&self.path_of(kind, id)))
+            }
         }
         .map_err(note_error)
     }

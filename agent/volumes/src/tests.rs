@@ -241,14 +241,14 @@ fn retained(last: u32, made: &[(&str, u64)]) -> Vec<usize> {
                 ..SnapshotFile::default()
             };
             snapshot.time += std::time::Duration::from_secs(day * 86_400);
-            repository::place_after(&mut snapshot, &repository::snapshots(&opened)?);
+            repository::place_after(&mut snapshot, &repository::snapshots(&opened)?.intact);
             snapshot.tags.add(format!("owner={owner}"));
             opened.save_snapshots(vec![snapshot])?;
         }
-        let mut earlier = repository::snapshots(&opened)?;
+        let mut earlier = repository::snapshots(&opened)?.intact;
         let newest = earlier.pop().unwrap();
         repository::maintenance::retain(&opened, &job, earlier, &newest)?;
-        kept = repository::snapshots(&opened)?;
+        kept = repository::snapshots(&opened)?.intact;
         Ok(())
     })
     .unwrap();

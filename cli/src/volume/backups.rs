@@ -50,6 +50,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         daemon.volumes().list_backups(request).await?.into_inner(),
         context.environment.now(),
     );
+    context.out.warn(&listed.warnings);
     let rows = listed.backups.iter().map(|backup| {
         let created_at = Timestamp::from_millis(backup.created_at);
         vec![

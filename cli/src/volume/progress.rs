@@ -102,6 +102,7 @@ pub(crate) async fn follow(
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
     let title = title(&begun);
+    context.out.warn(&begun.warnings);
     let next = match begun.volumes.first() {
         Some(name) => format!(
             "watch it with `muster volume inspect --pretty {name}`, or stop it with `muster volume cancel {name}`"

@@ -10,12 +10,12 @@ use muster_tests::{
     small_disk::{self, SmallDisk},
 };
 
-fn fails(lab: &BusyboxCluster, line: &str, reason: &str) {
+pub(crate) fn fails(lab: &BusyboxCluster, line: &str, reason: &str) {
     let printed = lab.cluster[0].rejected(&line.split(' ').collect::<Vec<_>>());
     assert!(printed.contains(reason), "{line}: {printed}");
 }
 
-fn shell(directory: &Path, script: &str) {
+pub(crate) fn shell(directory: &Path, script: &str) {
     output(
         Command::new("sh")
             .args(["-ec", script])
@@ -24,7 +24,7 @@ fn shell(directory: &Path, script: &str) {
 }
 
 /// Returns a cluster whose service `app` has the volume `db` on the given host.
-fn with_volume(hosts: usize, home: usize) -> BusyboxCluster {
+pub(crate) fn with_volume(hosts: usize, home: usize) -> BusyboxCluster {
     let lab = BusyboxCluster::make(binary(), hosts);
     lab.muster(&format!(
         "volume create --node {} db",

@@ -132,11 +132,6 @@ fn restic_reads_each_kind_of_backup_and_restores_and_moves_keep_every_file() {
     );
     server.restic("volumes/db", "restore latest --target command");
     server.restic("volumes/db", "check --read-data");
-    assert!(
-        manager
-            .rejected(&["volume", "restore", "db"])
-            .contains("output of a command")
-    );
     lab.muster("volume restore db --as dumped");
     for copy in [server.dir.join("command"), data_of(manager, "dumped")] {
         output(
@@ -165,7 +160,11 @@ fn restic_reads_each_kind_of_backup_and_restores_and_moves_keep_every_file() {
         assert_same(&copy, &data_of(manager, "db"));
     }
     lab.shell("app", "echo later >/v/round");
-    lab.muster(&format!("volume restore db --from {id}"));
+    let printed = manager.run(&["volume", "restore", "db"]);
+    assert!(
+        printed.stderr.contains("the latest backup is a dump"),
+        "{printed:?}"
+    );
     assert_eq!(lab.shell("app", "cat /v/round"), "2");
     assert_same(&copy, &data_of(manager, "db"));
 }

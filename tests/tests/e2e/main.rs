@@ -3,6 +3,7 @@
 mod acme;
 mod at_most_one;
 mod backup_faults;
+mod backup_stores;
 mod backups;
 mod bad_input;
 mod certificates;

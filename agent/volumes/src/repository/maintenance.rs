@@ -1,19 +1,22 @@
 //! Checks of a repository, retention and pruning.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, sync::Arc};
 
 use muster_proto::v1;
-use muster_types::backup::Retention;
 use rustic_core::{
-    CheckOptions, FileType, KeepOptions, OpenStatus, PruneOptions, ReadBackend, ReadSubsetOption,
-    Repository, RusticResult,
+    CheckOptions, FileType, OpenStatus, PruneOptions, ReadBackend, ReadSubsetOption, Repository,
+    RusticResult,
     repofile::{IndexFile, SnapshotFile},
 };
 
-use super::{is_dump, tag};
+use super::{is_dump, retention, snapshots, tag};
 use crate::{
     JobError,
-    store::{Store, note_error},
+    store::{
+        Store,
+        lock::{Lock, LockMode},
+        note_error,
+    },
 };
 
 /// Checks that the store has every pack that the index names. A backup refers to them instead of uploading their
@@ -88,17 +91,22 @@ fn has_shared_id(repository: &Repository<OpenStatus>) -> RusticResult<bool> {
         .any(|pair| pair[0].0 == pair[1].0 && pair[0].1 != pair[1].1))
 }
 
-/// Checks the structure of all snapshots, and reads a part of the data back.
+/// Checks the structure of all readable snapshots, and reads a part of the data back.
 pub(crate) fn check(
     repository: &Repository<OpenStatus>,
     store: &Store,
     part: v1::RepositoryPart,
 ) -> RusticResult<()> {
     let part = ReadSubsetOption::IdSubSet((part.index, part.count.max(1)));
-    let mut results = repository.check(
+    let trees = snapshots(repository)?
+        .intact
+        .into_iter()
+        .map(|one| one.tree);
+    let mut results = repository.check_with_trees(
         CheckOptions::default()
             .read_data(true)
             .read_data_subset(part),
+        trees.collect(),
     )?;
     // `restic prune` deletes the packs that wait for their deletion. The library does not export the error's type.
     results
@@ -116,41 +124,39 @@ pub(crate) fn retain(
     mut earlier: Vec<SnapshotFile>,
     newest: &SnapshotFile,
 ) -> RusticResult<()> {
-    if !job.keep.is_empty() {
-        let mut keep = KeepOptions::default();
-        [
-            keep.keep_last,
-            keep.keep_hourly,
-            keep.keep_daily,
-            keep.keep_weekly,
-            keep.keep_monthly,
-            keep.keep_yearly,
-        ] = Retention::PERIODS.map(|period| i32::try_from(*job.keep.get(period)?).ok());
-        earlier.retain(|one| {
-            one.id != newest.id
-                && tag(one, "owner") == Some(&job.owner)
-                && is_dump(one) == is_dump(newest)
-        });
-        // The library goes by the recorded times, of which some may be wrong.
-        let last = job.keep.get("last").map_or(0, |count| *count as usize);
-        let recent = earlier.iter().rev().take(last.saturating_sub(1));
-        let recent: HashSet<_> = recent.chain([newest]).map(|one| one.id).collect();
-        earlier.retain(|one| one.time <= newest.time);
-        earlier.push(newest.clone());
-        for snapshot in &mut earlier {
-            snapshot.time = snapshot
-                .time
-                .in_tz(&job.time_zone)
-                .unwrap_or_else(|_| snapshot.time.clone());
-        }
-        let forgotten = keep
-            .apply(earlier, &newest.time)?
-            .into_iter()
-            .filter(|one| !one.keep && !recent.contains(&one.snapshot.id));
-        repository.delete_snapshots(&forgotten.map(|one| one.snapshot.id).collect::<Vec<_>>())?;
+    if job.keep.is_empty() {
+        return Ok(());
     }
-    if job.maintenance.is_some() && !has_shared_id(repository)? {
-        // The library takes no locks. Its default deletes a pack a day after it has become unused.
+    earlier.retain(|one| {
+        one.id != newest.id
+            && tag(one, "owner") == Some(&job.owner)
+            && is_dump(one) == is_dump(newest)
+    });
+    let local = |one: &SnapshotFile| {
+        one.time
+            .in_tz(&job.time_zone)
+            .unwrap_or_else(|_| one.time.clone())
+    };
+    let times = Vec::from_iter(earlier.iter().chain([newest]).map(local));
+    let kept = retention::kept(&job.keep, &times);
+    let forgotten = earlier
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| !kept.contains(index));
+    repository.delete_snapshots(&Vec::from_iter(forgotten.map(|(_, one)| one.id)))
+}
+
+/// Removes the data that no snapshot needs. While another program uses the repository, that is left to a later backup.
+pub(crate) fn prune(repository: &Repository<OpenStatus>, store: &Arc<Store>) -> RusticResult<()> {
+    // The data of such a snapshot looks unused, and an intact copy of its file may exist.
+    if let Some(files) = snapshots(repository)?.unreadable {
+        return Err(note_error(JobError::Other(format!(
+            "{files}; put an intact copy in its place, or delete it"
+        ))));
+    }
+    let lock = Lock::acquire(store, &repository.key(), LockMode::Exclusive).map_err(note_error)?;
+    if lock.is_ok() && !has_shared_id(repository)? {
+        // The default deletes a pack a day after it has become unused.
         let options = PruneOptions::default();
         repository.prune(&options, repository.prune_plan(&options)?)?;
     }

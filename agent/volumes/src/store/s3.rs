@@ -1,4 +1,8 @@
-//! A store at a server that speaks S3. The bucket is addressed by path, and must exist.
+//! A store at a server that speaks S3. The bucket must exist.
+
+mod rejection;
+#[cfg(test)]
+mod tests;
 
 use std::{
     error::Error,
@@ -8,34 +12,65 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
+use md5::{Digest, Md5};
 use muster_types::backup::S3Credentials;
-use reqwest::{Client, Method, StatusCode, Url, header, redirect};
+use reqwest::{Client, ClientBuilder, Method, Url, header, redirect};
 use rustic_core::BytesList;
-use rusty_s3::{Credentials, S3Action, UrlStyle, actions::ListObjectsV2};
-use tokio::runtime::Runtime;
+use rusty_s3::{
+    Credentials, S3Action, UrlStyle,
+    actions::{ListObjectsV2, ListObjectsV2Response},
+};
+use tokio::{runtime::Runtime, time::timeout};
 
+use self::rejection::Rejection;
 use super::Objects;
 use crate::{JobError, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for the first request, which is small, and for the others. A pack needs 0.3 Mbit/s to make it.
+/// Time for the first request, which is small, and for the others. A pack needs 0.3 Mbit/s for its upload.
+/// A download only has to make progress within that time.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(15);
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(10);
-/// Delays in seconds before the repetitions of a request. A server that has never responded gets only the first.
-const BACKOFF: [u64; 5] = [1, 2, 4, 8, 16];
+/// The delay between repetitions doubles from the first to the second value.
+const BACKOFF_FIRST: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 const SIGNATURE_VALIDITY: Duration = Duration::from_hours(2);
+const LIST_ROOT: &str = "<ListBucketResult";
+const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
 pub(super) struct Bucket {
-    bucket: rusty_s3::Bucket,
+    by_path: rusty_s3::Bucket,
+    /// `None` if the server has an IP address and no name.
+    by_host: Option<rusty_s3::Bucket>,
+    /// The server has rejected a request by path.
+    needs_host: AtomicBool,
     credentials: Credentials,
     prefix: String,
     client: Client,
     runtime: Runtime,
     has_responded: AtomicBool,
+    /// Time for which a request is repeated. A server that has never responded gets only one repetition.
+    patience: Duration,
+    sleep: fn(Duration),
+}
+
+/// What a request has besides its method and its URL.
+enum Payload {
+    None,
+    Range(Range<u64>),
+    /// The content, and its MD5 in Base64. A bucket with Object Lock takes no object without a checksum.
+    Content(Bytes, String),
+}
+
+enum Response {
+    Success(Bytes),
+    /// Has the value of `Retry-After`, or zero.
+    Rejected(Rejection, Duration),
 }
 
 /// Returns the region in a host name such as `s3.eu-central-1.amazonaws.com`.
@@ -51,7 +86,7 @@ fn region_of(endpoint: &Url) -> Option<String> {
     }
 }
 
-fn client(has_tls: bool) -> std::result::Result<Client, Box<dyn Error>> {
+fn builder(has_tls: bool) -> std::result::Result<ClientBuilder, Box<dyn Error>> {
     let mut roots = rustls::RootCertStore::empty();
     if has_tls {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -65,8 +100,7 @@ fn client(has_tls: bool) -> std::result::Result<Client, Box<dyn Error>> {
     Ok(Client::builder()
         .tls_backend_preconfigured(tls)
         .connect_timeout(CONNECT_TIMEOUT)
-        .redirect(redirect::Policy::none())
-        .build()?)
+        .redirect(redirect::Policy::none()))
 }
 
 impl Bucket {
@@ -75,6 +109,7 @@ impl Bucket {
         name: &str,
         prefix: &str,
         credentials: &[u8],
+        patience: Duration,
     ) -> Result<Self> {
         let S3Credentials {
             key_id,
@@ -87,9 +122,15 @@ impl Bucket {
             let region = region
                 .or_else(|| region_of(&url))
                 .unwrap_or_else(|| "us-east-1".to_owned());
+            let bucket =
+                |style| rusty_s3::Bucket::new(url.clone(), style, name.to_owned(), region.clone());
             Ok(Self {
-                client: client(url.scheme() == "https")?,
-                bucket: rusty_s3::Bucket::new(url, UrlStyle::Path, name.to_owned(), region)?,
+                client: builder(url.scheme() == "https")?.build()?,
+                by_path: bucket(UrlStyle::Path)?,
+                by_host: url
+                    .domain()
+                    .and_then(|_| bucket(UrlStyle::VirtualHost).ok()),
+                needs_host: AtomicBool::new(false),
                 credentials: match session_token {
                     Some(token) => Credentials::new_with_token(key_id, secret_key, token),
                     None => Credentials::new(key_id, secret_key),
@@ -100,6 +141,8 @@ impl Bucket {
                     .enable_all()
                     .build()?,
                 has_responded: AtomicBool::new(false),
+                patience,
+                sleep: thread::sleep,
             })
         };
         make().map_err(|error| {
@@ -112,104 +155,117 @@ impl Bucket {
     fn failed(&self, what: &str) -> JobError {
         JobError::Other(format!(
             "the store {} {what}",
-            self.bucket.base_url().as_str().trim_end_matches('/')
+            self.by_path.base_url().as_str().trim_end_matches('/')
         ))
+    }
+
+    fn send(
+        &self,
+        method: &Method,
+        url: Url,
+        payload: &Payload,
+    ) -> std::result::Result<Response, Box<dyn Error>> {
+        let limit = if self.has_responded.load(Ordering::Relaxed) {
+            REQUEST_TIMEOUT
+        } else {
+            FIRST_TIMEOUT
+        };
+        let request = self.client.request(method.clone(), url);
+        let request = match payload {
+            Payload::None => request,
+            Payload::Range(range) => request.header(
+                header::RANGE,
+                format!("bytes={}-{}", range.start, range.end.saturating_sub(1)),
+            ),
+            Payload::Content(content, md5) => {
+                request.header("content-md5", md5).body(content.clone())
+            }
+        };
+        self.runtime.block_on(async {
+            // An error must not show the URL, which has a signature.
+            let hide = reqwest::Error::without_url;
+            let mut response = timeout(limit, request.send()).await?.map_err(hide)?;
+            self.has_responded.store(true, Ordering::Relaxed);
+            let seconds = response.headers().get(header::RETRY_AFTER);
+            let seconds = seconds.and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+            let (status, mut body) = (response.status(), Vec::new());
+            while let Some(chunk) = timeout(limit, response.chunk()).await?.map_err(hide)? {
+                body.extend_from_slice(&chunk);
+            }
+            Ok(if status.is_success() {
+                Response::Success(body.into())
+            } else {
+                let delay = Duration::from_secs(seconds.unwrap_or_default().into());
+                Response::Rejected(Rejection::read(status, &body), delay)
+            })
+        })
     }
 
     /// Returns `None` if the object or the range does not exist.
     fn request(
         &self,
         method: &Method,
-        url: &Url,
-        range: Option<&Range<u64>>,
-        body: &Bytes,
+        signed: impl Fn(&rusty_s3::Bucket) -> Url,
+        payload: &Payload,
     ) -> Result<Option<Bytes>> {
-        let has_responded = self.has_responded.load(Ordering::Relaxed);
-        let mut delays = BACKOFF
-            .into_iter()
-            .take(if has_responded { BACKOFF.len() } else { 1 });
+        let (began, mut slept, mut backoff) = (Instant::now(), Duration::ZERO, BACKOFF_FIRST);
         loop {
-            let mut request = self
-                .client
-                .request(method.clone(), url.clone())
-                .body(body.clone());
-            request = request.timeout(if has_responded {
-                REQUEST_TIMEOUT
-            } else {
-                FIRST_TIMEOUT
-            });
-            if let Some(range) = range {
-                request = request.header(
-                    header::RANGE,
-                    format!("bytes={}-{}", range.start, range.end.saturating_sub(1)),
-                );
-            }
-            let response = self.runtime.block_on(async {
-                let response = request.send().await?;
-                self.has_responded.store(true, Ordering::Relaxed);
-                Ok::<_, reqwest::Error>((response.status(), response.bytes().await?))
-            });
-            let (what, may_pass) = match response {
-                Ok((status, body)) if status.is_success() => return Ok(Some(body)),
-                Ok((status, body)) => match error_code(&body).as_str() {
-                    "NoSuchKey" | "InvalidRange" if method != Method::PUT => return Ok(None),
-                    code => rejection(method, status, code),
-                },
-                Err(error) => (unreachable(&error.without_url()), true),
+            let by_host = self
+                .by_host
+                .as_ref()
+                .filter(|_| self.needs_host.load(Ordering::Relaxed));
+            let url = signed(by_host.unwrap_or(&self.by_path));
+            let (what, delay) = match self.send(method, url, payload) {
+                Ok(Response::Success(body)) => return Ok(Some(body)),
+                Ok(Response::Rejected(why, _)) if why.is_absent() && method != Method::PUT => {
+                    return Ok(None);
+                }
+                Ok(Response::Rejected(why, _))
+                    if why.demands_virtual_host()
+                        && by_host.is_none()
+                        && self.by_host.is_some() =>
+                {
+                    self.needs_host.store(true, Ordering::Relaxed);
+                    continue;
+                }
+                Ok(Response::Rejected(why, delay)) => (
+                    why.explain(method),
+                    why.may_pass().then_some(delay.max(backoff)),
+                ),
+                Err(error) => {
+                    let may_pass = slept.is_zero() || self.has_responded.load(Ordering::Relaxed);
+                    (unreachable(&*error), may_pass.then_some(backoff))
+                }
             };
-            match delays
-                .next()
-                .filter(|_| may_pass && super::first_error().is_none())
+            // A request that took long to fail still gets one repetition.
+            let spent = if slept.is_zero() {
+                slept
+            } else {
+                began.elapsed().max(slept)
+            };
+            match delay
+                .filter(|delay| spent + *delay <= self.patience && super::first_error().is_none())
             {
-                Some(delay) => thread::sleep(Duration::from_secs(delay)),
+                Some(delay) => {
+                    (self.sleep)(delay);
+                    (slept, backoff) = (slept + delay, BACKOFF_MAX.min(backoff * 2));
+                }
                 None => return Err(self.failed(&what)),
             }
         }
     }
+
+    fn key(&self, path: &str) -> String {
+        format!("{}{path}", self.prefix)
+    }
 }
 
-fn error_code(body: &[u8]) -> String {
-    let body = String::from_utf8_lossy(body);
-    let rest = body.split_once("<Code>").map_or("", |(_, rest)| rest);
-    rest.chars()
-        .take_while(char::is_ascii_alphanumeric)
-        .take(64)
-        .collect()
-}
-
-/// Returns the rest of a sentence about the store, and whether a repetition may succeed.
-fn rejection(method: &Method, status: StatusCode, code: &str) -> (String, bool) {
-    let what = match code {
-        "NoSuchBucket" => "does not exist; create the bucket, or check the URL",
-        "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken" | "InvalidToken" => {
-            "rejects the credentials; check the access key and the secret key"
-        }
-        "AuthorizationQueryParametersError" | "PermanentRedirect" | "InvalidRegion" => {
-            "is in another region; use its host name, and add AWS_REGION to the credentials"
-        }
-        _ if status == StatusCode::INSUFFICIENT_STORAGE || code.contains("Quota") => {
-            "is full; make room there, or raise its quota"
-        }
-        "AccessDenied" if method != Method::GET => {
-            "is read-only for these credentials; allow them to write and delete objects"
-        }
-        "AccessDenied" | "RequestTimeTooSkewed" => {
-            "denies access; check the rights of the credentials, and this host's clock"
-        }
-        _ => {
-            let may_pass = status.is_server_error()
-                || status == StatusCode::TOO_MANY_REQUESTS
-                || code == "RequestTimeout";
-            return (
-                format!(
-                    "responds with {}; check the server and the URL",
-                    format!("{status} {code}").trim_end()
-                ),
-                may_pass,
-            );
-        }
-    };
-    (what.to_owned(), false)
+/// The library demands Amazon's namespace. Google has another, and some servers have none.
+fn parse_list(body: &[u8]) -> Option<ListObjectsV2Response> {
+    let document = String::from_utf8_lossy(body);
+    let (attributes, rest) = document.split_once(LIST_ROOT)?.1.split_once('>')?;
+    let end = if attributes.ends_with('/') { "/>" } else { ">" };
+    ListObjectsV2::parse_response(&format!("{LIST_ROOT} xmlns=\"{NAMESPACE}\"{end}{rest}")).ok()
 }
 
 fn unreachable(error: &(dyn Error + 'static)) -> String {
@@ -223,62 +279,71 @@ fn unreachable(error: &(dyn Error + 'static)) -> String {
 
 impl Objects for Bucket {
     fn list(&self, directory: &str) -> Result<Vec<(String, u64)>> {
-        let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
-        action.with_prefix(format!("{}{directory}/", self.prefix));
-        let mut found = Vec::new();
+        let (mut found, mut token) = (Vec::new(), None::<String>);
         loop {
-            let body = self
-                .request(
-                    &Method::GET,
-                    &action.sign(SIGNATURE_VALIDITY),
-                    None,
-                    &Bytes::new(),
-                )?
-                .unwrap_or_default();
-            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&body));
-            let page =
-                page.map_err(|_| self.failed("does not respond like an S3 server; check the URL"))?;
+            let signed = |bucket: &rusty_s3::Bucket| {
+                let mut action = bucket.list_objects_v2(Some(&self.credentials));
+                action.with_prefix(self.key(&format!("{directory}/")));
+                if let Some(token) = &token {
+                    action.with_continuation_token(token.clone());
+                }
+                action.sign(SIGNATURE_VALIDITY)
+            };
+            let body = self.request(&Method::GET, signed, &Payload::None)?;
+            let page = parse_list(&body.unwrap_or_default());
+            let page = page
+                .ok_or_else(|| self.failed("does not respond like an S3 server; check the URL"))?;
             let name = |key: &str| key.rsplit('/').next().unwrap_or_default().to_owned();
             found.extend(
                 page.contents
                     .iter()
                     .map(|object| (name(&object.key), object.size.unwrap_or_default())),
             );
-            match page.next_continuation_token {
-                Some(token) => action.with_continuation_token(token),
-                None => return Ok(found),
+            token = page.next_continuation_token;
+            if token.is_none() {
+                return Ok(found);
             }
         }
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
-        let url = self
-            .bucket
-            .get_object(Some(&self.credentials), &format!("{}{path}", self.prefix))
-            .sign(SIGNATURE_VALIDITY);
-        self.request(&Method::GET, &url, range.as_ref(), &Bytes::new())
+        let key = self.key(path);
+        let signed = |bucket: &rusty_s3::Bucket| {
+            bucket
+                .get_object(Some(&self.credentials), &key)
+                .sign(SIGNATURE_VALIDITY)
+        };
+        self.request(
+            &Method::GET,
+            signed,
+            &range.map_or(Payload::None, Payload::Range),
+        )
     }
 
     fn write(&self, path: &str, content: BytesList) -> Result<()> {
-        let url = self
-            .bucket
-            .put_object(Some(&self.credentials), &format!("{}{path}", self.prefix))
-            .sign(SIGNATURE_VALIDITY);
+        let (key, content) = (self.key(path), Bytes::from(content.into_vec().concat()));
+        let md5 = BASE64_STANDARD.encode(Md5::digest(&content));
+        let signed = |bucket: &rusty_s3::Bucket| {
+            let mut action = bucket.put_object(Some(&self.credentials), &key);
+            action.headers_mut().insert("content-md5", md5.clone());
+            action.sign(SIGNATURE_VALIDITY)
+        };
         self.request(
             &Method::PUT,
-            &url,
-            None,
-            &content.into_vec().concat().into(),
+            signed,
+            &Payload::Content(content, md5.clone()),
         )
         .map(drop)
     }
 
     fn remove(&self, path: &str) -> Result<()> {
-        let url = self
-            .bucket
-            .delete_object(Some(&self.credentials), &format!("{}{path}", self.prefix))
-            .sign(SIGNATURE_VALIDITY);
-        self.request(&Method::DELETE, &url, None, &Bytes::new())
+        let key = self.key(path);
+        let signed = |bucket: &rusty_s3::Bucket| {
+            bucket
+                .delete_object(Some(&self.credentials), &key)
+                .sign(SIGNATURE_VALIDITY)
+        };
+        self.request(&Method::DELETE, signed, &Payload::None)
             .map(drop)
     }
 }

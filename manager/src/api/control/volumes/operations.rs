@@ -155,9 +155,34 @@ impl Control {
         let (store, listed) = self
             .read_repository(&of, &request.store, &request.backup_id)
             .await?;
-        let backup = listed.backups.last().ok_or_else(|| {
-            Status::not_found(format!("store {} has no backup of volume {of}; check the name, or choose another store with --store", store.name))
+        // A dump cannot take the place of the files. Beside regular dumps, a backup of files is probably outdated.
+        let has_regular_dumps = self.handle.replica.read(|state| {
+            let policy = backups::policies(state).remove(&BackupSubject::Volume(of.clone()));
+            policy.is_some_and(|(policy, _)| matches!(policy.method, BackupMethod::Command(_)))
+        });
+        let wants_files = name == of && !has_regular_dumps;
+        let of_files = listed
+            .backups
+            .iter()
+            .rfind(|backup| wants_files && !backup.is_dump);
+        let backup = of_files.or(listed.backups.last()).ok_or_else(|| {
+            if listed.error.is_empty() {
+                Status::not_found(format!("store {} has no backup of volume {of}; check the name, or choose another store with --store", store.name))
+            } else {
+                Status::failed_precondition(format!("{}, and there is no other; choose another store with --store", listed.error))
+            }
         })?;
+        let mut warnings = Vec::new();
+        if !listed.error.is_empty() {
+            warnings.push(format!(
+                "{}, and may be later than the one that is restored",
+                listed.error
+            ));
+        }
+        if listed.backups.last() != Some(backup) {
+            let made_at = muster_types::time::Timestamp::from_millis(backup.created_at);
+            warnings.push(format!("the latest backup is a dump, so this restores the files of {made_at}; --as restores the dump"));
+        }
         if backup.is_dump && name == of {
             return Err(Status::failed_precondition(format!(
                 "that backup has the output of a command, not the files of volume {of}; restore it with --as NAME and load its \
@@ -168,7 +193,7 @@ impl Control {
         let key =
             backup_stores::seal(&self.handle.config.cluster_key, &key).map_err(Status::internal)?;
         self.refresh(&name).await?;
-        self.begin_operation(context, |view| {
+        let begun = self.begin_operation(context, |view| {
             let state = view.state;
             check_local(state, &name)?;
             let has_data = state.volumes().get(&name).map_or_else(
@@ -194,8 +219,11 @@ impl Control {
                 kind,
                 bytes_per_second: request.bytes_per_second,
             })
+        });
+        Ok(v1::VolumeOperation {
+            warnings,
+            ..begun.await?
         })
-        .await
     }
 
     async fn begin_operation(
@@ -383,6 +411,7 @@ pub(super) fn show(state: &State, row: &VolumeOperation) -> v1::VolumeOperation 
         .map(ToString::to_string)
         .or_else(|| row.output.retention_error.clone());
     v1::VolumeOperation {
+        warnings: Vec::new(),
         id: row.spec.id.to_string(),
         kind: kind.into(),
         step: jobs::wire_step(row.step).into(),

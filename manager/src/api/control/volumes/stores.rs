@@ -186,6 +186,7 @@ impl Control {
             .read(|state| volume_name(state, request.name));
         let (store, listed) = self.read_repository(&name, &request.store, "").await?;
         if listed.backups.is_empty()
+            && listed.error.is_empty()
             && self
                 .handle
                 .replica
@@ -201,6 +202,12 @@ impl Control {
             .map_err(Status::internal)?
             .for_restic(&format!("volumes/{name}"));
         Ok(v1::ListBackupsResponse {
+            warnings: Vec::from_iter((!listed.error.is_empty()).then(|| {
+                format!(
+                    "{}; put an intact copy in its place, or delete it",
+                    listed.error
+                )
+            })),
             backups: listed.backups,
             repository,
         })
