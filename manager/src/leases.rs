@@ -96,6 +96,13 @@ impl Leases {
         self.0.slowdown.lease_grace()
     }
 
+    /// Returns the grace to send to an agent. It then holds, also if the hosts recover.
+    pub(crate) fn promise_grace(&self) -> Duration {
+        let (now, grace) = (self.elapsed(), self.grace());
+        self.ledger().promise(now, grace);
+        grace
+    }
+
     pub(crate) fn shutting_down(&self) -> watch::Receiver<Arc<BTreeSet<NodeId>>> {
         self.0.shutting_down.subscribe()
     }

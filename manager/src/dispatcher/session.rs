@@ -141,7 +141,7 @@ impl Session {
             .read(|state| dispatcher.route_tables.of(state))
             .services
             .is_empty();
-        let grace = dispatcher.leases.grace();
+        let grace = dispatcher.leases.promise_grace();
         let (welcome, orders, timing) =
             replica.read(|state| welcome(state, node, has_routes, grace))?;
         let mut session = Self {
@@ -271,7 +271,7 @@ impl Session {
                         .ack_heartbeat(v1::manager_message::HeartbeatAck {
                             sequence,
                             may_shut_down: self.may_shut_down(),
-                            grace_ms: millis(self.leases.grace()),
+                            grace_ms: millis(self.leases.promise_grace()),
                         });
                 }
                 Event::Changed => self.turn = Some(self.views.clone().turn().boxed()),

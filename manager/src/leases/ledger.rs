@@ -8,6 +8,7 @@
 //!   anew.
 //! - While the managers' hosts are starved, heartbeats are late as well. A node is then Down only some
 //!   time after its lease. The next leader may grant no such grace, so the agent relies on the lease alone.
+//!   An agent that was sent a grace waits longer before it gives up a silent session, so that grace holds for its lease.
 //! - The monotonic clock stands still while the host is suspended, but the wall clock does not. A
 //!   jump of either clock counts as a gap, so a clock that is set forward costs one lease of
 //!   time and no more. The wall clock has no other use here.
@@ -56,6 +57,8 @@ pub(super) struct Ledger {
     changed: BTreeSet<NodeId>,
     /// Time from the expiry of a lease until its node is Down.
     pub(super) grace: Duration,
+    /// Each grace that agents were sent, and the time until which one of them may count on it.
+    promised: BTreeMap<Duration, Duration>,
 }
 
 #[derive(Debug)]
@@ -193,10 +196,15 @@ impl Ledger {
             leading.ahead = ahead;
             self.liveness.skip(leapt, now.state);
         }
+        self.promised.retain(|_, until| now.elapsed < *until);
+        let grace = self
+            .promised
+            .keys()
+            .fold(self.grace, |longest, one| longest.max(*one));
         let over = leading
             .expiries
             .iter()
-            .filter(|(_, end)| **end + self.grace <= now.elapsed);
+            .filter(|(_, end)| **end + grace <= now.elapsed);
         let expired: Vec<_> = over.map(|(node, _)| *node).collect();
         for node in &expired {
             leading.expiries.remove(node);
@@ -204,6 +212,14 @@ impl Ledger {
             self.changed.insert(*node);
         }
         !expired.is_empty()
+    }
+
+    /// Records that an agent is sent this grace.
+    pub(super) fn promise(&mut self, now: Duration, grace: Duration) {
+        if let Some(leading) = &self.leading {
+            self.promised
+                .insert(grace, now + leading.timing.lease + grace);
+        }
     }
 
     pub(super) fn end(&mut self) {
@@ -489,5 +505,16 @@ mod tests {
         ledger.grace = ms(2_000);
         let down = (200..).step_by(200).find(|now| ledger.tick(at(*now)));
         assert_eq!(down, Some(5_000));
+    }
+
+    #[test]
+    fn a_grace_that_an_agent_was_sent_outlasts_the_starvation() {
+        let mut ledger = begun(&[A]);
+        ledger.promise(ms(0), ms(4_000));
+        let down = (200..).step_by(200).find(|now| ledger.tick(at(*now)));
+        assert_eq!(down, Some(7_000));
+        ledger.renew(ms(7_000), A, ms(3_000));
+        let down = (7_200..).step_by(200).find(|now| ledger.tick(at(*now)));
+        assert_eq!(down, Some(10_000));
     }
 }
