@@ -78,12 +78,19 @@ impl Control {
         let mut text = vec![0; MESSAGE_BYTES_MAX];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-        let received = recvmsg(
-            &self.0,
-            &mut [IoSliceMut::new(&mut text)],
-            &mut ancillary,
-            RecvFlags::CMSG_CLOEXEC,
-        )?;
+        let mut read = || {
+            recvmsg(
+                &self.0,
+                &mut [IoSliceMut::new(&mut text)],
+                &mut ancillary,
+                RecvFlags::CMSG_CLOEXEC,
+            )
+        };
+        let received = match read() {
+            // The peer has exited with a message unread. Linux reports that once, before the peer's last messages.
+            Err(rustix::io::Errno::CONNRESET) => read(),
+            received => received,
+        }?;
         if received.bytes == 0 {
             return Ok(None);
         }
@@ -113,6 +120,17 @@ mod tests {
     use std::{fs::File, io::Read};
 
     use super::*;
+
+    #[test]
+    fn the_exit_code_arrives_after_a_signal_that_came_too_late() {
+        let (daemon, process) = Control::pair().unwrap();
+        let process = Control::new(process);
+        daemon.send(&ControlRequest::Signal(18), None).unwrap();
+        process.send(&ShimMessage::Exited(0), None).unwrap();
+        drop(process);
+        let (message, _) = daemon.receive::<ShimMessage>().unwrap().unwrap();
+        assert_eq!(message, ShimMessage::Exited(0));
+    }
 
     #[test]
     fn messages_carry_files() {
