@@ -224,6 +224,7 @@ impl Agent {
     #[expect(clippy::too_many_lines, reason = "connects all parts of the agent")]
     pub async fn open_with_clock(config: Config, clock: Arc<dyn Clock>) -> Result<Self, OpenError> {
         let stored = RestoredState::read(config.data_dir.clone()).await?;
+        config.executor.recall(Record::containers(&stored.records));
         let (routes, kept_networks) = (stored.routes, stored.networks);
         let known_managers = KnownManagers::new(stored.known);
         let ingress = Ingress::open(ingress::Config {

@@ -429,6 +429,9 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
         Err(no_foreign())
     }
 
+    /// Names the containers that the agent's store has for its tasks. Call it before the first [`Self::list`].
+    fn recall(&self, _containers: BTreeSet<ContainerId>) {}
+
     /// Lists all containers of this node, running or not. The list includes containers whose
     /// preparation was cancelled before this call.
     async fn list(&self) -> Result<Vec<FoundContainer>>;

@@ -10,7 +10,12 @@ mod files;
 pub(crate) mod kept;
 mod sealed;
 
-use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use muster_types::{assignment::Assignment, health::HealthCheck, id::TaskId, task::TaskStatus};
 use serde::{Deserialize, Serialize};
@@ -21,7 +26,10 @@ pub(crate) use files::StoreError;
 
 use files::Files;
 
-use crate::health::{DOCKER_INTERVAL, DOCKER_TIMEOUT};
+use crate::{
+    executor::ContainerId,
+    health::{DOCKER_INTERVAL, DOCKER_TIMEOUT},
+};
 
 /// Maximum number of waiting writes. Senders wait while the queue is full.
 const QUEUE_MAX: usize = 256;
@@ -38,6 +46,15 @@ pub(crate) struct Record {
     pub(crate) status: Option<TaskStatus>,
     /// The image's health check at the time when the container was created.
     pub(crate) image_health: Option<HealthCheck>,
+}
+
+impl Record {
+    pub(crate) fn containers(records: &[Self]) -> BTreeSet<ContainerId> {
+        let statuses = records.iter().filter_map(|record| record.status.as_ref());
+        statuses
+            .filter_map(|status| status.container_id.clone().map(ContainerId))
+            .collect()
+    }
 }
 
 /// A record as it is on disk.

@@ -459,6 +459,10 @@ impl Executor for Docker {
         self.part(container, network).await
     }
 
+    fn recall(&self, containers: BTreeSet<ContainerId>) {
+        self.own_containers.recall(containers);
+    }
+
     async fn list(&self) -> Result<Vec<FoundContainer>> {
         let Identity {
             cluster_id,
@@ -482,11 +486,12 @@ impl Executor for Docker {
             .list_containers(Some(options))
             .await
             .map_err(failure::of_engine)?;
+        let renamed = self.own_containers.renamed_among(&summaries);
         let mut containers = Vec::with_capacity(summaries.len());
         for summary in summaries {
             let id = summary.id.as_deref().unwrap_or_default();
             if !recorded.remove(id) {
-                if !ownership::is_listed_as_task(&summary) {
+                if !ownership::is_listed_as_task(&summary) && !renamed.contains(id) {
                     continue;
                 }
                 self.own_containers.insert(id);

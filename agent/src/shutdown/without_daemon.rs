@@ -29,6 +29,7 @@ pub async fn stop_containers(
         },
         |(_, _, records)| records,
     );
+    executor.recall(store::Record::containers(&records));
     let published = kept::open::<IngressList>(data_dir, ROUTES_FILE)
         .map(|(routes, _)| routes.get().services)
         .unwrap_or_default();

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use bollard::{
     models::{ContainerCreateBody, HostConfig, PortBinding, RestartPolicy, RestartPolicyNameEnum},
     query_parameters::{
-        CreateContainerOptionsBuilder, RemoveContainerOptionsBuilder, RestartContainerOptions,
+        CreateContainerOptionsBuilder, RemoveContainerOptionsBuilder, RenameContainerOptions,
+        RestartContainerOptions,
     },
 };
 use muster::demo::image;
@@ -268,4 +269,39 @@ fn a_connected_container_keeps_the_names_of_its_other_networks() {
     lab.cluster[HOST].ok(&["leave"]);
     let own = docker(&lab, "exec shell timeout 20 wget -qO- queue", &[]);
     assert_eq!(own.as_deref(), Ok("own-queue"));
+}
+
+#[muster_lab::test(full(docker))]
+fn a_container_that_was_renamed_before_an_upgrade_stays_its_tasks() {
+    require!(busybox::present());
+    let mut lab = BusyboxCluster::make(binary(), 1);
+    lab.create("db", "IMAGE");
+    let socket = lab.engines[0].socket();
+    let running = || {
+        block_on(async {
+            let docker = image::connect(&socket).await.expect("a client");
+            let listed = docker.list_containers(None).await.expect("a list");
+            Vec::from_iter(listed.into_iter().filter_map(|found| found.id))
+        })
+    };
+    let before = running();
+    lab.cluster[0].stop();
+    // Released versions keep no such record.
+    std::fs::remove_dir_all(lab.cluster[0].data_dir().join("agent/containers"))
+        .expect("the record");
+    block_on(async {
+        let docker = image::connect(&socket).await.expect("a client");
+        let name = "renamed".to_owned();
+        let renamed = docker.rename_container(&before[0], RenameContainerOptions { name });
+        renamed.await.expect("a new name");
+    });
+
+    lab.cluster[0].restart();
+    lab.until_shell("db", "true");
+    assert_eq!(running(), before);
+    lab.muster("service scale db=0");
+    wait::until("the container to stop", || {
+        let found = running();
+        if found.is_empty() { Ok(()) } else { Err(found) }
+    });
 }

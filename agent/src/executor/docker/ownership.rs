@@ -7,11 +7,13 @@ use std::{
     collections::{BTreeSet, HashMap},
     fs, io,
     path::{Path, PathBuf},
+    sync::Mutex,
 };
 
 use bollard::models::ContainerSummary;
+use muster_types::lock::MutexExt;
 
-use crate::executor::labels;
+use crate::executor::{ContainerId, labels};
 
 /// Returns whether a container has the name that some node has given it for the task in its labels.
 pub(super) fn has_name_of_task(labels: Option<&HashMap<String, String>>, names: &[String]) -> bool {
@@ -29,33 +31,62 @@ pub(super) fn is_listed_as_task(listed: &ContainerSummary) -> bool {
 /// The ids of this node's containers, as the names of empty files. They are not synced, because each listing restores
 /// those of containers that still have their name.
 #[derive(Debug)]
-pub(super) struct OwnContainers(PathBuf);
+pub(super) struct OwnContainers {
+    dir: PathBuf,
+    /// From the agent's store. Released versions wrote no files, and this is all that they left.
+    recalled: Mutex<BTreeSet<ContainerId>>,
+}
 
 impl OwnContainers {
     pub(super) fn new(dir: &Path) -> Self {
-        Self(dir.join("containers"))
+        Self {
+            dir: dir.join("containers"),
+            recalled: Mutex::default(),
+        }
+    }
+
+    pub(super) fn recall(&self, containers: BTreeSet<ContainerId>) {
+        *self.recalled.locked() = containers;
+    }
+
+    /// Returns the recalled containers whose task has no container with its name. If there is one, the recalled container
+    /// is a copy that a released version took for the task's.
+    pub(super) fn renamed_among(&self, listed: &[ContainerSummary]) -> BTreeSet<String> {
+        fn task(listed: &ContainerSummary) -> Option<&String> {
+            listed.labels.as_ref()?.get(labels::TASK)
+        }
+        let named = listed.iter().filter(|one| is_listed_as_task(one));
+        let named: BTreeSet<_> = named.map(task).collect();
+        let recalled = self.recalled.locked();
+        listed
+            .iter()
+            .filter(|one| !named.contains(&task(one)))
+            .filter_map(|one| one.id.clone().map(ContainerId))
+            .filter(|id| recalled.contains(id))
+            .map(|id| id.0)
+            .collect()
     }
 
     pub(super) fn contains(&self, id: &str) -> bool {
-        self.0.join(id).is_file()
+        self.dir.join(id).is_file()
     }
 
     pub(super) fn all(&self) -> BTreeSet<String> {
-        let files = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        let files = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         files
             .filter_map(|file| file.file_name().into_string().ok())
             .collect()
     }
 
     pub(super) fn insert(&self, id: &str) {
-        let written = fs::create_dir_all(&self.0).and_then(|()| fs::write(self.0.join(id), ""));
+        let written = fs::create_dir_all(&self.dir).and_then(|()| fs::write(self.dir.join(id), ""));
         if let Err(error) = written {
             tracing::warn!(container = id, %error, "cannot record a container; do not rename it");
         }
     }
 
     pub(super) fn remove(&self, id: &str) {
-        if let Err(error) = fs::remove_file(self.0.join(id))
+        if let Err(error) = fs::remove_file(self.dir.join(id))
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(container = id, %error, "cannot remove the record of a container");
