@@ -242,6 +242,10 @@ fn postgresql_keeps_its_rows_whichever_host_is_killed() {
             }
         }
     }
+    // The killed backup has left its lock.
+    scenario
+        .server
+        .restic("volumes/shop_db", "unlock --remove-all");
     scenario
         .server
         .restic("volumes/shop_db", "check --read-data");
