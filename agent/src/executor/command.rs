@@ -70,6 +70,11 @@ pub trait CommandProcess: fmt::Debug + Send + Sync {
     /// visible from this host.
     fn signal(&self, number: i32) -> io::Result<()>;
 
+    /// Returns whether the engine drops output that is still unread two seconds after the exit.
+    fn drops_unread_output(&self) -> bool {
+        false
+    }
+
     /// Returns the exit code once the command has exited.
     async fn exit_code(&self) -> Result<i32>;
 }

@@ -275,6 +275,10 @@ fn open(pid: i32, container: &ContainerId) -> Option<OwnedFd> {
 
 #[async_trait]
 impl CommandProcess for ExecProcess {
+    fn drops_unread_output(&self) -> bool {
+        true
+    }
+
     async fn resize(&self, size: TerminalSize) -> Result<()> {
         let size = ResizeExecOptions {
             h: size.rows.into(),

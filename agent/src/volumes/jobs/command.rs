@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use tokio::{
     io::AsyncWriteExt,
     net::UnixStream,
-    time::{MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval},
 };
 
 use crate::executor::{
@@ -20,6 +20,33 @@ const ERROR_BYTES_MAX: usize = 400;
 /// Maximum output that is kept in memory after the exit. The buffers of the engines have a few MiB.
 const TAIL_BYTES_MAX: usize = 32 << 20;
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A longer pause in reading may outlast the time for which an engine keeps output after the exit.
+const PAUSE_MAX: Duration = Duration::from_millis(1_500);
+/// An engine hands over at least this much without a reader.
+const BUFFERED_BYTES_MIN: usize = 64 << 10;
+
+/// Notices a pause in reading during which the command may have exited with full buffers.
+struct PauseWatch {
+    read_at: Instant,
+    /// The output since the last such pause.
+    bytes_since: Option<usize>,
+}
+
+impl PauseWatch {
+    fn note(&mut self, running: &StopOnDrop, bytes: usize) {
+        let pause = std::mem::replace(&mut self.read_at, Instant::now()).elapsed();
+        if pause > PAUSE_MAX && running.has_exited() {
+            self.bytes_since = Some(0);
+        }
+        self.bytes_since = self.bytes_since.map(|since| since.saturating_add(bytes));
+    }
+
+    /// More than the buffers hold shows that the command outlived the pause.
+    fn may_lack_output(&self) -> bool {
+        self.bytes_since
+            .is_some_and(|bytes| (BUFFERED_BYTES_MIN..TAIL_BYTES_MAX).contains(&bytes))
+    }
+}
 
 /// Stops a command whose backup is cancelled. A dump may hold locks.
 struct StopOnDrop(Option<Box<dyn CommandProcess>>);
@@ -68,17 +95,31 @@ pub(super) async fn feed(
     let (mut backlog, mut backlog_max) = (BytesMut::new(), 0);
     let mut checks = interval(EXIT_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while let Some(part) = output.next().await {
+    let mut pauses = PauseWatch {
+        read_at: Instant::now(),
+        bytes_since: None,
+    };
+    loop {
+        let part = tokio::select! {
+            part = output.next() => part,
+            _ = checks.tick() => {
+                pauses.note(&running, 0);
+                continue;
+            }
+        };
+        let Some(part) = part else { break };
         match part.map_err(of_engine)? {
             CommandOutput::Stdout(bytes) => {
+                pauses.note(&running, bytes.len());
                 is_empty &= bytes.is_empty();
                 backlog.extend_from_slice(&bytes);
                 while backlog.len() > backlog_max {
                     tokio::select! {
                         () = pass_on(&mut backlog, &mut data) => {}
-                        // Docker Engine drops output that is still unread two seconds after the exit.
                         _ = checks.tick() => if running.has_exited() {
                             backlog_max = TAIL_BYTES_MAX;
+                        } else {
+                            pauses.read_at = Instant::now();
                         },
                     }
                 }
@@ -103,6 +144,9 @@ pub(super) async fn feed(
         0 if is_empty => Err(format!(
             "the command wrote nothing{errors}; let it write the backup to its standard output"
         )),
+        0 if process.drops_unread_output() && pauses.may_lack_output() => Err(
+            "the daemon stalled while the command exited, so the engine may have dropped the end of its output; try again".to_owned(),
+        ),
         0 => {
             pass_on(&mut backlog, &mut data).await;
             Ok(())
