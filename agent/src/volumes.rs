@@ -13,7 +13,7 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use muster_proto::v1::{
     self,
-    volume_request::{Expire, Remove, Request, Survey},
+    volume_request::{Expire, Remove, Request, Supersession, Survey},
 };
 use muster_types::{
     assignment::Assignment,
@@ -29,7 +29,10 @@ use self::{
 pub(crate) use self::{freeze::Freezes, jobs::VolumeJobs, sizes::measure};
 pub use self::{process::run_job as run_volume_job, transfer::VolumeData};
 use crate::{
-    executor::{Executor, ExecutorError, Result, volumes::NamedVolume},
+    executor::{
+        Executor, ExecutorError, Result,
+        volumes::{NamedVolume, VolumeStore},
+    },
     task::context::ContainerDirectory,
 };
 
@@ -133,6 +136,7 @@ impl Volumes {
             claims,
             names,
             with_sizes,
+            supersessions,
         }: Survey,
     ) -> Result<Vec<v1::NodeVolume>> {
         let Some(store) = self.executor.volumes() else {
@@ -145,6 +149,12 @@ impl Volumes {
             // The task that needs the volume shows the same error to users.
             if let Err(error) = self.claim(&claim, &VolumeOptions::default()).await {
                 tracing::debug!(volume = claim.name, %error, "a volume got no marker");
+            }
+        }
+        for supersession in supersessions {
+            let name = supersession.name.clone();
+            if let Err(error) = self.supersede(store, supersession).await {
+                tracing::warn!(volume = name, %error, "cannot record that a copy is outdated");
             }
         }
         let is_complete = names.is_empty();
@@ -168,6 +178,47 @@ impl Volumes {
                 .collect()
         })
         .await
+    }
+
+    async fn supersede(
+        &self,
+        store: &dyn VolumeStore,
+        Supersession {
+            name,
+            marker,
+            successor,
+        }: Supersession,
+    ) -> Result<()> {
+        let claiming = Arc::clone(&self.claiming).lock_owned().await;
+        let data = store.find(&name).await?.and_then(|volume| volume.data);
+        let (Some(data), Some(Ok(marker))) = (data, marker.map(Marker::try_from)) else {
+            return Ok(());
+        };
+        let written = blocking(move || {
+            let _claiming = claiming;
+            VolumeDirectory::new(data).supersede(marker, successor)
+        });
+        written.await?.map_err(|error| of_disk(&error))
+    }
+
+    /// Fails while a container that is no task writes to one of the volumes.
+    pub(crate) async fn check_writers(&self, names: &[String]) -> std::result::Result<(), String> {
+        let Some(store) = self.executor.volumes() else {
+            return Ok(());
+        };
+        for name in names {
+            if let Some(container) = store
+                .foreign_writer(name)
+                .await
+                .map_err(|error| error.to_string())?
+            {
+                return Err(format!(
+                    "container {container}, which Muster did not start, writes to volume {name}; stop it on this node with \
+                     `docker stop {container}`, or mount the volume read-only there"
+                ));
+            }
+        }
+        Ok(())
     }
 
     async fn expire(&self, Expire { remove, marker }: Expire) -> Result<()> {
@@ -254,7 +305,10 @@ fn describe(
         .map_or(Some(VolumeCopy::Remote), VolumeDirectory::copy)?
     {
         VolumeCopy::Unmarked => {}
-        VolumeCopy::Marked(marker) => described.marker = Some(marker.into()),
+        VolumeCopy::Marked(marker) | VolumeCopy::Superseded(marker) => {
+            described.marker = Some(marker.into());
+            described.successor = directory.as_ref().and_then(VolumeDirectory::successor);
+        }
         VolumeCopy::Unreadable => described.is_unreadable = true,
         VolumeCopy::Remote => described.is_remote = true,
     }
@@ -277,6 +331,9 @@ fn rejected(Claim { name, .. }: &Claim, rejection: VolumeRejection) -> ExecutorE
         ),
         VolumeRejection::Newer => format!(
             "this node has a newer generation of volume {name}, which the next task will use"
+        ),
+        VolumeRejection::Superseded => format!(
+            "this node's copy of volume {name} was superseded; `muster volume inspect --pretty {name}` shows the next step"
         ),
         VolumeRejection::Disk(error) => {
             format!("volume {name} cannot be prepared: {}", of_disk(&error))

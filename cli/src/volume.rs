@@ -75,6 +75,23 @@ impl Daemon {
         Ok(response.into_inner().volumes)
     }
 
+    /// Fails if the leader would ignore this flag of a backup or a store.
+    pub(crate) async fn check_provenance(&self, flag: &str) -> Result<(), Error> {
+        let listed = self
+            .volumes()
+            .list_backup_stores(v1::ListBackupStoresRequest {})
+            .await?;
+        listed
+            .into_inner()
+            .knows_provenance
+            .then_some(())
+            .ok_or_else(|| {
+                Error::Failed(format!(
+                    "the leader runs a version of muster without {flag}; upgrade the managers first"
+                ))
+            })
+    }
+
     /// Finds a volume by its name or its id.
     async fn volume(&self, name: &str) -> Result<v1::Volume, Error> {
         let found = self.list_volumes(vec![name.to_owned()], true).await?.pop();
@@ -97,7 +114,7 @@ fn scope(volume: &v1::Volume) -> &'static str {
 }
 
 /// The states as users read them and write them in filters.
-const STATES: [(State, &str); 7] = [
+const STATES: [(State, &str); 8] = [
     (State::New, "new"),
     (State::InUse, "in-use"),
     (State::Unused, "unused"),
@@ -105,6 +122,7 @@ const STATES: [(State, &str); 7] = [
     (State::NodeDown, "node-down"),
     (State::NodeRemoved, "node-removed"),
     (State::Missing, "missing"),
+    (State::Superseded, "superseded"),
 ];
 
 pub fn state(volume: &v1::Volume) -> &'static str {

@@ -15,6 +15,7 @@ pub mod log_cursor;
 pub mod metadata;
 pub mod rejection;
 pub mod rights;
+mod stored_backup;
 pub mod unlock_key;
 pub mod usage;
 pub mod volume_process;

@@ -1,7 +1,7 @@
 //! Named volumes of an engine. Both engines keep the files of a volume in a directory whose parent belongs to this
 //! volume alone, and remove the parent with the volume.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use muster_types::mount::VolumeOptions;
@@ -24,6 +24,16 @@ pub trait VolumeStore: Send + Sync {
 
     /// Changes nothing if the volume exists.
     async fn create(&self, name: &str, options: &VolumeOptions) -> Result<NamedVolume>;
+
+    /// Returns the name of a running container that is no task, and may write to the volume.
+    async fn foreign_writer(&self, _name: &str) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Returns whether the daemon sees the same at this path as the engine does.
+    fn shares_path(&self, _path: &Path) -> bool {
+        true
+    }
 
     /// Rejected while a container has the volume.
     async fn remove(&self, name: &str) -> Result<()>;

@@ -3,7 +3,7 @@
 //!
 //! | Name | Content |
 //! |---|---|
-//! | `muster.json` | the marker |
+//! | `muster.json` | the marker, and whether a later generation has superseded it |
 //! | `upload-ID` | an archive that is being unpacked or has been, or the complete copy of a move or a restore |
 //! | `upload-ID.ATTEMPT` | the staging directory of a job |
 //! | `next-ID-GENERATION` | data that takes the place of the present data once the marker names it |
@@ -21,9 +21,10 @@ use std::{
 };
 
 use muster_types::{
-    id::UploadId,
+    id::{UploadId, VolumeId},
     volume::{Claim, ExpectedContent, Marker, VolumeCopy},
 };
+use serde::{Deserialize, Serialize};
 
 const MARKER: &str = "muster.json";
 const UPLOAD: &str = "upload-";
@@ -37,6 +38,7 @@ pub(super) enum VolumeRejection {
     /// The data is gone, or other data has its place.
     Missing,
     Newer,
+    Superseded,
     Disk(io::Error),
 }
 
@@ -44,6 +46,15 @@ impl From<io::Error> for VolumeRejection {
     fn from(error: io::Error) -> Self {
         Self::Disk(error)
     }
+}
+
+#[derive(Deserialize, Serialize)]
+struct MarkerFile {
+    id: VolumeId,
+    generation: u64,
+    /// Name of the node with a later generation. Empty if that had none yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    successor: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -70,6 +81,19 @@ impl VolumeDirectory {
         }
     }
 
+    /// Returns what [`Self::supersede`] has recorded.
+    pub(super) fn successor(&self) -> Option<String> {
+        self.marker_file().ok()??.successor
+    }
+
+    /// Records that a later generation exists, if the data has this marker. No claim of it succeeds afterwards.
+    pub(super) fn supersede(&self, marker: Marker, successor: String) -> io::Result<()> {
+        if self.marker()? == Some(marker) {
+            self.write_marker(marker, Some(successor))?;
+        }
+        Ok(())
+    }
+
     /// Makes sure that the data is that of the claim. `is_new` is true if the engine has just created the volume.
     pub(super) fn claim(&self, claim: &Claim, is_new: bool) -> Result<(), VolumeRejection> {
         match self.claim_with_marker(claim, is_new) {
@@ -94,6 +118,9 @@ impl VolumeDirectory {
         }) {
             return Err(VolumeRejection::Newer);
         }
+        if found == Some(claim.marker) && self.successor().is_some() {
+            return Err(VolumeRejection::Superseded);
+        }
         if found != Some(claim.marker) {
             match claim.content {
                 ExpectedContent::Marked => return Err(VolumeRejection::Missing),
@@ -109,7 +136,7 @@ impl VolumeDirectory {
                 }
                 ExpectedContent::Imported(_) => return Err(VolumeRejection::Missing),
             }
-            self.write_marker(claim.marker)?;
+            self.write_marker(claim.marker, None)?;
         }
         if next.is_dir() {
             self.set_aside(found.filter(|found| *found != claim.marker))?;
@@ -214,8 +241,13 @@ impl VolumeDirectory {
         self.parent.join(format!("next{}", suffix(marker)))
     }
 
-    /// A damaged marker counts as none. Fails if this process does not see the engine's directory.
     fn marker(&self) -> io::Result<Option<Marker>> {
+        let file = self.marker_file()?;
+        Ok(file.map(|MarkerFile { id, generation, .. }| Marker { id, generation }))
+    }
+
+    /// A damaged marker counts as none. Fails if this process does not see the engine's directory.
+    fn marker_file(&self) -> io::Result<Option<MarkerFile>> {
         match fs::read(self.parent.join(MARKER)) {
             Ok(text) => Ok(serde_json::from_slice(&text).ok()),
             Err(error) if error.kind() == ErrorKind::NotFound && self.is_visible() => Ok(None),
@@ -229,7 +261,16 @@ impl VolumeDirectory {
         self.parent.parent().is_some_and(std::path::Path::is_dir)
     }
 
-    fn write_marker(&self, marker: Marker) -> io::Result<()> {
+    fn write_marker(
+        &self,
+        Marker { id, generation }: Marker,
+        successor: Option<String>,
+    ) -> io::Result<()> {
+        let marker = MarkerFile {
+            id,
+            generation,
+            successor,
+        };
         let new = self.parent.join("muster.new");
         let mut file = File::create(&new)?;
         file.write_all(&serde_json::to_vec(&marker)?)?;

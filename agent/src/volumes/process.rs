@@ -102,10 +102,19 @@ impl VolumeProcess {
 
     /// The next status shows whether the process still runs.
     pub(super) async fn release(&mut self, freezers: Vec<String>) {
-        let _ = self
-            .control
-            .write_all(&frame(&v1::VolumeJobRelease { freezers }))
-            .await;
+        let release = v1::VolumeJobRelease {
+            freezers,
+            may_remove: false,
+        };
+        let _ = self.control.write_all(&frame(&release)).await;
+    }
+
+    pub(super) async fn permit_removal(&mut self) {
+        let release = v1::VolumeJobRelease {
+            freezers: Vec::new(),
+            may_remove: true,
+        };
+        let _ = self.control.write_all(&frame(&release)).await;
     }
 }
 

@@ -195,3 +195,22 @@ fn only_the_generation_that_a_move_has_left_behind_expires() {
     directory.remove_former().expect("removed");
     assert!(directory.is_unused());
 }
+
+#[test]
+fn a_superseded_copy_is_mounted_only_as_a_new_generation() {
+    let (_scratch, data, directory) = used();
+    let [first, second] = [1, 2].map(|generation| claim(generation, ExpectedContent::Existing));
+    directory
+        .supersede(second.marker, "host2".to_owned())
+        .expect("no change");
+    directory.claim(&first, false).expect("claimed");
+    directory
+        .supersede(first.marker, "host2".to_owned())
+        .expect("written");
+    assert!(matches!(
+        directory.claim(&first, false),
+        Err(VolumeRejection::Superseded)
+    ));
+    directory.claim(&second, false).expect("adopted");
+    assert!(directory.successor().is_none() && data.join("rows").exists());
+}

@@ -11,8 +11,8 @@ use std::{
     time::Duration,
 };
 
-use muster_proto::v1::{self, volume_job::Action, volume_job_status::State};
-use muster_types::lock::MutexExt;
+use muster_proto::v1::{self, stored_backup::Reason, volume_job::Action, volume_job_status::State};
+use muster_types::{lock::MutexExt, show};
 use rustic_core::{
     BackupOptions, ReadSource, ReadSourceEntry, RusticResult,
     repofile::{Node, SnapshotFile},
@@ -24,8 +24,8 @@ use crate::{
     control::{self, Control},
     files::{self, FileMetadata, at},
     freezer,
-    repository::{self, DATA, DUMP, IndexedRepository, maintenance, node},
-    source::{self, BLOCK_BYTES, Entry, Source, present},
+    repository::{self, DATA, DUMP, IndexedRepository, maintenance, node, size},
+    source::{self, BLOCK_BYTES, Entry, Mirror, Source, present},
     staging::Staging,
     store::{
         first_error,
@@ -110,12 +110,27 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
                 snapshot
             }
         };
+        control.report(|status| status.set_state(State::Copied));
         maintenance::check_packs(&repository, store)?;
         let repository = maintenance::check_snapshot(repository, &snapshot)?;
         if let Some(part) = job.maintenance {
             maintenance::check(&repository, store, part)?;
         }
-        control.report(|status| status.backups = vec![repository::describe(&snapshot)]);
+        let described = repository::describe(&snapshot);
+        control.report(|status| status.backups = vec![described.clone()]);
+        if let (Some(before), Some(name)) = (described.shrunk_from_bytes, job.volumes.first()) {
+            let [before, now] = [before, described.size_bytes].map(show::bytes);
+            control.report(|status| {
+                status.error = format!(
+                    "the backup has only {now} after {before}, so no older one was removed; check the data, and if it has \
+                     shrunk on purpose, run `muster volume backup --accept-size {name}`"
+                )
+            });
+            return Ok(());
+        }
+        if job.needs_permission && (!job.keep.is_empty() || job.maintenance.is_some()) {
+            control.wait_for_permission();
+        }
         let mut removed = maintenance::retain(&repository, job, earlier, &snapshot);
         if job.maintenance.is_some() {
             removed = removed.and_then(|()| maintenance::prune(&repository, store));
@@ -139,14 +154,19 @@ fn archive(
     control: &Control,
 ) -> RusticResult<SnapshotFile> {
     let mut options = BackupOptions::default().no_scan(true);
-    let (name, entries) = if job.action() == Action::BackUpInput {
+    let mut snapshot = SnapshotFile {
+        hostname: HOST.to_owned(),
+        ..SnapshotFile::default()
+    };
+    let is_dump = job.action() == Action::BackUpInput;
+    let before = earlier.iter().rfind(|one| {
+        repository::is_dump(one) == is_dump && repository::tag(one, "owner") == Some(&job.owner)
+    });
+    let (name, entries) = if is_dump {
         (DUMP, input(job, control).map_err(failed)?)
     } else {
-        let parent = earlier.iter().rfind(|one| {
-            !repository::is_dump(one) && repository::tag(one, "owner") == Some(&job.owner)
-        });
         // Without a readable parent, all files are read.
-        let known = parent.and_then(|parent| {
+        let known = before.and_then(|parent| {
             let tree = known(
                 repository,
                 &repository.node_from_snapshot_and_path(parent, DATA).ok()?,
@@ -155,10 +175,10 @@ fn archive(
             options.parent_opts.parents = vec![parent.id.to_hex().as_str().to_owned()];
             Some(tree)
         });
-        (
-            DATA,
-            volume(job, known.unwrap_or_default(), control).map_err(failed)?,
-        )
+        let (entries, stored_bytes) =
+            volume(job, known.unwrap_or_default(), control).map_err(failed)?;
+        size::note_stored(&mut snapshot, stored_bytes);
+        (DATA, entries)
     };
     options.parent_opts.force = options.parent_opts.parents.is_empty();
     // The option is inverted in this version of the library: with it, inodes are compared.
@@ -169,12 +189,24 @@ fn archive(
         Action::BackUpLive => "live",
         _ => "command",
     };
-    let mut snapshot = SnapshotFile {
-        hostname: HOST.to_owned(),
-        ..SnapshotFile::default()
+    let reason = match job.reason() {
+        Reason::Schedule => repository::SCHEDULE,
+        Reason::Demand => repository::DEMAND,
+        Reason::Unspecified => "",
     };
-    for (name, value) in [("method", method), ("owner", &job.owner), ("run", &job.id)] {
+    let tags = [
+        ("method", method),
+        ("owner", &job.owner),
+        ("cluster", &job.cluster),
+        ("reason", reason),
+        ("run", &job.id),
+    ];
+    for (name, value) in tags.into_iter().filter(|(_, value)| !value.is_empty()) {
         snapshot.tags.add(format!("{name}={value}"));
+    }
+    // The cluster's state shrinks with every stack that is removed.
+    if !job.accepts_size && !job.volumes.is_empty() {
+        size::note_expected(&mut snapshot, before);
     }
     repository::place_after(&mut snapshot, earlier);
     repository.archive(
@@ -242,12 +274,22 @@ fn input(job: &v1::VolumeJob, control: &Control) -> io::Result<Entries> {
     }))))
 }
 
-fn volume(job: &v1::VolumeJob, known: Entry, control: &Control) -> io::Result<Entries> {
+/// Also returns the room that the files take.
+fn volume(job: &v1::VolumeJob, known: Entry, control: &Control) -> io::Result<(Entries, u64)> {
     let mut source = Source::open(
         Path::new(job.data_paths.first().ok_or(io::ErrorKind::InvalidInput)?),
         known,
     )?;
     let mut staging = Staging::new(job.staging_paths.first().map(Path::new))?;
+    let stored_bytes = source.stored_bytes()?;
+    // Managers that record no reason allow only minutes for the stop.
+    let is_direct = job.action() == Action::BackUpStopped
+        && job.reason() != Reason::Unspecified
+        && staging.reserve(source.growth::<Staging>()?).is_err();
+    if is_direct {
+        staging = Staging::new(None)?;
+        control.report(|status| status.is_direct = true);
+    }
     if job.action() == Action::BackUpLive {
         source.pass(&mut staging, control)?;
     } else {
@@ -257,8 +299,12 @@ fn volume(job: &v1::VolumeJob, known: Entry, control: &Control) -> io::Result<En
             source.last_pass(&mut staging, control)
         })?;
     }
-    control.begin(changed_bytes(&source.tree), job.bytes_per_second);
-    control.report(|status| status.set_state(State::Copied));
+    if is_direct {
+        control.begin(changed_bytes(&source.tree), 0);
+    } else {
+        control.begin(changed_bytes(&source.tree), job.bytes_per_second);
+        control.report(|status| status.set_state(State::Copied));
+    }
     let Source { root, tree, .. } = source;
     let mut pending = vec![(
         PathBuf::new(),
@@ -279,11 +325,12 @@ fn volume(job: &v1::VolumeJob, known: Entry, control: &Control) -> io::Result<En
         Some((path, entry))
     });
     let control = control.clone();
-    Ok(Box::new(entries.filter_map(move |(path, entry)| {
+    let entries = entries.filter_map(move |(path, entry)| {
         for_library(&root, &staging, &path, entry, &control)
             .map_err(|error| failed(at(&path)(error)))
             .transpose()
-    })))
+    });
+    Ok((Box::new(entries), stored_bytes))
 }
 
 fn changed_bytes(entry: &Entry) -> u64 {

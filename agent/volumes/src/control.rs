@@ -27,6 +27,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct Control {
     reporter: Arc<Mutex<Reporter>>,
     release: Arc<OnceLock<v1::VolumeJobRelease>>,
+    permission: Arc<OnceLock<()>>,
 }
 
 #[derive(Debug, Default)]
@@ -60,8 +61,12 @@ impl Control {
         control.reporter.locked().socket = Some(socket.try_clone()?);
         let listener = control.clone();
         thread::spawn(move || {
-            while let Ok(release) = receive(&mut socket) {
-                let _ = listener.release.set(release);
+            while let Ok(release) = receive::<v1::VolumeJobRelease>(&mut socket) {
+                if release.may_remove {
+                    let _ = listener.permission.set(());
+                } else {
+                    let _ = listener.release.set(release);
+                }
             }
             listener.finish(Err(JobError::Other(String::new())))
         });
@@ -108,6 +113,12 @@ impl Control {
 
     pub(crate) fn wait_for_release(&self) -> &v1::VolumeJobRelease {
         self.release.wait()
+    }
+
+    /// Returns once the leader has said that it still wants this backup. A node that is cut off cannot know that.
+    pub(crate) fn wait_for_permission(&self) {
+        self.report(|status| status.awaits_permission = true);
+        self.permission.wait();
     }
 
     /// Starts the progress from zero. A rate of zero is no limit.

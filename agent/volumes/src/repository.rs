@@ -4,14 +4,15 @@ pub(crate) mod fetch;
 pub(crate) mod maintenance;
 pub(crate) mod node;
 mod retention;
+pub(crate) mod size;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use muster_proto::v1;
-use muster_types::parse::QuotedInput;
+use muster_proto::v1::{self, stored_backup::Reason};
+use muster_types::{backup::RESTORED, parse::QuotedInput};
 use rustic_core::{
     ConfigOptions, Credentials, FileType, IndexedFullStatus, KeyOptions, OpenStatus, ReadBackend,
     Repository, RepositoryBackends, RepositoryOptions, RusticResult, WriteBackend,
@@ -27,6 +28,10 @@ use crate::{
 /// Names of a snapshot's only entry: the volume's directory, or the file with a job's input.
 pub(crate) const DATA: &str = "data";
 pub(crate) const DUMP: &str = "dump";
+
+/// Values of the tag `reason`.
+pub(crate) const SCHEDULE: &str = "schedule";
+pub(crate) const DEMAND: &str = "demand";
 
 /// restic's size of a pack. The library's grows with the repository, and several are in memory at once.
 const PACK_SIZE: &str = "16MiB";
@@ -237,8 +242,12 @@ pub(crate) fn check_latest(repository: &Repository<OpenStatus>) -> RusticResult<
         intact: snapshots,
         unreadable,
     } = snapshots(repository)?;
+    // A restored cluster writes under another owner until it replaces its original.
+    let is_of_original =
+        |one: &SnapshotFile| !tag(one, "owner").unwrap_or_default().contains(RESTORED);
     let latest: BTreeMap<_, _> = snapshots
         .iter()
+        .filter(|one| is_of_original(one) || snapshots.last().is_some_and(|last| last.id == one.id))
         .map(|one| (tag(one, "owner").unwrap_or_default(), one))
         .collect();
     let choices: Vec<String> = latest
@@ -283,12 +292,23 @@ pub(crate) fn is_dump(snapshot: &SnapshotFile) -> bool {
 
 pub(crate) fn describe(snapshot: &SnapshotFile) -> v1::StoredBackup {
     let summary = snapshot.summary.as_ref();
+    let text = |name| tag(snapshot, name).unwrap_or_default().to_owned();
+    let reason = match tag(snapshot, "reason") {
+        Some(SCHEDULE) => Reason::Schedule,
+        Some(DEMAND) => Reason::Demand,
+        Some(_) | None => Reason::Unspecified,
+    };
     v1::StoredBackup {
         id: snapshot.id.to_hex().as_str().to_owned(),
         created_at: u64::try_from(snapshot.time.timestamp().as_millisecond()).unwrap_or_default(),
-        size_bytes: summary.map_or(0, |summary| summary.total_bytes_processed),
+        size_bytes: size::bytes(snapshot),
         added_bytes: summary.map_or(0, |summary| summary.data_added_packed),
-        method: tag(snapshot, "method").unwrap_or_default().to_owned(),
+        method: text("method"),
         is_dump: is_dump(snapshot),
+        owner: text("owner"),
+        cluster: text("cluster"),
+        reason: reason.into(),
+        shrunk_from_bytes: size::shrunk_from(snapshot),
+        origin: v1::stored_backup::Origin::Unspecified.into(),
     }
 }

@@ -18,8 +18,8 @@ use crate::{
     control::Control,
     destination::Destination,
     files::{self, FileMetadata},
-    repository::{self, DATA, DUMP, IndexedRepository, fetch, node},
-    source::EntryChange,
+    repository::{self, DATA, DUMP, IndexedRepository, fetch, node, size},
+    source::{Entry, EntryChange, Source},
     store::Store,
 };
 
@@ -55,9 +55,8 @@ struct Restorer<'a> {
 }
 
 pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
-    let destination = Destination::new(Path::new(
-        job.staging_paths.first().map_or("", String::as_str),
-    ))?;
+    let staging = Path::new(job.staging_paths.first().map_or("", String::as_str));
+    let destination = Destination::new(staging)?;
     // Without it, there is one request for each core.
     let _ = rayon::ThreadPoolBuilder::new()
         .num_threads(REQUESTS_MAX)
@@ -65,6 +64,7 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
     repository::with_store(job, control, |store| {
         let repository = repository::open(job, store)?;
         let snapshot = repository::find(&repository, &job.backup_id)?;
+        check_room(job, staging, size::stored(&snapshot)).map_err(failed)?;
         let repository = &repository.to_indexed()?;
         let mut root = repository.node_from_snapshot_and_path(
             &snapshot,
@@ -95,6 +95,25 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         restorer.flush()?;
         restorer.destination.sync().map_err(failed)
     })
+}
+
+fn check_room(job: &v1::VolumeJob, staging: &Path, bytes: u64) -> io::Result<()> {
+    let directory = File::open(staging)?;
+    let Err(error) = files::check_room(&directory, bytes, "choose another node") else {
+        return Ok(());
+    };
+    let (Some(name), Some(data)) = (job.volumes.first(), job.data_paths.first()) else {
+        return Err(error);
+    };
+    let present =
+        Source::open(Path::new(data), Entry::default()).and_then(|source| source.stored_bytes());
+    if files::check_room(&directory, bytes.saturating_sub(present.unwrap_or(0)), "").is_err() {
+        return Err(error);
+    }
+    Err(io::Error::other(format!(
+        "{error}, or give up the present data first: scale its services to 0, and run `muster volume reset {name}` and \
+         `muster volume prune`"
+    )))
 }
 
 pub(crate) fn dump(job: &v1::VolumeJob, control: &Control, mut output: File) -> Result<()> {

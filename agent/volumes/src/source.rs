@@ -159,6 +159,26 @@ impl Source {
         })
     }
 
+    /// Returns the room that the next pass takes in the mirror.
+    pub(crate) fn growth<M: Mirror>(&self) -> io::Result<u64> {
+        let mut pending = PendingBytes::default();
+        measure(
+            &self.root,
+            Path::new(""),
+            Some(&self.tree),
+            M::KEEPS_LINKS,
+            &mut pending,
+        )?;
+        Ok(pending.growth)
+    }
+
+    /// Returns the room that the content of all files takes.
+    pub(crate) fn stored_bytes(&self) -> io::Result<u64> {
+        let mut pending = PendingBytes::default();
+        measure(&self.root, Path::new(""), None, true, &mut pending)?;
+        Ok(pending.read)
+    }
+
     /// Copies while tasks write, until another pass would not shorten the last one.
     pub(crate) fn converge<M: Mirror>(
         &mut self,

@@ -15,11 +15,11 @@ use crate::{
     source::{Entry, EntryChange, Mirror},
 };
 
-const WITHOUT_ROOM: &str = "use the method command or live";
+const WITHOUT_ROOM: &str = "use the method stop or command";
 
 #[derive(Debug)]
 pub(crate) struct Staging {
-    /// `None` for the method `live`, which copies nothing.
+    /// `None` if the upload reads the volume itself.
     directory: Option<PathBuf>,
     /// The file system shares blocks between files.
     clones: bool,

@@ -9,7 +9,11 @@ use std::{
 };
 
 use muster_proto::v1::{self, LockChange};
-use muster_types::{node::Role, show::counted};
+use muster_types::{
+    node::Role,
+    problem::{Problem, ProblemCause, SubjectKind},
+    show::counted,
+};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Response;
@@ -88,6 +92,27 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         unlock_key::print_instructions(&key, context)?;
     }
     engine::warn(&daemon, context).await;
+    let listed = daemon
+        .volumes()
+        .list_backup_stores(v1::ListBackupStoresRequest {})
+        .await;
+    let stores = listed
+        .map(|listed| listed.into_inner().stores)
+        .unwrap_or_default();
+    for store in stores
+        .into_iter()
+        .filter(|store| store.is_inherited && !store.is_read_only)
+    {
+        let problem = Problem::new(
+            SubjectKind::Cluster,
+            "",
+            ProblemCause::StoreInherited { store: store.name },
+        );
+        let (reason, next_step) = problem.reason_and_next_step();
+        context.out.warn(&[format!(
+            "this cluster needs a decision: {reason}; {next_step}"
+        )]);
+    }
     join_token::print_instructions(&daemon, Role::Manager, context).await
 }
 

@@ -53,6 +53,9 @@ pub struct StoreFlags {
     /// Backups of the cluster's state to keep, such as daily=7,weekly=4
     #[arg(long, value_name = "COUNTS")]
     pub keep: Option<String>,
+    /// Only restore from the store, such as that of another cluster
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    pub read_only: Option<bool>,
 }
 
 /// Add a place for backups: a bucket at S3, or a directory
@@ -65,7 +68,8 @@ pub struct StoreFlags {
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster backup-store add offsite s3://s3.example.com/bucket/prod --credentials s3-keys
-  muster backup-store add nas /mnt/backups")]
+  muster backup-store add nas /mnt/backups
+  muster backup-store add prod /mnt/prod-backups --read-only --password-file prod.password")]
 pub struct AddArgs {
     #[command(flatten)]
     pub flags: StoreFlags,
@@ -80,13 +84,20 @@ pub struct AddArgs {
 /// Change a store's URL, credentials or schedule
 ///
 /// It moves no backups, and changes no password: --password-file gives the one that the store has.
+///
+/// After `muster restore`, a store gets no scheduled backups and nothing is removed from it, because the
+/// original cluster may still use it. Decide with --replace-original, or with --read-only for a rehearsal.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
-  muster backup-store update --schedule '*/15 * * * *' offsite")]
+  muster backup-store update --schedule '*/15 * * * *' offsite
+  muster backup-store update --replace-original offsite")]
 pub struct UpdateArgs {
     /// New URL of the store
     #[arg(long, value_name = "URL")]
     pub url: Option<String>,
+    /// This cluster was restored, and the original is gone for good: continue its backups and their retention
+    #[arg(long, conflicts_with = "read_only")]
+    pub replace_original: bool,
     #[command(flatten)]
     pub flags: StoreFlags,
     /// Name of the store
@@ -135,6 +146,7 @@ const COLUMNS: &[Column] = &[
     Column::new("URL", "URL"),
     Column::new("Schedule", "SCHEDULE"),
     Column::new("Backup", "BACKUP OF THE STATE"),
+    Column::new("Access", "ACCESS"),
     Column::on_request("NextAt", "NEXT AT"),
     Column::on_request("Keep", "KEEP"),
     Column::on_request("Credentials", "CREDENTIALS"),
@@ -142,8 +154,24 @@ const COLUMNS: &[Column] = &[
 
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
     match command {
-        Command::Add(args) => put(args.name, Some(args.url), args.flags, false, context).await,
-        Command::Update(args) => put(args.name, args.url, args.flags, true, context).await,
+        Command::Add(args) => {
+            let request = v1::PutBackupStoreRequest {
+                name: args.name,
+                url: Some(args.url),
+                ..Default::default()
+            };
+            put(request, args.flags, context).await
+        }
+        Command::Update(args) => {
+            let request = v1::PutBackupStoreRequest {
+                name: args.name,
+                url: args.url,
+                is_update: true,
+                replaces_original: args.replace_original,
+                ..Default::default()
+            };
+            put(request, args.flags, context).await
+        }
         Command::Backup(args) => {
             let daemon = context.connect().await?;
             let request = v1::BackUpVolumeRequest {
@@ -175,6 +203,12 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                     store.url,
                     state.schedule,
                     age,
+                    match (store.is_read_only, store.is_inherited) {
+                        (true, _) => "read-only",
+                        (false, true) => "undecided",
+                        (false, false) => "read-write",
+                    }
+                    .to_owned(),
                     next.unwrap_or_default(),
                     state.keep,
                     store.credentials,
@@ -197,10 +231,8 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
 }
 
 async fn put(
-    name: String,
-    url: Option<String>,
+    request: v1::PutBackupStoreRequest,
     flags: StoreFlags,
-    is_update: bool,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
     let StoreFlags {
@@ -209,7 +241,14 @@ async fn put(
         schedule,
         time_zone,
         keep,
+        read_only,
     } = flags;
+    let (name, is_update) = (request.name.clone(), request.is_update);
+    if read_only == Some(true) && !is_update && password_file.is_none() {
+        return Err(Error::Usage(
+            "a read-only store has a password already; give it with --password-file".to_owned(),
+        ));
+    }
     let given = password_file
         .map(|path| read_password(&path, context.environment))
         .transpose()?;
@@ -222,21 +261,19 @@ async fn put(
             ..Default::default()
         });
     let request = v1::PutBackupStoreRequest {
-        name: name.clone(),
-        is_update,
-        url,
         credentials,
         secrets,
         schedule,
         time_zone,
         keep,
+        is_read_only: read_only,
+        ..request
     };
-    let response = context
-        .connect()
-        .await?
-        .volumes()
-        .put_backup_store(request)
-        .await;
+    let daemon = context.connect().await?;
+    if read_only == Some(true) {
+        daemon.check_provenance("--read-only").await?;
+    }
+    let response = daemon.volumes().put_backup_store(request).await;
     let is_rejected = |code| {
         matches!(
             code,

@@ -27,7 +27,7 @@ pub struct Args {
     /// This network of another stack, or of none
     #[arg(long, value_name = "NETWORK")]
     network: Vec<String>,
-    /// This volume of another stack, or of none
+    /// This volume of another stack, or of none; VOLUME:ro only for reading
     #[arg(long, value_name = "VOLUME")]
     volume: Vec<String>,
     /// This secret of another stack, or of none
@@ -52,7 +52,7 @@ pub struct Args {
     backup_store: Vec<String>,
     /// One of host-network, host-dns, volume-driver, log-driver, priority, sysctls, new-privileges,
     /// device-files, subnets, aliases, traefik-labels, generic-resources, privileged, security-opt,
-    /// pid and ipc
+    /// pid, ipc and foreign-backups
     #[arg(long, value_name = "SETTING")]
     setting: Vec<String>,
 

@@ -1,6 +1,7 @@
 //! Reports which volumes of a stack are pinned, and where they are.
 
 use muster_compose::{stack::Stack, volumes};
+use muster_proto::v1::volume::State;
 use tonic::Code;
 
 use crate::{connect::Daemon, error::Error};
@@ -29,7 +30,7 @@ pub(super) async fn notes(stack: &Stack, daemon: &Daemon) -> Result<Vec<String>,
     };
     let note = |(name, is_pinned): (&str, bool)| {
         let Some(volume) = known.iter().find(|volume| volume.name == name) else {
-            return volumes::describe(name, is_pinned);
+            return without_data(name, is_pinned);
         };
         let nodes: Vec<&str> = volume
             .copies
@@ -45,9 +46,22 @@ pub(super) async fn notes(stack: &Stack, daemon: &Daemon) -> Result<Vec<String>,
                 "volume {name} exists on several nodes ({}); choose one with `muster volume adopt {name} --node NODE`",
                 nodes.join(", ")
             ),
+            ("", []) => without_data(name, is_pinned),
             ("", _) => volumes::describe(name, is_pinned),
+            (node, _) if volume.state() == State::New => {
+                format!("volume {name} starts empty, and is pinned to node {node}")
+            }
             (node, _) => format!("volume {name} is pinned to node {node}"),
         }
     };
     Ok(pinned.into_iter().map(note).collect())
+}
+
+fn without_data(name: &str, is_pinned: bool) -> String {
+    // Each slot has a name of its own.
+    if is_pinned && !name.contains("{{") {
+        format!("volume {name} starts empty, and is pinned to the node of its first task")
+    } else {
+        volumes::describe(name, is_pinned)
+    }
 }

@@ -1,6 +1,6 @@
 //! `muster volume backups`, and the age of a backup in lists.
 
-use muster_proto::v1;
+use muster_proto::v1::{self, stored_backup::Reason};
 use muster_types::{show, time::Timestamp};
 
 use crate::{
@@ -14,7 +14,8 @@ use crate::{
 
 /// List the backups of a volume
 ///
-/// The list comes from the store, so it also works for a volume that the cluster does not have.
+/// The list comes from the store, so it also works for a volume that the cluster does not have. ORIGIN
+/// says whose backup it is: a store has those of every volume with this name.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume backups shop_db
@@ -37,6 +38,8 @@ const COLUMNS: &[Column] = &[
     Column::new("Method", "METHOD"),
     Column::new("Size", "SIZE"),
     Column::new("Added", "ADDED"),
+    Column::new("Reason", "REASON"),
+    Column::new("Origin", "ORIGIN"),
     Column::on_request("Repository", "REPOSITORY"),
 ];
 
@@ -54,22 +57,29 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let rows = listed.backups.iter().map(|backup| {
         let created_at = Timestamp::from_millis(backup.created_at);
         vec![
-            short_id(backup).to_owned(),
+            backup.short_id().to_owned(),
             created_at.to_string(),
             show::age(now.since(created_at)),
             one_line(&backup.method),
             show::bytes(backup.size_bytes),
             show::bytes(backup.added_bytes),
+            match backup.reason() {
+                Reason::Schedule => "schedule",
+                Reason::Demand => "demand",
+                Reason::Unspecified => "-",
+            }
+            .to_owned(),
+            // An earlier leader sends no owners, and restic records none.
+            if backup.owner.is_empty() {
+                "-".to_owned()
+            } else {
+                backup.describe_origin()
+            },
             listed.repository.clone(),
         ]
     });
     args.shape
         .print(&List::new(COLUMNS, rows.collect()), context.out)
-}
-
-/// Returns the id as restic shows it.
-pub fn short_id(backup: &v1::StoredBackup) -> &str {
-    backup.id.get(..8).unwrap_or(&backup.id)
 }
 
 /// Returns the age of the last complete backup, and what is wrong since.

@@ -125,7 +125,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 fn node_with_data(volume: &v1::Volume) -> Result<String, Error> {
     let name = &volume.name;
     match (volume.state(), volume.copies.as_slice()) {
-        (State::NodeDown | State::NodeRemoved | State::Missing, _) => {
+        (State::NodeDown | State::NodeRemoved | State::Superseded | State::Missing, _) => {
             Err(Error::Failed(volume.problem.clone()))
         }
         (State::New, _) => Err(Error::Failed(format!(

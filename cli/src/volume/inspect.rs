@@ -11,7 +11,7 @@ use crate::{
     format::{
         inspect::InspectFlags,
         lines::Lines,
-        text::{ago, labels},
+        text::{ago, labels, one_line},
     },
 };
 
@@ -60,6 +60,7 @@ fn object(volume: &v1::Volume) -> Value {
             "ModifiedAt": copy.modified_at.map(time),
             "Mountpoint": set(&copy.path),
             "SetAside": copy.former_paths,
+            "Successor": copy.successor,
         })
     };
     let backup = |backup: &v1::BackupStatus| {
@@ -154,6 +155,14 @@ fn pretty(volume: &v1::Volume, now: Timestamp) -> String {
             .under("Size", size(copy.size_bytes))
             .under("Changed", copy.modified_at.map(ago).unwrap_or_default());
         lines.under("Path", &copy.path);
+        if let Some(successor) = &copy.successor {
+            let by = if successor.is_empty() {
+                "by a reset".to_owned()
+            } else {
+                format!("by the data on {}", one_line(successor))
+            };
+            lines.under("Superseded", by);
+        }
         for former in &copy.former_paths {
             lines.under("Set aside", former);
         }

@@ -57,6 +57,12 @@ pub struct BackupArgs {
     /// Command whose output is the backup; it runs in a task with /bin/sh
     #[arg(long, value_name = "COMMAND")]
     pub command: Option<String>,
+    /// Service that runs the command, if several write to the volume
+    #[arg(long, value_name = "SERVICE")]
+    pub service: Option<String>,
+    /// Accept a backup that is far smaller than the one before, and let retention go on
+    #[arg(long)]
+    pub accept_size: bool,
     /// Backups to keep afterwards, such as daily=7,weekly=4, or all
     #[arg(long, value_name = "COUNTS")]
     pub keep: Option<String>,
@@ -80,7 +86,7 @@ pub struct BackupArgs {
   muster volume restore shop_db --from latest --node host3
   muster volume restore shop_db --from 4f2a91c0 --as shop_db2")]
 pub struct RestoreArgs {
-    /// Id from `muster volume backups`, or latest
+    /// Id from `muster volume backups`, or latest for the volume's own latest backup
     #[arg(long, value_name = "BACKUP", default_value = "latest", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub from: String,
     /// Backup store (default: the volume's, or the only one)
@@ -124,6 +130,12 @@ pub async fn relocate(args: MoveArgs, context: &mut Context<'_>) -> Result<(), E
 
 pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
+    if args.service.is_some() {
+        daemon.check_provenance("--service").await?;
+    }
+    if args.accept_size {
+        daemon.check_provenance("--accept-size").await?;
+    }
     let request = v1::BackUpVolumeRequest {
         name: args.name,
         store: args.store.unwrap_or_default(),
@@ -131,6 +143,8 @@ pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), 
         command: args.command,
         keep: args.keep,
         checks: args.check,
+        accepts_size: args.accept_size,
+        service: args.service,
         bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
     };
     let begun = daemon.volumes().back_up_volume(request).await?;

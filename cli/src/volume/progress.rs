@@ -9,7 +9,6 @@ use muster_proto::v1::{
 use muster_types::{show, time::Timestamp};
 use tokio::time::{Instant, sleep};
 
-use super::backups::short_id;
 use crate::{
     connect::Daemon,
     context::Context,
@@ -50,6 +49,9 @@ pub(super) fn step(operation: &v1::VolumeOperation) -> (&'static str, &'static s
         Step::Prepare => ("prepare", "preparing"),
         Step::Copy => ("copy", "copying"),
         Step::Stop => ("stop", "stopping its tasks"),
+        Step::FinalCopy if operation.is_direct => {
+            ("final-copy", "uploading with its tasks stopped")
+        }
         Step::FinalCopy => ("final-copy", "copying the last changes"),
         Step::Upload => ("upload", "uploading"),
         Step::Done if !operation.starting_services.is_empty() => ("done", "starting its tasks"),
@@ -92,7 +94,35 @@ pub(super) fn describe(operation: &v1::VolumeOperation) -> String {
             show::bytes(total.max(done))
         ),
     };
-    format!("{} to {to}: {}{detail}", kind(operation), step(operation).1)
+    let tasks = match (
+        operation.awaited_tasks.first(),
+        operation.killed_tasks.first(),
+    ) {
+        (Some(task), _) => format!("; task {task} has to finish first"),
+        (None, Some(task)) => format!("; task {task} was killed"),
+        (None, None) => String::new(),
+    };
+    format!(
+        "{} to {to}: {}{detail}{tasks}",
+        kind(operation),
+        step(operation).1
+    )
+}
+
+fn warnings(finished: &v1::VolumeOperation) -> Vec<String> {
+    let (store, node) = (&finished.store, &finished.node_name);
+    let killed = finished.killed_tasks.iter().map(|task| {
+        format!(
+            "task {task} did not stop in time and was killed, so the data is as after a crash; give its service a longer \
+             --stop-grace-period"
+        )
+    });
+    let direct = finished
+        .is_direct
+        .then(|| format!("node {node} has no room for a copy, so the tasks were stopped for the whole upload; make room there"));
+    let local = (finished.is_store_local && !finished.volumes.is_empty())
+        .then(|| format!("store {store} is on a disk of node {node}, so the backup is lost with the volume; add a store elsewhere"));
+    killed.chain(direct).chain(local).collect()
 }
 
 pub(crate) async fn follow(
@@ -129,10 +159,7 @@ pub(crate) async fn follow(
             one_line(&finished.error)
         )));
     }
-    if finished.is_store_local && !finished.volumes.is_empty() {
-        let (store, node) = (&finished.store, &finished.node_name);
-        context.out.warn(&[format!("store {store} is on a disk of node {node}, so the backup is lost with the volume; add a store elsewhere")]);
-    }
+    context.out.warn(&warnings(&finished));
     context
         .out
         .line(result(&finished, context.environment.now()))?;
@@ -209,7 +236,7 @@ fn result(operation: &v1::VolumeOperation, now: Timestamp) -> String {
         Kind::Move | Kind::Unspecified => format!("{subject} moved to node {node}"),
         Kind::Restore => format!(
             "{subject} is restored on node {node} from backup {}, made {}",
-            short_id(&backup),
+            backup.short_id(),
             ago(Timestamp::from_millis(backup.created_at), now)
         ),
         Kind::Backup => {
@@ -226,7 +253,7 @@ fn result(operation: &v1::VolumeOperation, now: Timestamp) -> String {
             );
             format!(
                 "backup {} of {subject} is in store {}: {size}, {added} added{frozen}",
-                short_id(&backup),
+                backup.short_id(),
                 operation.store
             )
         }

@@ -15,13 +15,14 @@ use crate::{
 /// Remove pinned volumes that no service mounts, and outdated data
 ///
 /// This includes the volumes of removed stacks. Outdated data is what `volume adopt`, `reset` and
-/// `import` have left behind. A volume with a problem keeps all its copies.
+/// `import` have left behind. It is removed only if the node with the current data confirms that at the
+/// same moment. A volume with a problem keeps all its copies.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume prune
   muster volume prune --force --filter label=com.docker.stack.namespace=test")]
 pub struct Args {
-    /// Also remove the volumes of slots that were scaled away, and named volumes that are not pinned, even if Muster has not created them
+    /// Also remove the volumes of slots that were scaled away, those that a rollback needs, and named volumes that are not pinned, even if Muster has not created them
     #[arg(short, long)]
     pub all: bool,
     /// Do not prompt for confirmation
@@ -49,6 +50,15 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         .filter(|volume| args.all || is_pinned(volume) && !volume.is_spare)
         .flat_map(removals)
         .collect();
+    for volume in volumes
+        .iter()
+        .filter(|volume| !args.all && is_pinned(volume) && volume.is_spare)
+    {
+        context.out.note(format_args!(
+            "volume {} stays for a rollback or for more replicas; --all removes it",
+            volume.name
+        ));
+    }
     if removals.is_empty() {
         context.out.note("there is no unused volume to remove");
         return Ok(());
@@ -84,6 +94,7 @@ fn removals(volume: &v1::Volume) -> Vec<Removal> {
         node: node.to_owned(),
         only_former,
         force: false,
+        only_outdated: !node.is_empty() && !only_former,
     };
     match volume.state() {
         State::New | State::Unused if volume.services.is_empty() => {
@@ -92,7 +103,7 @@ fn removals(volume: &v1::Volume) -> Vec<Removal> {
                 format!("{name} ({})", size(size_bytes(volume))),
             )]
         }
-        State::InUse => {
+        State::InUse | State::New => {
             let outdated = |copy: &v1::volume::Copy| match (
                 copy.is_outdated,
                 copy.is_current && !copy.former_paths.is_empty(),
@@ -113,8 +124,8 @@ fn removals(volume: &v1::Volume) -> Vec<Removal> {
             };
             volume.copies.iter().filter_map(outdated).collect()
         }
-        State::New
-        | State::Unused
+        State::Unused
+        | State::Superseded
         | State::Conflict
         | State::NodeDown
         | State::NodeRemoved

@@ -20,7 +20,7 @@ use crate::{
   muster volume rm shop_db
   muster volume rm --node host3 shop_db          only an outdated copy")]
 pub struct Args {
-    /// Forget the volume even if its node is down, and do not fail if it does not exist
+    /// Go on even if the node of the volume is down, and do not fail if it does not exist
     #[arg(short, long)]
     pub force: bool,
     /// Remove only the copy on this node, which must not be the current one
@@ -41,6 +41,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             node,
             only_former: false,
             force: args.force,
+            only_outdated: false,
         };
         let outcome = match remove(&daemon, &request, context.out).await {
             Ok(()) => context.out.line(name),

@@ -2,7 +2,7 @@
 //! choice. Each action names the version of the object that it was made for. If the object has
 //! changed since, the action is skipped and the rest of the plan is applied.
 
-use crate::command::{OPERATIONS, VOLUMES};
+use crate::command::{OPERATIONS, PROVENANCE, VOLUMES};
 use muster_types::{id::VolumeId, waiting::VolumeObstacle};
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
@@ -192,6 +192,11 @@ fn format_of_reason(waiting: &WaitingOn) -> u16 {
     let is_newer = match waiting {
         WaitingOn::Volume { obstacle, .. } if **obstacle == VolumeObstacle::Held => {
             return OPERATIONS;
+        }
+        WaitingOn::Volume { obstacle, .. }
+            if matches!(**obstacle, VolumeObstacle::Superseded { .. }) =>
+        {
+            return PROVENANCE;
         }
         WaitingOn::Volume { .. } => return VOLUMES,
         WaitingOn::NoAddress { .. } => true,

@@ -203,7 +203,7 @@ pub fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignme
             .filter(|(_, pinning)| *pinning != Pinning::Never)
             .map(|(volume, _)| volume.claim())
             .collect(),
-        awaits_volumes: state.volumes().is_unconfirmed() && volumes::is_pinned(state, task),
+        awaits_volumes: volumes::are_in_doubt(state, task),
         no_new_privileges: (task.template.spec.container.no_new_privileges)
             .unwrap_or(cluster.no_new_privileges),
     }

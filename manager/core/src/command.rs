@@ -31,8 +31,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::formats::{
     ACCESS, APPLICATIONS, COMPATIBILITY, DELIVERY, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE,
-    HEALTH_TIMING, KEPT_CONTAINERS, LAST_SEEN, LOG_FORMAT, NETWORKS, OPERATIONS, ROUTES, STACKS,
-    SWARMS_MEANINGS, VOLUMES,
+    HEALTH_TIMING, KEPT_CONTAINERS, LAST_SEEN, LOG_FORMAT, NETWORKS, OPERATIONS, PROVENANCE,
+    ROUTES, STACKS, SWARMS_MEANINGS, VOLUMES,
 };
 pub use self::{
     access::AccessCommand,
@@ -342,8 +342,7 @@ impl Command {
     pub fn format(&self) -> u16 {
         match self {
             Command::AdoptFormat(format) => COMPATIBILITY.max(*format),
-            Command::Volumes(VolumeCommand::Operation(_)) => OPERATIONS,
-            Command::Volumes(_) => VOLUMES,
+            Command::Volumes(command) => command.format(),
             Command::Images(_) | Command::Run { .. } => DELIVERY,
             command if delivery::are_in(command) => DELIVERY,
             Command::Access(_) => ACCESS,

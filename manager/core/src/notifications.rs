@@ -48,7 +48,7 @@ impl Notification {
 fn key(problem: &Problem) -> String {
     use ProblemCause::{
         AcmeNotConfigured, BackupFailed, BackupOverdue, OrderFailed, OwnCertificateExpires,
-        RouteClosed, WebhookFailed, WildcardNotCertified,
+        RouteClosed, StoreInherited, WebhookFailed, WildcardNotCertified,
     };
     // Failing tasks pass through several kinds.
     let is_of_tasks = matches!(
@@ -76,6 +76,7 @@ fn key(problem: &Problem) -> String {
     | RouteClosed { route: part, .. }
     | BackupFailed { store: part, .. }
     | BackupOverdue { store: part }
+    | StoreInherited { store: part }
     | WebhookFailed { webhook: part, .. } = &problem.cause
     {
         return format!("{key}/{part}");

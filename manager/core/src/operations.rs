@@ -10,13 +10,16 @@
 //! - A volume has one operation at a time.
 //! - During `Stop` and `FinalCopy` the volume is *held*: no task is placed with it. `Stop` is complete only when its
 //!   node has reported the exit of every task. A restore does not wait for a node that is down.
+//! - `Stop` begins only when no task of a job writes to the volume, because such a task cannot start again.
 //! - Only the command that completes the last step changes the node and the generation. Any failure before it
-//!   releases the volume, and its tasks start again where they were.
+//!   releases the volume, and its tasks start again where they were. [`returns`] undoes a move afterwards.
 
 pub mod backups;
 pub mod driver;
 mod error;
 pub mod moves;
+pub mod origins;
+pub mod returns;
 
 use std::time::Duration;
 
@@ -57,6 +60,9 @@ pub enum OperationKind {
         policy: BackupPolicy,
         run: Option<DueRun>,
         maintenance: Maintenance,
+        /// `None` while a manager is too old to know it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        reason: Option<BackupReason>,
     },
     Restore {
         to: NodeId,
@@ -66,6 +72,23 @@ pub enum OperationKind {
         backup: StoredBackup,
         key: SealedContent,
     },
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum BackupReason {
+    /// A due time, its repetition, or a change of the cluster's state.
+    Schedule,
+    Demand(BackupDemand),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct BackupDemand {
+    /// The retention is the request's own, and so applies to scheduled backups too.
+    pub names_retention: bool,
+    /// The backup may be far smaller than the one before.
+    pub accepts_size: bool,
+    /// Name of the service that runs the command.
+    pub service: Option<String>,
 }
 
 /// How much of its repository a backup reads back before it prunes it.
@@ -103,8 +126,14 @@ pub struct StepOutput {
     pub backup: Option<StoredBackup>,
     pub is_store_local: bool,
     pub frozen_ms: u64,
-    /// Why older backups could not be removed.
+    /// Why older backups were not removed.
     pub retention_error: Option<String>,
+    /// The disk has no room for a copy, so `FinalCopy` includes the upload.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_direct: bool,
+    /// Names of the tasks that did not stop within their grace period.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub killed_tasks: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -225,6 +254,24 @@ impl VolumeOperation {
             .flat_map(|node| tasks_with(state, node, &self.spec.volumes))
     }
 
+    /// Returns the tasks of jobs and single runs that have to finish before the next step, which stops the tasks.
+    pub fn jobs_to_finish<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Task> {
+        let stops_next = self
+            .spec
+            .steps()
+            .windows(2)
+            .any(|pair| pair == [self.step, OperationStep::Stop]);
+        let tasks = stops_next.then(|| self.tasks(state)).into_iter().flatten();
+        tasks.filter(move |task| {
+            task.desired == DesiredState::Running
+                && state
+                    .service(task.service_id)
+                    .is_some_and(|service| service.spec.mode.is_job())
+                && volumes::of_task(state, task)
+                    .any(|one| self.spec.has_volume(&one.name) && one.mount.is_exclusive())
+        })
+    }
+
     /// Returns the successors of the stopped tasks, in the slots in which none has been ready yet.
     pub fn starting_tasks<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Task> {
         self.stopped.iter().flat_map(move |(version, services)| {
@@ -245,7 +292,8 @@ impl VolumeOperation {
     }
 
     /// Returns false if a volume has got other data since the beginning.
-    pub(crate) fn is_current(&self, state: &State) -> bool {
+    #[must_use]
+    pub fn is_current(&self, state: &State) -> bool {
         self.spec
             .volumes
             .iter()

@@ -61,6 +61,7 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.extend(state.stacks().filter_map(of_stack));
     problems.extend(of_volumes(state, facts, &down));
     problems.extend(of_backups(state));
+    problems.extend(of_stores(state));
     problems.extend(crate::images::problems(state, &down));
     problems.extend(state.services().filter_map(crate::runs::problem));
     problems.extend(crate::notifications::problems(state));
@@ -130,6 +131,7 @@ fn of_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Proble
                 (ProblemCause::VolumeNodeRemoved { node }, None)
             }
             VolumeObstacle::Missing { node } => (ProblemCause::VolumeMissing { node }, None),
+            VolumeObstacle::Superseded { node } => (ProblemCause::VolumeSuperseded { node }, None),
             VolumeObstacle::Copies { nodes } => (ProblemCause::VolumeConflict { nodes }, None),
             // These are obstacles of a task, not of the volume.
             VolumeObstacle::Split { .. }
@@ -152,6 +154,20 @@ fn of_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Proble
         })
     });
     problems.collect()
+}
+
+fn of_stores(state: &State) -> impl Iterator<Item = Problem> {
+    let stores = state.operations().stores.values();
+    stores
+        .filter(|store| store.is_inherited && !store.is_read_only)
+        .map(|store| {
+            let store = store.name.clone();
+            Problem::new(
+                SubjectKind::Cluster,
+                "",
+                ProblemCause::StoreInherited { store },
+            )
+        })
 }
 
 fn of_backups(state: &State) -> Vec<Problem> {

@@ -17,7 +17,7 @@ use muster_types::{
 
 use crate::{
     apply,
-    command::{LOG_FORMAT, LogPosition},
+    command::{LOG_FORMAT, LogPosition, PROVENANCE},
     effect,
     rejection::Rejection,
     state::State,
@@ -74,10 +74,13 @@ pub fn recovered(
     state.files.skip_revisions(REVISIONS_SKIPPED);
     apply::interrupt_deployments(&mut state);
     apply::interrupt_operations(&mut state);
+    if crate::volumes::need_provenance(&state) {
+        state.newest_entry = state.newest_entry.max(PROVENANCE);
+    }
     if state.uses_volumes() {
         let are_needed = crate::volumes::are_needed(&state);
         let volumes = state.volumes_mut();
-        volumes.skip_generations();
+        volumes.recover(at);
         volumes.is_unconfirmed = are_needed || volumes.pinned().next().is_some();
     }
     let cluster = state.cluster.as_mut().ok_or(Rejection::NoCluster)?;
@@ -127,6 +130,13 @@ pub fn recovered(
         node.certificate.clone_from(&survivor.certificate);
     }
     Ok((state, raft_id))
+}
+
+/// Marks a state from a backup, whose original may still run and use its stores. [`recovered`] must follow.
+pub fn inherit_stores(state: &mut State) {
+    for store in state.operations_mut().stores.values_mut() {
+        store.is_inherited |= !store.is_read_only;
+    }
 }
 
 fn displace(state: &mut State, id: NodeId, at: Timestamp, version: Version) {

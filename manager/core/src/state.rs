@@ -231,6 +231,11 @@ impl State {
     }
 
     #[must_use]
+    pub fn uses_provenance(&self) -> bool {
+        self.newest_entry >= crate::command::PROVENANCE
+    }
+
+    #[must_use]
     pub fn images(&self) -> &[ClusterImage] {
         &self.images
     }

@@ -1,19 +1,24 @@
 //! The volumes that services and tasks mount. The state keeps no list of a volume's users: it is derived here.
 
-use muster_types::{service::REPLICAS_MAX, volume::VolumeCopy};
+pub mod effects;
+pub mod removal;
+
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
 
 use muster_types::{
-    id::{NodeId, TaskId},
+    id::{NodeId, ServiceId, TaskId},
     mount::{Mount, MountSource},
     placeholder::PlaceholderValues,
-    service::{Mode, Service},
+    service::{Mode, REPLICAS_MAX, Service, ServiceSpec},
     task::{Slot, Task, Template},
-    task_state::DesiredState,
-    volume::{Pinning, Volume},
+    task_state::{DesiredState, TaskState},
+    time::Timestamp,
+    version::{TemplateVersion, Version},
+    volume::{Pinning, Volume, VolumeCopy},
     waiting::{FilterFailure, VolumeObstacle, WaitingOn},
 };
 
@@ -46,6 +51,32 @@ pub fn of_slot<'a>(
         slot,
     };
     mounted(template, service.spec.mode, move |name| values.fill(name))
+}
+
+/// Returns the volumes of all slots.
+pub fn of_service(service: &Service) -> impl Iterator<Item = MountedVolume<'_>> {
+    distinct_slots(service).flat_map(|slot| of_slot(service, &service.template, slot))
+}
+
+/// Returns the service that a spec would become, as far as its volumes depend on it.
+#[must_use]
+pub fn drafted(state: &State, spec: &ServiceSpec) -> Service {
+    Service {
+        id: state
+            .service_named(&spec.name)
+            .map_or(ServiceId::from_bits(0), |service| service.id),
+        version: Version::default(),
+        created_at: Timestamp::EPOCH,
+        updated_at: Timestamp::EPOCH,
+        spec: spec.clone(),
+        template: Arc::new(spec.template()),
+        template_version: TemplateVersion(0),
+        previous: None,
+        ports: Vec::new(),
+        virtual_addresses: Vec::new(),
+        rollout: None,
+        run: None,
+    }
 }
 
 /// Returns the volumes of a task, also after its service was removed.
@@ -129,6 +160,17 @@ pub fn is_pinned(state: &State, task: &Task) -> bool {
     pinned_at(state, task).any(|(_, pinning)| pinning != Pinning::Never)
 }
 
+/// Returns whether some node may have newer data than a volume of the task. A task that has a node must not start then.
+pub(crate) fn are_in_doubt(state: &State, task: &Task) -> bool {
+    let known = state.volumes();
+    pinned_at(state, task).any(|(volume, pinning)| {
+        pinning != Pinning::Never
+            && (known.is_unconfirmed()
+                || known.has_rival(volume)
+                || known.superseded_on(volume).is_some())
+    })
+}
+
 /// Returns whether the task must stop, because an operation holds one of its volumes or a drain keeps it.
 pub(crate) fn must_release(state: &State, task: &Task) -> bool {
     let operations = state.operations();
@@ -139,6 +181,19 @@ pub(crate) fn must_release(state: &State, task: &Task) -> bool {
     (is_kept || !operations.active.is_empty())
         && pinned_at(state, task).any(|(volume, pinning)| {
             pinning != Pinning::Never && (is_kept || operations.holds(&volume.name))
+        })
+}
+
+/// Returns whether the task was rejected on a node that one of its volumes has left since.
+pub(crate) fn has_left(state: &State, task: &Task) -> bool {
+    task.status.state == TaskState::Rejected
+        && of_task(state, task).any(|one| {
+            let volume = state
+                .volumes()
+                .get(&one.name)
+                .filter(|_| one.pinning != Pinning::Never);
+            volume
+                .is_some_and(|volume| volume.node != task.node_id && task.fence.0 < volume.since.0)
         })
 }
 
@@ -168,6 +223,12 @@ pub fn are_needed(state: &State) -> bool {
         .any(|service| pins(&service.template, service.spec.mode))
 }
 
+/// Returns whether the cluster has data that the rules of [`crate::command::PROVENANCE`] protect.
+#[must_use]
+pub fn need_provenance(state: &State) -> bool {
+    state.volumes().pinned().next().is_some() || !state.operations().stores.is_empty()
+}
+
 /// The users of one name.
 #[derive(Clone, Debug, Default)]
 pub struct VolumeUsers<'a> {
@@ -183,9 +244,7 @@ pub struct VolumeUsers<'a> {
 pub fn users(state: &State) -> BTreeMap<Cow<'_, str>, VolumeUsers<'_>> {
     let mut users: BTreeMap<_, VolumeUsers<'_>> = BTreeMap::new();
     for service in state.services() {
-        for mounted in
-            distinct_slots(service).flat_map(|slot| of_slot(service, &service.template, slot))
-        {
+        for mounted in of_service(service) {
             users
                 .entry(mounted.name)
                 .or_default()
@@ -213,6 +272,24 @@ pub fn node_of(state: &State, volume: &Volume) -> Option<NodeId> {
         .filter(|node| volume.content.has_data() || state.node(*node).is_some())
 }
 
+/// Returns the evidence on the disks that the volume has a generation which a restored state does not know.
+#[must_use]
+pub fn unknown_generation(state: &State, volume: &Volume) -> Option<VolumeObstacle> {
+    let known = state.volumes();
+    if let Some(node) = known.superseded_on(volume) {
+        let node = node_name(state, node);
+        return Some(VolumeObstacle::Superseded { node });
+    }
+    known.has_rival(volume).then(|| {
+        let holders = known
+            .copies(&volume.name)
+            .filter(|(_, copy)| copy.generation_of(volume).is_some());
+        let mut nodes = Vec::from_iter(holders.map(|(node, _)| node_name(state, node)));
+        nodes.sort();
+        VolumeObstacle::Copies { nodes }
+    })
+}
+
 /// Returns why no task can use the volume: its node is down or removed, its data is missing, or
 /// somebody has to choose between copies. `node_names` has all nodes of the state.
 #[must_use]
@@ -225,6 +302,9 @@ pub fn obstacle(
 ) -> Option<VolumeObstacle> {
     let known = state.volumes();
     let pinned = known.get(name);
+    if let Some(obstacle) = pinned.and_then(|volume| unknown_generation(state, volume)) {
+        return Some(obstacle);
+    }
     if let Some(volume) = pinned
         && let Some(id) = node_of(state, volume)
     {
@@ -243,11 +323,20 @@ pub fn obstacle(
             return Some(VolumeObstacle::Missing { node });
         }
     }
-    let waits_for_choice = users.tasks.iter().any(|task| {
-        task.is_active()
-            && matches!(&task.waiting, Some(WaitingOn::Volume { name: waited, obstacle })
-                if waited == name && matches!(**obstacle, VolumeObstacle::Copies { .. }))
-    });
+    // The planner finds these for a volume that is not pinned yet.
+    let mut active = users.tasks.iter().filter(|task| task.is_active());
+    let waits_for_choice = match active.find_map(|task| match &task.waiting {
+        Some(WaitingOn::Volume {
+            name: waited,
+            obstacle,
+        }) if waited == name => Some(&**obstacle),
+        _ => None,
+    }) {
+        Some(obstacle @ VolumeObstacle::Superseded { .. }) if pinned.is_none() => {
+            return Some(obstacle.clone());
+        }
+        obstacle => matches!(obstacle, Some(VolumeObstacle::Copies { .. })),
+    };
     (waits_for_choice || pinned.is_some_and(|volume| known.is_contested(volume))).then(|| {
         let holders = known
             .copies(name)
@@ -262,16 +351,19 @@ pub fn obstacle(
 #[must_use]
 pub fn with_data_on(state: &State, node: NodeId) -> Vec<Cow<'_, str>> {
     let known = state.volumes();
-    let there = known
+    let is_there = |volume: &&Volume| {
+        let copy = known.copy(&volume.name, node);
+        volume.node == Some(node) && volume.content.has_data() && !known.is_missing(volume)
+            || copy
+                .and_then(|copy| copy.generation_of(volume))
+                .is_some_and(|found| volume.is_unknown(found))
+    };
+    let pinned = known
         .pinned()
-        .filter(|volume| volume.node == Some(node) && volume.content.has_data());
-    let pinned = there
-        .filter(|volume| !known.is_missing(volume))
+        .filter(is_there)
         .map(|volume| Cow::from(&volume.name));
     // No task has run with these since the upgrade.
-    let mounted = state.services().flat_map(|service| {
-        distinct_slots(service).flat_map(|slot| of_slot(service, &service.template, slot))
-    });
+    let mounted = state.services().flat_map(of_service);
     let unbound = mounted.filter(|MountedVolume { name, pinning, .. }| {
         *pinning == Pinning::Always
             && known.get(name).is_none()
@@ -286,7 +378,8 @@ pub fn with_data_on(state: &State, node: NodeId) -> Vec<Cow<'_, str>> {
         .collect()
 }
 
-/// Returns the nodes whose volumes are unknown: they run an earlier version, or have been down since the upgrade.
+/// Returns the nodes whose volumes are unknown: they run an earlier version, or have been down since the upgrade or
+/// the last recovery.
 pub fn silent_nodes(state: &State) -> impl Iterator<Item = NodeId> {
     state
         .nodes()

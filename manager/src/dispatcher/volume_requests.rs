@@ -8,12 +8,13 @@ use std::{
 };
 
 use muster_core::{
-    command::{Command, VolumeCommand},
+    command::{Command, PROVENANCE, VolumeCommand},
     state::State,
+    volumes::node_name,
 };
 use muster_proto::v1::{
     self,
-    volume_request::{Request, Survey},
+    volume_request::{Request, Supersession, Survey},
 };
 use muster_types::{
     id::NodeId,
@@ -26,6 +27,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+use super::sessions::Sessions;
 use crate::replica::Replica;
 
 /// Maximum number of requests that wait for a session. Further callers are held back.
@@ -33,6 +35,9 @@ const REQUESTS_MAX: usize = 16;
 
 /// Maximum time for a node's response to a survey. Its engine may hang.
 const SURVEY_MAX: Duration = Duration::from_secs(30);
+
+/// The same for the confirmation of a current copy. A person may wait for it.
+const CONFIRM_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum number of names that a node looks up one by one. It lists all its volumes for more.
 const NAMES_MAX: usize = 32;
@@ -65,8 +70,9 @@ pub(crate) struct NodeVolumes {
 pub(crate) struct LatestSurvey {
     /// Completion time of the last complete survey that has reached the log.
     pub(crate) surveyed_at: Option<Instant>,
-    /// The markers that the node was requested to write.
+    /// The markers that the node was requested to write, and to record as superseded.
     pub(crate) claimed: BTreeMap<String, Marker>,
+    pub(crate) superseded: BTreeMap<String, Marker>,
     /// Log index at which the leader last checked for further markers.
     pub(crate) examined: u64,
     pub(crate) details: BTreeMap<String, v1::NodeVolume>,
@@ -156,17 +162,45 @@ impl NodeVolumes {
                 .map(Volume::claim)
                 .collect()
         });
+        let superseded: Vec<(String, Marker, String)> = replica.read(|state| {
+            let earlier = state.volumes().to_supersede_on(self.node);
+            earlier
+                .filter(|(volume, _)| {
+                    state.uses_provenance() && (is_complete || names.contains(&volume.name))
+                })
+                .map(|(volume, marker)| {
+                    let successor = volume.node.map(|node| node_name(state, node));
+                    (volume.name.clone(), marker, successor.unwrap_or_default())
+                })
+                .collect()
+        });
+        let supersessions = superseded
+            .iter()
+            .map(|(name, marker, successor)| Supersession {
+                name: name.clone(),
+                marker: Some((*marker).into()),
+                successor: successor.clone(),
+            });
         let survey = Survey {
+            supersessions: supersessions.collect(),
             claims: claims.iter().map(Into::into).collect(),
             names: names.clone(),
             with_sizes,
         };
         {
-            let claimed = &mut self.latest().claimed;
+            let mut latest = self.latest();
             if is_complete {
-                claimed.clear();
+                latest.claimed.clear();
+                latest.superseded.clear();
             }
-            claimed.extend(claims.into_iter().map(|claim| (claim.name, claim.marker)));
+            latest
+                .claimed
+                .extend(claims.into_iter().map(|claim| (claim.name, claim.marker)));
+            latest.superseded.extend(
+                superseded
+                    .into_iter()
+                    .map(|(name, marker, _)| (name, marker)),
+            );
         }
         let found = timeout(SURVEY_MAX, self.call(Request::Survey(survey))).await;
         let mut found =
@@ -209,6 +243,47 @@ impl NodeVolumes {
     }
 }
 
+/// Has the volume's node show its data now, before other data of the volume is removed. Passes if the volume is not pinned,
+/// or has no data.
+pub(crate) async fn confirm_current(
+    replica: &Replica,
+    sessions: &Sessions,
+    name: &str,
+) -> Result<(), String> {
+    let with_data = |state: &State| {
+        state
+            .volumes()
+            .get(name)
+            .filter(|volume| volume.content.has_data())
+            .cloned()
+    };
+    let Some(Volume {
+        node: Some(node), ..
+    }) = replica.read(with_data)
+    else {
+        return Ok(());
+    };
+    let node_name = replica.read(|state| node_name(state, node));
+    let survey = async {
+        let session = sessions.volumes().remove(&node).flatten()?;
+        session
+            .survey(replica, vec![name.to_owned()], false)
+            .await
+            .ok()
+    };
+    if !matches!(timeout(CONFIRM_MAX, survey).await, Ok(Some(()))) {
+        return Err(format!("its node {node_name} does not respond"));
+    }
+    replica.read(|state| {
+        let known = state.volumes();
+        let is_there = with_data(state)
+            .is_some_and(|volume| volume.node == Some(node) && known.is_present(&volume));
+        (is_there && !known.is_unconfirmed())
+            .then_some(())
+            .ok_or_else(|| format!("its node {node_name} has not confirmed the current data"))
+    })
+}
+
 fn changes(
     state: &State,
     node: NodeId,
@@ -216,9 +291,15 @@ fn changes(
     found: &[v1::NodeVolume],
 ) -> Vec<(String, Option<VolumeCopy>)> {
     let known = state.volumes();
-    let copies = found
-        .iter()
-        .map(|volume| (volume.name.as_str(), VolumeCopy::try_from(volume).ok()));
+    let copies = found.iter().map(|volume| {
+        let copy = match VolumeCopy::try_from(volume).ok() {
+            Some(VolumeCopy::Superseded(marker)) if state.log_format() < PROVENANCE => {
+                Some(VolumeCopy::Marked(marker))
+            }
+            copy => copy,
+        };
+        (volume.name.as_str(), copy)
+    });
     let present: BTreeSet<&str> = found.iter().map(|volume| volume.name.as_str()).collect();
     let requested: Vec<&str> = if names.is_empty() {
         known.names_on(node).collect()

@@ -16,7 +16,7 @@ use muster_core::{
     operations::{
         OperationFailure, VolumeOperation, backups,
         driver::{self, JobReport},
-        moves,
+        moves, returns,
     },
     stack::ClusterView,
     state::{LeftCopy, State},
@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 use super::{ids::RandomIds, leases::Leases};
 use crate::{
     ca::ClusterKey,
-    dispatcher::sessions::Sessions,
+    dispatcher::{sessions::Sessions, volume_requests::confirm_current},
     platform::{self, Platform, preflight::Preflight},
     replica::Replica,
     storage::backup,
@@ -43,6 +43,8 @@ use crate::{
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(40);
 /// Interval between two checks of schedules and drains.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum age of the report on which a volume gets another node or generation.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(1);
 /// Interval between two attempts to remove the copies that moves have left behind.
 const EXPIRY_INTERVAL: Duration = Duration::from_mins(10);
 
@@ -69,6 +71,7 @@ struct Round {
     awaited: BTreeSet<NodeId>,
     own_jobs: BTreeMap<OperationId, AbortHandle>,
     reports: BTreeMap<(OperationId, JobHost), JobReport>,
+    responded_at: BTreeMap<NodeId, Instant>,
 }
 
 impl OperationRunner {
@@ -118,6 +121,7 @@ impl OperationRunner {
                 if check_at <= Instant::now() {
                     check_at = Instant::now() + IDLE_INTERVAL;
                     commands.extend(backups::due(view, &mut ids));
+                    commands.extend(returns::due(view).map(OperationCommand::Return));
                     commands
                         .extend(moves::next_of_drains(view, &mut ids).map(OperationCommand::Begin));
                 }
@@ -156,6 +160,10 @@ impl OperationRunner {
                 continue;
             };
             round.awaited.retain(|node| Some(*node) != host);
+            round.responded_at.extend(
+                host.filter(|_| !statuses.is_empty())
+                    .map(|node| (node, Instant::now())),
+            );
             for status in statuses {
                 if let Ok(id) = status.id.parse() {
                     round.reports.insert(
@@ -233,7 +241,16 @@ impl OperationRunner {
         host: JobHost,
         round: &mut Round,
     ) -> Option<v1::VolumeJob> {
-        jobs::of(state, &self.cluster_key, row, host).unwrap_or_else(|error| {
+        let awaits_permission = round
+            .reports
+            .get(&(row.spec.id, host))
+            .is_some_and(|report| report.awaits_permission);
+        let permit = |job: v1::VolumeJob| v1::VolumeJob {
+            may_remove: awaits_permission && row.is_current(state),
+            ..job
+        };
+        let job = jobs::of(state, &self.cluster_key, row, host);
+        job.map(|job| job.map(permit)).unwrap_or_else(|error| {
             let failure = Some(OperationFailure::Job(error));
             round.reports.insert(
                 (row.spec.id, host),
@@ -312,10 +329,10 @@ impl OperationRunner {
     fn expire(&self, state: &State, copy: &LeftCopy, round: &mut Round) {
         let session = self.sessions.volumes().remove(&copy.node).flatten();
         let (request, is_member) = (jobs::expiry(state, copy), state.node(copy.node).is_some());
-        let (replica, copy) = (self.replica.clone(), copy.clone());
+        let (replica, sessions, copy) = (self.replica.clone(), self.sessions.clone(), copy.clone());
         round.requests.spawn(platform::inherit(async move {
             let is_gone = match session {
-                Some(session) => session.call(request).await.is_ok(),
+                Some(session) => confirm_current(&replica, &sessions, &copy.name).await.is_ok() && session.call(request).await.is_ok(),
                 None => !is_member,
             };
             if is_gone && let Err(error) = replica.propose(OperationCommand::ForgetCopy(copy).into()).await {
@@ -336,6 +353,14 @@ impl Round {
         } else {
             of_node(row.reader())
         };
-        driver::next(view, row, reader, of_node(row.spec.target()))
+        let mut writer = of_node(row.spec.target());
+        let responded_at = row
+            .spec
+            .target()
+            .and_then(|node| self.responded_at.get(&node));
+        if writer.failure.is_none() && responded_at.is_none_or(|at| at.elapsed() > REPORT_AGE_MAX) {
+            writer = &silent;
+        }
+        driver::next(view, row, reader, writer)
     }
 }

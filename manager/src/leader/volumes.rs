@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use muster_core::{
-    command::{Command, VOLUMES, VolumeCommand},
+    command::{Command, PROVENANCE, VOLUMES, VolumeCommand},
     state::State,
     volumes,
 };
@@ -73,12 +73,18 @@ struct Surveyor {
 impl Surveyor {
     async fn check(&mut self) {
         let command = if self.replica.read(State::uses_volumes) {
-            self.survey()
+            let confirmation = self.survey().map(Command::Volumes);
+            confirmation.or_else(|| {
+                self.replica
+                    .read(lacks_provenance)
+                    .then_some(Command::AdoptFormat(PROVENANCE))
+            })
         } else {
-            self.needs_volumes().then_some(VolumeCommand::Begin)
+            self.needs_volumes()
+                .then_some(Command::Volumes(VolumeCommand::Begin))
         };
         if let Some(command) = command
-            && let Err(error) = self.replica.propose(Command::Volumes(command)).await
+            && let Err(error) = self.replica.propose(command).await
         {
             tracing::debug!(%error, "a command about volumes failed; trying again");
         }
@@ -151,12 +157,21 @@ impl Surveyor {
             let unclaimed = known
                 .unmarked_on(volumes.node)
                 .filter(|volume| latest.claimed.get(&volume.name) != Some(&volume.marker()));
-            Some(
-                unclaimed
-                    .map(|volume| volume.name.clone())
-                    .collect::<Vec<_>>(),
-            )
+            let earlier = known
+                .to_supersede_on(volumes.node)
+                .filter(|(volume, marker)| {
+                    state.uses_provenance() && latest.superseded.get(&volume.name) != Some(marker)
+                });
+            let due = unclaimed.chain(earlier.map(|(volume, _)| volume));
+            Some(Vec::from_iter(BTreeSet::from_iter(
+                due.map(|volume| volume.name.clone()),
+            )))
             .filter(|names| !names.is_empty())
         })
     }
+}
+
+/// An upgraded cluster with data does not wait for a user to begin the format, because that data is at risk.
+fn lacks_provenance(state: &State) -> bool {
+    !state.uses_provenance() && state.log_format() >= PROVENANCE && volumes::need_provenance(state)
 }

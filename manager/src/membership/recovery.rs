@@ -87,10 +87,11 @@ pub async fn prepare(
 /// Creates the store of a manager that begins with a copy from elsewhere.
 pub async fn found(
     data_dir: &Path,
-    state: State,
+    mut state: State,
     survivor: &Survivor,
     now: Timestamp,
 ) -> Result<RecoveredCluster, RecoveryError> {
+    recovery::inherit_stores(&mut state);
     let copy = LocalCopy {
         term: raft_term(state.applied().term),
         index: state.applied().index,

@@ -100,6 +100,8 @@ causes! {
     VolumeConflict { nodes }
     BackupFailed { store, detail }
     BackupOverdue { store }
+    StoreInherited { store }
+    VolumeSuperseded { node }
     RouteClosed { route, detail }
     RoutePortClosed { port, nodes }
     RoutesUnsupported {}

@@ -72,6 +72,7 @@ impl TryFrom<&v1::NodeVolume> for VolumeCopy {
 
     fn try_from(wire: &v1::NodeVolume) -> Result<Self> {
         Ok(match field::optional("marker", wire.marker.clone())? {
+            Some(marker) if wire.successor.is_some() => Self::Superseded(marker),
             Some(marker) => Self::Marked(marker),
             None if wire.is_remote => Self::Remote,
             None if wire.is_unreadable => Self::Unreadable,

@@ -29,6 +29,9 @@ pub const LABEL_KEYS: [&str; 6] = [
 /// Directory of a store that has the repository of the cluster's state.
 pub const STATE_REPOSITORY: &str = "cluster";
 
+/// In the owner of a backup, separates the id of its volume or cluster from the incarnation of a restored cluster.
+pub const RESTORED: char = '@';
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPolicy {
     pub store: String,

@@ -151,6 +151,10 @@ pub enum ProblemCause {
     VolumeMissing {
         node: String,
     },
+    /// The node's disk records a later generation, which the cluster has not found.
+    VolumeSuperseded {
+        node: String,
+    },
     /// Several nodes have data under the volume's name.
     VolumeConflict {
         nodes: Vec<String>,
@@ -162,6 +166,10 @@ pub enum ProblemCause {
     },
     /// A scheduled backup has not reached the store in time.
     BackupOverdue {
+        store: String,
+    },
+    /// The cluster was restored, and nobody has said whether it replaces the original.
+    StoreInherited {
         store: String,
     },
     RouteClosed {
@@ -263,9 +271,11 @@ impl ProblemCause {
             Self::VolumeNodeDown { .. } => "volume-node-down",
             Self::VolumeNodeRemoved { .. } => "volume-node-removed",
             Self::VolumeMissing { .. } => "volume-missing",
+            Self::VolumeSuperseded { .. } => "volume-superseded",
             Self::VolumeConflict { .. } => "volume-conflict",
             Self::BackupFailed { .. } => "backup-failed",
             Self::BackupOverdue { .. } => "backup-overdue",
+            Self::StoreInherited { .. } => "store-inherited",
             Self::RouteClosed { .. } => "route-closed",
             Self::RoutePortClosed { .. } => "route-port-closed",
             Self::RoutesUnsupported => "routes-unsupported",
@@ -297,6 +307,7 @@ impl ProblemCause {
             | Self::VolumeConflict { nodes } => nodes,
             Self::VolumeNodeDown { node }
             | Self::VolumeNodeRemoved { node }
+            | Self::VolumeSuperseded { node }
             | Self::VolumeMissing { node } => std::slice::from_ref(node),
             Self::NoLeader { .. }
             | Self::QuorumAtRisk { .. }
@@ -319,6 +330,7 @@ impl ProblemCause {
             | Self::RolledBack { .. }
             | Self::BackupFailed { .. }
             | Self::BackupOverdue { .. }
+            | Self::StoreInherited { .. }
             | Self::RouteClosed { .. }
             | Self::AcmeNotConfigured { .. }
             | Self::WildcardNotCertified { .. }

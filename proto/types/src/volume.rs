@@ -1,6 +1,6 @@
 //! Volumes of the cluster. A pinned volume has its data on one node, and its tasks run there.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use serde::{Deserialize, Serialize};
 
@@ -82,6 +82,10 @@ pub struct Volume {
     pub generation: u64,
     /// The next generation is at least this. A restored cluster does not know the latest ones.
     pub next_generation: u64,
+    /// Generations that may have been issued in the part of the history that a restored state lacks. A user's choice of
+    /// other data clears them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unknown_generations: Vec<Range<u64>>,
     /// The command with which the generation got its node.
     pub since: Version,
     /// `None` until the first task is placed.
@@ -103,6 +107,28 @@ impl Volume {
             id: self.id,
             generation: self.generation,
         }
+    }
+
+    /// Returns whether data of this generation may have writes that the present one lacks.
+    #[must_use]
+    pub fn is_unknown(&self, generation: u64) -> bool {
+        generation > self.generation
+            || self
+                .unknown_generations
+                .iter()
+                .any(|range| range.contains(&generation))
+    }
+
+    /// Continues with a later generation that a node has.
+    pub fn catch_up(&mut self, generation: u64) {
+        self.generation = generation;
+        let parts = self.unknown_generations.iter().flat_map(|range| {
+            [
+                range.start..range.end.min(generation),
+                range.start.max(generation.saturating_add(1))..range.end,
+            ]
+        });
+        self.unknown_generations = parts.filter(|range| !range.is_empty()).collect();
     }
 
     #[must_use]
@@ -157,6 +183,21 @@ pub enum VolumeCopy {
     Unreadable,
     /// A volume with a driver or with options, such as an NFS export. It is never pinned.
     Remote,
+    /// The disk records that a later generation has taken the place of this one.
+    Superseded(Marker),
+}
+
+impl VolumeCopy {
+    /// Returns `None` unless the copy has a marker of this volume.
+    #[must_use]
+    pub fn generation_of(self, volume: &Volume) -> Option<u64> {
+        match self {
+            Self::Marked(marker) | Self::Superseded(marker) => {
+                (marker.id == volume.id).then_some(marker.generation)
+            }
+            Self::Unmarked | Self::Unreadable | Self::Remote => None,
+        }
+    }
 }
 
 /// A pinned volume as it is sent to its node.

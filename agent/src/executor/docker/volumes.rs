@@ -9,9 +9,9 @@ use crate::executor::volumes::{NamedVolume, VolumeStore};
 use async_trait::async_trait;
 use bollard::{
     models::VolumeCreateRequest,
-    query_parameters::{ListVolumesOptions, RemoveVolumeOptions},
+    query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions},
 };
-use std::collections::HashMap;
+use std::{collections::HashMap, path::Path};
 
 use bollard::{
     Docker as Client,
@@ -22,7 +22,7 @@ use muster_types::{
     mount::{MountSource, VolumeOptions},
 };
 
-use super::failure;
+use super::{failure, ownership};
 use crate::executor::{ExecutorError, Result};
 
 #[async_trait]
@@ -67,6 +67,45 @@ impl VolumeStore for Docker {
             .await
             .map(named)
             .map_err(failure::of_engine)
+    }
+
+    async fn foreign_writer(&self, name: &str) -> Result<Option<String>> {
+        // Without `all`, the list has the containers that run, are paused or restart.
+        let options = ListContainersOptions {
+            filters: Some(HashMap::from([(
+                "volume".to_owned(),
+                vec![name.to_owned()],
+            )])),
+            ..ListContainersOptions::default()
+        };
+        let listed = self.client().await?.list_containers(Some(options)).await;
+        let writer = listed
+            .map_err(failure::of_engine)?
+            .into_iter()
+            .find(|container| {
+                let mut mounts = container.mounts.iter().flatten();
+                mounts.any(|mount| mount.name.as_deref() == Some(name) && mount.rw == Some(true))
+                    && !ownership::is_listed_as_task(container)
+                    && !container
+                        .id
+                        .as_ref()
+                        .is_some_and(|id| self.own_containers.contains(id))
+            });
+        Ok(writer.map(|container| {
+            // The names of links have a further slash.
+            let mut names = container
+                .names
+                .iter()
+                .flatten()
+                .filter_map(|name| name.strip_prefix('/'));
+            let name = names.find(|name| !name.contains('/')).map(str::to_owned);
+            name.or(container.id).unwrap_or_default()
+        }))
+    }
+
+    /// The daemon's unit has `PrivateTmp=`.
+    fn shares_path(&self, path: &Path) -> bool {
+        !path.starts_with("/tmp") && !path.starts_with("/var/tmp")
     }
 
     async fn remove(&self, name: &str) -> Result<()> {

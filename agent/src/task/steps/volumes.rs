@@ -1,10 +1,21 @@
-//! The wait for the managers' word that a task's pinned volumes are the newest.
+//! The waits for a task's pinned volumes: for the managers' word that they are the newest, and for other writers to stop.
+
+use std::time::Duration;
+
+use muster_types::mount::MountSource;
 
 use crate::task::actor::Actor;
+
+/// Interval between two checks for a container that is no task.
+const WRITER_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Actor {
     /// Returns false if the task is cancelled meanwhile.
     pub(super) async fn may_use_volumes(&mut self) -> bool {
+        self.are_volumes_confirmed().await && self.is_only_writer().await
+    }
+
+    async fn are_volumes_confirmed(&mut self) -> bool {
         if !self.assignment().awaits_volumes {
             return true;
         }
@@ -18,5 +29,43 @@ impl Actor {
         };
         self.reporter.recovered();
         may_use
+    }
+
+    async fn is_only_writer(&mut self) -> bool {
+        let (assignment, volumes) = (self.assignment(), self.context.volumes.clone());
+        let is_written = |claimed: &String| {
+            assignment.template.spec.container.mounts.iter().any(|mount| {
+                mount.is_exclusive() && matches!(&mount.source, MountSource::Volume { name, .. } if name == claimed)
+            })
+        };
+        let names = Vec::from_iter(
+            assignment
+                .volumes
+                .iter()
+                .map(|claim| claim.name.clone())
+                .filter(is_written),
+        );
+        if names.is_empty() {
+            return true;
+        }
+        let (mut stop, mut is_hindered) = (self.stop_signal(), false);
+        loop {
+            let checked = tokio::select! {
+                biased;
+                () = stop.given() => return false,
+                checked = volumes.check_writers(&names) => checked,
+            };
+            let Err(why) = checked else { break };
+            self.reporter.hindered(why);
+            is_hindered = true;
+            tokio::select! {
+                () = stop.given() => return false,
+                () = tokio::time::sleep(WRITER_INTERVAL) => {}
+            }
+        }
+        if is_hindered {
+            self.reporter.recovered();
+        }
+        true
     }
 }

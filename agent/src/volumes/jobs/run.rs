@@ -1,12 +1,20 @@
 //! One job, from the preparation of its directories to its last status.
 
-use std::{future::pending, path::PathBuf};
+use std::{
+    future::pending,
+    path::{Path, PathBuf},
+};
 
 use futures_util::FutureExt;
 use muster_proto::v1::{
     self, volume_job::Action, volume_job_status::State, volume_operation::Step,
 };
-use muster_types::{assignment::Assignment, id::UploadId, mount::VolumeOptions, volume::Claim};
+use muster_types::{
+    assignment::Assignment,
+    id::UploadId,
+    mount::{MountSource, VolumeOptions},
+    volume::Claim,
+};
 use tokio::sync::watch;
 
 use super::{JobHost, command, peer};
@@ -98,6 +106,10 @@ impl Job {
             });
         };
         let writes = matches!(action, Action::Receive | Action::Restore);
+        // Stopping the tasks does not stop other containers.
+        if writes || first_step.is_some() {
+            self.host.volumes.check_writers(&spec.volumes).await?;
+        }
         let directories = self.prepare(store, &mut spec, writes).await?;
         if writes
             && directories
@@ -114,6 +126,9 @@ impl Job {
             self.connection = Some(peer::connect(&*self.host.dial, self.id, &spec).await?);
         }
         let last = self.supervise(&spec).await?;
+        if matches!(action, Action::Send | Action::Restore) && last.state() == State::Done {
+            self.host.volumes.check_writers(&spec.volumes).await?;
+        }
         if writes && last.state() == State::Done {
             let (id, attempt) = (self.id, self.attempt);
             on_disk(move || {
@@ -138,6 +153,7 @@ impl Job {
             spec.moving_tasks.drain(..).map(TryInto::try_into).collect();
         let tasks = tasks.map_err(|error| error.to_string())?;
         for task in &tasks {
+            check_bind_sources(store, task)?;
             self.host
                 .images
                 .fetch(task, &|_| {})
@@ -212,6 +228,7 @@ impl Job {
             None => pending().boxed(),
         };
         let (mut freeze, mut is_released, mut is_fed) = (None, false, false);
+        let (mut permissions, mut is_permitted) = (self.orders.clone(), false);
         loop {
             tokio::select! {
                 biased;
@@ -241,9 +258,33 @@ impl Job {
                     process.release(Vec::new()).await;
                     is_released = true;
                 }
+                // A leader of an earlier version may have taken over.
+                true = permissions.wait_for(|order| order.may_remove || !order.needs_permission).map(|order| order.is_ok()), if !is_permitted => {
+                    process.permit_removal().await;
+                    is_permitted = true;
+                }
             }
         }
     }
+}
+
+/// Fails if this host lacks a path that the task mounts.
+fn check_bind_sources(store: &dyn VolumeStore, task: &Assignment) -> Result<(), String> {
+    for mount in &task.template.spec.container.mounts {
+        if let MountSource::Bind { path, options } = &mount.source
+            && !options.create_source
+            && mount.source.api_socket().is_none()
+            && !path.contains("{{")
+            && store.shares_path(Path::new(path))
+            && matches!(Path::new(path).try_exists(), Ok(false))
+        {
+            return Err(format!(
+                "service {} mounts {path}, which this host lacks; copy it here, or choose another node",
+                task.service_name
+            ));
+        }
+    }
+    Ok(())
 }
 
 async fn on_disk(

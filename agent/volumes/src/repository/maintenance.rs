@@ -2,14 +2,18 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use muster_proto::v1;
+use muster_proto::v1::{self, stored_backup::Reason};
 use rustic_core::{
     CheckOptions, FileType, OpenStatus, PruneOptions, ReadBackend, ReadSubsetOption, Repository,
     RusticResult,
     repofile::{IndexFile, SnapshotFile},
 };
 
-use super::{is_dump, retention, snapshots, tag};
+use super::{
+    DEMAND, is_dump,
+    retention::{self, Role},
+    size, snapshots, tag,
+};
 use crate::{
     JobError,
     store::{
@@ -137,13 +141,16 @@ pub(crate) fn retain(
             .in_tz(&job.time_zone)
             .unwrap_or_else(|_| one.time.clone())
     };
-    let times = Vec::from_iter(earlier.iter().chain([newest]).map(local));
-    let kept = retention::kept(&job.keep, &times);
-    let forgotten = earlier
-        .iter()
-        .enumerate()
-        .filter(|(index, _)| !kept.contains(index));
-    repository.delete_snapshots(&Vec::from_iter(forgotten.map(|(_, one)| one.id)))
+    let role = |one: &SnapshotFile| match tag(one, "reason") == Some(DEMAND) {
+        false if job.keeps_scheduled => Role::Kept,
+        true if job.reason() == Reason::Schedule => Role::Extra,
+        _ if size::shrunk_from(one).is_some() => Role::Extra,
+        _ => Role::Counted,
+    };
+    let backups = earlier.iter().map(|one| (local(one), role(one)));
+    let backups = Vec::from_iter(backups.chain([(local(newest), Role::Counted)]));
+    let forgotten = retention::forgotten(&job.keep, &backups).into_iter();
+    repository.delete_snapshots(&Vec::from_iter(forgotten.map(|index| earlier[index].id)))
 }
 
 /// Removes the data that no snapshot needs. While another program uses the repository, that is left to a later backup.

@@ -6,6 +6,32 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rustic_core::jiff::Zoned;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Counted,
+    /// It stands for no period, and so displaces no other. It stays while the counted ones reach back to its time.
+    Extra,
+    Kept,
+}
+
+/// Returns the indexes of the backups to remove. They are in the order in which they were made, and the last one is counted.
+pub(super) fn forgotten(keep: &BTreeMap<String, u32>, backups: &[(Zoned, Role)]) -> Vec<usize> {
+    let with_role = |wanted| (0..backups.len()).filter(move |index| backups[*index].1 == wanted);
+    let counted = Vec::from_iter(with_role(Role::Counted));
+    let times = Vec::from_iter(counted.iter().map(|index| backups[*index].0.clone()));
+    let kept: BTreeSet<usize> = kept(keep, &times)
+        .into_iter()
+        .map(|at| counted[at])
+        .collect();
+    let mut forgotten = Vec::from_iter(counted.into_iter().filter(|index| !kept.contains(index)));
+    let out_of_reach = forgotten
+        .iter()
+        .copied()
+        .rfind(|index| Some(index) < kept.first());
+    forgotten.extend(with_role(Role::Extra).filter(|index| Some(*index) < out_of_reach));
+    forgotten
+}
+
 /// Returns a value that is the same for the times of one period. Each backup is a period of `last`.
 fn period_of(period: &str, time: &Zoned) -> Option<(i16, i16, i8)> {
     match period {
@@ -23,7 +49,7 @@ fn period_of(period: &str, time: &Zoned) -> Option<(i16, i16, i8)> {
 
 /// Returns the indexes of the backups that stay. `times` is in the order in which they were made, and the last one
 /// always stays. Some times may be wrong.
-pub(super) fn kept(keep: &BTreeMap<String, u32>, times: &[Zoned]) -> BTreeSet<usize> {
+fn kept(keep: &BTreeMap<String, u32>, times: &[Zoned]) -> BTreeSet<usize> {
     let Some(newest) = times.last() else {
         return BTreeSet::new();
     };
@@ -50,6 +76,29 @@ mod tests {
     use muster_types::backup::Retention;
 
     use super::*;
+
+    #[test]
+    fn a_backup_that_is_not_counted_displaces_none_and_stays_while_the_others_reach_back_to_it() {
+        // One backup in each half hour.
+        for (keep, roles, expected) in [
+            ("hourly=2", "CEC", vec![]),
+            ("last=1", "EC", vec![]),
+            ("last=1", "CEC", vec![0]),
+            ("last=1", "ECEC", vec![1, 0]),
+            ("last=1", "KCKC", vec![1]),
+            ("last=1,yearly=2", "CECC", vec![2]),
+        ] {
+            let backups = (0..).zip(roles.chars()).map(|(at, role)| {
+                let time = format!("2027-01-02T1{}:{}0Z[UTC]", at / 2, at % 2 * 3)
+                    .parse()
+                    .unwrap();
+                let roles = [('C', Role::Counted), ('E', Role::Extra), ('K', Role::Kept)];
+                (time, BTreeMap::from(roles)[&role])
+            });
+            let forgotten = forgotten(&Retention::parse(keep).unwrap().0, &Vec::from_iter(backups));
+            assert_eq!(forgotten, expected, "{keep} of {roles}");
+        }
+    }
 
     #[test]
     fn the_newest_backup_of_each_period_stays() {

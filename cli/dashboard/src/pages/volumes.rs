@@ -60,7 +60,14 @@ fn state(volume: &v1::Volume) -> (Tone, &'static str) {
         (Some(Kind::Restore), _) => return (Tone::Busy, "restoring"),
         (_, State::InUse) => Tone::Good,
         (_, State::New | State::Unused | State::Unspecified) => Tone::Idle,
-        (_, State::Conflict | State::NodeDown | State::NodeRemoved | State::Missing) => Tone::Bad,
+        (
+            _,
+            State::Conflict
+            | State::NodeDown
+            | State::NodeRemoved
+            | State::Superseded
+            | State::Missing,
+        ) => Tone::Bad,
     };
     (tone, volume::state(volume))
 }
@@ -167,17 +174,18 @@ pub(super) fn one(view: &View<'_>, name: &str) -> Option<Markup> {
         let bytes = |bytes: u64| Cell::Number(Some(bytes as f32), Quantity::Bytes);
         let rows = stored.iter().rev().map(|one| {
             vec![
-                Cell::text(backups::short_id(one)),
+                Cell::text(one.short_id()),
                 Cell::Time(Some(one.created_at)),
                 Cell::text(&one.method),
                 bytes(one.size_bytes),
                 bytes(one.added_bytes),
+                Cell::text(one.describe_origin()),
             ]
         });
         table(
             view,
             "Backups",
-            &["ID", "Created", "Method", "Size", "Added"],
+            &["ID", "Created", "Method", "Size", "Added", "Origin"],
             "No backups yet.",
             rows.collect(),
         )

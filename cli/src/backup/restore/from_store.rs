@@ -14,7 +14,6 @@ use crate::{
     context::Context,
     error::Error,
     terminal::Echo,
-    volume::backups::short_id,
 };
 
 #[derive(clap::Args, Clone, Debug)]
@@ -96,7 +95,7 @@ pub(super) async fn restore(
     if let Some(backup) = &response.backup {
         context.out.note(format_args!(
             "read backup {} of {}; `muster volume restore` brings back the volumes of lost nodes",
-            short_id(backup),
+            backup.short_id(),
             Timestamp::from_millis(backup.created_at)
         ));
     }

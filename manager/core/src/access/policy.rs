@@ -212,6 +212,7 @@ impl<'a> PolicyCheck<'a> {
         } = spec;
         let stack = stack_of(spec);
         self.task(spec, task);
+        self.backup_settings(spec);
         for port in ports {
             let (first, last) = EndpointSpec::DYNAMIC_PORTS.into_inner();
             let value = if port.published == 0 {

@@ -328,6 +328,11 @@ pub(super) fn remove(
         };
         touched.task(state, Some(&before), Some(&after));
     }
+    // Tasks may have waited because of its copies.
+    let known = state.volumes();
+    touched
+        .nodes
+        .extend(known.names_on(id).filter_map(|name| known.get(name)?.node));
     state.volumes_mut().forget_node(id, hostname.as_deref());
     network::forget_node(state, stamp, id, touched);
     job::forget_node(state, id, touched);

@@ -19,7 +19,7 @@ use crate::{
     events,
     operations::{
         OperationError, OperationFailure, OperationKind, OperationSpec, OperationStep, StepOutput,
-        VolumeOperation, backups, moves,
+        VolumeOperation, backups, moves, returns,
     },
     rejection::Rejection,
     state::{LeftCopy, State, VolumeDrain},
@@ -77,6 +77,7 @@ pub(super) fn apply(
         OperationCommand::NoteOverdue(subject) => {
             stores::note_overdue(state, stamp.at, subject, touched)?
         }
+        OperationCommand::Return(id) => return_to_source(state, stamp, *id, touched)?,
     }
     Ok(stamp.version())
 }
@@ -193,11 +194,16 @@ fn advance(
         .spec
         .target()
         .is_some_and(|node| state.node(node).is_none());
-    if row.step != step || !row.is_current(state) || has_writer || lacks_target {
+    // A restore does not wait for a node that is down, which only the leader knows.
+    let has_job = state.uses_provenance()
+        && !row.spec.is_restore()
+        && row.jobs_to_finish(state).next().is_some();
+    if row.step != step || !row.is_current(state) || has_writer || lacks_target || has_job {
         return Err(OperationError::Stale);
     }
     row.output = StepOutput {
         key: row.output.key.or_else(|| output.key.clone()),
+        killed_tasks: [row.output.killed_tasks, output.killed_tasks.clone()].concat(),
         ..output.clone()
     };
     let Some(next) = row
@@ -213,6 +219,9 @@ fn advance(
     };
     (row.step, row.step_at, row.deadline) = (*next, stamp.at, stamp.at + next.timeout());
     (row.done_bytes, row.total_bytes) = (0, 0);
+    if *next == OperationStep::FinalCopy && row.output.is_direct {
+        row.deadline = stamp.at + OperationStep::Upload.timeout();
+    }
     if *next == OperationStep::Stop {
         let grace = row
             .tasks(state)
@@ -242,18 +251,22 @@ fn replace_volumes(
         return;
     }
     for (name, marker) in row.spec.volumes.iter().zip(&row.markers) {
+        let mut next = volume::successor(state, stamp, VolumeId::from_bits(bits), name, target);
+        let is_latest = state.uses_provenance();
         let left = &mut state.operations_mut().left_behind;
-        match row.reader().zip(*marker) {
-            Some((node, marker)) => left.push(LeftCopy {
+        if let Some((node, marker)) = row.reader().zip(*marker) {
+            left.push(LeftCopy {
                 name: name.clone(),
                 node,
                 marker,
                 since: stamp.at,
-            }),
+                is_latest,
+            });
+        } else {
             // These copies may be newer than the backup, so only a user removes them.
-            None => left.retain(|copy| copy.name != *name),
+            left.retain(|copy| copy.name != *name);
+            next.unknown_generations.clear();
         }
-        let next = volume::successor(state, stamp, VolumeId::from_bits(bits), name, target);
         volume::replace(
             state,
             stamp,
@@ -263,6 +276,62 @@ fn replace_volumes(
             touched,
         );
     }
+}
+
+/// Makes the source's copies the next generation, and turns the move into a failed one.
+fn return_to_source(
+    state: &mut State,
+    stamp: EntryStamp,
+    id: OperationId,
+    touched: &mut TouchedObjects,
+) -> Result<(), OperationError> {
+    let row = state.operations().get(id).ok_or(OperationError::Stale)?;
+    let failure = returns::failure(state, row).ok_or(OperationError::Stale)?;
+    let row = row.clone();
+    for name in &row.spec.volumes {
+        let Some((Some(node), marker)) = state
+            .volumes()
+            .get(name)
+            .map(|volume| (volume.node, volume.marker()))
+        else {
+            continue;
+        };
+        let left = &mut state.operations_mut().left_behind;
+        left.retain(|copy| copy.name != *name || !row.markers.contains(&Some(copy.marker)));
+        left.push(LeftCopy {
+            name: name.clone(),
+            node,
+            marker,
+            since: stamp.at,
+            is_latest: false,
+        });
+        let next = volume::successor(state, stamp, marker.id, name, row.source);
+        volume::replace(
+            state,
+            stamp,
+            next,
+            row.source,
+            ExpectedContent::Existing,
+            touched,
+        );
+    }
+    state
+        .operations_mut()
+        .finished
+        .retain(|one| one.spec.id != id);
+    // The tasks may start at the source once more, whatever its availability.
+    let stopped = row
+        .stopped
+        .clone()
+        .map(|(_, services)| (stamp.version(), services));
+    finish(
+        state,
+        stamp.at,
+        VolumeOperation { stopped, ..row },
+        Some(failure),
+        touched,
+    );
+    Ok(())
 }
 
 fn finish(

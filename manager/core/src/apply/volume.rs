@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use muster_types::{
     id::{NodeId, TaskId, VolumeId},
     task::Task,
-    task_state::DesiredState,
+    task_state::{DesiredState, TaskState},
     version::Version,
-    volume::{ExpectedContent, Marker, Pinning, Volume, VolumeCopy},
+    volume::{ExpectedContent, Pinning, Volume, VolumeCopy},
 };
 
 use super::{EntryStamp, TouchedObjects};
@@ -83,7 +83,10 @@ pub(super) fn apply(
                 .operations_mut()
                 .left_behind
                 .retain(|copy| copy.name != *name);
-            let volume = successor(state, stamp, *id, name, *node);
+            let volume = Volume {
+                unknown_generations: Vec::new(),
+                ..successor(state, stamp, *id, name, *node)
+            };
             replace(state, stamp, volume, *node, *content, touched);
         }
     }
@@ -107,6 +110,7 @@ fn new(stamp: EntryStamp, id: VolumeId, name: &str) -> Volume {
         labels: BTreeMap::new(),
         generation: 1,
         next_generation: 0,
+        unknown_generations: Vec::new(),
         since: stamp.version(),
         node: None,
         node_hostname: None,
@@ -146,13 +150,7 @@ fn next_generation(state: &State, volume: &Volume) -> u64 {
     let reported = state
         .volumes()
         .copies(&volume.name)
-        .filter_map(|(_, copy)| match copy {
-            VolumeCopy::Marked(marker) if marker.id == volume.id => Some(marker.generation),
-            VolumeCopy::Marked(_)
-            | VolumeCopy::Unmarked
-            | VolumeCopy::Unreadable
-            | VolumeCopy::Remote => None,
-        });
+        .filter_map(|(_, copy)| copy.generation_of(volume));
     reported
         .fold(volume.generation, u64::max)
         .saturating_add(1)
@@ -226,41 +224,98 @@ fn report(
     changes: &[(String, Option<VolumeCopy>)],
     touched: &mut TouchedObjects,
 ) {
+    // A copy can make the tasks of another node wait, or let them go on.
+    let known = state.volumes();
+    let is_first = !known.is_surveyed(node);
+    let names = changes
+        .iter()
+        .map(|(name, _)| name.as_str())
+        .chain(is_first.then(|| known.names_on(node)).into_iter().flatten());
+    touched
+        .nodes
+        .extend(names.filter_map(|name| known.get(name)?.node));
     state.volumes_mut().note(node, changes);
     for (name, copy) in changes {
-        let (Some(volume), Some(VolumeCopy::Marked(Marker { id, generation }))) =
-            (state.volumes().get(name), *copy)
-        else {
-            continue;
-        };
-        if id != volume.id || generation < volume.generation {
-            continue;
+        if let Some(copy) = copy {
+            follow(state, stamp, name, node, *copy, touched);
         }
-        let volume = volume.clone();
-        let is_homeless = volume.node.is_none_or(|own| state.node(own).is_none());
-        if generation > volume.generation || is_homeless {
-            // The state was restored and is older than the disks, or the host has joined again.
+        // This report may have shown that the volume's own copy is gone or superseded.
+        if let Some(volume) = state
+            .volumes()
+            .get(name)
+            .filter(|_| state.uses_provenance())
+            && let Some((node, copy)) = state
+                .volumes()
+                .copies(name)
+                .max_by_key(|(_, copy)| copy.generation_of(volume))
+        {
+            follow(state, stamp, name, node, copy, touched);
+        }
+    }
+}
+
+/// Takes a node's copy for the volume if it is the present generation, or a later one.
+fn follow(
+    state: &mut State,
+    stamp: EntryStamp,
+    name: &str,
+    node: NodeId,
+    copy: VolumeCopy,
+    touched: &mut TouchedObjects,
+) {
+    let known = state.volumes();
+    let Some(mut volume) = known.get(name).cloned() else {
+        return;
+    };
+    let VolumeCopy::Marked(marker) = copy else {
+        // The copy that the volume has left was no rival after all.
+        let left = copy
+            .generation_of(&volume)
+            .map(|generation| generation..generation.saturating_add(1));
+        if let Some(at) = volume
+            .unknown_generations
+            .iter()
+            .position(|range| Some(range) == left.as_ref())
+        {
+            volume.unknown_generations.remove(at);
+            state.volumes_mut().put(volume);
+        }
+        return;
+    };
+    if marker.id != volume.id || marker.generation < volume.generation {
+        return;
+    }
+    let is_homeless = volume.node.is_none_or(|own| state.node(own).is_none());
+    if marker.generation > volume.generation || is_homeless {
+        // The state was restored and is older than the disks, or the host has joined again.
+        let may_have_diverged = state.uses_provenance()
+            && volume
+                .node
+                .is_some_and(|own| own != node && known.is_surveyed(own))
+            && known.is_present(&volume);
+        if !may_have_diverged {
+            let is_unanswered = state.uses_provenance()
+                && marker.generation > volume.generation
+                && volume.node.is_some_and(|own| own != node)
+                && known.superseded_on(&volume).is_none();
+            if is_unanswered {
+                volume
+                    .unknown_generations
+                    .push(volume.generation..volume.generation + 1);
+            }
+            volume.catch_up(marker.generation);
             replace(
                 state,
                 stamp,
-                Volume {
-                    generation,
-                    ..volume
-                },
+                volume,
                 Some(node),
                 ExpectedContent::Marked,
                 touched,
             );
-        } else if volume.node == Some(node) {
-            put(
-                state,
-                Volume {
-                    content: ExpectedContent::Marked,
-                    ..volume
-                },
-                touched,
-            );
         }
+    } else if volume.node == Some(node) {
+        let content = ExpectedContent::Marked;
+        put(state, Volume { content, ..volume }, touched);
     }
 }
 
@@ -320,6 +375,7 @@ pub(super) fn bind(
 /// Records that the task's volumes have data, once its process may have run. No later task creates
 /// them.
 pub(super) fn note_use(state: &mut State, task: &Task, touched: &mut TouchedObjects) {
+    note_writer(state, task);
     if !pins::has_started(task) {
         return;
     }
@@ -335,5 +391,28 @@ pub(super) fn note_use(state: &mut State, task: &Task, touched: &mut TouchedObje
             },
             touched,
         );
+    }
+}
+
+/// Records that the copies that moves have left behind may lack writes. Only a rejected task is known not to have run.
+fn note_writer(state: &mut State, task: &Task) {
+    let status = task.status.state;
+    let may_have_run =
+        status == TaskState::Running || status.is_final() && status != TaskState::Rejected;
+    if !may_have_run
+        || !state
+            .operations()
+            .left_behind
+            .iter()
+            .any(|copy| copy.is_latest)
+    {
+        return;
+    }
+    let written: Vec<String> = volumes::pinned_at(state, task)
+        .filter(|(volume, _)| task.fence.0 >= volume.since.0)
+        .map(|(volume, _)| volume.name.clone())
+        .collect();
+    for copy in &mut state.operations_mut().left_behind {
+        copy.is_latest &= !written.contains(&copy.name);
     }
 }

@@ -3,7 +3,7 @@
 /// Newest log format that this version reads. It is raised when managers that read only the formats
 /// before it could misread an entry, whether or not their version was released. An entry of a newer
 /// format stops a manager with a clear message. It is never skipped. ADR 7 lists the formats.
-pub const LOG_FORMAT: u16 = 15;
+pub const LOG_FORMAT: u16 = 16;
 
 /// Newest format that the first release reads. Its own entries have formats 1 to 3.
 pub const FIRST_RELEASE: u16 = 3;
@@ -54,3 +54,7 @@ pub const ACCESS: u16 = 14;
 /// Images of the cluster, schedules, single runs, devices and privileges, and services that wait for their switch from
 /// Swarm. Plans refer to these only after a command of this format.
 pub const DELIVERY: u16 = 15;
+
+/// Superseded copies of volumes, read-only and inherited stores, the reasons of backups, and moves that return. From the
+/// first such entry on, a later generation that appears after a restore can be a conflict, and operations wait for jobs.
+pub const PROVENANCE: u16 = 16;

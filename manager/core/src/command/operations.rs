@@ -8,9 +8,9 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Command, VolumeCommand};
+use super::{Command, OPERATIONS, PROVENANCE, VolumeCommand};
 use crate::{
-    operations::{OperationFailure, OperationSpec, OperationStep, StepOutput},
+    operations::{OperationFailure, OperationKind, OperationSpec, OperationStep, StepOutput},
     state::{BackupStore, BackupSubject, LeftCopy},
 };
 
@@ -55,6 +55,33 @@ pub enum OperationCommand {
         after: Option<ScheduleCursor>,
     },
     NoteOverdue(BackupSubject),
+    /// Undoes a move whose target rejects the tasks. Void if one of them may have run there.
+    Return(OperationId),
+}
+
+impl OperationCommand {
+    pub(super) fn format(&self) -> u16 {
+        let is_newer = match self {
+            Self::Begin(spec) => matches!(
+                spec.kind,
+                OperationKind::Backup {
+                    reason: Some(_),
+                    ..
+                }
+            ),
+            Self::Advance { output, .. } => output.is_direct || !output.killed_tasks.is_empty(),
+            Self::ForgetCopy(copy) => copy.is_latest,
+            Self::PutStore { store, .. } => store.is_read_only || store.is_inherited,
+            Self::Return(_) => true,
+            Self::Progress { .. }
+            | Self::Fail { .. }
+            | Self::Drain { .. }
+            | Self::RemoveStore { .. }
+            | Self::SetCursor { .. }
+            | Self::NoteOverdue(_) => false,
+        };
+        if is_newer { PROVENANCE } else { OPERATIONS }
+    }
 }
 
 impl From<OperationCommand> for Command {

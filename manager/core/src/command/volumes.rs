@@ -8,6 +8,8 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::{PROVENANCE, VOLUMES};
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum VolumeCommand {
     /// Begins to pin volumes in a cluster that an earlier version has created. Their tasks wait for `Confirm`.
@@ -38,4 +40,20 @@ pub enum VolumeCommand {
         content: ExpectedContent,
     },
     Operation(Box<super::OperationCommand>),
+}
+
+impl VolumeCommand {
+    pub(super) fn format(&self) -> u16 {
+        let is_superseded = |(_, copy): &(_, _)| matches!(copy, Some(VolumeCopy::Superseded(_)));
+        match self {
+            Self::Operation(command) => command.format(),
+            Self::Report { changes, .. } if changes.iter().any(is_superseded) => PROVENANCE,
+            Self::Begin
+            | Self::Confirm
+            | Self::Report { .. }
+            | Self::Create { .. }
+            | Self::Remove { .. }
+            | Self::Replace { .. } => VOLUMES,
+        }
+    }
 }

@@ -77,7 +77,16 @@ pub(crate) fn of_operation(
         |node| format!("node {}", node_name(state, node)),
     );
     let failure = row.failure.as_ref().map(|failure| format!(": {failure}"));
-    let details = format!("{} to {to}{}", row.spec.noun(), failure.unwrap_or_default());
+    let killed = row
+        .output
+        .killed_tasks
+        .first()
+        .map(|task| format!(", task {task} was killed"));
+    let details = format!(
+        "{} to {to}{}",
+        row.spec.noun(),
+        failure.or(killed).unwrap_or_default()
+    );
     let of_state = (row.spec.volumes.is_empty() && action == Action::Fail)
         .then(|| BackupSubject::State(store.to_owned()));
     let subjects = row

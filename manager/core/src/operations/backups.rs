@@ -6,19 +6,23 @@ use std::{
 };
 
 use muster_types::{
-    backup::{BackupMethod, BackupPolicy, LABEL_PREFIX},
+    backup::{BackupMethod, BackupPolicy, LABEL_PREFIX, Retention},
     id::{NodeId, OperationId},
     mount::MountSource,
     node::NodeState,
     schedule::{DueRun, ScheduleCursor},
     service::Service,
+    stack::owner,
     time::Timestamp,
     volume::Pinning,
 };
 
-use super::{Maintenance, OperationFailure, OperationKind, OperationSpec, VolumeOperation, moves};
+use super::{
+    BackupReason, Maintenance, OperationFailure, OperationKind, OperationSpec, VolumeOperation,
+    moves,
+};
 use crate::{
-    command::OperationCommand,
+    command::{OperationCommand, PROVENANCE},
     plan::IdSource,
     stack::ClusterView,
     state::{BackupRecord, BackupSubject, State},
@@ -58,42 +62,76 @@ pub(crate) fn user_of_store<'a>(state: &'a State, store: &str) -> Option<&'a Ser
     })
 }
 
-/// Returns the policies of all stores and pinned volumes. If several services have one for a volume, a service
-/// that writes to it and is no job comes first.
+/// The backup settings that a service has for one volume.
+#[derive(Debug)]
+pub struct BackupSetting<'a> {
+    pub volume: String,
+    pub policy: BackupPolicy,
+    pub service: &'a Service,
+    pub writes: bool,
+}
+
+/// Returns the valid settings in the service's labels.
+#[must_use]
+pub fn settings(service: &Service) -> Vec<BackupSetting<'_>> {
+    if labels(service).next().is_none() {
+        return Vec::new();
+    }
+    let mounted = volumes::of_service(service).filter(|mounted| mounted.pinning != Pinning::Never);
+    let found = mounted.filter_map(|mounted| {
+        let MountSource::Volume { name, .. } = &mounted.mount.source else {
+            return None;
+        };
+        Some(BackupSetting {
+            policy: BackupPolicy::from_labels(&service.spec.labels, name).ok()??,
+            writes: !mounted.mount.read_only,
+            volume: mounted.name.into_owned(),
+            service,
+        })
+    });
+    found.collect()
+}
+
+/// Returns the policies of all writable stores and pinned volumes. If several services have one for a volume, those of the
+/// volume's stack come first, and among them one that writes to it and is no job.
 #[must_use]
 pub fn policies(state: &State) -> Policies<'_> {
-    let mut found = Vec::new();
-    for service in state
-        .services()
-        .filter(|service| labels(service).next().is_some())
-    {
-        let slots = volumes::distinct_slots(service);
-        for mounted in slots.flat_map(|slot| volumes::of_slot(service, &service.template, slot)) {
-            if let MountSource::Volume { name, .. } = &mounted.mount.source
-                && mounted.pinning != Pinning::Never
-                && state
-                    .volumes()
-                    .get(&mounted.name)
-                    .is_some_and(|volume| volume.content.has_data())
-                && let Ok(Some(policy)) = BackupPolicy::from_labels(&service.spec.labels, name)
-            {
-                let rank = (
-                    service.run.is_some(),
-                    mounted.mount.read_only,
-                    &service.spec.name,
-                );
-                found.push((rank, mounted.name.into_owned(), policy, service));
-            }
-        }
-    }
-    found.sort_by_key(|(rank, ..)| *rank);
+    let ranked = state.services().flat_map(settings).filter_map(|setting| {
+        let (volume, service) = (state.volumes().get(&setting.volume)?, setting.service);
+        let rank = (
+            owner(&volume.labels) != owner(&service.spec.labels),
+            service.run.is_some(),
+            !setting.writes,
+            &service.spec.name,
+        );
+        volume.content.has_data().then_some((rank, setting))
+    });
+    let mut found = Vec::from_iter(ranked);
+    found.sort_by_key(|(rank, _)| *rank);
     let mut policies = Policies::new();
-    for (_, name, policy, service) in found {
+    for (
+        _,
+        BackupSetting {
+            volume,
+            mut policy,
+            service,
+            ..
+        },
+    ) in found
+    {
+        if state.operations().is_read_only(&policy.store) {
+            policy.schedule = None;
+        }
         policies
-            .entry(BackupSubject::Volume(name))
+            .entry(BackupSubject::Volume(volume))
             .or_insert((policy, Some(service)));
     }
-    for store in state.operations().stores.values() {
+    for store in state
+        .operations()
+        .stores
+        .values()
+        .filter(|store| !store.is_read_only)
+    {
         let policy = BackupPolicy {
             store: store.name.clone(),
             schedule: Some(store.schedule.clone()),
@@ -130,9 +168,10 @@ pub fn spec(
     view: ClusterView<'_>,
     id: OperationId,
     subject: &BackupSubject,
-    policy: BackupPolicy,
+    mut policy: BackupPolicy,
     run: Option<DueRun>,
     checks: bool,
+    reason: BackupReason,
 ) -> OperationSpec {
     let record = view
         .state
@@ -140,7 +179,10 @@ pub fn spec(
         .record(subject)
         .cloned()
         .unwrap_or_default();
-    let maintenance = if checks || record.is_damaged {
+    let maintenance = if view.state.operations().is_inherited(&policy.store) {
+        policy.keep = Retention::default();
+        Maintenance::None
+    } else if checks || record.is_damaged {
         Maintenance::All
     } else if record
         .maintained_at
@@ -154,6 +196,8 @@ pub fn spec(
         BackupSubject::State(_) => Vec::new(),
         BackupSubject::Volume(name) => vec![name.clone()],
     };
+    // A request that needs the reason is rejected, with the manager to upgrade.
+    let is_needed = matches!(&reason, BackupReason::Demand(demand) if demand.accepts_size || demand.service.is_some());
     OperationSpec {
         id,
         volumes,
@@ -161,6 +205,7 @@ pub fn spec(
             policy,
             run,
             maintenance,
+            reason: (is_needed || view.state.log_format() >= PROVENANCE).then_some(reason),
         },
         bytes_per_second: 0,
     }
@@ -176,6 +221,9 @@ pub fn awaited_since(record: &BackupRecord) -> Option<Timestamp> {
 /// Returns whether the store lacks services that a backup in progress belongs to. A recovery from the store
 /// alone would then have the data, but not its service.
 pub(super) fn lacks_state(state: &State, store: &str) -> bool {
+    if state.operations().is_inherited(store) {
+        return false;
+    }
     let record = state
         .operations()
         .record(&BackupSubject::State(store.to_owned()));
@@ -271,6 +319,10 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
         let (Some(policy), Some(cursor)) = (policy, cursor) else {
             continue;
         };
+        // The run that it has missed begins after the decision.
+        if operations.is_inherited(&policy.store) {
+            continue;
+        }
         let run = cursor.due(now);
         let (node, is_needed) = match &subject {
             BackupSubject::State(store) => (None, lacks_state(state, store)),
@@ -281,7 +333,15 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
         };
         if run.is_some() || is_needed || is_retry_due(view, &subject, policy) {
             let id = OperationId::from_bits(ids.task_id().bits());
-            let spec = spec(view, id, &subject, policy.clone(), run, false);
+            let spec = spec(
+                view,
+                id,
+                &subject,
+                policy.clone(),
+                run,
+                false,
+                BackupReason::Schedule,
+            );
             if node
                 .is_none_or(|node| liveness.of(node) == NodeState::Ready && !busy.contains(&node))
                 && moves::check_beginning(state, &spec).is_ok()

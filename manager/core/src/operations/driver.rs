@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use muster_types::{node::NodeState, volume::ExpectedContent};
+use muster_types::{node::NodeState, task::Task, volume::ExpectedContent};
 
 use super::{
     OperationFailure, OperationKind, OperationStep, StepOutput, VolumeOperation, backups,
     moves::VolumeGroup,
 };
 use crate::{
-    command::OperationCommand,
+    command::{OperationCommand, PROVENANCE},
     stack::ClusterView,
-    state::{BackupSubject, LeftCopy},
-    volumes::node_name,
+    state::{BackupSubject, LeftCopy, State},
+    volumes::{self, node_name},
 };
 
 /// Time for which a backup or a restore outlasts the lease of its node, unless tasks wait for it.
@@ -20,6 +20,12 @@ const DOWN_MAX: Duration = Duration::from_secs(30);
 /// Bounds of the interval between two notes of progress in the log. It grows with the age of the step.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// Maximum wait for a job that writes to the volume, after the copy has made its last progress.
+const JOB_WAIT_MAX: Duration = Duration::from_hours(1);
+/// Exit code of a task that was killed: 128 + SIGKILL.
+const EXIT_SIGKILL: i32 = 137;
+/// Maximum number of killed tasks that an operation names.
+const KILLED_MAX: usize = 8;
 /// Time for which the source of a move keeps its copy.
 const LEFT_COPY_MAX: Duration = Duration::from_hours(24);
 
@@ -42,6 +48,8 @@ pub struct JobReport {
     pub done_bytes: u64,
     pub total_bytes: u64,
     pub output: StepOutput,
+    /// A backup is in the store, and its job waits before it removes older ones.
+    pub awaits_permission: bool,
 }
 
 /// `reader` is the job at the source or on the leader, and `writer` the one at the target.
@@ -68,11 +76,25 @@ pub fn next(
         .target()
         .is_none_or(|node| view.liveness.of(node) == NodeState::Ready);
     if is_seen && is_complete(view, row, reader.state, writer.state) {
+        let is_up = |task: &&Task| {
+            task.node_id
+                .is_some_and(|node| view.liveness.of(node) != NodeState::Down)
+        };
+        if let Some(task) = row.jobs_to_finish(view.state).find(is_up) {
+            let is_late = row.step_at.max(row.progress_at) + JOB_WAIT_MAX <= view.now;
+            return is_late.then(|| OperationCommand::Fail {
+                id,
+                failure: OperationFailure::Job(format!(
+                    "task {} has kept writing to the volume for an hour; try again once it has finished",
+                    task.name()
+                )),
+            });
+        }
         return match check_target(view, row) {
             Ok(()) => Some(OperationCommand::Advance {
                 id,
                 step,
-                output: reader.output.clone(),
+                output: output(view.state, row, reader),
             }),
             Err(failure) => fail(failure),
         };
@@ -88,12 +110,33 @@ pub fn next(
     };
     let interval =
         (view.now.since(row.step_at) / 60).clamp(PROGRESS_INTERVAL_MIN, PROGRESS_INTERVAL_MAX);
-    let is_news = done_bytes > 0 && done_bytes != row.done_bytes && !row.holds_volumes();
+    let is_news = done_bytes > 0
+        && done_bytes != row.done_bytes
+        && (!row.holds_volumes() || row.output.is_direct);
     (is_news && row.progress_at + interval <= view.now).then_some(OperationCommand::Progress {
         id,
         done_bytes,
         total_bytes,
     })
+}
+
+fn output(state: &State, row: &VolumeOperation, reader: &JobReport) -> StepOutput {
+    let mut output = reader.output.clone();
+    if state.log_format() < PROVENANCE {
+        output.is_direct = false;
+    } else if let (OperationStep::Stop, Some(node), Some((stopped, _))) =
+        (row.step, row.reader(), &row.stopped)
+    {
+        let killed = state.tasks_of_node(node).filter(|task| {
+            task.status.exit_code == Some(EXIT_SIGKILL)
+                && task.version > *stopped
+                && !task.status.removed
+                && volumes::of_task(state, task)
+                    .any(|one| row.spec.has_volume(&one.name) && one.mount.is_exclusive())
+        });
+        output.killed_tasks = killed.take(KILLED_MAX).map(Task::name).collect();
+    }
+    output
 }
 
 fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<OperationFailure> {
@@ -123,10 +166,15 @@ fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<OperationFail
                     .source
                     .is_some_and(|node| !state.operations().evacuates(node))
         }
-        OperationKind::Backup { .. } | OperationKind::Restore { .. } => row
-            .spec
-            .store()
-            .is_some_and(|store| !state.operations().stores.contains_key(store)),
+        OperationKind::Backup { .. } | OperationKind::Restore { .. } => {
+            row.spec.store().is_some_and(|store| {
+                state
+                    .operations()
+                    .stores
+                    .get(store)
+                    .is_none_or(|store| store.is_read_only && !row.spec.is_restore())
+            })
+        }
     };
     if is_unwanted {
         Some(OperationFailure::Cancelled)
@@ -204,6 +252,7 @@ pub fn expired(view: ClusterView<'_>) -> impl Iterator<Item = &LeftCopy> {
                 volume.content == ExpectedContent::Marked
                     && volume.generation > copy.marker.generation
                     && !known.is_missing(volume)
+                    && !known.is_contested(volume)
                     && volume
                         .node
                         .is_some_and(|node| view.liveness.of(node) == NodeState::Ready)

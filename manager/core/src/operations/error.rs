@@ -48,6 +48,10 @@ pub enum OperationError {
     TooMany(usize),
     #[error("the operation has changed meanwhile; try again")]
     Stale,
+    #[error(
+        "backup store {0} is read-only; choose another with --store, or run `muster backup-store update --read-only=false {0}`"
+    )]
+    ReadOnly(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

@@ -227,6 +227,12 @@ pub fn check_beginning(state: &State, spec: &OperationSpec) -> Result<(), Operat
     {
         return Err(OperationError::NoStore(store.to_owned()));
     }
+    if let Some(store) = spec
+        .store()
+        .filter(|store| !spec.is_restore() && operations.is_read_only(store))
+    {
+        return Err(OperationError::ReadOnly(store.to_owned()));
+    }
     // Backups of volumes wait for that of the state.
     if !spec.volumes.is_empty() && operations.active.len() >= ACTIVE_MAX {
         return Err(OperationError::TooMany(ACTIVE_MAX));
@@ -274,6 +280,9 @@ fn check_source(state: &State, spec: &OperationSpec, name: &str) -> Result<(), O
     };
     if known.is_unconfirmed() {
         return obstructed(VolumeObstacle::Unconfirmed);
+    }
+    if let Some(obstacle) = volumes::unknown_generation(state, volume) {
+        return obstructed(obstacle);
     }
     if known.is_missing(volume) {
         return obstructed(VolumeObstacle::Missing { node });

@@ -2,9 +2,11 @@
 //! binds.
 //!
 //! A name without a pinned volume may still have data on the nodes. The first binding follows that data. If
-//! several nodes have some, it follows the slot's last task, or waits for `volume adopt`.
+//! several nodes have some, it follows the slot's last task, or waits for `volume adopt`. An empty volume begins where the
+//! others of its [group](groups) are, if that node takes its task.
 
-use super::schedule;
+mod groups;
+
 use std::{borrow::Cow, cell::OnceCell, collections::BTreeMap};
 
 use muster_types::{
@@ -17,6 +19,8 @@ use muster_types::{
     waiting::{VolumeObstacle, WaitingOn},
 };
 
+use self::groups::{Group, Groups};
+use super::schedule;
 use crate::{
     action::VolumeBinding,
     state::State,
@@ -34,6 +38,7 @@ pub struct Pins<'a> {
     /// Tasks of removed services that may still write, by volume and node.
     leaving: OnceCell<BTreeMap<(String, NodeId), &'a Task>>,
     has_silent_node: OnceCell<bool>,
+    groups: OnceCell<Groups>,
 }
 
 /// What one volume means for the node of a task.
@@ -59,6 +64,7 @@ impl<'a> Pins<'a> {
             bound: BTreeMap::new(),
             leaving: OnceCell::new(),
             has_silent_node: OnceCell::new(),
+            groups: OnceCell::new(),
         }
     }
 
@@ -101,6 +107,76 @@ impl<'a> Pins<'a> {
             }
         }
         Ok(found)
+    }
+
+    /// Returns a volume that some service will need together with those that the slot's task binds, and its node.
+    pub(super) fn companion(
+        &self,
+        service: &Service,
+        template: &Template,
+        slot: Slot,
+    ) -> Option<(&str, NodeId)> {
+        let mut names = self
+            .groups_to_bind(service, template, slot)
+            .flat_map(|group| &group.names);
+        names.find_map(|name| Some((name.as_str(), self.home_of(name)?)))
+    }
+
+    /// Returns the template with the constraints of the other services that will need the volumes that its task binds.
+    /// `None` if they add nothing.
+    pub(super) fn with_joint_constraints(
+        &self,
+        service: &Service,
+        template: &Template,
+        slot: Slot,
+    ) -> Option<Template> {
+        let of_groups = self
+            .groups_to_bind(service, template, slot)
+            .flat_map(|group| &group.constraints);
+        let own = &template.spec.placement.constraints;
+        let added = Vec::from_iter(of_groups.filter(|one| !own.contains(one)).cloned());
+        (!added.is_empty()).then(|| {
+            let mut joint = template.clone();
+            joint.spec.placement.constraints.extend(added);
+            joint
+        })
+    }
+
+    fn groups_to_bind(
+        &self,
+        service: &Service,
+        template: &Template,
+        slot: Slot,
+    ) -> impl Iterator<Item = &Group> {
+        let unbound = self.mounted(service, template, slot).filter(|mounted| {
+            matches!(
+                self.site(service, slot, mounted),
+                Ok(VolumeLocation::Unbound { .. })
+            )
+        });
+        let groups = unbound.filter_map(|mounted| {
+            self.groups
+                .get_or_init(|| Groups::of(self.state))
+                .get(&mounted.name)
+        });
+        Vec::from_iter(groups).into_iter()
+    }
+
+    /// Returns the member that has a volume's data, or that the volume is bound to.
+    fn home_of(&self, name: &str) -> Option<NodeId> {
+        let known = self.state.volumes();
+        let mut holders = known
+            .copies(name)
+            .filter(|(_, copy)| *copy != VolumeCopy::Remote);
+        let node = match (self.bound.get(name), known.get(name)) {
+            (Some(node), _) => Some(*node),
+            (None, Some(volume)) => volume.node,
+            (None, None) => holders
+                .next()
+                .filter(|_| holders.next().is_none())
+                .map(|(node, _)| node),
+        };
+        node.filter(|node| self.state.node(*node).is_some())
     }
 
     /// Fails while a task of a removed service may write to one of the volumes. A stack that is deployed again
@@ -229,6 +305,11 @@ impl<'a> Pins<'a> {
         if known.is_unconfirmed() && (row.is_some() || mounted.pinning == Pinning::Always) {
             return Err(VolumeObstacle::Unconfirmed);
         }
+        if let Some(obstacle) =
+            row.and_then(|volume| volumes::unknown_generation(self.state, volume))
+        {
+            return Err(obstacle);
+        }
         if let Some((volume, node)) =
             row.and_then(|volume| Some((volume, volumes::node_of(self.state, volume)?)))
         {
@@ -304,6 +385,14 @@ impl<'a> Pins<'a> {
         };
         if let Some(node) = self.last_used(service, slot, name) {
             return Ok(at(node));
+        }
+        // A restored state does not know the volume, and the node that it was moved to has not reported.
+        let copies = || self.state.volumes().copies(name);
+        if copies().all(|(_, copy)| matches!(copy, VolumeCopy::Superseded(_)))
+            && let Some((node, _)) = copies().next()
+        {
+            let node = node_name(self.state, node);
+            return Err(VolumeObstacle::Superseded { node });
         }
         let holders: Vec<NodeId> = self
             .state

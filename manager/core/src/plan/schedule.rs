@@ -27,6 +27,7 @@ mod score;
 mod seats;
 mod service_use;
 mod start;
+mod unpinned;
 
 #[cfg(test)]
 pub(crate) mod fixture;
@@ -204,7 +205,7 @@ impl<'a> Placer<'a> {
     ) -> Result<NodeId, WaitingOn> {
         self.read_on(draft);
         let Some((volume, node)) = draft.pins().locate(service, template, slot)? else {
-            return self.decide(service, template, slot, start);
+            return self.place_unpinned(draft.pins(), service, template, slot, start);
         };
         let mut mounted = crate::volumes::of_slot(service, template, slot);
         if let Some(held) = mounted

@@ -205,7 +205,7 @@ fn after_exit(
             && rollout.target == last.template_version
             && last.created_at < rollout.started_at
     });
-    if taken_up && last.status.state.is_failure() {
+    if taken_up && last.status.state.is_failure() || volumes::has_left(pass.draft.state(), last) {
         return AfterExit::Restart {
             restart_delay: Duration::ZERO,
             record: RestartRecord::default(),

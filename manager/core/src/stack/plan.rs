@@ -30,6 +30,7 @@ use crate::{
     preview::Simulation,
     progress::Down,
     state::State,
+    volumes::effects::{self, DataEffect},
 };
 
 /// A stack as its Compose files describe it, after admission.
@@ -60,6 +61,7 @@ pub struct StackPlan {
     pub changes: Vec<PlannedChange>,
     pub tasks: Preview,
     pub notes: Vec<PlanNote>,
+    pub data_effects: Vec<DataEffect>,
     /// Completed jobs that a rollback does not run again.
     pub skipped_jobs: Vec<String>,
     /// The revision that a rollback returns to.
@@ -291,10 +293,13 @@ fn complete(
         Some(begin) => simulate(input, begin)?,
         None => Preview::default(),
     };
+    let [before, after] = [current, comparison.target]
+        .map(|release| Vec::from_iter(release.services.values().map(|one| &one.spec)));
     Ok(StackPlan {
         changes,
         tasks,
         notes,
+        data_effects: effects::of_change(state, &before, &after, comparison.is_rollback),
         skipped_jobs,
         returns_to: None,
         begin,

@@ -41,6 +41,9 @@ pub struct LeftCopy {
     pub node: NodeId,
     pub marker: Marker,
     pub since: Timestamp,
+    /// No task has run with the next generation, so this copy lacks no writes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_latest: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -53,6 +56,12 @@ pub struct BackupStore {
     /// For the cluster's state, like `keep`.
     pub schedule: Schedule,
     pub keep: Retention,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_read_only: bool,
+    /// It came with a restored state, and the original cluster may still use it. It gets only backups on demand, under
+    /// another owner, and nothing is removed from it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_inherited: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -100,6 +109,20 @@ impl Operations {
     pub fn holds(&self, name: &str) -> bool {
         self.of_volume(name)
             .is_some_and(VolumeOperation::holds_volumes)
+    }
+
+    #[must_use]
+    pub fn is_read_only(&self, store: &str) -> bool {
+        self.stores
+            .get(store)
+            .is_some_and(|store| store.is_read_only)
+    }
+
+    #[must_use]
+    pub fn is_inherited(&self, store: &str) -> bool {
+        self.stores
+            .get(store)
+            .is_some_and(|store| store.is_inherited)
     }
 
     /// Returns whether the node is drained, and its volumes move to other nodes.

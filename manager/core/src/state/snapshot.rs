@@ -41,7 +41,7 @@ use crate::command::{APPLICATIONS, DOCKER_API, FILES, LogPosition, NETWORKS, OPE
 /// Newest snapshot format. It is raised when managers of the previous release could not read a
 /// snapshot, and only together with the log format: a leader sends its snapshots to such managers
 /// too.
-pub const SNAPSHOT_FORMAT: u16 = 14;
+pub const SNAPSHOT_FORMAT: u16 = 15;
 
 /// Format that the first release reads and writes.
 const FIRST_RELEASE: u16 = 2;
@@ -67,12 +67,15 @@ const BEFORE_ROUTES: u16 = 11;
 /// Format of the versions without access tokens.
 const BEFORE_ACCESS: u16 = 12;
 const BEFORE_DELIVERY: u16 = 13;
+const BEFORE_PROVENANCE: u16 = 14;
 
 /// Returns the lowest format that can represent the state. Going back to the previous release thus
 /// works until a new feature is used.
 fn format(state: &State) -> u16 {
-    if state.uses_delivery() {
+    if state.uses_provenance() {
         SNAPSHOT_FORMAT
+    } else if state.uses_delivery() {
+        BEFORE_PROVENANCE
     } else if state.newest_entry >= crate::command::ACCESS {
         BEFORE_DELIVERY
     } else if state.uses_routes() {
@@ -543,6 +546,8 @@ mod tests {
         assert_eq!(Snapshot::of(&state).format, 11);
         state.newest_entry = crate::state::ROUTES;
         assert_eq!(Snapshot::of(&state).format, 12);
+        state.newest_entry = crate::command::DELIVERY;
+        assert_eq!(Snapshot::of(&state).format, 14);
         state.newest_entry = crate::command::LOG_FORMAT;
         assert_eq!(Snapshot::of(&state).format, SNAPSHOT_FORMAT);
     }

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
     id::NodeId,
-    volume::{ExpectedContent, Volume, VolumeCopy},
+    time::Timestamp,
+    volume::{ExpectedContent, Marker, Volume, VolumeCopy},
 };
 use serde::{Deserialize, Serialize};
 
-/// Number of generations that a recovered cluster skips. Nodes may have those that were issued after its copy of
+/// Minimum number of generations that a recovered cluster skips. Nodes may have those that were issued after its copy of
 /// the state.
 const GENERATIONS_SKIPPED: u64 = 1_000;
 
@@ -19,7 +20,7 @@ type Copies = BTreeMap<NodeId, VolumeCopy>;
 pub struct Volumes {
     rows: BTreeMap<String, Volume>,
     copies: BTreeMap<String, Copies>,
-    /// Nodes that have reported. Agents of earlier versions never do.
+    /// Nodes that have reported since the last recovery. Agents of earlier versions never do.
     surveyed: BTreeSet<NodeId>,
     /// A node may have a newer generation than `rows` knows, or data that no row has.
     pub(crate) is_unconfirmed: bool,
@@ -98,8 +99,51 @@ impl Volumes {
         match self.copy(&volume.name, node) {
             Some(VolumeCopy::Marked(marker)) => marker != volume.marker(),
             Some(VolumeCopy::Unreadable) => false,
-            Some(VolumeCopy::Unmarked | VolumeCopy::Remote) | None => true,
+            Some(VolumeCopy::Unmarked | VolumeCopy::Remote | VolumeCopy::Superseded(_)) | None => {
+                true
+            }
         }
+    }
+
+    /// Returns whether the latest report of the volume's node shows the present generation.
+    #[must_use]
+    pub fn is_present(&self, volume: &Volume) -> bool {
+        let own = volume.node.and_then(|node| self.copy(&volume.name, node));
+        own == Some(VolumeCopy::Marked(volume.marker())) || own == Some(VolumeCopy::Unreadable)
+    }
+
+    /// Returns a node whose disk records a generation after the volume's.
+    #[must_use]
+    pub fn superseded_on(&self, volume: &Volume) -> Option<NodeId> {
+        let mut copies = self.copies(&volume.name);
+        let found = copies.find(|(_, copy)| {
+            matches!(copy, VolumeCopy::Superseded(_))
+                && copy.generation_of(volume) >= Some(volume.generation)
+        });
+        found.map(|(node, _)| node)
+    }
+
+    /// Returns whether a node has a generation that a restored state does not know, and that its disk takes for the current
+    /// one.
+    #[must_use]
+    pub fn has_rival(&self, volume: &Volume) -> bool {
+        self.copies(&volume.name).any(|(node, copy)| {
+ self.is_surveyed(node) && matches!(copy, VolumeCopy::Marked(marker) if marker.id == volume.id && volume.is_unknown(marker.generation))
+        })
+    }
+
+    /// Returns the volumes of which the node has an earlier generation that its disk takes for the current one.
+    pub fn to_supersede_on(&self, node: NodeId) -> impl Iterator<Item = (&Volume, Marker)> {
+        let replaced = self.pinned().filter(|volume| volume.generation > 1);
+        replaced.filter_map(move |volume| {
+            let VolumeCopy::Marked(marker) = self.copy(&volume.name, node)? else {
+                return None;
+            };
+            (marker.id == volume.id
+                && marker.generation != volume.generation
+                && !volume.is_unknown(marker.generation))
+            .then_some((volume, marker))
+        })
     }
 
     /// Returns whether other nodes have data under the volume's name, and nobody has chosen yet.
@@ -108,6 +152,7 @@ impl Volumes {
         let is_other =
             |(node, copy)| Some(node) != volume.node && copy != VolumeCopy::Marked(volume.marker());
         volume.provisional_for.is_some() && self.copies(&volume.name).any(is_other)
+            || self.has_rival(volume)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -164,12 +209,23 @@ impl Volumes {
         }
     }
 
-    pub(crate) fn skip_generations(&mut self) {
+    /// Prepares a recovered state for disks that are ahead of it. The next generations count milliseconds, because the same
+    /// state may have been recovered before.
+    pub(crate) fn recover(&mut self, at: Timestamp) {
+        self.surveyed.clear();
         for volume in self.rows.values_mut() {
             volume.next_generation = volume
                 .next_generation
                 .max(volume.generation)
-                .saturating_add(GENERATIONS_SKIPPED);
+                .saturating_add(GENERATIONS_SKIPPED)
+                .max(at.millis());
+            let first = volume.generation.saturating_add(1);
+            volume
+                .unknown_generations
+                .retain(|range| range.start < first);
+            volume
+                .unknown_generations
+                .push(first..volume.next_generation);
         }
     }
 }

@@ -7,7 +7,7 @@ use muster_core::{
     operations::{
         OperationFailure, OperationKind, OperationSpec, OperationStep, backups,
         driver::{self, JobReport, JobState},
-        moves,
+        moves, returns,
     },
     plan::IdSource,
     preview::Simulation,
@@ -28,6 +28,7 @@ use muster_types::{
 };
 
 use crate::{
+    agents::ImageBehavior,
     spec,
     world::{World, node_id},
 };
@@ -108,6 +109,7 @@ impl Lab {
                 ]
                 .concat(),
             );
+            commands.extend(returns::due(view).map(OperationCommand::Return));
             commands
                 .extend(moves::next_of_drains(view, &mut self.ids).map(OperationCommand::Begin));
             commands
@@ -165,6 +167,8 @@ impl Lab {
             password: SealedContent::new(Vec::new()),
             schedule: Schedule::new("@yearly", "UTC").expect("valid"),
             keep: Retention::default(),
+            is_read_only: false,
+            is_inherited: false,
         };
         self.world.commit(
             OperationCommand::PutStore {
@@ -420,4 +424,98 @@ fn a_failed_run_is_repeated_with_growing_delays_and_an_outage_only_within_its_ho
             "the next night"
         );
     }
+}
+
+#[test]
+fn a_volume_returns_from_a_target_that_rejects_its_task_unless_one_has_run_there() {
+    for (has_run, restart) in [(false, &[][..]), (false, &["restart=none"]), (true, &[])] {
+        let mut lab = Lab::new(restart, &[]);
+        let volume = lab
+            .world
+            .state
+            .volumes()
+            .get("data")
+            .expect("pinned")
+            .clone();
+        lab.world.commit(Command::Volumes(VolumeCommand::Report {
+            node: node_id(1),
+            changes: vec![("data".to_owned(), Some(VolumeCopy::Marked(volume.marker())))],
+        }));
+        let service = lab
+            .world
+            .state
+            .service_named("db")
+            .expect("a service")
+            .clone();
+        let image = service.spec.task.container.image;
+        let misplaced = ImageBehavior {
+            missing_on: Some(node_id(2)),
+            ..ImageBehavior::default()
+        };
+        if has_run {
+            lab.begin_move();
+            lab.run(10);
+            lab.world.agents.images.insert(image, misplaced);
+            lab.world.agents.reboot(node_id(2), lab.world.now);
+        } else {
+            lab.world.agents.images.insert(image, misplaced);
+            lab.begin_move();
+        }
+        lab.run(30);
+        let state = &lab.world.state;
+        let failure = state.operations().finished[0]
+            .failure
+            .as_ref()
+            .map(ToString::to_string);
+        let node = state.volumes().get("data").and_then(|volume| volume.node);
+        if has_run {
+            assert_eq!(
+                (node, lab.running(), failure),
+                (Some(node_id(2)), vec![], None)
+            );
+        } else {
+            assert_eq!((node, lab.running()), (Some(node_id(1)), vec![node_id(1)]));
+            assert!(
+                failure
+                    .as_ref()
+                    .is_some_and(|why| why.contains("the data is back on node n1")),
+                "{failure:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_inherited_store_gets_no_scheduled_backup_until_the_decision_and_then_the_missed_one() {
+    let mut lab = Lab::new(&[], &[("store", "nas"), ("schedule", "* * * * *")]);
+    lab.add_store();
+    lab.run(70);
+    let put = |lab: &mut Lab, is_inherited| {
+        let store = BackupStore {
+            is_inherited,
+            ..lab.world.state.operations().stores["nas"].clone()
+        };
+        lab.world.commit(
+            OperationCommand::PutStore {
+                store,
+                is_update: true,
+            }
+            .into(),
+        );
+    };
+    let count = |lab: &Lab| {
+        lab.world
+            .state
+            .operations()
+            .newest_first()
+            .filter(|row| row.spec.has_volume("data"))
+            .count()
+    };
+    let before = count(&lab);
+    put(&mut lab, true);
+    lab.run(120);
+    assert_eq!(count(&lab), before);
+    put(&mut lab, false);
+    lab.run(1);
+    assert_eq!(count(&lab), before + 1);
 }

@@ -12,7 +12,12 @@ use muster_core::{
     state::State,
 };
 use muster_proto::v1;
-use muster_types::{id::ServiceId, service::Service, validate, version::Version};
+use muster_types::{
+    id::ServiceId,
+    service::{Service, ServiceSpec},
+    validate,
+    version::Version,
+};
 use prost::Message as _;
 use tonic::Status;
 
@@ -203,6 +208,11 @@ impl Control {
                 is_dry_run,
             })
             .await?;
+        let mut warnings = self
+            .handle
+            .replica
+            .read(|state| data_effects(state, &current.spec, &admitted.spec, false));
+        warnings.extend(admitted.warnings);
         let spec = Box::new(admitted.spec);
         let command = Command::UpdateService {
             id: current.id,
@@ -212,7 +222,7 @@ impl Control {
         Ok(Repetition::New(AdmittedChange {
             id: current.id,
             command,
-            warnings: admitted.warnings,
+            warnings,
         }))
     }
 
@@ -282,14 +292,16 @@ impl Control {
     ) -> Result<Repetition<AdmittedChange>, Status> {
         let inspect = |state: &State| {
             let service = current(state, &request.id, Version(request.version))?;
+            let mut warnings = Vec::new();
             if let Some(previous) = &service.previous {
                 delivery::check(state, &previous.spec, Some(&service))?;
+                warnings = data_effects(state, &service.spec, &previous.spec, true);
             }
             let Service { id, version, .. } = service;
             Ok(AdmittedChange {
                 id,
                 command: Command::RollbackService { id, version },
-                warnings: Vec::new(),
+                warnings,
             })
         };
         self.rest_on(context.first(), inspect).await
@@ -358,4 +370,14 @@ fn current(state: &State, wanted: &str, read: Version) -> Result<Service, Status
             now: current.version,
         }))
     }
+}
+
+fn data_effects(
+    state: &State,
+    before: &ServiceSpec,
+    after: &ServiceSpec,
+    is_rollback: bool,
+) -> Vec<String> {
+    let effects = muster_core::volumes::effects::of_change(state, &[before], &[after], is_rollback);
+    effects.iter().map(ToString::to_string).collect()
 }

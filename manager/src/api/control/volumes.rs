@@ -1,10 +1,13 @@
 //! The service for volumes. Each request surveys the nodes first, and is decided by what their disks have now.
 
 mod admission;
+mod backup;
+mod labels;
 mod listing;
 mod operations;
 mod removal;
 mod replacement;
+mod restore;
 mod stores;
 
 use muster_core::command::VOLUMES;

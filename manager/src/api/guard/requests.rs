@@ -331,15 +331,18 @@ fn backup(check: &mut RequestCheck<'_>, request: &mut v1::BackUpVolumeRequest) -
         store,
         command,
         keep,
+        accepts_size,
+        service,
         method: _,
         checks: _,
         bytes_per_second: _,
     } = request;
     check.volume(name)?;
-    if name.is_empty() || command.is_some() || keep.is_some() {
+    if name.is_empty() || command.is_some() || service.is_some() || keep.is_some() || *accepts_size
+    {
         check.role(
             AccessRole::Admin,
-            "a backup of the cluster, or one with --command or --keep,",
+            "a backup of the cluster, or one with --command, --keep or --accept-size,",
         )?;
     }
     if check.role(AccessRole::Deployer, "").is_err() {

@@ -3,16 +3,18 @@
 use muster_core::{
     assign,
     operations::{
-        Maintenance, OperationError, OperationFailure, OperationKind, OperationStep, StepOutput,
-        StoredBackup, VolumeOperation, backups,
+        BackupReason, Maintenance, OperationError, OperationFailure, OperationKind, OperationStep,
+        StepOutput, StoredBackup, VolumeOperation, backups,
         driver::{JobReport, JobState},
         moves::VolumeGroup,
+        origins,
     },
     state::{LeftCopy, State},
     volumes,
 };
 use muster_proto::v1::{
     self,
+    stored_backup::Reason,
     volume_job::Action,
     volume_job_status::State as WireState,
     volume_operation::Step,
@@ -120,6 +122,7 @@ pub(super) fn of(
         OperationKind::Backup {
             policy,
             maintenance,
+            reason,
             ..
         } => {
             let key = row.output.key.as_ref();
@@ -135,18 +138,36 @@ pub(super) fn of(
                 }),
                 Maintenance::All => Some(v1::RepositoryPart { index: 0, count: 1 }),
             };
-            add_policy(&mut job, state, row, policy);
+            let mut service = None;
+            match reason {
+                None => {}
+                Some(BackupReason::Schedule) => job.set_reason(Reason::Schedule),
+                Some(BackupReason::Demand(demand)) => {
+                    job.set_reason(Reason::Demand);
+                    job.keeps_scheduled = policy.schedule.is_some() && !demand.names_retention;
+                    job.accepts_size = demand.accepts_size;
+                    service = demand.service.as_deref();
+                }
+            }
+            job.needs_permission = is_reader;
+            add_policy(&mut job, state, row, policy, service);
         }
     }
     Ok(Some(job))
 }
 
+/// `service` is the one that the request has chosen for the command.
 fn add_policy(
     job: &mut v1::VolumeJob,
     state: &State,
     row: &VolumeOperation,
     policy: &BackupPolicy,
+    service: Option<&str>,
 ) {
+    job.cluster = state
+        .cluster()
+        .map(|cluster| cluster.id.to_string())
+        .unwrap_or_default();
     job.keep.clone_from(&policy.keep.0);
     job.time_zone = policy
         .schedule
@@ -156,13 +177,10 @@ fn add_policy(
     let (Some(node), Some(Some(marker)), Some(name)) =
         (row.source, row.markers.first(), row.spec.volumes.first())
     else {
-        job.owner = state
-            .cluster()
-            .map(|cluster| cluster.id.to_string())
-            .unwrap_or_default();
+        job.owner = origins::owner(state, &policy.store, &job.cluster);
         return job.set_action(Action::BackUpInput);
     };
-    job.owner = marker.id.to_string();
+    job.owner = origins::owner(state, &policy.store, marker.id);
     let mut tasks: Vec<&Task> = tasks_on(state, node, name)
         .filter(|task| task.holds_resources())
         .collect();
@@ -178,13 +196,22 @@ fn add_policy(
             Action::BackUpFrozen
         }
         BackupMethod::Command(command) => {
-            let service = backups::subject(&row.spec)
-                .and_then(|subject| backups::policies(state).remove(&subject)?.1);
+            // Any service with the volume may carry settings without a command.
+            let of_policy = backups::subject(&row.spec)
+                .and_then(|subject| backups::policies(state).remove(&subject))
+                .filter(|(own, _)| matches!(own.method, BackupMethod::Command(_)))
+                .and_then(|(_, service)| service);
+            let service = service.or(of_policy.map(|service| service.spec.name.as_str()));
             tasks.retain(|task| {
                 task.status.state == TaskState::Running
-                    && service.is_none_or(|service| service.id == task.service_id)
+                    && service.is_none_or(|service| service == task.service_name)
             });
-            tasks.sort_by_key(|task| (!task.is_active(), !writes(task)));
+            let is_job = |task: &Task| {
+                state
+                    .service(task.service_id)
+                    .is_some_and(|service| service.spec.mode.is_job())
+            };
+            tasks.sort_by_key(|task| (!task.is_active(), is_job(task), !writes(task)));
             job.command.clone_from(command);
             Action::BackUpInput
         }
@@ -268,6 +295,8 @@ pub(super) fn report(
         is_store_local: status.is_local,
         frozen_ms: status.frozen_ms,
         retention_error: (!status.error.is_empty()).then_some(error),
+        is_direct: status.is_direct,
+        killed_tasks: Vec::new(),
     };
     JobReport {
         state,
@@ -275,5 +304,6 @@ pub(super) fn report(
         done_bytes: status.done_bytes,
         total_bytes: status.total_bytes,
         output,
+        awaits_permission: status.awaits_permission,
     }
 }

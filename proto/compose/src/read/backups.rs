@@ -22,6 +22,7 @@ pub(super) struct VolumeBackup {
     labels: BTreeMap<String, String>,
     /// Key of the service in which a command runs.
     service: Option<String>,
+    has_command: bool,
 }
 
 pub(super) fn read(
@@ -60,6 +61,7 @@ pub(super) fn read(
         volume: volume.to_owned(),
         at,
         path,
+        has_command: labels.contains_key(&backup::label(volume, "command")),
         labels,
         service,
     })
@@ -101,6 +103,14 @@ pub(super) fn attach(backups: &[VolumeBackup], stack: &mut Stack, findings: &mut
                 findings.error(backup.at, &backup.path, "only a pinned volume is backed up; give it the scope cluster and no driver, or remove its backup");
             }
             chosen => {
+                let writers = writers(stack, &backup.volume);
+                if backup.has_command && backup.service.is_none() && writers.len() > 1 {
+                    let text = format!(
+                        "several services write to the volume ({}); name the one that runs the command with service:",
+                        writers.join(", ")
+                    );
+                    findings.error(backup.at, &backup.path, text);
+                }
                 for (_, service) in stack
                     .services
                     .iter_mut()
@@ -111,4 +121,18 @@ pub(super) fn attach(backups: &[VolumeBackup], stack: &mut Stack, findings: &mut
             }
         }
     }
+}
+
+/// Returns the keys of the services that write to the volume, without jobs.
+fn writers<'a>(stack: &'a Stack, volume: &str) -> Vec<&'a str> {
+    let writes = |service: &StackService| {
+        !service.spec.mode.is_job()
+            && service.spec.task.container.mounts.iter().any(|mount| {
+                mount.is_exclusive()
+                    && Pinning::of(mount, service.spec.mode) != Some(Pinning::Never)
+                    && matches!(&mount.source, MountSource::Volume { name, .. } if name == volume)
+            })
+    };
+    let services = stack.services.iter().filter(|(_, service)| writes(service));
+    services.map(|(key, _)| key.as_str()).collect()
 }

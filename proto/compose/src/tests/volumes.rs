@@ -79,3 +79,26 @@ volumes:
         compose.yml:10:24: error: volumes.nowhere.x-muster.backup: invalid time zone "Berlin": there is no such zone; write a name like Europe/Berlin or UTC
         compose.yml:11:22: error: volumes.empty.x-muster.backup: it names no store; add one that `muster backup-store ls` lists"#]].assert_eq(&shown(&findings));
 }
+
+#[test]
+fn a_command_needs_its_service_if_several_write_to_the_volume() {
+    let findings = |mode: &str, keys: &str| {
+        let file = format!(
+            "services: {{app: {{image: a, volumes: ['db:/v:{mode}']}}, db: {{image: b, volumes: ['db:/v']}}}}
+volumes: {{db: {{x-muster: {{backup: {{store: s, {keys}}}}}}}}}"
+        );
+        shown(&FakeInputs::of(&file).stack().1)
+    };
+    let said = findings("rw", "command: dump");
+    assert!(
+        said.contains("several services write to the volume (app, db)"),
+        "{said}"
+    );
+    for (mode, keys) in [
+        ("rw", "command: dump, service: db"),
+        ("ro", "command: dump"),
+        ("rw", "method: stop"),
+    ] {
+        assert_eq!(findings(mode, keys), "");
+    }
+}

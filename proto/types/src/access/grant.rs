@@ -51,6 +51,7 @@ named_enum! {
         SecurityOptions = "security-opt",
         HostPid = "pid",
         HostIpc = "ipc",
+        ForeignBackups = "foreign-backups",
     }
 }
 
@@ -131,9 +132,10 @@ impl Grant {
                                 own.contains(needed.start()) && own.contains(needed.end())
                             })
                     }
-                    GrantKind::Bind => needed.value.strip_suffix(":ro") == Some(&self.value),
+                    GrantKind::Bind | GrantKind::Volume => {
+                        needed.value.strip_suffix(":ro") == Some(&self.value)
+                    }
                     GrantKind::Network
-                    | GrantKind::Volume
                     | GrantKind::Secret
                     | GrantKind::Config
                     | GrantKind::Capability

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::{Problem, ProblemCause as Cause, ProblemSubject};
+use crate::waiting::VolumeObstacle;
 use crate::{endpoint::ClosedReason, show};
 
 /// Maximum number of names in a reason. The others are counted.
@@ -150,6 +151,10 @@ impl Problem {
                 format!("its data was removed or replaced on node {node}"),
                 format!("run `muster volume restore {name}`, {import}, choose one with `muster volume adopt {name}`, or {reset}"),
             ),
+            Cause::VolumeSuperseded { node } => (
+                format!("its data on node {node} was superseded after the cluster's state was saved"),
+                VolumeObstacle::after_supersession(name, node),
+            ),
             Cause::VolumeConflict { .. } => (
                 format!("it has data on several nodes: {affected}"),
                 format!("compare them with `muster volume inspect --pretty {name}`, and choose one with `muster volume adopt {name} --node NODE`"),
@@ -161,6 +166,13 @@ impl Problem {
             Cause::BackupOverdue { store } => (
                 format!("its backup to store {store} is overdue"),
                 format!("run `{}`, which shows what prevents it", backup_command(&self.subject, store)),
+            ),
+            Cause::StoreInherited { store } => (
+                format!("it was restored, and makes no scheduled backups to store {store} while the original may still run"),
+                format!(
+                    "run `muster backup-store update --replace-original {store}` if the original is gone for good, or \
+                     `muster backup-store update --read-only {store}` for a rehearsal"
+                ),
             ),
             Cause::RouteClosed { route, detail } => (
                 with(&format!("its route {route} is closed"), detail),

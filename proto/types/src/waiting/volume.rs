@@ -22,7 +22,11 @@ pub enum VolumeObstacle {
     Missing {
         node: String,
     },
-    /// The volume has no node yet, and several have data under its name.
+    /// The node's disk records a later generation, which the cluster has not found.
+    Superseded {
+        node: String,
+    },
+    /// Several nodes have data under the name, and nobody has chosen.
     Copies {
         nodes: Vec<String>,
     },
@@ -44,6 +48,13 @@ pub enum VolumeObstacle {
 }
 
 impl VolumeObstacle {
+    pub(crate) fn after_supersession(name: &str, node: &str) -> String {
+        format!(
+            "start or join the host that `muster volume inspect --pretty {name}` names, run `muster volume restore {name}`, \
+             or give up the newer data with `muster volume adopt {name} --node {node}`"
+        )
+    }
+
     /// Returns what is wrong with the volume `name`, and the next step.
     #[must_use]
     pub fn describe(&self, name: &str) -> String {
@@ -67,6 +78,10 @@ impl VolumeObstacle {
             Self::Missing { node } => format!(
                 "volume {name} was removed or replaced on node {node}; load a copy with `muster volume import {name}`, \
                  choose one with `muster volume adopt {name}`, or {reset}"
+            ),
+            Self::Superseded { node } => format!(
+                "volume {name} was superseded on node {node} after the cluster's state was saved; {}",
+                Self::after_supersession(name, node)
             ),
             Self::Copies { nodes } => format!(
                 "volume {name} exists on several nodes ({}); compare them with `muster volume inspect --pretty {name}`, \

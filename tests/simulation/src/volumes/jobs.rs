@@ -49,6 +49,8 @@ pub(super) fn request(state: &State, name: &str, chance: &SeededRng) -> Option<O
             password: secret,
             schedule,
             keep: Retention::default(),
+            is_read_only: false,
+            is_inherited: false,
         };
         return Some(OperationCommand::PutStore {
             store,

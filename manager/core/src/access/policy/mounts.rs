@@ -2,6 +2,7 @@
 
 use muster_types::{
     access::{Grant, GrantKind, GuardedSetting},
+    backup,
     mount::{BindOptions, Mount, MountSource, VolumeOptions},
     service::ServiceSpec,
     stack::owner,
@@ -88,7 +89,7 @@ impl<'a> PolicyCheck<'a> {
             } => {
                 self.need_if(!options.is_local(), stack, GuardedSetting::VolumeDriver);
                 if !name.is_empty() {
-                    self.volume(stack, &volume_name(service, name));
+                    self.mounted_volume(stack, &volume_name(service, name), *read_only);
                 }
             }
         }
@@ -102,8 +103,37 @@ impl<'a> PolicyCheck<'a> {
         users.map(|(_, spec)| *spec).collect()
     }
 
-    /// Checks a volume. A name with placeholders stands for all volumes that begin as it does.
+    /// Checks a volume that the request creates.
     pub fn volume(&mut self, stack: &str, name: &str) {
+        self.mounted_volume(stack, name, false);
+    }
+
+    fn mounted_volume(&mut self, stack: &str, name: &str, is_read_only: bool) {
+        if !self.is_own_volume(stack, name) {
+            let suffix = if is_read_only { ":ro" } else { "" };
+            self.need(
+                stack,
+                Grant::new(GrantKind::Volume, &format!("{name}{suffix}")),
+            );
+        }
+    }
+
+    /// Backup settings decide which backups are removed, so the grant to mount a volume does not include them.
+    pub(super) fn backup_settings(&mut self, service: &ServiceSpec) {
+        let stack = stack_of(service);
+        for mount in &service.task.container.mounts {
+            if let MountSource::Volume { name, .. } = &mount.source
+                && service.labels.contains_key(&backup::label(name, "store"))
+            {
+                let is_foreign = !self.is_own_volume(stack, &volume_name(service, name));
+                self.need_if(is_foreign, stack, GuardedSetting::ForeignBackups);
+            }
+        }
+    }
+
+    /// Also checks the options of a volume that exists. A name with placeholders stands for all volumes that begin as it
+    /// does.
+    fn is_own_volume(&mut self, stack: &str, name: &str) -> bool {
         let volumes = self.state.volumes();
         let mut names = vec![name];
         let mut is_own = true;
@@ -141,8 +171,6 @@ impl<'a> PolicyCheck<'a> {
                     }
                 };
         }
-        if !is_own {
-            self.need(stack, Grant::new(GrantKind::Volume, name));
-        }
+        is_own
     }
 }

@@ -26,7 +26,12 @@ pub(super) fn plan(plan: &StackPlan, warnings: Vec<String>) -> v1::StackPlan {
         changes: plan.changes.iter().map(change).collect(),
         tasks: Some((&plan.tasks).into()),
         notes: plan.notes.iter().map(ToString::to_string).collect(),
-        warnings,
+        warnings: plan
+            .data_effects
+            .iter()
+            .map(ToString::to_string)
+            .chain(warnings)
+            .collect(),
         skipped_jobs: plan.skipped_jobs.clone(),
         returns_to: plan.returns_to,
     }

@@ -1,6 +1,6 @@
 //! Checks the pinned volumes of a spec before it goes to the log.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use muster_core::{
     command::VOLUMES,
@@ -12,8 +12,6 @@ use muster_types::{
     id::ServiceId,
     mount::MountSource,
     service::{Mode, Service, ServiceSpec},
-    time::Timestamp,
-    version::{TemplateVersion, Version},
     volume::{Pinning, SCOPE_CLUSTER, SCOPE_LABEL},
     waiting::{VolumeObstacle, WaitingOn},
 };
@@ -38,7 +36,7 @@ impl Control {
         {
             self.handle
                 .replica
-                .read(|state| super::stores::check_labels(state, spec, current))?;
+                .read(|state| super::labels::check(state, spec, current))?;
         }
         let mounts = &spec.task.container.mounts;
         if mounts
@@ -48,7 +46,9 @@ impl Control {
             return Ok(Vec::new());
         }
         check_scopes(spec)?;
-        let (replica, service) = (&self.handle.replica, drafted(id, spec));
+        let replica = &self.handle.replica;
+        let service = replica.read(|state| volumes::drafted(state, spec));
+        let service = Service { id, ..service };
         let mut warnings = Vec::new();
         if volumes::pins(&service.template, spec.mode) {
             if replica.read(State::log_format) < VOLUMES {
@@ -103,28 +103,8 @@ fn check_scopes(spec: &ServiceSpec) -> Result<(), Status> {
     Ok(())
 }
 
-/// Returns the service as far as its volumes depend on it.
-fn drafted(id: ServiceId, spec: &ServiceSpec) -> Service {
-    Service {
-        id,
-        version: Version::default(),
-        created_at: Timestamp::EPOCH,
-        updated_at: Timestamp::EPOCH,
-        spec: spec.clone(),
-        template: Arc::new(spec.template()),
-        template_version: TemplateVersion(0),
-        previous: None,
-        ports: Vec::new(),
-        virtual_addresses: Vec::new(),
-        rollout: None,
-        run: None,
-    }
-}
-
 fn unbound(state: &State, service: &Service) -> Vec<String> {
-    let mounted = volumes::distinct_slots(service)
-        .flat_map(|slot| volumes::of_slot(service, &service.template, slot));
-    let unbound = mounted.filter(|mounted| {
+    let unbound = volumes::of_service(service).filter(|mounted| {
         mounted.pinning == Pinning::Always
             && state
                 .volumes()

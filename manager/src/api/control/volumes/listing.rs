@@ -9,7 +9,7 @@ use std::{
 use muster_core::{
     operations::backups::{self, Policies},
     state::{BackupSubject, State},
-    volumes::{self, VolumeUsers},
+    volumes::{self, VolumeUsers, removal},
 };
 use muster_proto::v1::{self, volume::State as VolumeState};
 use muster_types::{
@@ -41,6 +41,7 @@ pub(super) fn volumes(state: &State, down: &BTreeSet<NodeId>, names: &[String]) 
         policies: backups::policies(state),
         state,
         down,
+        of_rollbacks: removal::of_rollbacks(state),
         with_slot_volumes: state
             .services()
             .filter(|service| volumes::has_slot_volumes(service))
@@ -74,6 +75,7 @@ pub(super) fn add_details(
             };
             if let Some(details) = session.latest().details.get(&volume.name) {
                 (copy.size_bytes, copy.modified_at) = (details.size_bytes, details.modified_at);
+                copy.successor.clone_from(&details.successor);
                 (copy.path, copy.former_paths) =
                     (details.path.clone(), details.former_paths.clone());
             }
@@ -87,6 +89,7 @@ struct Listing<'a> {
     down: &'a BTreeSet<NodeId>,
     nodes: BTreeMap<NodeId, String>,
     with_slot_volumes: Vec<&'a Service>,
+    of_rollbacks: BTreeSet<String>,
 }
 
 impl Listing<'_> {
@@ -96,7 +99,7 @@ impl Listing<'_> {
             .state
             .volumes()
             .copies(name)
-            .map(|(node, copy)| self.copy(pinned, users, node, copy));
+            .map(|(node, copy)| self.copy(pinned, node, copy));
         let mut copies: Vec<_> = copies.collect();
         if pinned.is_none() && copies.is_empty() {
             return None;
@@ -113,10 +116,11 @@ impl Listing<'_> {
                 .iter()
                 .any(|task| task.status.state == TaskState::Running),
             is_spare: users.services.is_empty()
-                && self
-                    .with_slot_volumes
-                    .iter()
-                    .any(|service| volumes::is_of_a_slot(service, name)),
+                && (self.of_rollbacks.contains(name)
+                    || self
+                        .with_slot_volumes
+                        .iter()
+                        .any(|service| volumes::is_of_a_slot(service, name))),
             copies,
             backup: super::stores::status(
                 self.state,
@@ -145,50 +149,20 @@ impl Listing<'_> {
         Some(shown)
     }
 
-    fn copy(
-        &self,
-        pinned: Option<&Volume>,
-        users: &VolumeUsers<'_>,
-        node: NodeId,
-        copy: VolumeCopy,
-    ) -> v1::volume::Copy {
+    fn copy(&self, pinned: Option<&Volume>, node: NodeId, copy: VolumeCopy) -> v1::volume::Copy {
         let known = self.state.volumes();
-        let generation = match (copy, pinned) {
-            (VolumeCopy::Marked(marker), Some(volume)) if marker.id == volume.id => {
-                marker.generation
-            }
-            (_, _) => 0,
-        };
         let is_own = pinned.is_some_and(|volume| volume.node == Some(node));
-        // While the volume's own data is in doubt, any copy may be the last one.
-        let is_settled = |volume: &Volume| {
-            volume.content.has_data()
-                && volume
-                    .node
-                    .is_some_and(|own| self.nodes.contains_key(&own) && !self.down.contains(&own))
-                && volume
-                    .node
-                    .is_some_and(|own| known.copy(&volume.name, own).is_some())
-                && !known.is_missing(volume)
-                && !known.is_contested(volume)
-                && !known.is_unconfirmed()
-                && self.state.operations().of_volume(&volume.name).is_none()
-        };
-        let is_used = users
-            .tasks
-            .iter()
-            .any(|task| task.node_id == Some(node) && task.holds_resources());
         v1::volume::Copy {
             node_id: node.to_string(),
             node_name: self.nodes.get(&node).cloned().unwrap_or_default(),
             is_current: is_own
                 && pinned
                     .is_some_and(|volume| volume.content.has_data() && !known.is_missing(volume)),
-            is_outdated: !is_own
-                && !is_used
-                // Nobody has chosen the first generation over another copy.
-                && pinned.is_some_and(|volume| is_settled(volume) && generation.max(1) < volume.generation),
-            generation,
+            is_outdated: pinned
+                .is_some_and(|volume| removal::is_outdated(self.state, self.down, volume, node)),
+            generation: pinned
+                .and_then(|volume| copy.generation_of(volume))
+                .unwrap_or_default(),
             ..v1::volume::Copy::default()
         }
     }
@@ -204,6 +178,7 @@ impl Listing<'_> {
             Some(VolumeObstacle::NodeRemoved { .. }) => VolumeState::NodeRemoved,
             Some(VolumeObstacle::Node { .. }) => VolumeState::NodeDown,
             Some(VolumeObstacle::Missing { .. }) => VolumeState::Missing,
+            Some(VolumeObstacle::Superseded { .. }) => VolumeState::Superseded,
             Some(VolumeObstacle::Copies { .. }) => VolumeState::Conflict,
             _ if pinned.is_some_and(|volume| !volume.content.has_data()) => VolumeState::New,
             _ if users.services.is_empty() => VolumeState::Unused,

@@ -6,7 +6,7 @@ use muster_core::{
     command::{Command, VolumeCommand},
     rejection::Rejection,
     state::State,
-    volumes,
+    volumes::{self, removal},
 };
 use muster_proto::{
     rejection::RejectionReason,
@@ -21,6 +21,7 @@ use tonic::Status;
 use super::{Control, check_exists, chosen_node, volume_name};
 use crate::{
     api::control::request::{Repetition, RequestContext},
+    dispatcher::volume_requests::confirm_current,
     status,
 };
 
@@ -46,6 +47,11 @@ impl Control {
         validate::named_volume(name, &Default::default())
             .map_err(|error| status::malformed(&error))?;
         self.refresh(name).await?;
+        let confirmation = if request.node.is_empty() || request.force {
+            Ok(())
+        } else {
+            confirm_current(&self.handle.replica, &self.handle.sessions, name).await
+        };
         let (sessions, down) = (
             self.handle.sessions.volumes(),
             self.handle.leases.down_now(),
@@ -56,6 +62,13 @@ impl Control {
             return Ok(Vec::new());
         };
 
+        confirmation.map_err(|why| {
+            Status::failed_precondition(format!(
+                "this may be the last copy of volume {name}, because {why}; try again once `muster volume ls` shows no problem, \
+                 or remove it all the same with `muster volume rm --force --node {} {name}`",
+                targets.first().map_or("NODE", |target| &target.node_name)
+            ))
+        })?;
         let (mut reachable, mut warnings) = (Vec::new(), Vec::new());
         for target in targets {
             let node = &target.node_name;
@@ -133,9 +146,18 @@ fn targets(
                     "node {node_name} has no volume {name}; `muster volume inspect --pretty {name}` shows its copies"
                 )));
             }
-            if pinned.is_some_and(|volume| {
-                volume.node == Some(node) || copy == Some(VolumeCopy::Marked(volume.marker()))
-            }) {
+            let is_outdated =
+                pinned.is_some_and(|volume| removal::is_outdated(state, down, volume, node));
+            if request.only_outdated && !is_outdated {
+                return Err(Status::failed_precondition(format!(
+                    "the copy of volume {name} on node {node_name} may be needed now, and stays; `muster volume ls` shows its state"
+                )));
+            }
+            if !is_outdated
+                && pinned.is_some_and(|volume| {
+                    volume.node == Some(node) || copy == Some(VolumeCopy::Marked(volume.marker()))
+                })
+            {
                 return Err(Status::failed_precondition(format!(
                     "node {node_name} has the current data of volume {name}; leave out --node to remove the whole volume"
                 )));

@@ -341,7 +341,7 @@ impl Replacement<'_> {
 
 fn unsurveyed(state: &State, node: NodeId) -> Status {
     Status::failed_precondition(format!(
-        "node {} has not reported its volumes; upgrade its muster, or choose another node with --node",
+        "node {} has not reported its volumes; start that host or upgrade its muster, or choose another node with --node",
         node_name(state, node)
     ))
 }

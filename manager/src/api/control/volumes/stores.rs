@@ -1,4 +1,4 @@
-//! Backup stores, the backups in them, and the labels that refer to them. The leader's host reads a store itself.
+//! Backup stores, and the backups in them. The leader's host reads a store itself.
 
 use std::time::Duration;
 
@@ -12,18 +12,15 @@ use muster_core::{
 };
 use muster_proto::v1::{self, volume_job::Action, volume_job_status::State as JobState};
 use muster_types::{
-    backup::{self, BackupPolicy, Retention, StoreLocation},
-    mount::MountSource,
+    backup::{RESTORED, Retention, StoreLocation},
     parse::QuotedInput,
     schedule::{Schedule, TIME_ZONE_DEFAULT},
-    service::{Service, ServiceSpec},
     validate,
-    volume::Pinning,
 };
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::{Control, rejected, volume_name};
+use super::{Control, rejected, restore, volume_name};
 use crate::{
     api::control::request::{Repetition, RequestContext},
     ca::backup_stores,
@@ -51,10 +48,27 @@ impl Control {
         if let Repetition::New(store) = self.inspect(context.first(), |state| {
             self.requested_store(state, request)
         })? {
-            if self
-                .access(&store, None, Action::Prepare, "")
-                .await?
-                .is_local
+            let states = self.access(&store, None, Action::List, "").await?.backups;
+            if store.is_read_only && states.is_empty() && !is_update {
+                return Err(Status::failed_precondition(format!(
+                    "{} has no backups to read; check the URL, or leave out --read-only",
+                    store.url
+                )));
+            }
+            if !store.is_read_only {
+                warnings.extend(
+                    self.handle
+                        .replica
+                        .read(|state| of_other_cluster(state, &store, &states)),
+                );
+            }
+            // Even the check for write access would write to the store of an original.
+            if !store.is_read_only
+                && !store.is_inherited
+                && self
+                    .access(&store, None, Action::Prepare, "")
+                    .await?
+                    .is_local
             {
                 warnings.push(format!(
                     "{} is on a disk of the leader's host, and is lost with it; use S3, or a network file system that every node mounts",
@@ -135,7 +149,13 @@ impl Control {
             .as_deref()
             .unwrap_or(before.map_or(TIME_ZONE_DEFAULT, |store| &store.schedule.time_zone));
         let keep = request.keep.or_else(|| Some(before?.keep.to_string()));
+        let was_inherited = before.is_some_and(|store| store.is_inherited);
+        let was_read_only = before.is_some_and(|store| store.is_read_only);
         Ok(BackupStore {
+            is_read_only: request
+                .is_read_only
+                .unwrap_or(was_read_only && !(was_inherited && request.replaces_original)),
+            is_inherited: was_inherited && !request.replaces_original,
             name,
             url,
             credentials,
@@ -167,11 +187,14 @@ impl Control {
                     name: store.name.clone(),
                     url: store.url.clone(),
                     credentials: store.credentials.clone().unwrap_or_default(),
+                    is_read_only: store.is_read_only,
+                    is_inherited: store.is_inherited,
                     state: status(state, &policies, &BackupSubject::State(store.name.clone())),
                 }
             });
             v1::ListBackupStoresResponse {
                 stores: stores.collect(),
+                knows_provenance: true,
             }
         })
     }
@@ -227,9 +250,12 @@ impl Control {
             .handle
             .replica
             .read(|state| chosen(state, &subject, store).cloned())?;
-        let listed = self
+        let mut listed = self
             .access(&store, Some(volume), Action::List, backup_id)
             .await?;
+        self.handle
+            .replica
+            .read(|state| restore::add_origins(state, volume, &mut listed.backups));
         Ok((store, listed))
     }
 
@@ -265,6 +291,22 @@ impl Control {
             ))),
         }
     }
+}
+
+/// Warns if the latest state in the store is that of another cluster, which may still write there.
+fn of_other_cluster(
+    state: &State,
+    store: &BackupStore,
+    states: &[v1::StoredBackup],
+) -> Option<String> {
+    let other = states.last()?.owner.split(RESTORED).next()?;
+    (state.cluster()?.id.to_string() != other).then(|| {
+        format!(
+            "{} has backups of cluster {other}; give each cluster a place of its own, or only restore from this one, with \
+             `muster backup-store update --read-only {}`",
+            store.url, store.name
+        )
+    })
 }
 
 /// Returns the named store, or else that of the policy, that of the last backup, or the only one.
@@ -327,59 +369,4 @@ pub(super) fn status(
             .unwrap_or_default(),
         is_overdue: record.is_overdue,
     })
-}
-
-/// Rejects labels that would lead to no backup. An update is not rejected for what is wrong already.
-pub(super) fn check_labels(
-    state: &State,
-    spec: &ServiceSpec,
-    current: Option<&Service>,
-) -> Result<(), Status> {
-    match label_error(state, spec) {
-        Some(error)
-            if current
-                .and_then(|current| label_error(state, &current.spec))
-                .as_ref()
-                != Some(&error) =>
-        {
-            Err(Status::failed_precondition(error))
-        }
-        Some(_) | None => Ok(()),
-    }
-}
-
-fn label_error(state: &State, spec: &ServiceSpec) -> Option<String> {
-    let mut known = Vec::new();
-    for mount in &spec.task.container.mounts {
-        let MountSource::Volume { name, .. } = &mount.source else {
-            continue;
-        };
-        known.extend(backup::LABEL_KEYS.map(|key| backup::label(name, key)));
-        let is_pinned = match Pinning::of(mount, spec.mode) {
-            Some(Pinning::Always) => true,
-            Some(Pinning::IfPinned) => state.volumes().get(name).is_some(),
-            Some(Pinning::Never) | None => false,
-        };
-        let error = match BackupPolicy::from_labels(&spec.labels, name) {
-            Err(error) => error,
-            Ok(Some(_)) if !is_pinned => {
-                "it is not pinned; give it the scope cluster and no driver, or remove its backup"
-                    .to_owned()
-            }
-            Ok(Some(policy)) if !state.operations().stores.contains_key(&policy.store) => {
-                OperationError::NoStore(policy.store).to_string()
-            }
-            Ok(Some(_) | None) => continue,
-        };
-        return Some(format!("volume {name} cannot be backed up: {error}"));
-    }
-    let unknown = spec
-        .labels
-        .keys()
-        .find(|key| key.starts_with(backup::LABEL_PREFIX) && !known.contains(key))?;
-    Some(format!(
-        "the label {} names no volume of the service, or no setting; write muster.backup.VOLUME.KEY with one of {}",
-        QuotedInput(unknown),
-        backup::LABEL_KEYS.join(", ")
-    ))
 }

@@ -1,0 +1,115 @@
+//! Whose a backup is, and which one `latest` stands for. A repository has the backups of every volume with its name, from
+//! every cluster that writes to the store.
+
+use std::fmt::Display;
+
+use muster_types::backup::RESTORED;
+
+use crate::state::State;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Own,
+    /// A removed volume of this cluster.
+    EarlierVolume,
+    /// A cluster that was restored from a backup of this one, and has not replaced it.
+    RestoredCluster,
+    OtherCluster,
+    /// Another volume. Released versions have not recorded its cluster.
+    Unknown,
+}
+
+/// What a repository says about a backup.
+#[derive(Clone, Copy, Debug)]
+pub struct ListedBackup<'a> {
+    pub owner: &'a str,
+    pub cluster: &'a str,
+    pub is_dump: bool,
+    /// It is far smaller than the ones before it.
+    pub has_shrunk: bool,
+}
+
+/// Why a user has to choose a backup. The numbers are positions in the list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Doubt {
+    NoBackup,
+    Foreign {
+        latest: usize,
+    },
+    Shrunk {
+        latest: usize,
+        before: Option<usize>,
+    },
+}
+
+/// Returns the owner under which a volume or the cluster with this id writes to the store. Retention counts the backups of
+/// one owner.
+#[must_use]
+pub fn owner(state: &State, store: &str, id: impl Display) -> String {
+    match state
+        .cluster()
+        .filter(|_| state.operations().is_inherited(store))
+    {
+        Some(cluster) => format!("{id}{RESTORED}{}", cluster.incarnation),
+        None => id.to_string(),
+    }
+}
+
+/// Returns the origin of a backup in the repository of the volume `name`.
+#[must_use]
+pub fn origin(state: &State, name: &str, backup: &ListedBackup<'_>) -> Origin {
+    let (cluster, incarnation) = state
+        .cluster()
+        .map(|cluster| (cluster.id.to_string(), cluster.incarnation.to_string()))
+        .unwrap_or_default();
+    let (id, made_by) = backup
+        .owner
+        .split_once(RESTORED)
+        .unwrap_or((backup.owner, &incarnation));
+    if !backup.cluster.is_empty() && backup.cluster != cluster {
+        Origin::OtherCluster
+    } else if made_by != incarnation {
+        Origin::RestoredCluster
+    } else if state
+        .volumes()
+        .get(name)
+        .is_some_and(|volume| volume.id.to_string() == id)
+    {
+        Origin::Own
+    } else if backup.cluster.is_empty() {
+        Origin::Unknown
+    } else {
+        Origin::EarlierVolume
+    }
+}
+
+/// Returns the position of the volume's latest backup, or else that of an earlier volume's. `backups` begins with the
+/// oldest. With `wants_files`, a dump counts only if there is nothing else.
+pub fn latest(
+    state: &State,
+    name: &str,
+    backups: &[ListedBackup<'_>],
+    wants_files: bool,
+) -> Result<usize, Doubt> {
+    let last = backups.len().checked_sub(1).ok_or(Doubt::NoBackup)?;
+    let origins = Vec::from_iter(backups.iter().map(|backup| origin(state, name, backup)));
+    let has_one_source = origins.iter().all(|origin| *origin == Origin::Unknown)
+        && backups.iter().all(|one| one.owner == backups[last].owner);
+    let wanted = [Origin::Own, Origin::EarlierVolume]
+        .into_iter()
+        .find(|wanted| origins.contains(wanted))
+        .or(has_one_source.then_some(Origin::Unknown));
+    let mut candidates = (0..=last).rev().filter(|at| Some(origins[*at]) == wanted);
+    let of_files = candidates
+        .clone()
+        .find(|at| wants_files && !backups[*at].is_dump);
+    let latest = of_files
+        .or(candidates.clone().next())
+        .ok_or(Doubt::Foreign { latest: last })?;
+    if !backups[latest].has_shrunk {
+        return Ok(latest);
+    }
+    let before = candidates
+        .find(|at| backups[*at].is_dump == backups[latest].is_dump && !backups[*at].has_shrunk);
+    Err(Doubt::Shrunk { latest, before })
+}

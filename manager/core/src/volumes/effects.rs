@@ -1,0 +1,151 @@
+//! What a change of services does to their data, for plans and warnings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_types::{
+    service::{Service, ServiceSpec},
+    stack::owner,
+    volume::{ExpectedContent, Pinning},
+};
+
+use super::{drafted, is_of_a_slot, of_service};
+use crate::{operations::backups, state::State};
+
+/// Maximum number of effects of one change.
+const EFFECTS_MAX: usize = 20;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DataEffect {
+    #[error(
+        "volume {volume} starts empty, and the data of volume {former} is not used; to keep using it, mount that volume \
+         (`name: {former}` in a Compose file)"
+    )]
+    StartsEmptyBeside { volume: String, former: String },
+    #[error(
+        "volume {0} starts empty, because its data was removed; bring it back first with `muster volume restore {0}`"
+    )]
+    StartsEmptyAgain(String),
+    #[error(
+        "volume {0} leaves its data behind: no service mounts it any more, and `muster volume prune` can remove it"
+    )]
+    LeavesData(String),
+    #[error("volume {0} loses its scheduled backups; the earlier ones stay in the store")]
+    LosesBackups(String),
+    #[error("volume {volume} is not backed up, because store {store} is read-only")]
+    ReadOnlyStore { volume: String, store: String },
+}
+
+/// The volumes that some services mount, with their targets.
+fn mounts(services: &[Service]) -> BTreeMap<String, &str> {
+    let mounted = services
+        .iter()
+        .flat_map(of_service)
+        .filter(|one| one.pinning != Pinning::Never);
+    mounted
+        .map(|one| (one.name.into_owned(), one.mount.target.as_str()))
+        .collect()
+}
+
+fn scheduled<'a>(services: impl Iterator<Item = &'a Service>) -> BTreeMap<String, String> {
+    let settings = services
+        .flat_map(backups::settings)
+        .filter(|one| one.policy.schedule.is_some());
+    settings.map(|one| (one.volume, one.policy.store)).collect()
+}
+
+fn has_data(state: &State, name: &str) -> bool {
+    let known = state.volumes();
+    match known.get(name) {
+        Some(volume) => volume.content.has_data(),
+        None => known.copies(name).next().is_some(),
+    }
+}
+
+/// Returns the effects of a change in which `after` takes the place of `before`.
+#[must_use]
+pub fn of_change(
+    state: &State,
+    before: &[&ServiceSpec],
+    after: &[&ServiceSpec],
+    is_rollback: bool,
+) -> Vec<DataEffect> {
+    let [old, new] = [before, after].map(|specs| {
+        let mounting = specs
+            .iter()
+            .filter(|spec| !spec.task.container.mounts.is_empty());
+        Vec::from_iter(mounting.map(|spec| drafted(state, spec)))
+    });
+    if old.is_empty() && new.is_empty() {
+        return Vec::new();
+    }
+    let changed: BTreeSet<&str> = before.iter().map(|spec| spec.name.as_str()).collect();
+    let others = || {
+        state
+            .services()
+            .filter(|service| !changed.contains(service.spec.name.as_str()))
+    };
+    let (old_mounts, new_mounts) = (mounts(&old), mounts(&new));
+    let mounted: BTreeSet<_> = others()
+        .chain(&new)
+        .flat_map(of_service)
+        .map(|one| one.name)
+        .collect();
+    let is_unused = |name: &str| {
+        has_data(state, name)
+            && !mounted.contains(name)
+            && !new.iter().any(|service| is_of_a_slot(service, name))
+    };
+    let mut left = Vec::from_iter(old_mounts.iter().filter(|(name, _)| is_unused(name)));
+    let stack = after.first().and_then(|spec| owner(&spec.labels));
+
+    let mut effects = Vec::new();
+    for (name, target) in new_mounts
+        .iter()
+        .filter(|(name, _)| !old_mounts.contains_key(*name) && !has_data(state, name))
+    {
+        let renamed = left
+            .iter()
+            .position(|(_, former)| *former == target)
+            .map(|at| left.remove(at).0.as_str());
+        // The same key in another stack, or in a project of Compose.
+        let ending = stack
+            .and_then(|stack| name.strip_prefix(stack))
+            .filter(|rest| rest.starts_with('_'));
+        let former = renamed.or_else(|| {
+            let ending = ending?;
+            state
+                .volumes()
+                .reported_names()
+                .find(|other| other.ends_with(ending) && is_unused(other))
+        });
+        let is_reset = state
+            .volumes()
+            .get(name)
+            .is_some_and(|volume| volume.content == ExpectedContent::Reset);
+        match former {
+            Some(former) => effects.push(DataEffect::StartsEmptyBeside {
+                volume: name.clone(),
+                former: former.to_owned(),
+            }),
+            None if is_rollback && !is_reset => {
+                effects.push(DataEffect::StartsEmptyAgain(name.clone()))
+            }
+            None => {}
+        }
+    }
+    effects.extend(
+        left.into_iter()
+            .map(|(name, _)| DataEffect::LeavesData(name.clone())),
+    );
+    let kept = scheduled(new.iter().chain(others()));
+    let lost = scheduled(old.iter())
+        .into_keys()
+        .filter(|name| !kept.contains_key(name) && has_data(state, name));
+    effects.extend(lost.map(DataEffect::LosesBackups));
+    let unwritten = scheduled(new.iter())
+        .into_iter()
+        .filter(|(_, store)| state.operations().is_read_only(store));
+    effects.extend(unwritten.map(|(volume, store)| DataEffect::ReadOnlyStore { volume, store }));
+    effects.truncate(EFFECTS_MAX);
+    effects
+}

@@ -1,0 +1,72 @@
+//! Which data `volume prune` may remove.
+
+use std::collections::BTreeSet;
+
+use muster_types::{
+    id::NodeId,
+    stack::RevisionStatus,
+    volume::{ExpectedContent, Volume, VolumeCopy},
+};
+
+use super::{drafted, of_service, of_task};
+use crate::state::State;
+
+/// Returns whether the node has an earlier generation that no task uses. While the volume's own data is in doubt, any copy
+/// may be the last one.
+#[must_use]
+pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node: NodeId) -> bool {
+    let known = state.volumes();
+    let Some(copy) = known.copy(&volume.name, node) else {
+        return false;
+    };
+    let is_earlier = match (copy.generation_of(volume), copy) {
+        (Some(generation), _) => generation != volume.generation && !volume.is_unknown(generation),
+        // The data of another volume with this name, which a restored state may not know.
+        (None, VolumeCopy::Marked(_) | VolumeCopy::Superseded(_)) => false,
+        // Nobody has chosen the first generation over another copy.
+        (None, VolumeCopy::Unmarked | VolumeCopy::Unreadable | VolumeCopy::Remote) => {
+            volume.generation > 1
+        }
+    };
+    let is_replaced = volume.content == ExpectedContent::Reset
+        || volume
+            .node
+            .is_some_and(|own| own != node && !down.contains(&own))
+            && known.is_present(volume);
+    is_earlier
+        && is_replaced
+        && !known.is_contested(volume)
+        && !known.is_unconfirmed()
+        && known.superseded_on(volume).is_none()
+        && state.operations().of_volume(&volume.name).is_none()
+        && !state.tasks_of_node(node).any(|task| {
+            task.holds_resources() && of_task(state, task).any(|one| one.name == volume.name)
+        })
+}
+
+/// Returns the volumes that `service rollback` or `stack rollback` would mount.
+#[must_use]
+pub fn of_rollbacks(state: &State) -> BTreeSet<String> {
+    let of_services = state
+        .services()
+        .filter_map(|service| Some(&service.previous.as_ref()?.spec));
+    let of_stacks = state.stacks().flat_map(|stack| {
+        let deployed = stack
+            .revisions
+            .iter()
+            .rev()
+            .filter(|one| one.status == RevisionStatus::Deployed);
+        deployed
+            .take(2)
+            .flat_map(|one| one.release.services.values())
+            .map(|one| &one.spec)
+    });
+    let mut names = BTreeSet::new();
+    for spec in of_services
+        .chain(of_stacks)
+        .filter(|spec| !spec.task.container.mounts.is_empty())
+    {
+        names.extend(of_service(&drafted(state, spec)).map(|one| one.name.into_owned()));
+    }
+    names
+}
