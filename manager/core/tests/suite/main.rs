@@ -2,6 +2,7 @@
 //! properties of random histories.
 
 mod agents;
+mod erring_operator;
 mod events;
 mod nonsense;
 mod operations;

@@ -1,0 +1,516 @@
+//! An operator who runs commands at random, with hosts that lose power, states that are restored, and other clusters on
+//! the same store. No task starts on older or empty data, and no last copy disappears, unless the command named that loss.
+//!
+//! The decisions are the real ones of the core. [`site`] models the agents, and this file the manager's API.
+
+mod site;
+
+use muster_core::{
+    command::{Command, OperationCommand, VolumeCommand},
+    operations::{
+        BackupDemand, BackupReason, OperationKind, OperationSpec, OperationStep, StoredBackup,
+        backups,
+        origins::{self, ListedBackup},
+    },
+    plan::IdSource,
+    stack::ClusterView,
+    state::{BackupStore, BackupSubject, State},
+    volumes::{self, effects, removal},
+};
+use muster_types::{
+    backup::{BackupPolicy, Retention},
+    file::SealedContent,
+    id::{NodeId, OperationId, ServiceId, UploadId, VolumeId},
+    node::{Availability, NodeSpec},
+    schedule::Schedule,
+    service::ServiceSpec,
+    volume::ExpectedContent,
+};
+use proptest::{
+    prelude::*,
+    test_runner::{TestError, TestRng, TestRunner},
+};
+
+use self::site::{HOSTS, Site, Writes};
+use crate::{properties::config, spec, world::node_id};
+
+const VOLUMES: [&str; 2] = ["db", "renamed"];
+const STORE: &str = "offsite";
+const FOREIGN_WRITE: u32 = 0;
+
+/// All but the first leave out one rule, to show that the operator finds its absence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rules {
+    Present,
+    LatestByName,
+    DisksKnowNoSuccessor,
+    PruneUnconfirmed,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Deploy,
+    Rename,
+    Rollback,
+    Remove,
+    Prune,
+    /// The managers have not noticed the loss yet.
+    LoseHostAndPrune(u32),
+    Drain(u32),
+    Move(u32),
+    Adopt(u32),
+    Reset,
+    BackUp,
+    RestoreVolume(u32),
+    SaveState,
+    RestoreState,
+    LoseHost(u32),
+    StartHosts,
+    BackUpInStaging,
+    BackUpInRehearsal,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    use Step::*;
+    (1..=HOSTS).prop_flat_map(|host| {
+        prop::sample::select(vec![
+            Deploy,
+            Deploy,
+            Rename,
+            Rollback,
+            Remove,
+            Prune,
+            LoseHostAndPrune(host),
+            Drain(host),
+            Move(host),
+            Move(host),
+            Move(host),
+            Adopt(host),
+            Reset,
+            BackUp,
+            RestoreVolume(host),
+            SaveState,
+            RestoreState,
+            RestoreState,
+            LoseHost(host),
+            LoseHost(host),
+            StartHosts,
+            StartHosts,
+            BackUpInStaging,
+            BackUpInRehearsal,
+        ])
+    })
+}
+
+#[derive(Clone, Debug)]
+struct Backup {
+    volume: String,
+    owner: String,
+    cluster: String,
+    writes: Writes,
+}
+
+struct Operator {
+    site: Site,
+    rules: Rules,
+    saved: State,
+    store: Vec<Backup>,
+    writes: u32,
+}
+
+fn spec_with(volume: &str) -> ServiceSpec {
+    let mut spec = spec::base("db");
+    spec::set(&mut spec, &format!("pinned={volume}"));
+    "/data".clone_into(&mut spec.task.container.mounts[0].target);
+    spec
+}
+
+impl Operator {
+    fn new(rules: Rules) -> Self {
+        let mut site = Site::new(rules);
+        let store = BackupStore {
+            name: STORE.to_owned(),
+            url: "/mnt".to_owned(),
+            credentials: None,
+            password: SealedContent::new(Vec::new()),
+            schedule: Schedule::new("@yearly", "UTC").expect("valid"),
+            keep: Retention::default(),
+            is_read_only: false,
+            is_inherited: false,
+        };
+        site.commit(OperationCommand::PutStore {
+            store,
+            is_update: false,
+        });
+        let mut operator = Self {
+            saved: site.state.clone(),
+            site,
+            rules,
+            store: Vec::new(),
+            writes: FOREIGN_WRITE,
+        };
+        operator.take(Step::Deploy);
+        assert_eq!(operator.site.containers.len(), 1);
+        operator.take(Step::SaveState);
+        operator
+    }
+
+    fn id(&mut self) -> u128 {
+        self.site.ids.task_id().bits()
+    }
+
+    /// Returns the volume that the service mounts.
+    fn volume(&self) -> String {
+        let service = self.site.state.service_named("db");
+        let mounted = service.and_then(|service| volumes::of_service(service).next());
+        mounted.map_or(VOLUMES[0].to_owned(), |one| one.name.into_owned())
+    }
+
+    fn take(&mut self, step: Step) {
+        let name = self.volume();
+        match step {
+            Step::Deploy => self.deploy(&name),
+            Step::Rename => self.deploy(VOLUMES[usize::from(name == VOLUMES[0])]),
+            Step::Rollback => self.roll_back(),
+            Step::Remove => {
+                let id = self
+                    .site
+                    .state
+                    .service_named("db")
+                    .map(|service| service.id);
+                id.into_iter()
+                    .for_each(|id| _ = self.site.commit(Command::RemoveService { id }));
+            }
+            Step::Prune => self.prune(),
+            Step::LoseHostAndPrune(host) => {
+                self.site.power_off(node_id(host));
+                self.prune();
+            }
+            Step::Drain(host) => self.drain(node_id(host)),
+            Step::Move(host) => {
+                let (to, is_drain) = (node_id(host), false);
+                self.begin(&name, OperationKind::Move { to, is_drain });
+            }
+            Step::Adopt(host) => self.replace(&name, Some(node_id(host))),
+            Step::Reset => self.replace(&name, None),
+            Step::BackUp => self.back_up(&name),
+            Step::RestoreVolume(host) => self.restore(&name, node_id(host)),
+            Step::SaveState => self.saved = self.site.state.clone(),
+            Step::RestoreState => {
+                self.site.state = site::restored(self.saved.clone(), self.site.now)
+            }
+            Step::LoseHost(host) => self.site.power_off(node_id(host)),
+            Step::StartHosts => self.site.off.clear(),
+            Step::BackUpInStaging => self.store.push(Backup {
+                volume: name,
+                owner: "a volume of staging".to_owned(),
+                cluster: "staging".to_owned(),
+                writes: [FOREIGN_WRITE].into(),
+            }),
+            Step::BackUpInRehearsal => self.rehearse(&name),
+        }
+        self.site.settle();
+        for place in self.site.containers.values() {
+            if let Some(disk) = self.site.disks.get_mut(place) {
+                self.writes += 1;
+                disk.writes.insert(self.writes);
+                self.site
+                    .owed
+                    .entry(place.1.clone())
+                    .or_default()
+                    .insert(self.writes);
+            }
+        }
+    }
+
+    fn deploy(&mut self, volume: &str) {
+        let mut spec = Box::new(spec_with(volume));
+        let Some(service) = self.site.state.service_named("db").cloned() else {
+            let id = ServiceId::from_bits(self.id());
+            self.site.commit(Command::CreateService { id, spec });
+            return;
+        };
+        spec.task.force_update = service.spec.task.force_update + 1;
+        self.check_warning(&service.spec, &spec, false);
+        let (id, version) = (service.id, service.version);
+        self.site
+            .commit(Command::UpdateService { id, version, spec });
+    }
+
+    fn roll_back(&mut self) {
+        if let Some(service) = self.site.state.service_named("db").cloned()
+            && let Some(previous) = &service.previous
+        {
+            self.check_warning(&service.spec, &previous.spec, true);
+            let (id, version) = (service.id, service.version);
+            self.site.commit(Command::RollbackService { id, version });
+        }
+    }
+
+    /// A change that takes the service off its data says so.
+    fn check_warning(&mut self, before: &ServiceSpec, after: &ServiceSpec, is_rollback: bool) {
+        let is_running = self
+            .site
+            .containers
+            .values()
+            .any(|(_, name)| *name == self.volume());
+        if is_running
+            && before.task.container.mounts != after.task.container.mounts
+            && effects::of_change(&self.site.state, &[before], &[after], is_rollback).is_empty()
+        {
+            self.site
+                .violate("the service leaves its data without a warning".to_owned());
+        }
+    }
+
+    fn drain(&mut self, id: NodeId) {
+        let node = self.site.state.node(id).expect("a node");
+        let is_active = node.spec.availability == Availability::Active;
+        let spec = NodeSpec {
+            availability: if is_active {
+                Availability::Drain
+            } else {
+                Availability::Active
+            },
+            ..node.spec.clone()
+        };
+        let (version, keeps_volumes) = (node.version, false);
+        self.site.commit(OperationCommand::Drain {
+            id,
+            version,
+            spec,
+            keeps_volumes,
+        });
+    }
+
+    fn begin(&mut self, name: &str, kind: OperationKind) -> OperationId {
+        let id = OperationId::from_bits(self.id());
+        let volumes = vec![name.to_owned()];
+        self.site.commit(OperationCommand::Begin(OperationSpec {
+            id,
+            volumes,
+            kind,
+            bytes_per_second: 0,
+        }));
+        id
+    }
+
+    /// Adopts the copy of a node, or resets the volume. Both name the loss of all other data.
+    fn replace(&mut self, name: &str, node: Option<NodeId>) {
+        let disk = node.and_then(|node| self.site.disks.get(&(node, name.to_owned())));
+        let (content, writes) = match (node, disk) {
+            (Some(node), Some(disk)) if !self.site.off.contains(&node) => {
+                (ExpectedContent::Existing, disk.writes.clone())
+            }
+            (Some(_), _) => return,
+            (None, _) => (ExpectedContent::Reset, Writes::new()),
+        };
+        let (id, name) = (VolumeId::from_bits(self.id()), name.to_owned());
+        self.site.owed.insert(name.clone(), writes);
+        self.site.commit(Command::Volumes(VolumeCommand::Replace {
+            id,
+            name,
+            node,
+            content,
+        }));
+    }
+
+    fn prune(&mut self) {
+        for name in VOLUMES {
+            let (state, down) = (self.site.state.clone(), self.site.down());
+            let Some(volume) = state.volumes().get(name) else {
+                continue;
+            };
+            let holders = Vec::from_iter(state.volumes().copies(name).map(|(node, _)| node));
+            let users = volumes::users(&state).remove(name).unwrap_or_default();
+            let names = state.nodes().map(|node| (node.id, String::new())).collect();
+            if volumes::obstacle(&state, &down, &names, name, &users).is_some() {
+                continue;
+            }
+            if users.services.is_empty() {
+                if !removal::of_rollbacks(&state).contains(name)
+                    && holders.iter().all(|node| !self.site.off.contains(node))
+                {
+                    // The prompt names the volume.
+                    self.site.owed.remove(name);
+                    self.site
+                        .disks
+                        .retain(|(node, own), _| own != name || !holders.contains(node));
+                    self.site.commit(Command::Volumes(VolumeCommand::Remove {
+                        name: name.to_owned(),
+                    }));
+                }
+                continue;
+            }
+            let is_confirmed = !volume.content.has_data()
+                || volume
+                    .node
+                    .is_some_and(|node| !self.site.off.contains(&node));
+            for node in holders
+                .into_iter()
+                .filter(|node| removal::is_outdated(&state, &down, volume, *node))
+            {
+                if self.site.off.contains(&node)
+                    || !is_confirmed && self.rules != Rules::PruneUnconfirmed
+                {
+                    continue;
+                }
+                let removed = self
+                    .site
+                    .disks
+                    .remove(&(node, name.to_owned()))
+                    .expect("it was reported");
+                let owed = &removed.writes & &self.site.owed.get(name).cloned().unwrap_or_default();
+                if !owed.is_subset(&self.site.reachable(name)) {
+                    self.site.violate(format!(
+                        "prune removes the last copy of {name} that is reachable, on {node}"
+                    ));
+                }
+            }
+        }
+    }
+
+    /// Stores a backup as the cluster with this state would, with `keep: {last: 1}`.
+    fn store_backup(&mut self, state: &State, name: &str, writes: Writes) {
+        let Some(volume) = state.volumes().get(name) else {
+            return;
+        };
+        let policy = BackupPolicy {
+            store: STORE.to_owned(),
+            keep: Retention::parse("last=1").expect("valid"),
+            ..BackupPolicy::default()
+        };
+        let (subject, reason) = (
+            BackupSubject::Volume(name.to_owned()),
+            BackupReason::Demand(BackupDemand::default()),
+        );
+        let view = ClusterView {
+            state,
+            ..self.site.view()
+        };
+        let spec = backups::spec(
+            view,
+            OperationId::from_bits(0),
+            &subject,
+            policy,
+            None,
+            false,
+            reason,
+        );
+        let owner = origins::owner(state, STORE, volume.id);
+        if matches!(spec.kind, OperationKind::Backup { policy, .. } if !policy.keep.0.is_empty()) {
+            self.store.retain(|backup| backup.owner != owner);
+        }
+        self.store.push(Backup {
+            volume: name.to_owned(),
+            owner,
+            cluster: state.cluster().expect("a cluster").id.to_string(),
+            writes,
+        });
+    }
+
+    fn back_up(&mut self, name: &str) {
+        let mut used = self.site.containers.values().filter(|(_, own)| own == name);
+        if let Some(disk) = used.next().and_then(|place| self.site.disks.get(place)) {
+            self.store_backup(&self.site.state.clone(), name, disk.writes.clone());
+        }
+    }
+
+    fn rehearse(&mut self, name: &str) {
+        let before = self.store.len();
+        self.store_backup(
+            &site::restored(self.saved.clone(), self.site.now),
+            name,
+            [FOREIGN_WRITE].into(),
+        );
+        if self.store.len() <= before && self.saved.volumes().get(name).is_some() {
+            self.site.violate("a rehearsal removes a backup".to_owned());
+        }
+    }
+
+    /// It names the loss of the writes since the backup.
+    fn restore(&mut self, name: &str, to: NodeId) {
+        let stored = Vec::from_iter(self.store.iter().filter(|backup| backup.volume == name));
+        let listed = Vec::from_iter(stored.iter().map(|backup| ListedBackup {
+            owner: &backup.owner,
+            cluster: &backup.cluster,
+            is_dump: false,
+            has_shrunk: false,
+        }));
+        let chosen = if self.rules == Rules::LatestByName {
+            listed.len().checked_sub(1)
+        } else {
+            origins::latest(&self.site.state, name, &listed, true).ok()
+        };
+        let Some(writes) = chosen.map(|at| stored[at].writes.clone()) else {
+            return;
+        };
+        let kind = OperationKind::Restore {
+            to,
+            store: STORE.to_owned(),
+            of: name.to_owned(),
+            backup: StoredBackup::default(),
+            key: SealedContent::new(Vec::new()),
+        };
+        let id = self.begin(name, kind);
+        self.site
+            .uploads
+            .insert(UploadId::from_bits(id.bits()), writes.clone());
+        let owed = self.site.owed.insert(name.to_owned(), writes);
+        self.site.settle();
+        if self
+            .site
+            .state
+            .operations()
+            .get(id)
+            .is_none_or(|row| row.step != OperationStep::Done)
+        {
+            self.site
+                .owed
+                .insert(name.to_owned(), owed.unwrap_or_default());
+        }
+    }
+}
+
+/// Returns the shortest history with a violation that the operator finds.
+fn search(rules: Rules, runner: &mut TestRunner) -> Result<(), TestError<Vec<Step>>> {
+    runner.run(&prop::collection::vec(step(), 1..24), |steps| {
+        let mut operator = Operator::new(rules);
+        steps.into_iter().for_each(|step| operator.take(step));
+        operator
+            .site
+            .violation
+            .map_or(Ok(()), |what| Err(TestCaseError::fail(what)))
+    })
+}
+
+#[test]
+fn no_mistake_loses_data_that_its_command_did_not_name() {
+    let settings = ProptestConfig {
+        failure_persistence: None,
+        ..config(400)
+    };
+    if let Err(found) = search(Rules::Present, &mut TestRunner::new(settings)) {
+        panic!("{found}");
+    }
+}
+
+#[test]
+fn the_operator_finds_each_rule_that_is_left_out() {
+    for (rules, expected) in [
+        (Rules::LatestByName, "another cluster's data"),
+        (Rules::DisksKnowNoSuccessor, "starts on older data"),
+        (Rules::PruneUnconfirmed, "removes the last copy"),
+    ] {
+        let settings = ProptestConfig {
+            cases: 5_000,
+            max_shrink_iters: 0,
+            failure_persistence: None,
+            ..ProptestConfig::default()
+        };
+        let seeded = TestRng::deterministic_rng(settings.rng_algorithm);
+        let found = search(rules, &mut TestRunner::new_with_rng(settings, seeded))
+            .expect_err("a violation");
+        assert!(found.to_string().contains(expected), "{rules:?}: {found}");
+    }
+}

@@ -1,0 +1,380 @@
+//! A cluster with the real `apply`, planner and driver of operations, and hosts with modelled disks. Data is a set of
+//! numbered writes. The disks know nothing of the replicated state but what the leader sends to agents.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use muster_core::{
+    apply::apply,
+    assign,
+    command::{
+        Command, CommandEntry, CommandOutcome, LogPosition, OperationCommand, VolumeCommand,
+    },
+    liveness::Liveness,
+    operations::{
+        OperationFailure, OperationStep,
+        driver::{self, JobReport, JobState},
+        moves,
+    },
+    plan::{DirtySet, IdSource, PlanInput, plan},
+    recovery::{self, Survivor},
+    stack::ClusterView,
+    state::State,
+};
+use muster_types::{
+    assignment::{Assignment, TaskReport},
+    cluster::ClusterSpec,
+    id::{NodeId, TaskId, UploadId},
+    node::NodeState,
+    task::TaskStatus,
+    task_state::{DesiredState, TaskState},
+    time::Timestamp,
+    version::Term,
+    volume::{Claim, ExpectedContent, Marker, VolumeCopy},
+};
+
+use super::Rules;
+use crate::world::{World, node_id};
+
+pub(super) const HOSTS: u32 = 3;
+/// Time between two rounds of the leader, and their number after each step of the operator.
+const ROUND: Duration = Duration::from_secs(5);
+const ROUNDS: usize = 12;
+
+pub(super) type Writes = BTreeSet<u32>;
+
+#[derive(Clone, Debug)]
+pub(super) struct Disk {
+    pub(super) writes: Writes,
+    marker: Marker,
+    is_superseded: bool,
+    /// The host was up while the managers knew of a later generation.
+    could_know: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Ids(u128);
+
+impl IdSource for Ids {
+    fn task_id(&mut self) -> TaskId {
+        self.0 += 1;
+        TaskId::from_bits(self.0.wrapping_mul(0x9E37_79B9_7F4A_7C15))
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Site {
+    pub(super) state: State,
+    pub(super) now: Timestamp,
+    pub(super) ids: Ids,
+    pub(super) off: BTreeSet<NodeId>,
+    pub(super) disks: BTreeMap<(NodeId, String), Disk>,
+    /// What moves and restores have written at their targets.
+    pub(super) uploads: BTreeMap<UploadId, Writes>,
+    /// The writes to each volume that no command has given up.
+    pub(super) owed: BTreeMap<String, Writes>,
+    /// The node and the volume of each container.
+    pub(super) containers: BTreeMap<TaskId, (NodeId, String)>,
+    pub(super) violation: Option<String>,
+    liveness: Liveness,
+    rules: Rules,
+}
+
+/// Returns what `muster restore` makes of a saved state.
+pub(super) fn restored(mut saved: State, now: Timestamp) -> State {
+    let survivor = Survivor {
+        id: node_id(1),
+        address: "10.0.0.1:7377".to_owned(),
+        certificate: None,
+    };
+    recovery::inherit_stores(&mut saved);
+    let term = Term(saved.applied().term.0 + 1);
+    recovery::recovered(saved, &survivor, now, term)
+        .expect("a cluster")
+        .0
+}
+
+impl Site {
+    pub(super) fn new(rules: Rules) -> Self {
+        let world = World::new(ClusterSpec::default(), HOSTS);
+        let mut site = Self {
+            liveness: world.liveness().clone(),
+            state: world.state,
+            now: Timestamp::from_millis(1_700_000_000_000),
+            ids: Ids(0),
+            off: BTreeSet::new(),
+            disks: BTreeMap::new(),
+            uploads: BTreeMap::new(),
+            owed: BTreeMap::new(),
+            containers: BTreeMap::new(),
+            violation: None,
+            rules,
+        };
+        site.commit(Command::Volumes(VolumeCommand::Confirm));
+        site.settle();
+        site
+    }
+
+    pub(super) fn view(&self) -> ClusterView<'_> {
+        ClusterView {
+            state: &self.state,
+            liveness: &self.liveness,
+            now: self.now,
+        }
+    }
+
+    pub(super) fn down(&self) -> BTreeSet<NodeId> {
+        self.liveness.all_down().map(|(node, _)| node).collect()
+    }
+
+    pub(super) fn commit(&mut self, command: impl Into<Command>) -> bool {
+        let position = LogPosition {
+            index: self.state.applied().index + 1,
+            ..self.state.applied()
+        };
+        self.now = self.now + Duration::from_millis(1);
+        let entry = CommandEntry::new(self.now, None, command.into());
+        !matches!(
+            apply(&mut self.state, position, &entry).0,
+            CommandOutcome::Rejected(_)
+        )
+    }
+
+    pub(super) fn violate(&mut self, what: String) {
+        self.violation.get_or_insert(what);
+    }
+
+    /// The managers notice it in the next round.
+    pub(super) fn power_off(&mut self, node: NodeId) {
+        self.off.insert(node);
+        self.containers.retain(|_, (own, _)| *own != node);
+    }
+
+    pub(super) fn hosts_that_are_on(&self) -> Vec<NodeId> {
+        (1..=HOSTS)
+            .map(node_id)
+            .filter(|node| !self.off.contains(node))
+            .collect()
+    }
+
+    /// Returns the writes to the volume that hosts have which are on.
+    pub(super) fn reachable(&self, name: &str) -> Writes {
+        let disks = self
+            .disks
+            .iter()
+            .filter(|((node, own), _)| own == name && !self.off.contains(node));
+        disks.flat_map(|(_, disk)| disk.writes.clone()).collect()
+    }
+
+    pub(super) fn settle(&mut self) {
+        for node in (1..=HOSTS).map(node_id) {
+            if !self.off.contains(&node) {
+                self.liveness.ready(node);
+            } else if self.liveness.of(node) != NodeState::Down {
+                self.liveness.down(node, self.now);
+            }
+        }
+        for _ in 0..ROUNDS {
+            self.now = self.now + ROUND;
+            self.hosts_that_are_on()
+                .into_iter()
+                .for_each(|node| self.survey(node));
+            if self.state.volumes().is_unconfirmed() {
+                self.commit(Command::Volumes(VolumeCommand::Confirm));
+            }
+            self.run_operations();
+            let input = PlanInput {
+                state: &self.state,
+                liveness: &self.liveness,
+                now: self.now,
+                dirty: &DirtySet::Everything,
+            };
+            for actions in plan(input, &mut self.ids).into_entries() {
+                let term = self.state.applied().term;
+                self.commit(Command::Execute { term, actions });
+            }
+            self.hosts_that_are_on()
+                .into_iter()
+                .for_each(|node| self.run_agent(node));
+        }
+        for ((node, name), disk) in &mut self.disks {
+            disk.could_know |= !self.off.contains(node)
+                && self.state.volumes().get(name).is_some_and(|volume| {
+                    volume.id == disk.marker.id
+                        && volume.generation > disk.marker.generation
+                        && !volume.is_unknown(disk.marker.generation)
+                });
+        }
+    }
+
+    pub(super) fn survey(&mut self, node: NodeId) {
+        let known = self.state.volumes().clone();
+        for volume in known.unmarked_on(node) {
+            self.claim(node, &volume.claim());
+        }
+        for (volume, marker) in known
+            .to_supersede_on(node)
+            .filter(|_| self.rules != Rules::DisksKnowNoSuccessor)
+        {
+            if let Some(disk) = self.disks.get_mut(&(node, volume.name.clone())) {
+                disk.is_superseded |= disk.marker == marker;
+            }
+        }
+        let found = super::VOLUMES.map(|name| {
+            let copy = self.disks.get(&(node, name.to_owned())).map(|disk| {
+                if disk.is_superseded {
+                    VolumeCopy::Superseded(disk.marker)
+                } else {
+                    VolumeCopy::Marked(disk.marker)
+                }
+            });
+            (name.to_owned(), copy)
+        });
+        let changes = Vec::from_iter(
+            found
+                .into_iter()
+                .filter(|(name, copy)| known.copy(name, node) != *copy),
+        );
+        if !changes.is_empty() || !known.is_surveyed(node) {
+            self.commit(Command::Volumes(VolumeCommand::Report { node, changes }));
+        }
+    }
+
+    /// The rules of the agent's `VolumeDirectory`.
+    fn claim(&mut self, node: NodeId, claim: &Claim) -> bool {
+        let place = (node, claim.name.clone());
+        let found = self.disks.get(&place);
+        if let Some(disk) = found.filter(|disk| {
+            disk.marker.id == claim.marker.id && disk.marker.generation >= claim.marker.generation
+        }) {
+            return disk.marker == claim.marker && !disk.is_superseded;
+        }
+        let present = found.map(|disk| disk.writes.clone());
+        let writes = match claim.content {
+            ExpectedContent::New => Some(present.unwrap_or_default()),
+            ExpectedContent::Reset => Some(Writes::new()),
+            ExpectedContent::Existing => present,
+            ExpectedContent::Imported(upload) => self.uploads.remove(&upload),
+            ExpectedContent::Marked => None,
+        };
+        let disk = writes.map(|writes| Disk {
+            writes,
+            marker: claim.marker,
+            is_superseded: false,
+            could_know: false,
+        });
+        disk.map(|disk| self.disks.insert(place, disk)).is_some()
+    }
+
+    fn run_operations(&mut self) {
+        let view = ClusterView {
+            state: &self.state,
+            liveness: &self.liveness,
+            now: self.now,
+        };
+        if let Some(spec) = moves::next_of_drains(view, &mut self.ids) {
+            self.commit(OperationCommand::Begin(spec));
+        }
+        for row in self.state.operations().active.clone() {
+            let mut report = JobReport {
+                state: JobState::Done,
+                ..JobReport::default()
+            };
+            if let (OperationStep::FinalCopy, Some(source)) = (row.step, row.source) {
+                let claim = self
+                    .state
+                    .volumes()
+                    .get(&row.spec.volumes[0])
+                    .map(|volume| volume.claim());
+                match claim.filter(|claim| self.claim(source, claim)) {
+                    Some(claim) => {
+                        let writes = self.disks[&(source, claim.name)].writes.clone();
+                        self.uploads
+                            .insert(UploadId::from_bits(row.spec.id.bits()), writes);
+                    }
+                    None => report.failure = Some(OperationFailure::Changed),
+                }
+            }
+            if let Some(command) = driver::next(self.view(), &row, &report, &report) {
+                self.commit(command);
+            }
+        }
+    }
+
+    fn run_agent(&mut self, node: NodeId) {
+        let assignments = assign::assignments(&self.state, node);
+        self.containers.retain(|task, (own, _)| {
+            *own != node
+                || assignments
+                    .get(task)
+                    .is_some_and(|one| one.desired == DesiredState::Running)
+        });
+        for (task_id, assignment) in assignments {
+            let present = self
+                .state
+                .task(task_id)
+                .expect("an assigned task has a row")
+                .status
+                .state;
+            let next = match assignment.desired {
+                _ if present.is_final() => present,
+                DesiredState::Ready => TaskState::Ready,
+                DesiredState::Running if self.containers.contains_key(&task_id) => {
+                    TaskState::Running
+                }
+                DesiredState::Running if present == TaskState::Running => TaskState::Failed,
+                DesiredState::Running if assignment.awaits_volumes => present,
+                DesiredState::Running if self.start(node, &assignment) => TaskState::Running,
+                DesiredState::Running => TaskState::Rejected,
+                _ => TaskState::Shutdown,
+            };
+            let status = TaskStatus {
+                running_at: (next == TaskState::Running).then_some(self.now),
+                removed: assignment.desired > DesiredState::Shutdown,
+                ..TaskStatus::new(next, self.now, "")
+            };
+            if next != present || status.removed {
+                let report = TaskReport {
+                    task_id,
+                    fence: assignment.fence,
+                    status,
+                };
+                self.commit(Command::ReportTasks {
+                    reports: vec![(node, report)],
+                });
+            }
+        }
+    }
+
+    /// Returns false if the node rejects the task. A task may lack writes only if nothing that is on can know of them, or
+    /// beside a conflict that `status` shows.
+    fn start(&mut self, node: NodeId, assignment: &Assignment) -> bool {
+        let Some(claim) = assignment
+            .volumes
+            .first()
+            .filter(|claim| self.claim(node, claim))
+        else {
+            return false;
+        };
+        let (name, known) = (&claim.name, self.state.volumes());
+        let disk = &self.disks[&(node, name.clone())];
+        let lacking = &self.owed.get(name).cloned().unwrap_or_default() - &disk.writes;
+        let is_provisional = known
+            .get(name)
+            .is_some_and(|volume| volume.provisional_for.is_some() && known.is_contested(volume));
+        if disk.writes.contains(&super::FOREIGN_WRITE) {
+            self.violate(format!("a task starts on another cluster's data in {name}"));
+        } else if !lacking.is_empty()
+            && (disk.could_know || !is_provisional && !lacking.is_disjoint(&self.reachable(name)))
+        {
+            self.violate(format!(
+                "a task starts on older data: {name} on {node} lacks the writes {lacking:?}"
+            ));
+        }
+        self.containers
+            .insert(assignment.task_id, (node, name.clone()));
+        true
+    }
+}
