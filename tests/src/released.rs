@@ -18,6 +18,9 @@ pub const BEFORE_SECRETS: &str = "2e02eab";
 /// The last version in which no-new-privileges was always on.
 pub const BEFORE_SECURITY_OPTIONS: &str = "e5a6e303";
 
+/// The last version whose backups record no cluster.
+pub const BEFORE_PROVENANCE: &str = "107b9a53";
+
 /// Returns the directory with data that a released version wrote. Data with images is kept beside the
 /// repository, with the release's binary.
 #[must_use]

@@ -22,7 +22,7 @@ use muster_tests::{
 use crate::backup_faults::{fails, shell, with_volume};
 
 /// Adds a directory as the store, and returns the directory of the repository of `db`.
-fn add_directory(lab: &BusyboxCluster) -> std::path::PathBuf {
+pub(crate) fn add_directory(lab: &BusyboxCluster) -> std::path::PathBuf {
     let store = lab.hosts.dir().join("store");
     fs::create_dir_all(&store).expect("a directory");
     let password = lab.muster(&format!(

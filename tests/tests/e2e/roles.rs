@@ -411,3 +411,38 @@ fn a_deployer_reaches_neither_the_host_nor_another_stack_without_a_grant() {
     assert_eq!(pinned.expect_err("a denial").code(), Code::PermissionDenied);
     laptop.ok("admin notify rm ops; muster stack rm shop 2>&1 | grep 'in context ci'; STACK=shop muster stack deploy -c compose.yml shop");
 }
+
+#[muster_lab::test(gate)]
+fn only_the_stack_of_a_volume_sets_its_backups() {
+    require!(hosts::present());
+    let laptop = two_stacks();
+    let write = |file: &str, mode: &str, volume: &str| {
+        let text = format!(
+            "services: {{db: {{image: 'app:1', volumes: ['data:/data:{mode}']}}}}\nvolumes: {{data: {{{volume}}}}}"
+        );
+        laptop.write(file, &text);
+    };
+    let backup = "x-muster: {backup: {store: here, keep: {last: 1}}}";
+    write("owner.yml", "rw", backup);
+    write("reader.yml", "ro", "name: bank_data");
+    write("writer.yml", "rw", "name: bank_data");
+    write("backups.yml", "ro", &format!("name: bank_data, {backup}"));
+    laptop.add_token("ci", "--role deployer --stack etl");
+    laptop.ok(
+        "admin backup-store add here $HOME/store; admin stack deploy -c owner.yml bank
+        admin stack allow etl --volume bank_data:ro --backup-store here
+        muster context use ci; muster stack deploy -c reader.yml etl",
+    );
+    laptop.fails(
+        "muster stack deploy -c writer.yml etl",
+        "`muster stack allow etl --volume bank_data`",
+    );
+    laptop.fails(
+        "muster stack deploy -c backups.yml etl",
+        "--setting foreign-backups",
+    );
+    laptop.fails(
+        "admin stack deploy -c backups.yml etl",
+        "belongs to stack bank, which alone sets its backups",
+    );
+}

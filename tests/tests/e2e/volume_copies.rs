@@ -1,0 +1,166 @@
+//! The copies that moves and restores leave behind, when hosts are lost and the cluster's state is older than the disks.
+
+use std::{fs, path::Path};
+
+use muster_lab::require;
+use muster_tests::{
+    backup_store::data_of,
+    binary,
+    busybox::{self, BusyboxCluster},
+    released::{self, ReleasedBinary},
+};
+
+use crate::{
+    backup_faults::{fails, with_volume},
+    backup_stores::add_directory,
+};
+
+/// Saves the cluster's state, and returns the command that restores it.
+fn save_state(lab: &BusyboxCluster) -> String {
+    let [file, secret] =
+        ["state.backup", "secret"].map(|name| lab.hosts.dir().join(name).display().to_string());
+    fs::write(&secret, "a passphrase for one test").expect("a file");
+    lab.muster(&format!("backup --passphrase-file {secret} {file}"));
+    format!("restore --passphrase-file {secret} {file}")
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn after_a_restore_no_task_starts_on_the_copy_that_a_move_has_left() {
+    require!(busybox::present());
+    let mut lab = with_volume(2, 0);
+    let restore = save_state(&lab);
+    lab.muster(&format!("volume move db --to {}", lab.cluster[1].node_id()));
+    lab.shell("app", "echo second >/v/rows");
+    lab.until_shown("volume inspect --pretty db", "Superseded");
+    lab.power_off(1);
+    lab.muster("leave --force");
+    lab.muster(&restore);
+    lab.until_shown("service ps --no-trunc app", "volume db was superseded");
+    lab.until_shown("status --format {{.Kind}}", "volume-superseded");
+    assert_eq!(lab.muster("volume prune --force"), "");
+    assert!(!lab.try_shell("app", "true").status.success());
+
+    lab.power_on(1);
+    assert_eq!(lab.until_shell("app", "cat /v/rows"), "second");
+    lab.until_shown("status", "all is well");
+}
+
+#[muster_lab::test(full(embedded), lease = 10)]
+fn two_copies_that_both_got_writes_are_a_conflict() {
+    require!(busybox::present());
+    let mut lab = with_volume(3, 1);
+    let [old, new] = [1, 2].map(|host| lab.cluster[host].node_id());
+    add_directory(&lab);
+    lab.muster("volume backup db");
+    let restore = save_state(&lab);
+    // This host never learns of the next generation.
+    lab.power_off(1);
+    lab.until_shown("volume ls", "node-down");
+    lab.muster(&format!("volume restore db --node {new}"));
+    lab.shell("app", "echo tuesday >>/v/rows");
+    let tuesday = data_of(&lab.cluster[0], "db").join("rows");
+    lab.power_off(2);
+    lab.muster("leave --force");
+    lab.muster(&restore);
+    lab.muster("backup-store update --replace-original nas");
+    lab.power_on(1);
+    lab.until_shell("app", "echo wednesday >>/v/rows");
+
+    lab.power_on(2);
+    lab.until_shown("status --format {{.Kind}}", "volume-conflict");
+    assert_eq!(lab.muster("volume prune --force"), "");
+    assert_eq!(lab.shell("app", "xargs </v/rows"), "first wednesday");
+    assert_eq!(
+        fs::read_to_string(tuesday).expect("a file"),
+        "first\ntuesday\n"
+    );
+    lab.muster(&format!("volume adopt --node {old} db"));
+    lab.until_shown("volume prune --force", "the outdated copy of db");
+    lab.until_shown("status", "all is well");
+}
+
+#[muster_lab::test(full(embedded))]
+fn prune_keeps_the_last_copy_while_the_current_one_does_not_respond() {
+    require!(busybox::present());
+    let mut lab = with_volume(2, 0);
+    let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
+    lab.muster(&format!("volume move db --to {second}"));
+    lab.until_shown("volume inspect --pretty db", "(outdated)");
+    lab.power_off(1);
+    let pruned = lab.cluster[0].run(&["volume", "prune", "--force"]);
+    assert_eq!(pruned.stdout, "", "{pruned:?}");
+    fails(
+        &lab,
+        &format!("volume rm --node {first} db"),
+        "this may be the last copy",
+    );
+    lab.muster(&format!("volume adopt --node {first} db"));
+    assert_eq!(lab.until_shell("app", "cat /v/rows"), "first");
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn a_volume_stays_or_returns_if_its_task_cannot_start_on_the_target() {
+    require!(busybox::present());
+    let lab = with_volume(2, 0);
+    // The hosts share their directories, so the file is missing on both for the time of the move.
+    let file = lab.hosts.dir().join("db.cnf");
+    fs::write(&file, "").expect("a file");
+    lab.muster(&format!(
+        "service update --mount-add type=bind,source={},target=/db.cnf,readonly app",
+        file.display()
+    ));
+    fs::remove_file(&file).expect("removed");
+    fails(
+        &lab,
+        &format!("volume move db --to {}", lab.cluster[1].node_id()),
+        "db.cnf",
+    );
+    assert_eq!(lab.host_of_volume(0, "db"), 0);
+    fs::write(&file, "").expect("a file");
+    assert_eq!(lab.until_shell("app", "cat /v/rows"), "first");
+}
+
+#[muster_lab::test(full(embedded))]
+fn backups_and_copies_of_the_last_release_are_protected_after_an_upgrade() {
+    require!(busybox::present());
+    let release = require!(ReleasedBinary::of(released::BEFORE_PROVENANCE));
+    let mut lab = BusyboxCluster::make(release.path().to_str().expect("UTF-8"), 2);
+    lab.muster(&format!(
+        "volume create --node {} db",
+        lab.cluster[1].node_id()
+    ));
+    lab.create("app", "--mount source=db,target=/v IMAGE");
+    lab.shell(
+        "app",
+        "echo first >/v/rows && head -c 100000 /dev/urandom >/v/large",
+    );
+    add_directory(&lab);
+    lab.muster("volume backup db");
+    let upgrade = |lab: &mut BusyboxCluster, host: usize| {
+        lab.cluster[host].stop();
+        lab.cluster[host].install(Path::new(binary()));
+        lab.cluster[host].restart();
+        lab.until_shell("app", "true");
+    };
+    // A new agent needs no permission from an old leader.
+    upgrade(&mut lab, 1);
+    lab.muster("volume backup --keep last=1 db");
+    assert_eq!(lab.muster("volume backups --quiet db").lines().count(), 1);
+    lab.muster(&format!("volume move db --to {}", lab.cluster[0].node_id()));
+
+    upgrade(&mut lab, 0);
+    lab.until_shown("volume inspect --pretty db", "Superseded");
+    assert_eq!(
+        lab.muster("volume backups --format {{.Reason}},{{.Origin}} db"),
+        "-,this volume"
+    );
+    lab.shell("app", "echo second >/v/rows");
+    lab.muster("volume restore db");
+    assert_eq!(lab.until_shell("app", "cat /v/rows"), "first");
+    lab.shell("app", "rm /v/large");
+    fails(
+        &lab,
+        "volume backup --keep last=1 db",
+        "no older one was removed",
+    );
+}

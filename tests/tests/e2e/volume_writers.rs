@@ -1,0 +1,118 @@
+//! Writers that an operation cannot simply stop and start again: single runs, tasks that do not stop, and containers that
+//! Muster did not start.
+
+use std::process::Stdio;
+
+use bollard::{
+    models::{ContainerCreateBody, HostConfig},
+    query_parameters::{CreateContainerOptionsBuilder, KillContainerOptions},
+};
+use muster::demo::image;
+use muster_lab::require;
+use muster_tests::{
+    binary,
+    busybox::{self, BusyboxCluster},
+    engine::block_on,
+};
+
+use crate::{
+    backup_faults::{fails, with_volume},
+    backup_stores::add_directory,
+};
+
+#[muster_lab::test(full(embedded))]
+fn a_backup_with_stop_waits_for_a_run_and_names_a_task_that_it_had_to_kill() {
+    require!(busybox::present());
+    let lab = with_volume(1, 0);
+    add_directory(&lab);
+    let script = "touch /v/begun; until [ -e /v/go ]; do sleep 0.1; done; echo ended >/v/rows";
+    let mut run = lab.cluster[0].muster(&["service", "run", "app", "--", "sh", "-c", script]);
+    let mut run = run.stdin(Stdio::null()).spawn().expect("muster runs");
+    lab.until_shell("app", "test -e /v/begun");
+    lab.muster("volume backup --detach --method stop db");
+    lab.until_shown("volume inspect --pretty db", "has to finish first");
+    lab.shell("app", "touch /v/go");
+    assert!(run.wait().expect("it exits").success());
+    lab.until_shown("volume inspect --pretty db", "backup to nas: done");
+    assert_eq!(lab.until_shell("app", "cat /v/rows"), "ended");
+
+    lab.create(
+        "stubborn",
+        "--mount source=db,target=/v --stop-grace-period 1s --stop-signal SIGWINCH IMAGE",
+    );
+    let printed = lab.cluster[0].run(&["volume", "backup", "--method", "stop", "db"]);
+    assert!(
+        printed.status.success()
+            && printed
+                .stderr
+                .contains("task stubborn.1 did not stop in time")
+            && !printed.stderr.contains("app.1"),
+        "{printed:?}"
+    );
+
+    fails(
+        &lab,
+        "volume backup --command hostname db",
+        "(app, stubborn); choose the one",
+    );
+    fails(
+        &lab,
+        "volume backup --command hostname --service typo db",
+        "no service typo mounts",
+    );
+    lab.shell("stubborn", "echo dump >/tmp/dump");
+    lab.cluster[0].ok(&[
+        "volume",
+        "backup",
+        "--command",
+        "cat /tmp/dump",
+        "--service",
+        "stubborn",
+        "db",
+    ]);
+}
+
+#[muster_lab::test(full(docker))]
+fn a_task_waits_while_a_container_of_compose_writes_to_its_volume() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 2);
+    let client = || block_on(image::connect(&lab.engines[0].socket())).expect("a client");
+    let start = |name: &str, bind: &str| {
+        let body = ContainerCreateBody {
+            image: Some(lab.image.clone()),
+            host_config: Some(HostConfig {
+                binds: Some(vec![bind.to_owned()]),
+                ..HostConfig::default()
+            }),
+            ..ContainerCreateBody::default()
+        };
+        let (docker, options) = (
+            client(),
+            CreateContainerOptionsBuilder::new().name(name).build(),
+        );
+        block_on(async {
+            docker
+                .create_container(Some(options), body)
+                .await
+                .expect("a container");
+            docker.start_container(name, None).await.expect("it starts");
+        });
+    };
+    start("shop-db-1", "db:/v");
+    start("reader", "db:/v:ro");
+    lab.create("db", "--detach --mount source=db,target=/v IMAGE");
+    lab.until_shown(
+        "service ps --no-trunc db",
+        "container shop-db-1, which Muster did not start",
+    );
+    assert!(!lab.try_shell("db", "true").status.success());
+    block_on(client().kill_container("shop-db-1", None::<KillContainerOptions>)).expect("it stops");
+    lab.until_shell("db", "true");
+
+    start("late", "db:/v");
+    fails(
+        &lab,
+        &format!("volume move db --to {}", lab.cluster[1].node_id()),
+        "container late",
+    );
+}
