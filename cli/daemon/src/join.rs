@@ -4,7 +4,7 @@
 //! the address that they will check. If the response is lost, repeating the join completes it. A
 //! rejected join leaves nothing behind, unless an earlier attempt may have succeeded.
 
-use std::net::SocketAddr;
+use std::{io::ErrorKind, net::SocketAddr, time::Duration};
 
 use anyhow::{Context, bail};
 use muster_core::command::LOG_FORMAT;
@@ -22,7 +22,10 @@ use muster_types::{
     node::{Availability, Role},
     parse,
 };
-use tokio::net::TcpListener;
+use tokio::{
+    net::TcpListener,
+    time::{Instant, sleep},
+};
 use tonic::{Code, Status};
 
 use super::{
@@ -199,9 +202,23 @@ fn rejected(address: &str, status: &Status) -> JoinFailure {
     }
 }
 
+/// Maximum wait for a port that is in use, and the delay between attempts. A child process that has not reached `execve`
+/// keeps a listener open that this daemon has just closed.
+const IN_USE_MAX: Duration = Duration::from_secs(3);
+const IN_USE_RETRY_DELAY: Duration = Duration::from_millis(20);
+
 /// Binds the listen address. This happens before any request to the cluster.
 pub(super) async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address).await.with_context(|| {
+    let deadline = Instant::now() + IN_USE_MAX;
+    let bound = loop {
+        match TcpListener::bind(address).await {
+            Err(error) if error.kind() == ErrorKind::AddrInUse && Instant::now() < deadline => {
+                sleep(IN_USE_RETRY_DELAY).await;
+            }
+            bound => break bound,
+        }
+    };
+    bound.with_context(|| {
         format!(
             "cannot listen on {address}; stop the process that uses it, or name another address with `muster daemon \
              --listen-addr`"
@@ -214,6 +231,16 @@ mod tests {
     use muster_types::trust::Digest;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_port_is_awaited_while_a_copy_of_its_closed_listener_is_open() {
+        let address = muster_lab::reserve_address();
+        let copy = TcpListener::bind(address).await.unwrap();
+        let mut waiting = std::pin::pin!(listen(address));
+        assert!(futures_util::poll!(&mut waiting).is_pending());
+        drop(copy);
+        waiting.await.unwrap();
+    }
 
     #[test]
     fn an_unfinished_join_keeps_its_identity_until_that_is_rejected() {

@@ -490,6 +490,9 @@ async fn a_host_port_that_is_taken_fails_with_a_sentence() {
         matches!(&failure, ExecutorError::Failed(text) if text.contains("by another process")),
         "{failure:?}"
     );
+    // Unlike a drop, this also closes the copy in a process that another test is starting.
+    let fd = std::os::fd::AsRawFd::as_raw_fd(&taken);
+    nix::sys::socket::shutdown(fd, nix::sys::socket::Shutdown::Both).expect("a listener");
     drop(taken);
     bench
         .docker

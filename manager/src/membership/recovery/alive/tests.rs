@@ -177,8 +177,7 @@ async fn serve(response: Option<Result<(), Status>>) -> String {
 
 #[tokio::test]
 async fn an_address_that_refuses_connections_has_no_manager() {
-    let (listener, closed) = listen().await;
-    drop(listener);
+    let closed = muster_lab::reserve_address().to_string();
     assert_eq!(
         found_at(&closed, PlainConnector, HostNetwork).await,
         ProbeReport::default()
